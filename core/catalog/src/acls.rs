@@ -50,7 +50,7 @@ impl Catalog {
         let node = self
             .namespace
             .node(file)
-            .filter(|node| !matches!(node.kind, Kind::Name(_)))
+            .filter(|node| !matches!(node.kind, Kind::HardLink(_)))
             .ok_or_else(missing)?;
         let name = || self.name_for(identity, file);
         if !self.namespace.owns(identity, &node) {
@@ -91,7 +91,7 @@ impl Catalog {
 
     pub(super) fn commit_set_acl(&mut self, plan: &SetAcl<'_>, at: UnixMs) -> MasterReply {
         let Identity { user, groups } = plan.identity;
-        let node = self.namespace.known(plan.file);
+        let node = self.namespace.existing_node(plan.file);
         let (mut acls, mut mode) = (node.acls, node.mode);
         if let Some(access) = plan.access {
             let status = self.namespace.status(plan.file, &node, "");
@@ -104,6 +104,11 @@ impl Catalog {
         }
         self.namespace.put(plan.file, &Node { acls, mode, ..node });
         self.namespace.touch(plan.file, at);
-        MasterReply::Status(self.status_for(plan.identity, plan.file, &self.namespace.known(plan.file), ""))
+        MasterReply::Status(self.status_for(
+            plan.identity,
+            plan.file,
+            &self.namespace.existing_node(plan.file),
+            "",
+        ))
     }
 }

@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 
 pub(super) use self::plan::Plan;
 use super::delegations::recall_pending;
-use super::id_skip::Leap;
-use super::mounts::NO_ENTRY;
+use super::id_skip::IdSkip;
+use super::mounts::NO_TRASH_ENTRY;
 use super::xattrs::SetXattr;
 use super::{Applied, Catalog, Event};
 use crate::command::{Change, Command};
@@ -25,7 +25,7 @@ impl Catalog {
     /// Applies one command of the log. Deterministic: depends on the catalog and the command only.
     pub fn apply(&mut self, command: &Command) -> Applied {
         self.applied += 1;
-        self.chunks.kept.now = self.applied;
+        self.chunks.snapshot_only.now = self.applied;
         // A term's first record has no time, and the new leader must compare its clock with that of the last.
         if !matches!(command.change, Change::Lead { .. }) {
             self.latest = command.at;
@@ -52,7 +52,7 @@ impl Catalog {
         self.namespace.clock.client = command.time;
         self.namespace.clock.has_posix_ctime = self.rules.level >= levels::SAFETY;
         let conflicts = self.replay_conflicts(client, &command.change);
-        let reply = self.carry_out(&command.change, command.at, &mut events);
+        let reply = self.execute(&command.change, command.at, &mut events);
         if reply.is_ok() {
             self.revoked.forbid_replay(&conflicts);
         }
@@ -64,7 +64,7 @@ impl Catalog {
         Applied { reply, events }
     }
 
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         &mut self,
         change: &Change,
         at: UnixMs,
@@ -81,8 +81,8 @@ impl Catalog {
         let is_restore = matches!(plan, Plan::Restore(_));
         self.update_floor(change, &plan);
         let reply = self.commit(plan, at, events);
-        if let Some((node, said)) = moved
-            && (is_restore || said != class_of(self, node))
+        if let Some((node, class_before)) = moved
+            && (is_restore || class_before != class_of(self, node))
         {
             events.push(Event::ClassSet(node));
         }
@@ -90,8 +90,8 @@ impl Catalog {
             self.clear_set_id_for_append(identity, *file, at);
         }
         events.extend(restricted.map(Event::PermissionsChanged));
-        if let (Change::Edit { pack, edits, .. }, MasterReply::Edited { edits: done }) = (change, &reply) {
-            self.raise_moved(*pack, edits, done, events);
+        if let (Change::Edit { pack, edits, .. }, MasterReply::Edited { edits: results }) = (change, &reply) {
+            self.raise_targets_of_moved(*pack, edits, results, events);
         }
         Ok(reply)
     }
@@ -121,7 +121,7 @@ impl Catalog {
 
     fn commit(&mut self, plan: Plan<'_>, at: UnixMs, events: &mut Vec<Event>) -> MasterReply {
         match plan {
-            Plan::Answered(reply) => return reply,
+            Plan::Reply(reply) => return reply,
             Plan::Format(cluster) => self.cluster = cluster,
             Plan::Start => {
                 self.epoch += 1;
@@ -129,18 +129,18 @@ impl Catalog {
                 self.track_unconfirmed_releases();
                 self.abandon_pending_stripes(events);
             }
-            Plan::SkipChunkIds(drawn) => self.chunks.skip(Leap::Drawn { at, drawn }),
-            Plan::Adopt(drawn) => {
+            Plan::SkipChunkIds(drawn) => self.chunks.skip(IdSkip::Drawn { at, drawn }),
+            Plan::AcceptBackup(drawn) => {
                 // The abandoned, longer log allocated ids that this log does not know. None of them may be
                 // reused.
-                let by_time = Leap::ByTime { at, level: self.rules.level };
-                let leap = drawn.map_or(by_time, |drawn| Leap::Drawn { at, drawn });
-                self.epoch = leap.epoch(self.epoch);
+                let by_time = IdSkip::ByTime { at, level: self.rules.level };
+                let skip = drawn.map_or(by_time, |drawn| IdSkip::Drawn { at, drawn });
+                self.epoch = skip.epoch(self.epoch);
                 let released = self.take_unconfirmed_releases();
-                self.chunks.skip(leap);
+                self.chunks.skip(skip);
                 released.into_iter().for_each(|chunk| self.chunks.disown(chunk));
-                self.namespace.skip(leap);
-                self.uploads.skip(leap);
+                self.namespace.skip(skip);
+                self.uploads.skip(skip);
                 self.skip_generations(drawn.unwrap_or(at.0));
                 self.history.adopt(at);
                 self.newly_accepted = self.rules.level >= levels::JOINED;
@@ -162,10 +162,10 @@ impl Catalog {
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),
             Plan::Attributes(plan) => self.commit_attributes(&plan, at),
             Plan::SetClass(id, keeping, age) => self.commit_set_class(id, keeping, age, events),
-            Plan::BeginGroup(group) => self.commit_begin_stripe(group),
-            Plan::SealGroup(group, crcs) => self.commit_seal_stripe(group, crcs, events),
-            Plan::EndGroup(group) => self.end_stripe(group, false, events),
-            Plan::DissolveGroup(group) => self.commit_dissolve_stripe(group, events),
+            Plan::BeginStripe(stripe) => self.commit_begin_stripe(stripe),
+            Plan::SealStripe(stripe, crcs) => self.commit_seal_stripe(stripe, crcs, events),
+            Plan::EndStripe(stripe) => self.end_stripe(stripe, false, events),
+            Plan::DissolveStripe(stripe) => self.commit_dissolve_stripe(stripe, events),
             Plan::Snapshot(id, name, by_schedule) => drop(self.commit_snapshot(id, name, by_schedule, at)),
             Plan::ScheduledSnapshot(id, name, period) => self.commit_scheduled(id, &name, period, at),
             Plan::RenameSnapshot(number, name) => self.commit_rename_snapshot(number, name),
@@ -174,13 +174,13 @@ impl Catalog {
                 numbers.into_iter().for_each(|number| self.commit_drop_snapshot(number));
                 return MasterReply::Trashed(self.commit_discard(&plan, at));
             }
-            Plan::BorrowSnapshot(id, args) => self.commit_temporary_snapshot(id, &args, at),
-            Plan::LowerGoals(chunks, since) => self.commit_lower_targets(chunks, since, events),
-            Plan::SetMemoryOnly(is_so) => self.memory_only = is_so,
+            Plan::TemporarySnapshot(id, args) => self.commit_temporary_snapshot(id, &args, at),
+            Plan::LowerTargets(chunks, since) => self.commit_lower_targets(chunks, since, events),
+            Plan::SetMemoryOnly(is_memory_only) => self.memory_only = is_memory_only,
             Plan::DropSnapshot(number) => self.commit_drop_snapshot(number),
             Plan::Schedule(id, schedule) => self.commit_schedule(id, schedule),
-            Plan::FreeKept(chunks, since) => self.commit_free_snapshot_only(chunks, since, events),
-            Plan::SetGoals(files, chunks) => self.commit_set_targets(files, chunks, events),
+            Plan::FreeSnapshotChunks(chunks, since) => self.commit_free_snapshot_only(chunks, since, events),
+            Plan::SetTargets(files, chunks) => self.commit_set_targets(files, chunks, events),
             Plan::Link(link) => return self.commit_link(link, at),
             Plan::SetXattr(SetXattr { file, name, value }) => self.commit_set_xattr(file, name, value, at),
             Plan::Steps(plan) => return self.commit_steps(plan, at, events),
@@ -188,7 +188,7 @@ impl Catalog {
             Plan::SetAttributes(identity, plan) => return self.commit_set_attributes(identity, &plan, at),
             Plan::Rename(plan) => drop(self.commit_rename(plan, at)),
             Plan::Move(plan) => {
-                return MasterReply::Trashed(self.commit_rename(plan, at).unwrap_or(NO_ENTRY));
+                return MasterReply::Trashed(self.commit_rename(plan, at).unwrap_or(NO_TRASH_ENTRY));
             }
             Plan::Publish(plan) => return self.commit_publish(plan, at),
             Plan::Concat(plan) => return self.commit_concat(&plan, at, events),
@@ -200,17 +200,17 @@ impl Catalog {
                 self.dedup.evicted.iter_mut().for_each(|evicted| evicted.step_clock(forward, by_ms));
             }
             Plan::Restore(plan) => return self.commit_restore(plan, at),
-            Plan::Begin(upload) => return self.commit_begin(*upload, events),
+            Plan::BeginUpload(upload) => return self.commit_begin_upload(*upload, events),
             Plan::Grant(upload, open, goal) => return self.commit_grant(upload, open, goal, events),
             Plan::CreateFile(plan) => return self.commit_create_file(plan, at),
             Plan::GrantTail(plan) => return self.commit_grant_tail(plan, events),
             Plan::SealTail(file, plan) => return self.commit_seal_tail(file, &plan, at, events),
             Plan::TakeTail(file) => return self.commit_take_tail(file),
             Plan::ReleaseTail(file) => self.commit_release_tail(file),
-            Plan::Windows => self.windows = true,
+            Plan::EnableRangeTokens => self.range_tokens = true,
             Plan::Lead(term) => self.term = term,
-            Plan::SeatMaster(master, seat) => drop(self.masters.insert(master, seat)),
-            Plan::UnseatMaster(master) => drop(self.masters.remove(&master)),
+            Plan::SetMaster(master, seat) => drop(self.masters.insert(master, seat)),
+            Plan::RemoveMaster(master) => drop(self.masters.remove(&master)),
             Plan::Invite(hash, invited) => self.commit_invite(hash, invited, at),
             Plan::Join(joining) => return self.commit_join(joining, at),
             Plan::Revoke(name) => self.commit_revoke(name, events),
@@ -223,8 +223,8 @@ impl Catalog {
                 if rules.level >= levels::DURABILITY {
                     self.dedup.evicted.get_or_insert_default();
                 }
-                self.dedup.keep(rules.clients);
-                self.stamp_snapshots();
+                self.dedup.set_max_clients(rules.clients);
+                self.store_snapshot_stamps();
                 if self.supports_quotas_and_acls() {
                     // A new cluster has only its root, and needs no record for the count.
                     self.namespace.recount(1);
@@ -235,11 +235,11 @@ impl Catalog {
                 events.push(Event::ChunkSealed(sealed));
                 return MasterReply::Sealed(sealed);
             }
-            Plan::Complete(plan) => return self.commit_complete(plan, at, events),
-            Plan::Abandon(upload) => self.commit_abandon(upload, events),
+            Plan::CompleteUpload(plan) => return self.commit_complete(plan, at, events),
+            Plan::AbandonUpload(upload) => self.commit_abandon(upload, events),
             Plan::Reclaim { entry, budget } => self.commit_reclaim(entry, budget, events),
             Plan::Drain(server, draining) => self.commit_drain(server, draining, events),
-            Plan::SetServer(server, place) => self.commit_place(server, place),
+            Plan::SetServer(server, location) => self.commit_set_server(server, location),
             Plan::BeginPack(identity, options) => {
                 return self.commit_begin_pack(identity, options, at, events);
             }

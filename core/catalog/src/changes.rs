@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use super::Catalog;
 use super::apply::Plan;
-use super::names::namespace::{Attributes, Place};
+use super::names::namespace::{Attributes, EntrySlot};
 use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, EXECUTE, WRITE};
@@ -65,7 +65,7 @@ pub(super) struct RenameArgs<'a> {
 /// A node to move. Any file at the destination goes to the trash.
 pub(super) struct Rename<'a> {
     pub(super) node: FileId,
-    pub(super) to: Place,
+    pub(super) to: EntrySlot,
     pub(super) replaced: Option<Discard<'a>>,
 }
 
@@ -110,7 +110,7 @@ impl<'a> Discard<'a> {
 /// A node to restore from the trash.
 pub(super) struct Restore {
     pub(super) entry: TrashId,
-    pub(super) to: Place,
+    pub(super) to: EntrySlot,
     path: String,
 }
 
@@ -128,15 +128,15 @@ impl Catalog {
         let directory = self.namespace.node(parent).filter(|node| node.directory().is_some());
         let names = path.parts()[depth..].to_vec();
         match (&directory, names.len()) {
-            (Some(_), 0) if parents => return Ok(Plan::Answered(MasterReply::Done)),
+            (Some(_), 0) if parents => return Ok(Plan::Reply(MasterReply::Done)),
             (_, 0) => return Err(MasterError::AlreadyExists(path.text().into())),
             (_, 1) => {}
             _ if parents => {}
             _ => return Err(MasterError::NotFound(path.prefix(depth + 1).into())),
         }
-        let above = path.prefix(depth);
-        let node = directory.ok_or_else(|| MasterError::NotADirectory(above.into()))?;
-        self.namespace.require(identity, &node, WRITE | EXECUTE, above)?;
+        let parent_path = path.prefix(depth);
+        let node = directory.ok_or_else(|| MasterError::NotADirectory(parent_path.into()))?;
+        self.namespace.require(identity, &node, WRITE | EXECUTE, parent_path)?;
         Ok(Plan::Mkdir(Mkdir { identity, parent, names, mode }))
     }
 
@@ -148,20 +148,25 @@ impl Catalog {
             let kind = Kind::Directory(Directory::default());
             let mut attributes = self.new_attributes(plan.identity, parent, plan.mode, NodeKind::Directory);
             attributes.mode |= if last { 0 } else { OWNER_WRITE_EXECUTE };
-            parent = self.namespace.create(Place::vacant(parent, Arc::from(*name)), attributes, kind, at);
+            parent = self.namespace.create(EntrySlot::vacant(parent, Arc::from(*name)), attributes, kind, at);
         }
     }
 
     /// Applies the set-group-ID rule of levels without ACLs: a node created in such a directory inherits its group,
     /// and a subdirectory also inherits the bit.
-    pub(super) fn inherited(&self, parent: FileId, attributes: Attributes, is_directory: bool) -> Attributes {
-        let above = self
+    pub(super) fn with_inherited_group(
+        &self,
+        parent: FileId,
+        attributes: Attributes,
+        is_directory: bool,
+    ) -> Attributes {
+        let directory = self
             .namespace
             .node(parent)
-            .filter(|above| above.mode & SETGID_BIT != 0 && self.supports_mounts());
-        let Some(above) = above else { return attributes };
+            .filter(|directory| directory.mode & SETGID_BIT != 0 && self.supports_mounts());
+        let Some(directory) = directory else { return attributes };
         let bit = if is_directory { SETGID_BIT } else { 0 };
-        Attributes { group: above.group, mode: attributes.mode | bit, ..attributes }
+        Attributes { group: directory.group, mode: attributes.mode | bit, ..attributes }
     }
 
     /// Returns the attributes of a node that `identity` creates and that inherits nothing.
@@ -260,7 +265,7 @@ impl Catalog {
     pub(super) fn commit_attributes(&mut self, plan: &NewAttributes<'_>, at: UnixMs) {
         let owner = plan.owner.map(|owner| self.namespace.names.intern(owner));
         let group = plan.group.map(|group| self.namespace.names.intern(group));
-        let mut node = self.namespace.known(plan.node);
+        let mut node = self.namespace.existing_node(plan.node);
         node.owner = owner.unwrap_or(node.owner);
         node.group = group.unwrap_or(node.group);
         node.mode = plan.mode.unwrap_or(node.mode);
@@ -278,16 +283,16 @@ impl Catalog {
         let (from, to) = (Path::parse(from)?, Path::parse(to)?);
         let (node, source) = self.removable(identity, &from)?;
         if to.parts() == from.parts() {
-            return Ok(Plan::Answered(MasterReply::Done));
+            return Ok(Plan::Reply(MasterReply::Done));
         }
         if to.is_within(&from) {
             return Err(MasterError::InvalidArgument("a directory can't be moved into itself".into()));
         }
-        let place = self.namespace.place(identity, &to)?;
-        self.namespace.require_writable(identity, &place, &to)?;
-        self.check_new_parent(identity, &source, place.parent, from.text())?;
+        let slot = self.namespace.slot(identity, &to)?;
+        self.namespace.require_writable(identity, &slot, &to)?;
+        self.check_new_parent(identity, &source, slot.parent, from.text())?;
         let mut replaced = None;
-        if let Some(existing) = place.existing {
+        if let Some(existing) = slot.existing {
             if !replace {
                 return Err(MasterError::AlreadyExists(to.text().into()));
             }
@@ -300,7 +305,7 @@ impl Catalog {
             self.namespace.check_sticky_bit(identity, existing, to.text())?;
             replaced = Some(Discard { node: existing, path: to.text().into(), by: identity, retention });
         }
-        Ok(Plan::Rename(Rename { node, to: place, replaced }))
+        Ok(Plan::Rename(Rename { node, to: slot, replaced }))
     }
 
     /// Rejects a move or restore that would make some path exceed the length limit. This runs before logging
@@ -309,8 +314,8 @@ impl Catalog {
         let root = permission::as_root();
         let (node, to) = match change {
             Change::Rename { from, to, .. } | Change::Move { from, to, .. } => {
-                let found = Path::parse(from).and_then(|from| Ok(self.namespace.find(&root, &from)?.0));
-                (found.ok(), to.as_str())
+                let source = Path::parse(from).and_then(|from| Ok(self.namespace.find(&root, &from)?.0));
+                (source.ok(), to.as_str())
             }
             Change::Restore { entry, path, to, .. } => {
                 let entry = entry.or_else(|| self.trash.deleted_from(path).next().map(|(entry, _)| entry));
@@ -321,9 +326,9 @@ impl Catalog {
             _ => return Ok(()),
         };
         let Some(node) = node else { return Ok(()) };
-        let own = self.namespace.node(node).map_or(0, |node| node.name.len() + 1);
-        let limit = (MAX_PATH_BYTES + own).saturating_sub(to.len());
-        if self.namespace.reach(node, limit as u32, MAX_PATH_SCAN_NODES) as usize <= limit {
+        let name_bytes = self.namespace.node(node).map_or(0, |node| node.name.len() + 1);
+        let limit = (MAX_PATH_BYTES + name_bytes).saturating_sub(to.len());
+        if self.namespace.longest_path(node, limit as u32, MAX_PATH_SCAN_NODES) as usize <= limit {
             return Ok(());
         }
         let detail = alloc::format!("paths below {to:?} would be longer than {MAX_PATH_BYTES} bytes");
@@ -351,9 +356,9 @@ impl Catalog {
         path: &Path<'_>,
     ) -> Result<(FileId, Node), MasterError> {
         let missing = || MasterError::NotFound(path.text().into());
-        let place = self.namespace.place(identity, path)?;
-        let id = place.existing.ok_or_else(missing)?;
-        self.namespace.require_writable(identity, &place, path)?;
+        let slot = self.namespace.slot(identity, path)?;
+        let id = slot.existing.ok_or_else(missing)?;
+        self.namespace.require_writable(identity, &slot, path)?;
         self.namespace.check_sticky_bit(identity, id, path.text())?;
         Ok((id, self.namespace.node(id).ok_or_else(missing)?))
     }
@@ -380,7 +385,7 @@ impl Catalog {
         path: &str,
         recursive: bool,
     ) -> Result<(), MasterError> {
-        if self.namespace.known(id).directory().is_none_or(|directory| directory.entries == 0) {
+        if self.namespace.existing_node(id).directory().is_none_or(|directory| directory.entries == 0) {
             return Ok(());
         }
         if !recursive {
@@ -393,12 +398,12 @@ impl Catalog {
     pub(super) fn commit_discard(&mut self, plan: &Discard<'_>, at: UnixMs) -> TrashId {
         self.update_floor_on_unlink(&plan.by.user, plan.node);
         self.namespace.detach(plan.node, at);
-        let node = self.namespace.known(plan.node);
+        let node = self.namespace.existing_node(plan.node);
         let mut undelete_ms = plan.retention.duration_ms;
-        if let Kind::Name(file) = node.kind {
+        if let Kind::HardLink(file) = node.kind {
             self.namespace.touch(file, at);
             // Other names keep the file alive, and every access by id would have to skip the deleted ones.
-            if plan.retention.is_permanent && self.namespace.known(file).link_count > Some(0) {
+            if plan.retention.is_permanent && self.namespace.existing_node(file).link_count > Some(0) {
                 undelete_ms = 0;
             }
         } else if plan.retention.is_permanent && self.namespace.clock.has_posix_ctime {
@@ -425,9 +430,9 @@ impl Catalog {
         identity: &Identity,
         entries: &'a [TrashId],
     ) -> Result<Plan<'a>, MasterError> {
-        let there = entries.iter().filter_map(|id| Some((id, self.trash.entry(*id)?)));
+        let existing_entries = entries.iter().filter_map(|id| Some((id, self.trash.entry(*id)?)));
         // An entry that is already being freed needs no permission.
-        for (id, deleted) in there.filter(|(_, deleted)| deleted.reclaiming.is_none()) {
+        for (id, deleted) in existing_entries.filter(|(_, deleted)| deleted.reclaiming.is_none()) {
             if !self.may_restore(identity, deleted) {
                 return Err(MasterError::denied(id.to_string(), Denial::ForeignTrashEntry));
             }
@@ -455,12 +460,12 @@ impl Catalog {
             return Err(MasterError::denied(entry.to_string(), Denial::ForeignTrashEntry));
         }
         let to = Path::parse(to.unwrap_or(&deleted.path))?;
-        let place = self.namespace.place(identity, &to)?;
-        self.namespace.require_writable(identity, &place, &to)?;
-        if place.existing.is_some() {
+        let slot = self.namespace.slot(identity, &to)?;
+        self.namespace.require_writable(identity, &slot, &to)?;
+        if slot.existing.is_some() {
             return Err(MasterError::AlreadyExists(to.text().into()));
         }
-        Ok(Plan::Restore(Restore { entry, to: place, path: to.text().into() }))
+        Ok(Plan::Restore(Restore { entry, to: slot, path: to.text().into() }))
     }
 
     pub(super) fn may_restore(&self, identity: &Identity, deleted: &Deleted) -> bool {
@@ -488,8 +493,8 @@ impl Catalog {
         let mut nodes = Vec::from([top]);
         let mut next = 0;
         while let Some(&node) = nodes.get(next) {
-            let room = MAX_TOUCHED_NODES - nodes.len();
-            nodes.extend(self.namespace.named_entries(node, "").take(room).map(|(_, entry)| entry));
+            let remaining = MAX_TOUCHED_NODES - nodes.len();
+            nodes.extend(self.namespace.named_entries(node, "").take(remaining).map(|(_, entry)| entry));
             self.namespace.touch(self.namespace.file_at(node), at);
             next += 1;
         }

@@ -82,7 +82,7 @@ impl Classes {
     }
 
     /// Returns the options with which a file was originally stored.
-    fn as_stored(&self, id: FileId, file: &File) -> StorageOptions {
+    fn original_options(&self, id: FileId, file: &File) -> StorageOptions {
         match file.original.as_ref().map(|original| &original[..]).or_else(|| self.stored.get(&key(id.0))) {
             Some(&[replication, quorum]) => StorageOptions { replication, quorum, ..file.options },
             _ => file.options,
@@ -101,46 +101,46 @@ impl Classes {
 /// Every erasure code tolerates at least as many losses as this number of replicas.
 const ERASURE_CODE_EQUIVALENT_REPLICAS: u8 = 3;
 
-/// Returns the target for a chunk that a snapshot may contain, when its files require `asked`. The result is
-/// never less safe than the current target `is`.
-pub fn target_if_in_snapshot(asked: Keeping, is: Keeping) -> Keeping {
-    let goal = best(asked, is);
+/// Returns the target for a chunk that a snapshot may contain, when its files require `required`. The result is
+/// never less safe than the current target `current`.
+pub fn target_if_in_snapshot(required: Keeping, current: Keeping) -> Keeping {
+    let goal = max_keeping(required, current);
     let is_as_safe =
         goal.class == StorageClass::Standard && goal.replicas <= ERASURE_CODE_EQUIVALENT_REPLICAS;
-    if asked.class == StorageClass::Cold && is_as_safe {
-        Keeping { class: asked.class, ..goal }
+    if required.class == StorageClass::Cold && is_as_safe {
+        Keeping { class: required.class, ..goal }
     } else {
         goal
     }
 }
 
 /// Returns the higher class and the higher replica count of the two.
-fn best(a: Keeping, b: Keeping) -> Keeping {
+fn max_keeping(a: Keeping, b: Keeping) -> Keeping {
     Keeping { class: a.class.max(b.class), replicas: a.replicas.max(b.replicas) }
 }
 
 /// Returns a file's storage options under the class `keeping`. A `scratch` file keeps its options, so that it
 /// gets the requested number of replicas if it leaves that class.
-fn adapted(options: StorageOptions, keeping: Keeping) -> StorageOptions {
+fn options_under_class(options: StorageOptions, keeping: Keeping) -> StorageOptions {
     if keeping.class == StorageClass::Scratch {
         return options;
     }
-    of_replicas(options, keeping)
+    with_replicas(options, keeping)
 }
 
 /// Returns the class and grant options for a new chunk of a file whose class is `keeping`.
-fn granted(options: StorageOptions, keeping: Option<Keeping>) -> (StorageClass, StorageOptions) {
+fn grant_options(options: StorageOptions, keeping: Option<Keeping>) -> (StorageClass, StorageOptions) {
     let Some(keeping) = keeping else { return (StorageClass::Standard, options) };
     let options = match keeping.class {
         StorageClass::Scratch => {
-            StorageOptions { durability: Durability::Async, ..of_replicas(options, keeping) }
+            StorageOptions { durability: Durability::Async, ..with_replicas(options, keeping) }
         }
         _ => options,
     };
     (keeping.class, options)
 }
 
-fn of_replicas(options: StorageOptions, keeping: Keeping) -> StorageOptions {
+fn with_replicas(options: StorageOptions, keeping: Keeping) -> StorageOptions {
     let StorageOptions { replication, quorum, .. } = options;
     let quorum = if replication == keeping.replicas { quorum } else { keeping.replicas / 2 + 1 };
     StorageOptions { replication: keeping.replicas, quorum, ..options }
@@ -160,7 +160,7 @@ impl Catalog {
     /// Samples the next chunk id for age tracking. Called after each record, which may have allocated chunks.
     pub(super) fn sample_chunk_age(&mut self, now: UnixMs) {
         if self.has_cold() {
-            self.classes.ages.note(now, self.chunks.next());
+            self.classes.ages.record_sample(now, self.chunks.next());
         }
     }
 
@@ -193,13 +193,14 @@ impl Catalog {
 
     /// Returns the storage options of a new file at `path`. Its class overrides the requested `options`.
     pub fn options_at(&self, path: &str, options: StorageOptions) -> StorageOptions {
-        self.class_at(path, options.replication).map_or(options, |keeping| adapted(options, keeping))
+        self.class_at(path, options.replication)
+            .map_or(options, |keeping| options_under_class(options, keeping))
     }
 
     /// Like [`Catalog::options_at`], for a new file in `directory`.
     pub(super) fn options_in(&self, directory: FileId, options: StorageOptions) -> StorageOptions {
         let (class, _) = self.resolve_class(directory, options.replication);
-        class.map_or(options, |(_, keeping)| adapted(options, keeping))
+        class.map_or(options, |(_, keeping)| options_under_class(options, keeping))
     }
 
     /// Returns the class of an existing file.
@@ -213,12 +214,12 @@ impl Catalog {
 
     /// Returns the class and grant options for a new chunk of `file`.
     pub fn granted_to(&self, file: FileId, options: StorageOptions) -> (StorageClass, StorageOptions) {
-        granted(options, self.keeping_for(file))
+        grant_options(options, self.keeping_for(file))
     }
 
     /// Returns the class and grant options for a new chunk of a file that will be created at `path`.
     pub fn granted_at(&self, path: &str, options: StorageOptions) -> (StorageClass, StorageOptions) {
-        granted(options, self.class_for_new_file(path))
+        grant_options(options, self.class_for_new_file(path))
     }
 
     pub(super) fn prepare_set_cold<'a>(
@@ -229,8 +230,9 @@ impl Catalog {
         age: ColdAge,
     ) -> Result<Plan<'a>, MasterError> {
         if replicas == 1 {
-            let why = "`cold` needs at least 2 replicas: one replica takes less space than any erasure code";
-            return Err(MasterError::InvalidArgument(why.into()));
+            let message =
+                "`cold` needs at least 2 replicas: one replica takes less space than any erasure code";
+            return Err(MasterError::InvalidArgument(message.into()));
         }
 
         self.prepare_set_class(
@@ -274,7 +276,7 @@ impl Catalog {
         self.remove_all_floors(id);
         if self.rules.level >= levels::SAFETY {
             // Earlier levels stored a replaced file's class on the hard link that replaced it.
-            for name in self.namespace.names_of(id) {
+            for name in self.namespace.links_of(id) {
                 self.classes.assigned.remove(&name);
                 self.classes.ages.assigned.remove(&name);
             }
@@ -282,7 +284,7 @@ impl Catalog {
         self.classes.ages.assigned.remove(&id);
         if let Some(age) = age {
             self.classes.ages.assigned.insert(id, age);
-            self.classes.ages.note(self.latest, self.chunks.next());
+            self.classes.ages.record_sample(self.latest, self.chunks.next());
         }
         match keeping {
             Some(keeping) => drop(self.classes.assigned.insert(id, keeping)),
@@ -295,7 +297,7 @@ impl Catalog {
     /// Returns the class that applies at `path`, and the path on which it was set.
     pub fn class_status(&self, identity: &Identity, path: &str) -> Result<ClassStatus, MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
-        let own = node.file().map_or(0, |file| self.classes.as_stored(id, file).replication);
+        let own = node.file().map_or(0, |file| self.classes.original_options(id, file).replication);
         let none = Keeping { class: StorageClass::Standard, replicas: own };
         Ok(match self.resolve_class(id, own).0 {
             Some((from, keeping)) => {
@@ -326,10 +328,10 @@ impl Catalog {
     /// Returns the class that a file should have; without one, its original replica count applies. Returns
     /// `None` for a deleted file, whose chunks stay as they are.
     fn effective_class_of(&self, id: FileId, file: &File) -> Option<Keeping> {
-        let replicas = self.classes.as_stored(id, file).replication;
-        let (assigned, is_there) = self.resolve_class(id, replicas);
+        let replicas = self.classes.original_options(id, file).replication;
+        let (assigned, is_reachable) = self.resolve_class(id, replicas);
         let own = Keeping { class: StorageClass::Standard, replicas };
-        is_there.then(|| assigned.map_or(own, |(_, keeping)| keeping))
+        is_reachable.then(|| assigned.map_or(own, |(_, keeping)| keeping))
     }
 
     /// Returns the entry after `at` in a pre-order traversal of the tree below `top`.
@@ -356,19 +358,19 @@ impl Catalog {
         Some(FileToDelete { path: self.path_of(id)?, only: Some(self.namespace.content_of(id)) })
     }
 
-    /// Whether any chunk of the file at `path`, which may be in a snapshot, satisfies `is_it`.
-    pub fn has_chunk_at(&self, path: &str, is_it: impl Fn(ChunkId) -> bool) -> bool {
-        let found = Path::parse(path).and_then(|path| self.found(&permission::as_root(), &path));
+    /// Whether any chunk of the file at `path`, which may be in a snapshot, satisfies `predicate`.
+    pub fn has_chunk_at(&self, path: &str, predicate: impl Fn(ChunkId) -> bool) -> bool {
+        let found = Path::parse(path).and_then(|path| self.locate(&permission::as_root(), &path));
         let Ok(Located { names, id, node, .. }) = found else { return false };
         node.file()
-            .is_some_and(|file| names.extents.from(id, file, 0).any(|(.., extent)| is_it(extent.chunk)))
+            .is_some_and(|file| names.extents.from(id, file, 0).any(|(.., extent)| predicate(extent.chunk)))
     }
 
-    /// Whether any chunk of a file satisfies `is_it`.
-    pub fn has_chunk(&self, id: FileId, is_it: impl Fn(ChunkId) -> bool) -> bool {
+    /// Whether any chunk of a file satisfies `predicate`.
+    pub fn has_chunk(&self, id: FileId, predicate: impl Fn(ChunkId) -> bool) -> bool {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return false };
-        self.namespace.extents.from(id, file, 0).any(|(_, _, extent)| is_it(extent.chunk))
+        self.namespace.extents.from(id, file, 0).any(|(_, _, extent)| predicate(extent.chunk))
     }
 
     /// Returns the first file or directory with an id of at least `id`.

@@ -50,25 +50,25 @@ impl Catalog {
     ) -> Attributes {
         let Some(mode) = CreationMode::decode(mode).filter(|_| self.supports_quotas_and_acls()) else {
             let attributes = self.attributes(identity, mode);
-            return self.inherited(parent, attributes, kind == NodeKind::Directory);
+            return self.with_inherited_group(parent, attributes, kind == NodeKind::Directory);
         };
-        let own = self.attributes(identity, mode.masked);
-        let above = self.namespace.known(parent);
+        let creator_attributes = self.attributes(identity, mode.masked);
+        let parent_node = self.namespace.existing_node(parent);
         // The extended entries are inherited unchanged, so they need not be read.
-        let default = above.acls.default.map(|(bits, _)| Acl::new(bits, None));
-        let group = self.namespace.names.text(above.group);
-        let parent = Parent { mode: above.mode, group, default: default.as_ref() };
+        let default = parent_node.acls.default.map(|(bits, _)| Acl::new(bits, None));
+        let group = self.namespace.names.text(parent_node.group);
+        let parent = Parent { mode: parent_node.mode, group, default: default.as_ref() };
         let new = inherit(parent, identity, NewNode { kind, mode: mode.unmasked, umask: mode.umask() });
-        let inherited = above.acls.default.filter(|_| kind != NodeKind::Symlink);
+        let inherited = parent_node.acls.default.filter(|_| kind != NodeKind::Symlink);
         let acls = AclNumbers {
             access: inherited.map(|(_, number)| number).unwrap_or_default(),
             default: inherited.filter(|_| new.default.is_some()),
         };
         Attributes {
-            group: if new.group == group { above.group } else { own.group },
+            group: if new.group == group { parent_node.group } else { creator_attributes.group },
             mode: new.mode,
             acls,
-            ..own
+            ..creator_attributes
         }
     }
 }

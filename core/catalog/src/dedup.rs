@@ -32,7 +32,7 @@ pub type Outcome = Result<MasterReply, MasterError>;
 pub fn write(request: RequestId, mut result: Outcome) -> Box<[u8]> {
     if let Ok(MasterReply::Changed(changed)) = &mut result {
         // The listing of a delegated tree is too large to store.
-        changed.loan.iter_mut().for_each(|loan| loan.below.clear());
+        changed.loan.iter_mut().for_each(|delegation| delegation.below.clear());
     }
     encode_reply(request, &result).into()
 }
@@ -76,18 +76,18 @@ impl Dedup {
     }
 
     /// Sets the maximum number of clients, evicting any excess.
-    pub(super) fn keep(&mut self, max: u32) {
+    pub(super) fn set_max_clients(&mut self, max: u32) {
         self.max = max;
         self.evict_idle_clients();
     }
 
     fn evict_idle_clients(&mut self) {
         while self.clients.len() > self.max as usize
-            && let Some((_, quiet)) = self.by_use.pop_first()
+            && let Some((_, idle_client)) = self.by_use.pop_first()
         {
             cairn_core_types::reached!("requests.client_forgotten");
-            if let (Some(window), Some(evicted)) = (self.clients.remove(&quiet), &mut self.evicted) {
-                evicted.insert(quiet, window.outcomes.into_keys().fold(window.floor, Ord::max));
+            if let (Some(window), Some(evicted)) = (self.clients.remove(&idle_client), &mut self.evicted) {
+                evicted.insert(idle_client, window.outcomes.into_keys().fold(window.floor, Ord::max));
             }
         }
     }
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(dedup.outcome_of(ClientId(1), RequestId(1)), None);
         assert_eq!(dedup.outcome_of(ClientId(0), RequestId(1)), Some(reply(0)));
         assert_eq!(dedup.by_use.len(), 20);
-        dedup.keep(2);
+        dedup.set_max_clients(2);
         assert_eq!(
             dedup.clients.keys().copied().collect::<alloc::vec::Vec<_>>(),
             [ClientId(0), ClientId(9_999)]

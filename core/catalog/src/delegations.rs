@@ -182,12 +182,12 @@ impl Catalog {
     pub fn has_class_of_holder(&self, holder: FileId, request: &DelegatedChange) -> bool {
         let directory = match request {
             _ if !self.has_classes() => None,
-            DelegatedChange::Borrow { path, .. } => self.start_of(path).map(|(parent, _)| parent),
+            DelegatedChange::Borrow { path, .. } => self.split_relative(path).map(|(parent, _)| parent),
             DelegatedChange::BorrowTree { directory, .. } => Some(*directory),
             _ => None,
         };
         directory.is_none_or(|directory| {
-            let held = self.delegations.delegated.iter().find(|(_, its)| **its == holder);
+            let held = self.delegations.delegated.iter().find(|(_, other_holder)| **other_holder == holder);
             held.is_none_or(|(held, _)| self.pack_key(*held) == self.pack_key(directory))
         })
     }
@@ -211,7 +211,7 @@ impl Catalog {
 
     pub(super) fn prepare_steps<'a>(&self, plan: Steps<'a>) -> Result<Plan<'a>, MasterError> {
         if let [Step { change: borrow @ DelegatedChange::Borrow { path, .. }, .. }] = plan.steps {
-            if self.start_of(path).is_none() || !path.ends_with('/') {
+            if self.split_relative(path).is_none() || !path.ends_with('/') {
                 return Err(MasterError::InvalidArgument(
                     "this step can only delegate a new directory".into(),
                 ));
@@ -238,8 +238,8 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> MasterReply {
         if let [Step { change: borrow @ DelegatedChange::Borrow { host, .. }, .. }] = plan.steps {
-            let made = plan.change(borrow).and_then(|change| self.carry_out(&change, at, events));
-            return match made.expect("the plan has validated the directory's creation") {
+            let reply = plan.change(borrow).and_then(|change| self.execute(&change, at, events));
+            return match reply.expect("the plan has validated the directory's creation") {
                 MasterReply::Status(status)
                     if self.may_hold(plan) && self.may_delegate_under_rules(plan, status.node, &[]) =>
                 {
@@ -247,7 +247,7 @@ impl Catalog {
                     self.delegate(plan, holder, status, at)
                 }
                 // The directory stays as an ordinary, undelegated one.
-                made => made,
+                reply => reply,
             };
         }
         if let [Step { change: DelegatedChange::BorrowTree { directory, host }, .. }] = plan.steps {
@@ -257,14 +257,14 @@ impl Catalog {
             return self.delegate(plan, holder, status, at);
         }
         let done = self.delegations.holders.get(&plan.holder).map_or(0, |holder| holder.done);
-        let mut new = plan.steps.iter().skip((done - plan.first).min(MAX_STEPS as u64) as usize);
-        let refusal = new.try_for_each(|step| self.take_step(plan, step, at, events)).err();
+        let mut unapplied = plan.steps.iter().skip((done - plan.first).min(MAX_STEPS as u64) as usize);
+        let refusal = unapplied.try_for_each(|step| self.apply_step(plan, step, at, events)).err();
         let used: u64 = plan.steps.iter().map(|step| step.change.numbers()).sum();
         let recall = !self.refill_allowance(plan.holder);
         MasterReply::Changed(Box::new(Changed {
             refusal,
             recall,
-            ..self.progress(plan.holder, used * 4, at)
+            ..self.top_up_ids(plan.holder, used * 4, at)
         }))
     }
 
@@ -291,7 +291,7 @@ impl Catalog {
     fn delegate(&mut self, plan: Steps<'_>, holder: FileId, status: FileStatus, at: UnixMs) -> MasterReply {
         self.delegations.delegated.insert(status.node, holder);
         let path = self.path_of(status.node).unwrap_or_default();
-        let node = self.namespace.known(status.node);
+        let node = self.namespace.existing_node(status.node);
         let delegation = Delegation {
             holder,
             group: permission::primary_group(plan.identity).into(),
@@ -300,14 +300,14 @@ impl Catalog {
             user: plan.identity.user.clone(),
             parent: node.parent,
             name: String::from(&*node.name),
-            below: self.tree(plan.identity, status.node).unwrap_or_default(),
+            below: self.list_delegable_tree(plan.identity, status.node).unwrap_or_default(),
             status,
         };
-        MasterReply::Changed(Box::new(Changed { loan: Some(delegation), ..self.progress(holder, 0, at) }))
+        MasterReply::Changed(Box::new(Changed { loan: Some(delegation), ..self.top_up_ids(holder, 0, at) }))
     }
 
     /// Returns a holder's progress, after topping up its reserved ids to at least `wanted`.
-    fn progress(&mut self, holder: FileId, wanted: u64, clock: UnixMs) -> Changed {
+    fn top_up_ids(&mut self, holder: FileId, wanted: u64, clock: UnixMs) -> Changed {
         let Some(holder) = self.delegations.holders.get_mut(&holder) else { return Changed::default() };
         let wanted = wanted.clamp(MIN_RESERVED_IDS, 4 * MAX_STEPS as u64);
         // A step needs consecutive ids, so only the last range counts.
@@ -318,7 +318,7 @@ impl Catalog {
         Changed { done: holder.done, numbers: holder.numbers.clone(), clock, ..Changed::default() }
     }
 
-    fn take_step(
+    fn apply_step(
         &mut self,
         plan: Steps<'_>,
         step: &Step,
@@ -326,17 +326,18 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> Result<(), MasterError> {
         let (from, to) = (step.number.0, step.number.0.saturating_add(step.change.numbers()));
-        let has_them = |holder: &Holder| holder.numbers.iter().any(|own| own.from <= from && to <= own.to);
-        if from < to && !self.delegations.holders.get(&plan.holder).is_some_and(has_them) {
+        let has_reserved_ids =
+            |holder: &Holder| holder.numbers.iter().any(|range| range.from <= from && to <= range.to);
+        if from < to && !self.delegations.holders.get(&plan.holder).is_some_and(has_reserved_ids) {
             return Err(MasterError::InvalidArgument(format!("id {from} is not reserved for this holder")));
         }
         if !self.is_delegated_to(plan.holder, &step.change) {
             // The catalog stores rejections, so the released text must not change.
-            let why = match self.is_revoked(plan.holder) {
+            let message = match self.is_revoked(plan.holder) {
                 true => "another client changed the directory after the master revoked its delegation",
                 false => "this change is outside the holder's delegations",
             };
-            return Err(MasterError::InvalidArgument(why.into()));
+            return Err(MasterError::InvalidArgument(message.into()));
         }
         let at = if step.at.0.abs_diff(at.0) <= SKEW_MS { step.at } else { at };
         let mut change = plan.change(&step.change)?;
@@ -347,18 +348,18 @@ impl Catalog {
         }
         self.namespace.clock.client =
             step.precise.map(|times| times.at).filter(|time| is_plausible(*time, at));
-        let next = self.namespace.number_from(step.number);
+        let next = self.namespace.replace_next_id(step.number);
         self.quotas.is_waived = self.allowances.spend(plan.holder, &step.change);
-        let done = self.carry_out(&change, at, events);
+        let result = self.execute(&change, at, events);
         self.quotas.is_waived = false;
-        let reached = self.namespace.number_from(next).0;
-        let Some(holder) = self.delegations.holders.get_mut(&plan.holder) else { return done.map(drop) };
-        if reached > from {
+        let next_unused = self.namespace.replace_next_id(next).0;
+        let Some(holder) = self.delegations.holders.get_mut(&plan.holder) else { return result.map(drop) };
+        if next_unused > from {
             // This also applies to a rejected step, which may have used some ids before it failed.
-            holder.numbers.retain(|own| own.to > reached);
-            holder.numbers.iter_mut().for_each(|own| own.from = own.from.max(reached));
+            holder.numbers.retain(|range| range.to > next_unused);
+            holder.numbers.iter_mut().for_each(|range| range.from = range.from.max(next_unused));
         }
-        if let MasterReply::Edited { edits } = done?
+        if let MasterReply::Edited { edits } = result?
             && let Some(Edited::Refused(error)) =
                 edits.into_iter().find(|edit| matches!(edit, Edited::Refused(_)))
         {
@@ -372,14 +373,16 @@ impl Catalog {
     /// those directories.
     fn is_delegated_to(&self, holder: FileId, step: &DelegatedChange) -> bool {
         let is_own = |id: FileId| {
-            self.holder_above(id).map_or_else(|| self.may_replay_at(holder, id), |its| its == holder)
+            self.holder_above(id)
+                .map_or_else(|| self.may_replay_at(holder, id), |other_holder| other_holder == holder)
         };
         let may_remove = |path: &str| {
             self.node_at(path).is_none_or(|id| {
                 !self.delegations.delegated.contains_key(&id) && !self.revoked.protects(holder, id)
             })
         };
-        let is_inside = |path: &str| self.start_of(path).is_some_and(|(directory, _)| is_own(directory));
+        let is_inside =
+            |path: &str| self.split_relative(path).is_some_and(|(directory, _)| is_own(directory));
         let is_file = |path: &str| {
             self.node_at(path)
                 .and_then(|id| self.namespace.node(id))

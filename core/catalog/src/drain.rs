@@ -22,7 +22,7 @@ impl Catalog {
     /// Counts the open chunks that have a replica on `server`.
     pub fn open_on(&self, server: ServerId) -> u64 {
         let is_member = |open: &OpenChunk| open.members.iter().any(|member| member.server == server);
-        let grants = self.chunks.open().filter_map(|chunk| self.chunks.granted(chunk));
+        let grants = self.chunks.open().filter_map(|chunk| self.chunks.grant_of(chunk));
         grants.filter(|open| is_member(open)).count() as u64
     }
 
@@ -49,8 +49,9 @@ impl Catalog {
     /// and once the operator has been told that the server is no longer needed, no new chunk may depend on
     /// it.
     pub(super) fn check_grant_not_draining(&self, open: &OpenChunk) -> Result<(), MasterError> {
-        let leaver = open.members.iter().map(|member| member.server).find(|server| self.is_draining(*server));
-        match leaver {
+        let draining_server =
+            open.members.iter().map(|member| member.server).find(|server| self.is_draining(*server));
+        match draining_server {
             Some(server) => {
                 reached!("grants.member_draining");
                 Err(MasterError::Busy(format!("{server} is being drained")))

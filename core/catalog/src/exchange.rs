@@ -2,7 +2,7 @@
 
 use super::apply::Plan;
 use super::changes::Rename;
-use super::names::namespace::Place;
+use super::names::namespace::EntrySlot;
 use super::names::node::Node;
 use super::names::path::Path;
 use super::{Catalog, Event};
@@ -18,13 +18,13 @@ impl Catalog {
         first: &str,
         second: &str,
     ) -> Result<Plan<'a>, MasterError> {
-        self.change_by_path(identity, first, |first| {
-            self.change_by_path(identity, second, |second| {
+        self.with_writable_path(identity, first, |first| {
+            self.with_writable_path(identity, second, |second| {
                 let (first, second) = (Path::parse(first)?, Path::parse(second)?);
                 let (first_id, first_node) = self.removable(identity, &first)?;
                 let (second_id, second_node) = self.removable(identity, &second)?;
                 if self.namespace.file_at(first_id) == self.namespace.file_at(second_id) {
-                    return Ok(Plan::Answered(MasterReply::Done));
+                    return Ok(Plan::Reply(MasterReply::Done));
                 }
                 if first.is_within(&second) || second.is_within(&first) {
                     return Err(MasterError::InvalidArgument(
@@ -35,7 +35,7 @@ impl Catalog {
                 self.check_new_parent(identity, &second_node, first_node.parent, second.text())?;
                 let rename = |node: FileId, other: &Node| Rename {
                     node,
-                    to: Place::vacant(other.parent, other.name.clone()),
+                    to: EntrySlot::vacant(other.parent, other.name.clone()),
                     replaced: None,
                 };
                 Ok(Plan::Exchange([rename(first_id, &second_node), rename(second_id, &first_node)]))

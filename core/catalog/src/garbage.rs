@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Catalog;
-use super::files::chunks::Parts;
+use super::files::chunks::PartialChunk;
 use super::read::REMOTE_OPEN_TTL_MS;
 use crate::command::MAX_PURGED;
 use cairn_core_types::id::{FileId, TrashId};
@@ -52,9 +52,9 @@ impl Catalog {
     /// Whether an expired trash entry, an ended pack or a file that a mount has just unlinked still holds data.
     pub fn has_expiring_data(&self, now: UnixMs) -> bool {
         let now = self.trash.time(now);
-        let soon =
+        let expiring =
             self.trash.by_expiry().take_while(|(at, _)| at.0 <= now.0.saturating_add(REMOTE_OPEN_TTL_MS));
-        soon.take(MAX_PURGED).filter_map(|(_, entry)| self.trash.entry(entry)).any(|deleted| {
+        expiring.take(MAX_PURGED).filter_map(|(_, entry)| self.trash.entry(entry)).any(|deleted| {
             let file = self.namespace.node(self.namespace.file_at(deleted.node));
             (deleted.expires <= now || deleted.is_unlinked())
                 && file.is_some_and(|node| node.weight().bytes > 0)
@@ -68,7 +68,7 @@ impl Catalog {
         let file = self.namespace.node(pack).and_then(|node| node.file().cloned());
         let extents = file.map(|file| self.namespace.extents.from(pack, &file, 0)).into_iter().flatten();
         extents.filter_map(move |(_, start, extent)| {
-            let Parts { refs, length, .. } = Parts::of(&self.chunks.chunks, extent.chunk)?;
+            let PartialChunk { refs, length, .. } = PartialChunk::of(&self.chunks.chunks, extent.chunk)?;
             // The pack itself refers to the whole chunk.
             let live = refs.saturating_sub(length);
             Some((edited_end.saturating_sub(start).min(length).saturating_sub(live), length))

@@ -20,7 +20,6 @@ use cairn_core_types::message::{Hold, Identity, MasterReply};
 /// The maximum number of holds of all clients, which bounds the master's memory.
 const MAX_HOLDS: usize = 4 << 20;
 
-/// All holds.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct Holds {
     /// The permission bits that each hold grants, keyed by file and holder.
@@ -48,7 +47,7 @@ impl Catalog {
 
     /// Whether any client holds a file open for writing, or is its exclusive appender.
     pub(super) fn has_writer(&self, file: FileId) -> bool {
-        self.holds.of(file).any(|(_, bits)| bits & WRITE != 0) || self.tails.taken(file).is_some()
+        self.holds.of(file).any(|(_, bits)| bits & WRITE != 0) || self.tails.exclusive_writer(file).is_some()
     }
 
     /// Whether a deleted file is retained only until its last hold ends.
@@ -137,7 +136,7 @@ impl Catalog {
     /// Takes a held file out of the trash entry that is being reclaimed, and makes it an orphan. Returns its former directory.
     pub(super) fn orphan(&mut self, entry: TrashId, file: FileId) -> FileId {
         let Some(deleted) = self.trash.entry(entry).cloned() else { return NOWHERE };
-        let node = self.namespace.known(file);
+        let node = self.namespace.existing_node(file);
         match node.parent {
             NOWHERE => drop(self.trash.remove(entry)),
             _ => self.namespace.detach(file, self.latest),

@@ -10,7 +10,7 @@ use cairn_core_types::levels::GROUPS;
 use cairn_core_types::time::UnixMs;
 
 /// More ids than a log allocates between two backups.
-const SKIPPED: u64 = 1 << 40;
+const MIN_SKIPPED_IDS: u64 = 1 << 40;
 /// More ids than any log allocates in one second.
 const IDS_PER_SECOND: u64 = 1 << 20;
 /// The range of the random distance, in seconds' worth of ids. A log can be accepted hundreds of times before
@@ -19,28 +19,28 @@ const RANDOM_ID_RANGE_SECS: u64 = 1 << 24;
 /// The range of the random distance for epochs, which have 32 bits.
 const RANDOM_EPOCH_RANGE: u32 = 1 << 22;
 /// A clock that shows more seconds than this is treated as wrong, because ids and epochs would soon run out.
-const LATEST: u64 = 1 << 31;
+const MAX_PLAUSIBLE_SECS: u64 = 1 << 31;
 
 /// How far a log skips ahead.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Leap {
+pub(super) enum IdSkip {
     /// A record of an earlier release, which must keep its meaning.
     ByTime { at: UnixMs, level: u32 },
     /// The random value `drawn` separates the logs, whatever the clock shows.
     Drawn { at: UnixMs, drawn: u64 },
 }
 
-impl Leap {
+impl IdSkip {
     /// Returns the id with which the log continues instead of `next`.
     pub(super) fn id(self, next: u64) -> u64 {
         let by_time = |seconds: u64| seconds.saturating_mul(IDS_PER_SECOND);
-        let skipped = next.saturating_add(SKIPPED);
+        let skipped = next.saturating_add(MIN_SKIPPED_IDS);
         match self {
-            Leap::ByTime { at, level } if level >= GROUPS && by_time(at.0 / 1_000) > next => {
+            IdSkip::ByTime { at, level } if level >= GROUPS && by_time(at.0 / 1_000) > next => {
                 by_time(at.0 / 1_000)
             }
-            Leap::ByTime { .. } => skipped,
-            Leap::Drawn { at, drawn } => {
+            IdSkip::ByTime { .. } => skipped,
+            IdSkip::Drawn { at, drawn } => {
                 by_time(seconds(at)).max(skipped).saturating_add(by_time(drawn % RANDOM_ID_RANGE_SECS))
             }
         }
@@ -50,11 +50,11 @@ impl Leap {
     pub(super) fn epoch(self, epoch: u32) -> u32 {
         let skipped = epoch.saturating_add(1 << 16);
         match self {
-            Leap::ByTime { at, level } if level >= GROUPS => {
+            IdSkip::ByTime { at, level } if level >= GROUPS => {
                 skipped.max(u32::try_from(at.0 / 1_000).unwrap_or(0))
             }
-            Leap::ByTime { .. } => skipped,
-            Leap::Drawn { at, drawn } => {
+            IdSkip::ByTime { .. } => skipped,
+            IdSkip::Drawn { at, drawn } => {
                 skipped.max(seconds(at) as u32).saturating_add((drawn >> 32) as u32 % RANDOM_EPOCH_RANGE)
             }
         }
@@ -63,13 +63,13 @@ impl Leap {
 
 /// Returns a `drawn` value that makes a log whose next id is `next` skip past `last`, an id of another log
 /// from the same backup.
-pub(super) fn behind(next: u64, last: u64, random: u64) -> u64 {
-    let few = random & 0xffff;
+pub(super) fn draw_past(next: u64, last: u64, random: u64) -> u64 {
+    let jitter = random & 0xffff;
     let max = RANDOM_ID_RANGE_SECS - 1;
     let min = (last.saturating_sub(next) / IDS_PER_SECOND + 1).min(max);
-    (random >> 32 << 32) | (min + few).min(max)
+    (random >> 32 << 32) | (min + jitter).min(max)
 }
 
 fn seconds(at: UnixMs) -> u64 {
-    Some(at.0 / 1_000).filter(|seconds| *seconds < LATEST).unwrap_or(0)
+    Some(at.0 / 1_000).filter(|seconds| *seconds < MAX_PLAUSIBLE_SECS).unwrap_or(0)
 }

@@ -21,9 +21,9 @@ use super::locks::Locks;
 use super::masters::Masters;
 use super::names::namespace::Namespace;
 use super::names::trash::Trash;
-use super::principals::Members;
+use super::principals::Principals;
 use super::quotas::Quotas;
-use super::servers::Places;
+use super::servers::ServerLocations;
 use super::snapshots::{Generations, Ledger, Snapshots};
 use super::{Catalog, EarlyDeletions, Rules};
 use crate::tree::Tree;
@@ -40,7 +40,7 @@ use cairn_core_types::time::UnixMs;
 /// - 4: the principals. Written only if there are any.
 /// - 5: packs and content ids. Written from feature level 4, which earlier releases cannot read either.
 /// - 6: locks, classes, snapshots and hard links. Written from level 5.
-/// - 7: [`Latest`] and a tree of the files' original storage options. Written from level 6.
+/// - 7: [`Version7Fields`] and a tree of the files' original storage options. Written from level 6.
 /// - 8: chunk ages, stripes with their tree, and delegations. Written only if `cold` was ever set or a
 ///   delegation exists.
 /// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
@@ -48,20 +48,27 @@ use cairn_core_types::time::UnixMs;
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
-type Rest<H> = (H, Namespace, ChunkTable, Uploads, Trash, Tails, Dedup, BTreeSet<ServerId>, History, Places);
+type Tables<H> =
+    (H, Namespace, ChunkTable, Uploads, Trash, Tails, Dedup, BTreeSet<ServerId>, History, ServerLocations);
 
 /// The fields of version 6 that follow the locks.
-type Later = (Classes, u64, Snapshots, SnapshotOnly);
+type Version6Fields = (Classes, u64, Snapshots, SnapshotOnly);
 
 /// The fields added in version 7: the snapshot ledger, whether all storage is memory, and whether tokens have
 /// byte ranges.
-type Latest = (Ledger, bool, bool);
+type Version7Fields = (Ledger, bool, bool);
 
 /// The fields added in version 8, except the delegations.
-type Cold = (Ages, Stripes);
+type Version8Fields = (Ages, Stripes);
 
 /// All of version 8 except the trees.
-type Version8 = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest, Cold, Delegations);
+type Version8 = (
+    Tables<(Head, u64, Masters, Principals)>,
+    (Packs, u64, Locks, Version6Fields),
+    Version7Fields,
+    Version8Fields,
+    Delegations,
+);
 
 /// The recount cursors of the live state and of each snapshot, the quotas, and the allowances of delegations.
 type Limits = (FileId, Vec<FileId>, Quotas, Allowances);
@@ -95,22 +102,23 @@ impl Catalog {
         );
         let mut rest = match self.has_members() {
             _ if self.supports_mounts() => {
-                let later = (&self.classes, self.chunks.scratch, &self.snapshots, &self.chunks.kept);
-                let changed = (&self.packs, self.chunks.dead_bytes, &self.locks, later);
-                codec::encode(&(head, term, masters, &self.members, others, changed))
+                let version6_fields =
+                    (&self.classes, self.chunks.scratch, &self.snapshots, &self.chunks.snapshot_only);
+                let pack_fields = (&self.packs, self.chunks.dead_bytes, &self.locks, version6_fields);
+                codec::encode(&(head, term, masters, &self.members, others, pack_fields))
             }
             _ if self.supports_packs() => {
-                let changed = (&self.packs, self.chunks.dead_bytes);
-                codec::encode(&(head, term, masters, &self.members, others, changed))
+                let pack_fields = (&self.packs, self.chunks.dead_bytes);
+                codec::encode(&(head, term, masters, &self.members, others, pack_fields))
             }
             true => codec::encode(&(head, term, masters, &self.members, others)),
             false => codec::encode(&(head, term, masters, others)),
         };
         if self.image_version() >= 7 {
-            rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.windows)));
+            rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.range_tokens)));
         }
         if self.image_version() >= 8 {
-            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.groups, &self.delegations)));
+            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.stripes, &self.delegations)));
         }
         if self.image_version() >= 9 {
             rest.extend(codec::encode(&(&self.snapshots.generations, &self.revoked, &self.holds)));
@@ -125,19 +133,19 @@ impl Catalog {
         if self.image_version() >= 10 {
             rest.extend(codec::encode(&(&self.unconfirmed, &self.dedup.evicted, self.early_deletions)));
         }
-        let Namespace { nodes, entries, extents, notes, contents, links, .. } = &self.namespace;
+        let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
-        let (stored, groups) = (&self.classes.stored, &self.chunks.groups.rows);
+        let (stored, stripes) = (&self.classes.stored, &self.chunks.stripes.rows);
         let trees = [
             nodes,
             entries,
             &extents.rows,
             &self.chunks.chunks,
-            notes,
+            metadata,
             contents,
             links,
             stored,
-            groups,
+            stripes,
             floors,
             &self.namespace.acls.0,
         ];
@@ -199,11 +207,11 @@ impl Catalog {
             trees.insert(trees.len().min(TREES - 1), Tree::default());
         }
         let of_snapshots = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
-        let [nodes, entries, extents, table, notes, contents, links, stored, groups, floors, acls] =
+        let [nodes, entries, extents, table, metadata, contents, links, stored, stripes, floors, acls] =
             <[_; TREES]>::try_from(trees).ok()?;
-        let mut changed = (Packs::new(), 0, Locks::default(), Later::default());
-        let mut latest_part = Latest::default();
-        let (mut cold, mut delegations, mut revoked) = <(Cold, Delegations, Revoked)>::default();
+        let mut pack_fields = (Packs::new(), 0, Locks::default(), Version6Fields::default());
+        let mut version7_fields = Version7Fields::default();
+        let (mut cold, mut delegations, mut revoked) = <(Version8Fields, Delegations, Revoked)>::default();
         let (mut generations, mut holds) = <(Generations, Holds)>::default();
         let mut limits = Limits::default();
         let (mut unconfirmed, mut evicted) = (UnconfirmedReleases::default(), None);
@@ -211,41 +219,47 @@ impl Catalog {
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
-                    codec::decode::<Rest<Head>, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                ((head, 0, Masters::new(), Members::default()), a, b, c, d, e, f, g, h, i)
+                    codec::decode::<Tables<Head>, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                ((head, 0, Masters::new(), Principals::default()), a, b, c, d, e, f, g, h, i)
             }
             2 => {
                 let ((head, term), a, b, c, d, e, f, g, h, i) =
-                    codec::decode::<Rest<(Head, u64)>, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                ((head, term, Masters::new(), Members::default()), a, b, c, d, e, f, g, h, i)
+                    codec::decode::<Tables<(Head, u64)>, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                ((head, term, Masters::new(), Principals::default()), a, b, c, d, e, f, g, h, i)
             }
             3 => {
                 let ((head, term, masters), a, b, c, d, e, f, g, h, i) =
-                    codec::decode::<Rest<(Head, u64, Masters)>, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                ((head, term, masters, Members::default()), a, b, c, d, e, f, g, h, i)
+                    codec::decode::<Tables<(Head, u64, Masters)>, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                ((head, term, masters, Principals::default()), a, b, c, d, e, f, g, h, i)
             }
-            4 => codec::decode::<Rest<(Head, u64, Masters, Members)>, MAX_DECODED_BYTES>(&image.rest).ok()?,
+            4 => codec::decode::<Tables<(Head, u64, Masters, Principals)>, MAX_DECODED_BYTES>(&image.rest)
+                .ok()?,
             5 => {
-                type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64));
+                type All = (Tables<(Head, u64, Masters, Principals)>, (Packs, u64));
                 let (rest, of_packs) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                (changed.0, changed.1) = of_packs;
+                (pack_fields.0, pack_fields.1) = of_packs;
                 rest
             }
             6 => {
-                type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later));
+                type All = (Tables<(Head, u64, Masters, Principals)>, (Packs, u64, Locks, Version6Fields));
                 let (rest, of_packs) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                changed = of_packs;
+                pack_fields = of_packs;
                 rest
             }
             7 => {
-                type All = (Rest<(Head, u64, Masters, Members)>, (Packs, u64, Locks, Later), Latest);
+                type All = (
+                    Tables<(Head, u64, Masters, Principals)>,
+                    (Packs, u64, Locks, Version6Fields),
+                    Version7Fields,
+                );
                 let rest;
-                (rest, changed, latest_part) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                (rest, pack_fields, version7_fields) =
+                    codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 rest
             }
             8 => {
                 let rest;
-                (rest, changed, latest_part, cold, delegations) =
+                (rest, pack_fields, version7_fields, cold, delegations) =
                     codec::decode::<Version8, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 rest
             }
@@ -258,7 +272,13 @@ impl Catalog {
                         codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 }
                 let rest;
-                ((rest, changed, latest_part, cold, delegations), generations, revoked, holds, limits) = base;
+                (
+                    (rest, pack_fields, version7_fields, cold, delegations),
+                    generations,
+                    revoked,
+                    holds,
+                    limits,
+                ) = base;
                 rest
             }
         };
@@ -277,20 +297,21 @@ impl Catalog {
         dedup.evicted = evicted;
         trash.index_retained();
         (namespace.nodes, namespace.entries, namespace.extents.rows) = (nodes, entries, extents);
-        (chunks.chunks, namespace.notes, namespace.contents) = (table, notes, contents);
+        (chunks.chunks, namespace.metadata, namespace.contents) = (table, metadata, contents);
         namespace.links = links;
-        let (packs, locks, memory_only, windows);
+        let (packs, locks, memory_only, range_tokens);
         let (mut classes, mut snapshots);
-        (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.kept)) = changed;
-        (classes.stored, (snapshots.ledger, memory_only, windows)) = (stored, latest_part);
-        (classes.ages, chunks.groups) = cold;
-        chunks.groups.rows = groups;
+        (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.snapshot_only)) =
+            pack_fields;
+        (classes.stored, (snapshots.ledger, memory_only, range_tokens)) = (stored, version7_fields);
+        (classes.ages, chunks.stripes) = cold;
+        chunks.stripes.rows = stripes;
         (classes.floors.0, snapshots.generations) = (floors, generations);
         let (cursor, cursors, quotas, allowances) = limits;
         (namespace.lengths.cursor, namespace.acls.0) = (cursor, acls);
         snapshots.take_trees(of_snapshots, cursors, &namespace)?;
         let ((cluster, epoch, applied, latest, rules), term, masters, members) = head;
-        chunks.kept.now = applied;
+        chunks.snapshot_only.now = applied;
         (rules.level <= levels::LATEST).then_some(Catalog {
             cluster,
             epoch,
@@ -321,7 +342,7 @@ impl Catalog {
             classes,
             snapshots,
             memory_only,
-            windows,
+            range_tokens,
             newly_accepted: false,
             last_client_change: latest,
         })

@@ -77,8 +77,8 @@ use self::locks::Locks;
 use self::masters::Masters;
 use self::names::namespace::Namespace;
 use self::names::trash::Trash;
-use self::principals::Members;
-use self::servers::Places;
+use self::principals::Principals;
+use self::servers::ServerLocations;
 use self::snapshots::Snapshots;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ClientId, ClusterId, FileId, RequestId, ServerId, UploadId};
@@ -122,7 +122,6 @@ pub enum Event {
     PermissionsChanged(FileId),
     /// The class or replication target of these chunks has changed.
     TargetsChanged(Vec<ChunkId>),
-    /// A stripe has ended.
     StripeEnded(ChunkId),
     /// A server's drain has started (`true`) or was cancelled (`false`).
     Drain(ServerId, bool),
@@ -141,7 +140,6 @@ pub struct Counts {
     pub trash: u64,
     /// Chunks in the table.
     pub chunks: u64,
-    /// Chunks that are open.
     pub open_chunks: u64,
     /// Sealed chunks of class `scratch`.
     pub scratch_chunks: u64,
@@ -203,9 +201,9 @@ pub struct Catalog {
     history: History,
     unconfirmed: files::strays::UnconfirmedReleases,
     early_deletions: EarlyDeletions,
-    places: Places,
+    places: ServerLocations,
     masters: Masters,
-    members: Members,
+    members: Principals,
     packs: Packs,
     locks: Locks,
     holds: holds::Holds,
@@ -214,7 +212,7 @@ pub struct Catalog {
     allowances: delegations::Allowances,
     quotas: quotas::Quotas,
     /// See [`Change::Windows`](crate::command::Change::Windows).
-    windows: bool,
+    range_tokens: bool,
     classes: Classes,
     snapshots: Snapshots,
     /// All chunkservers store data only in memory.
@@ -302,7 +300,8 @@ impl Catalog {
             self.trash.bytes() - self.retained_bytes(),
             self.chunks.upload_bytes(),
         );
-        let dead = self.chunks.dead_bytes.saturating_sub(self.chunks.kept.in_parts) + self.retained_bytes();
+        let dead =
+            self.chunks.dead_bytes.saturating_sub(self.chunks.snapshot_only.in_parts) + self.retained_bytes();
         Space {
             files,
             trash,
@@ -341,8 +340,8 @@ impl Catalog {
         if !self.snapshots.is_empty() {
             self.snapshots.hash(&mut hasher);
         }
-        if self.memory_only || self.windows {
-            (self.memory_only, self.windows).hash(&mut hasher);
+        if self.memory_only || self.range_tokens {
+            (self.memory_only, self.range_tokens).hash(&mut hasher);
         }
         if self.rules.level >= cairn_core_types::levels::DURABILITY {
             (&self.unconfirmed, self.early_deletions).hash(&mut hasher);

@@ -28,17 +28,16 @@ impl Locks {
         self.0.get(&file).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns a lock that conflicts with `wanted`.
     fn conflict(&self, file: FileId, holder: FileId, wanted: &Lock) -> Option<Lock> {
         if wanted.kind == LockKind::Free {
             return None;
         }
-        let others = |(by, lock): &&(FileId, Lock)| {
-            (*by, lock.owner) != (holder, wanted.owner)
+        let conflicts = |(lock_holder, lock): &&(FileId, Lock)| {
+            (*lock_holder, lock.owner) != (holder, wanted.owner)
                 && lock.place.overlaps(&wanted.place)
                 && (lock.kind == LockKind::Exclusive || wanted.kind == LockKind::Exclusive)
         };
-        self.of(file).iter().find(others).map(|(_, lock)| lock.clone())
+        self.of(file).iter().find(conflicts).map(|(_, lock)| lock.clone())
     }
 
     pub(super) fn is_locked(&self, file: FileId) -> bool {
@@ -46,7 +45,7 @@ impl Locks {
     }
 
     pub(super) fn has_holder(&self, holder: FileId) -> bool {
-        self.0.values().flatten().any(|(by, _)| *by == holder)
+        self.0.values().flatten().any(|(lock_holder, _)| *lock_holder == holder)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -56,10 +55,10 @@ impl Locks {
     /// Sets `new`, replacing its owner's locks in that range.
     fn set(&mut self, file: FileId, holder: FileId, new: Lock) {
         let mut locks = Vec::new();
-        for (by, lock) in self.of(file) {
-            let is_own = (*by, lock.owner) == (holder, new.owner) && lock.place.overlaps(&new.place);
+        for (lock_holder, lock) in self.of(file) {
+            let is_own = (*lock_holder, lock.owner) == (holder, new.owner) && lock.place.overlaps(&new.place);
             let rest = if is_own { lock.place.without(&new.place) } else { Vec::from([lock.place]) };
-            locks.extend(rest.into_iter().map(|place| (*by, Lock { place, ..lock.clone() })));
+            locks.extend(rest.into_iter().map(|place| (*lock_holder, Lock { place, ..lock.clone() })));
         }
         if new.kind != LockKind::Free {
             locks.push((holder, new));
@@ -73,7 +72,7 @@ impl Locks {
     /// Releases all locks of a holder.
     pub(super) fn end(&mut self, holder: FileId) {
         self.0.retain(|_, locks| {
-            locks.retain(|(by, _)| *by != holder);
+            locks.retain(|(lock_holder, _)| *lock_holder != holder);
             !locks.is_empty()
         });
     }
@@ -104,8 +103,9 @@ impl Catalog {
         }
         if lock.kind != LockKind::Free {
             // Databases also lock files that they only read, including files in a snapshot.
-            let is_past = self.rules.level >= levels::JOINED && self.snapshot_node(identity, file)?.is_some();
-            if !is_past && self.check_ancestors(identity, file)? && !self.is_unlinked(file) {
+            let is_in_snapshot =
+                self.rules.level >= levels::JOINED && self.snapshot_node(identity, file)?.is_some();
+            if !is_in_snapshot && self.check_ancestors(identity, file)? && !self.is_unlinked(file) {
                 return Err(MasterError::NotFound(format!("{file}")));
             }
             if self.locks.of(file).len() >= MAX_LOCKS {

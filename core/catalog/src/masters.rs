@@ -99,8 +99,8 @@ impl Catalog {
 
     /// Checks that a voter remains after `master` is removed.
     pub(super) fn check_voter_remains(&self, master: u64) -> Result<(), MasterError> {
-        let votes = |(id, seat): (&u64, &Seat)| *id != master && seat.role == Role::Votes;
-        if self.masters.iter().any(votes) {
+        let is_other_voter = |(id, seat): (&u64, &Seat)| *id != master && seat.role == Role::Votes;
+        if self.masters.iter().any(is_other_voter) {
             return Ok(());
         }
         Err(MasterError::InvalidArgument("no other master is a voter: add one first".into()))

@@ -10,7 +10,7 @@ use super::apply::Plan;
 use super::changes::{Discard, NewAttributes, Rename, RenameArgs, Retention};
 use super::files::file::File;
 use super::files::uploads::check_options;
-use super::names::namespace::{MAX_UNCOUNTED_LINKS, Place};
+use super::names::namespace::{EntrySlot, MAX_UNCOUNTED_LINKS};
 use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ, WRITE};
@@ -27,13 +27,13 @@ use cairn_core_types::time::NOW;
 use cairn_core_types::time::UnixMs;
 
 /// The maximum number of hard links to one file.
-const MAX_NAMES: usize = 65_000;
+const MAX_HARD_LINKS: usize = 65_000;
 const SETUID_BIT: u16 = 0o4000;
 const SETGID_BIT: u16 = 0o2000;
 /// The set-group-ID bit together with the group's execute bit, without which it has no such effect.
 const RUNS_AS_GROUP: u16 = 0o2010;
 /// The trash id that is returned when a move replaces nothing.
-pub(super) const NO_ENTRY: TrashId = TrashId(0);
+pub(super) const NO_TRASH_ENTRY: TrashId = TrashId(0);
 
 pub(super) struct MakeNodeArgs<'a> {
     pub(super) path: &'a str,
@@ -46,7 +46,7 @@ pub(super) struct MakeNodeArgs<'a> {
 /// An empty node to create.
 pub(super) struct MakeNode<'a> {
     identity: &'a Identity,
-    pub(super) to: Place,
+    pub(super) to: EntrySlot,
     path: &'a str,
     mode: u16,
     kind: Kind,
@@ -56,7 +56,7 @@ pub(super) struct MakeNode<'a> {
 pub(super) struct Link<'a> {
     identity: &'a Identity,
     pub(super) file: FileId,
-    pub(super) to: Place,
+    pub(super) to: EntrySlot,
     path: &'a str,
 }
 
@@ -75,9 +75,9 @@ impl Catalog {
         self.check_creation_mode(mode)?;
         check_options(options)?;
         self.check_device_creation(identity, kind, target, path)?;
-        let is_numbered = self.start_of(path).is_some();
+        let is_numbered = self.split_relative(path).is_some();
         let directory = if is_numbered && kind == FileKind::Regular { path.strip_suffix('/') } else { None };
-        self.change_by_path(identity, directory.unwrap_or(path), |from_root| {
+        self.with_writable_path(identity, directory.unwrap_or(path), |from_root| {
             let kind = match kind {
                 _ if directory.is_some() => Kind::Directory(Directory::default()),
                 // The master that proposed the record could not resolve the location's class.
@@ -90,20 +90,20 @@ impl Catalog {
                 }
                 kind => Kind::Special(kind, Arc::from(target)),
             };
-            let to = self.free_place(identity, from_root)?;
+            let to = self.free_slot(identity, from_root)?;
             Ok(Plan::MakeNode(MakeNode { identity, to, path, mode, kind }))
         })
     }
 
     /// Returns the directory entry for `path`, which must be free and writable by `identity`.
-    fn free_place(&self, identity: &Identity, path: &str) -> Result<Place, MasterError> {
+    fn free_slot(&self, identity: &Identity, path: &str) -> Result<EntrySlot, MasterError> {
         let parsed = Path::parse(path)?;
-        let place = self.namespace.place(identity, &parsed)?;
-        if place.existing.is_some() {
+        let slot = self.namespace.slot(identity, &parsed)?;
+        if slot.existing.is_some() {
             return Err(MasterError::AlreadyExists(path.into()));
         }
-        self.namespace.require_writable(identity, &place, &parsed)?;
-        Ok(place)
+        self.namespace.require_writable(identity, &slot, &parsed)?;
+        Ok(slot)
     }
 
     /// Rejects changes that must not be logged: those that some master could not read, and moves that would
@@ -114,8 +114,8 @@ impl Catalog {
                 if self.rules.level < levels::JOINED
                     && edits.iter().any(|edit| matches!(edit, Edit::Stamp { .. })) =>
             {
-                let why = "edits cannot carry timestamps until all masters are upgraded";
-                Err(MasterError::InvalidArgument(why.into()))
+                let message = "edits cannot carry timestamps until all masters are upgraded";
+                Err(MasterError::InvalidArgument(message.into()))
             }
             Change::Edit { edits, .. } => self.check_edit_level(edits),
             Change::Changes { steps, .. } => steps.iter().try_for_each(|step| match &step.change {
@@ -135,15 +135,16 @@ impl Catalog {
                 self.namespace.node(*file).map_or(Ok(()), |node| self.check_link_source(identity, &node, to))
             }
             Change::Move { identity, from, to, replace, undelete_ms, .. }
-                if self.start_of(from).or(self.start_of(to)).is_some() =>
+                if self.split_relative(from).or(self.split_relative(to)).is_some() =>
             {
                 let check = |from: &str, to: &str| {
                     let (identity, from, to) = (identity.clone(), from.into(), to.into());
                     let (replace, undelete_ms) = (*replace, *undelete_ms);
                     self.check_reach(&Change::Rename { identity, from, to, replace, undelete_ms })
                 };
-                let checked =
-                    self.by_path(identity, from, |from| self.by_path(identity, to, |to| check(from, to)));
+                let checked = self.with_absolute_path(identity, from, |from| {
+                    self.with_absolute_path(identity, to, |to| check(from, to))
+                });
                 // All other errors are decided when the record is applied.
                 checked.or_else(|error| match error {
                     MasterError::InvalidArgument(_) => Err(error),
@@ -158,20 +159,21 @@ impl Catalog {
         if self.rules.level < levels::DURABILITY
             && edits.iter().any(|edit| matches!(edit, Edit::Admit { .. }))
         {
-            let why = "edits cannot be admitted as a batch until all masters are upgraded";
-            return Err(MasterError::InvalidArgument(why.into()));
+            let message = "edits cannot be admitted as a batch until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(message.into()));
         }
         if self.rules.level < levels::SAFETY
             && edits.iter().any(|edit| matches!(edit, Edit::StampNs { .. } | Edit::Hole { .. }))
         {
-            let why = "holes cannot be punched, nor precise timestamps set, until all masters are upgraded";
-            return Err(MasterError::InvalidArgument(why.into()));
+            let message =
+                "holes cannot be punched, nor precise timestamps set, until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(message.into()));
         }
         if self.rules.level < levels::SAFETY
             && edits.iter().any(|edit| matches!(edit, Edit::Publish { .. } | Edit::SetAttributes { .. }))
         {
-            let why = "an edit cannot store object metadata or attributes until all masters are upgraded";
-            return Err(MasterError::InvalidArgument(why.into()));
+            let message = "an edit cannot store object metadata or attributes until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(message.into()));
         }
         Ok(())
     }
@@ -184,7 +186,7 @@ impl Catalog {
         };
         let attributes = self.new_attributes(plan.identity, plan.to.parent, plan.mode, kind);
         let id = self.namespace.create(plan.to, attributes, plan.kind, at);
-        let mut status = self.namespace.status(id, &self.namespace.known(id), plan.path);
+        let mut status = self.namespace.status(id, &self.namespace.existing_node(id), plan.path);
         conceal(plan.identity, &mut status);
         MasterReply::Status(status)
     }
@@ -196,7 +198,7 @@ impl Catalog {
         directory: bool,
         retention: Retention,
     ) -> Result<Plan<'a>, MasterError> {
-        self.change_by_path(identity, path, |path| {
+        self.with_writable_path(identity, path, |path| {
             self.unlink_from_root(identity, path, directory, retention)
         })
     }
@@ -225,8 +227,8 @@ impl Catalog {
         identity: &'a Identity,
         args: RenameArgs<'_>,
     ) -> Result<Plan<'a>, MasterError> {
-        self.change_by_path(identity, args.from, |from| {
-            self.change_by_path(identity, args.to, |to| {
+        self.with_writable_path(identity, args.from, |from| {
+            self.with_writable_path(identity, args.to, |to| {
                 self.move_from_root(identity, RenameArgs { from, to, ..args })
             })
         })
@@ -241,35 +243,36 @@ impl Catalog {
         let (from, to) = (Path::parse(from)?, Path::parse(to)?);
         let (node, source) = self.removable(identity, &from)?;
         if to.parts() == from.parts() {
-            return Ok(Plan::Answered(MasterReply::Trashed(NO_ENTRY)));
+            return Ok(Plan::Reply(MasterReply::Trashed(NO_TRASH_ENTRY)));
         }
         if to.is_within(&from) {
             return Err(MasterError::InvalidArgument("a directory can't be moved into itself".into()));
         }
-        let place = self.namespace.place(identity, &to)?;
-        self.namespace.require_writable(identity, &place, &to)?;
-        if place.existing.is_some_and(|there| self.namespace.file_at(there) == self.namespace.file_at(node)) {
+        let slot = self.namespace.slot(identity, &to)?;
+        self.namespace.require_writable(identity, &slot, &to)?;
+        if slot.existing.is_some_and(|target| self.namespace.file_at(target) == self.namespace.file_at(node))
+        {
             // Renaming one hard link over another of the same file leaves both.
-            return Ok(Plan::Answered(MasterReply::Trashed(NO_ENTRY)));
+            return Ok(Plan::Reply(MasterReply::Trashed(NO_TRASH_ENTRY)));
         }
-        self.check_new_parent(identity, &source, place.parent, from.text())?;
-        let there = place.existing.and_then(|id| Some((id, self.namespace.node(id)?)));
-        let Some((existing, there)) = there else {
-            return Ok(Plan::Move(Rename { node, to: place, replaced: None }));
+        self.check_new_parent(identity, &source, slot.parent, from.text())?;
+        let target = slot.existing.and_then(|id| Some((id, self.namespace.node(id)?)));
+        let Some((existing, target)) = target else {
+            return Ok(Plan::Move(Rename { node, to: slot, replaced: None }));
         };
         let path = to.text();
-        match (source.directory(), there.directory()) {
+        match (source.directory(), target.directory()) {
             _ if !replace => return Err(MasterError::AlreadyExists(path.into())),
             (None, Some(_)) => return Err(MasterError::IsADirectory(path.into())),
             (Some(_), None) => return Err(MasterError::NotADirectory(path.into())),
-            (Some(_), Some(there)) if there.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
+            (Some(_), Some(target)) if target.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
             _ => {}
         }
-        self.check_without_snapshots(identity, existing, &there, path)?;
+        self.check_without_snapshots(identity, existing, &target, path)?;
         self.namespace.check_sticky_bit(identity, existing, path)?;
 
         let replaced = Discard { node: existing, path: path.into(), by: identity, retention };
-        Ok(Plan::Move(Rename { node, to: place, replaced: Some(replaced) }))
+        Ok(Plan::Move(Rename { node, to: slot, replaced: Some(replaced) }))
     }
 
     pub(super) fn prepare_link<'a>(
@@ -289,18 +292,18 @@ impl Catalog {
         if node.directory().is_some() {
             return Err(MasterError::denied(to, Denial::DirectoryHardLink));
         }
-        let max = if self.rules.level >= levels::SAFETY { MAX_NAMES } else { MAX_UNCOUNTED_LINKS };
-        if node.link_count.map_or_else(|| self.namespace.names_of(file).count(), |count| count as usize)
+        let max = if self.rules.level >= levels::SAFETY { MAX_HARD_LINKS } else { MAX_UNCOUNTED_LINKS };
+        if node.link_count.map_or_else(|| self.namespace.links_of(file).count(), |count| count as usize)
             >= max
         {
             return Err(MasterError::invalid(Reason::TooManyLinks, format!("{file} has {max}")));
         }
-        let place = self.change_by_path(identity, to, |to| self.free_place(identity, to));
+        let slot = self.with_writable_path(identity, to, |to| self.free_slot(identity, to));
         // As on Linux, an existing name is reported first.
-        if self.rules.level >= levels::SAFETY && !matches!(place, Err(MasterError::AlreadyExists(_))) {
+        if self.rules.level >= levels::SAFETY && !matches!(slot, Err(MasterError::AlreadyExists(_))) {
             self.check_link_source(identity, &node, to)?;
         }
-        Ok(Plan::Link(Link { identity, file, to: place?, path: to }))
+        Ok(Plan::Link(Link { identity, file, to: slot?, path: to }))
     }
 
     /// The rule of Linux with `fs.protected_hardlinks=1`. The error names the new path, because the caller may not be allowed to know the others.
@@ -317,9 +320,9 @@ impl Catalog {
 
     pub(super) fn commit_link(&mut self, link: Link<'_>, at: UnixMs) -> MasterReply {
         let Link { identity, file, to, path } = link;
-        match self.is_unnamed(file, &self.namespace.known(file)) {
+        match self.is_unnamed(file, &self.namespace.existing_node(file)) {
             true => self.name_unnamed(file, to, at),
-            false => self.namespace.add_name(file, to, at),
+            false => self.namespace.add_link(file, to, at),
         }
         MasterReply::Status(self.status_for_reply(identity, file, path))
     }
@@ -338,21 +341,21 @@ impl Catalog {
         let node = self.namespace.node(id).ok_or_else(missing)?;
         // A writer may make the changes that a write implies: setting the time to now, and clearing the
         // set-ID bits, which the kernel does before a write.
-        let is_as_written = self.rules.level >= levels::JOINED
+        let is_implied_by_write = self.rules.level >= levels::JOINED
             && (owner, group) == (None, None)
             && match (mode, modified) {
                 (None, None) => self.rules.level >= levels::SAFETY,
                 (None, Some(time)) => time == NOW.into(),
                 (Some(mode), None) => {
-                    let gone = node.mode ^ mode;
+                    let changed_bits = node.mode ^ mode;
                     // A mount clears the bits after a truncation, which may have cleared them already.
                     node.file().is_some()
-                        && (gone != 0 || self.has_posix_rules() && mode & SET_ID == 0)
-                        && gone & !(node.mode & SET_ID) == 0
+                        && (changed_bits != 0 || self.has_posix_rules() && mode & SET_ID == 0)
+                        && changed_bits & !(node.mode & SET_ID) == 0
                 }
                 _ => false,
             };
-        if is_as_written && !self.namespace.owns(identity, &node) {
+        if is_implied_by_write && !self.namespace.owns(identity, &node) {
             self.require_access_by_id(identity, id, &node, WRITE)?;
         } else if !self.namespace.owns(identity, &node) {
             return Err(MasterError::denied(self.name_for(identity, id), Denial::Ownership));
@@ -363,7 +366,7 @@ impl Catalog {
         }
         // As on Linux, only root and members of the group can set the set-group-ID bit.
         let may_set_group_id = self.rules.level < levels::SAFETY
-            || is_as_written
+            || is_implied_by_write
             || group.is_some()
             || permission::is_root(identity)
             || identity.groups.iter().any(|own| own == self.namespace.names.text(node.group));
@@ -387,7 +390,7 @@ impl Catalog {
     /// Returns the status for the response to a change. The length of a file with an open tail is unknown
     /// here, so a client that needs it must query it.
     fn status_for_reply(&self, identity: &Identity, id: FileId, path: &str) -> FileStatus {
-        let node = self.namespace.known(id);
+        let node = self.namespace.existing_node(id);
         // Responses are stored in the deduplication table, so they must be the same on all masters.
         if self.rules.level < levels::JOINED {
             return self.namespace.status(id, &node, path);

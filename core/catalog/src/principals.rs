@@ -70,7 +70,7 @@ impl Account {
 
 /// An invitation to join, stored under the hash of its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Invited {
+pub(super) struct StoredInvitation {
     role: Role,
     name: String,
     groups: Vec<String>,
@@ -80,40 +80,40 @@ pub(super) struct Invited {
     used: Option<Sum>,
 }
 
-impl Invited {
+impl StoredInvitation {
     /// Returns the invitation for root that is stored in the master's directory.
-    fn root(until: UnixMs) -> Invited {
+    fn root(until: UnixMs) -> StoredInvitation {
         let (name, by) = (ROOT_USER.to_string(), "the master's directory".to_string());
-        Invited { role: Role::User, name, groups: Vec::new(), by, until, used: None }
+        StoredInvitation { role: Role::User, name, groups: Vec::new(), by, until, used: None }
     }
 
-    fn is_for_one(&self) -> bool {
+    fn is_single_use(&self) -> bool {
         self.role == Role::User
     }
 }
 
 /// The tables of principals and invitations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Members {
+pub(super) struct Principals {
     members: BTreeMap<String, Account>,
-    invitations: BTreeMap<Sum, Invited>,
+    invitations: BTreeMap<Sum, StoredInvitation>,
 }
 
-impl Members {
+impl Principals {
     pub(super) fn is_empty(&self) -> bool {
         self.members.is_empty() && self.invitations.is_empty()
     }
 
     /// Looks up an invitation by the hash of its secret. The caller may be guessing, so the lookup time must
     /// not reveal how close a guess is.
-    fn invitation(&self, hash: &Sum) -> Option<&Invited> {
-        self.invitations.iter().fold(None, |found, (known, invited)| {
-            if Catalog::is_same_hash(known, hash) { Some(invited) } else { found }
+    fn invitation(&self, hash: &Sum) -> Option<&StoredInvitation> {
+        self.invitations.iter().fold(None, |found, (known, invitation)| {
+            if Catalog::is_same_hash(known, hash) { Some(invitation) } else { found }
         })
     }
 
-    fn forget_ended(&mut self, at: UnixMs) {
-        self.invitations.retain(|_, invited| at < invited.until);
+    fn remove_expired(&mut self, at: UnixMs) {
+        self.invitations.retain(|_, invitation| at < invitation.until);
     }
 }
 
@@ -135,10 +135,10 @@ pub struct JoinArgs<'a> {
 }
 
 /// A key to add to a principal.
-pub(super) struct Joining {
+pub(super) struct NewKey {
     hash: Sum,
     key: Sum,
-    invited: Invited,
+    invitation: StoredInvitation,
     name: String,
 }
 
@@ -180,13 +180,14 @@ impl Catalog {
 
     /// Iterates over the invitations that are unused and valid at time `at`.
     pub fn invitations(&self, at: UnixMs) -> impl Iterator<Item = Invitation> {
-        let holds = move |invited: &&Invited| invited.used.is_none() && at < invited.until;
-        self.members.invitations.values().filter(holds).map(|invited| Invitation {
-            role: invited.role,
-            name: invited.name.clone(),
-            groups: invited.groups.clone(),
-            by: invited.by.clone(),
-            until: invited.until,
+        let is_pending =
+            move |invitation: &&StoredInvitation| invitation.used.is_none() && at < invitation.until;
+        self.members.invitations.values().filter(is_pending).map(|invitation| Invitation {
+            role: invitation.role,
+            name: invitation.name.clone(),
+            groups: invitation.groups.clone(),
+            by: invitation.by.clone(),
+            until: invitation.until,
         })
     }
 
@@ -220,30 +221,31 @@ impl Catalog {
         if let Some(known) = self.members.invitations.get(hash) {
             // A retry of the same invitation.
             return match known.role == role && known.name == name && known.groups == groups {
-                true => Ok(Plan::Answered(MasterReply::Done)),
+                true => Ok(Plan::Reply(MasterReply::Done)),
                 false => invalid("another invitation already uses this secret: generate a new one".into()),
             };
         }
-        let holds = self.members.invitations.values().filter(|invited| self.latest < invited.until).count();
-        if holds >= MAX_INVITATIONS {
-            return invalid(format!("there are already {holds} invitations; wait until some expire"));
+        let unexpired =
+            self.members.invitations.values().filter(|invitation| self.latest < invitation.until).count();
+        if unexpired >= MAX_INVITATIONS {
+            return invalid(format!("there are already {unexpired} invitations; wait until some expire"));
         }
         let until = UnixMs(self.latest.0.saturating_add(valid_ms));
         let (name, groups, by) = (name.to_string(), groups.to_vec(), identity.user.clone());
-        Ok(Plan::Invite(*hash, Invited { role, name, groups, by, until, used: None }))
+        Ok(Plan::Invite(*hash, StoredInvitation { role, name, groups, by, until, used: None }))
     }
 
-    pub(super) fn commit_invite(&mut self, hash: Sum, invited: Invited, at: UnixMs) {
-        self.members.forget_ended(at);
-        let Members { members, invitations } = &mut self.members;
-        if invited.role == Role::User && self.rules.level >= levels::GROUPS {
+    pub(super) fn commit_invite(&mut self, hash: Sum, invitation: StoredInvitation, at: UnixMs) {
+        self.members.remove_expired(at);
+        let Principals { members, invitations } = &mut self.members;
+        if invitation.role == Role::User && self.rules.level >= levels::GROUPS {
             // The latest invitation determines a user's groups, whichever invitation the user joins with.
-            let earlier = invitations.values_mut().filter(|earlier| earlier.name == invited.name);
+            let earlier = invitations.values_mut().filter(|earlier| earlier.name == invitation.name);
             let groups = earlier.map(|earlier| &mut earlier.groups);
-            let present = members.get_mut(&invited.name).map(|member| &mut member.groups);
-            groups.chain(present).for_each(|groups| groups.clone_from(&invited.groups));
+            let current_groups = members.get_mut(&invitation.name).map(|member| &mut member.groups);
+            groups.chain(current_groups).for_each(|groups| groups.clone_from(&invitation.groups));
         }
-        invitations.insert(hash, invited);
+        invitations.insert(hash, invitation);
     }
 
     /// Compares two hashes of secrets in constant time.
@@ -262,43 +264,43 @@ impl Catalog {
         at: UnixMs,
     ) -> Result<Option<MasterReply>, MasterError> {
         Ok(match self.plan_join(JoinArgs { hash, key, server, root_until }, at)? {
-            Plan::Answered(reply) => Some(reply),
+            Plan::Reply(reply) => Some(reply),
             _ => None,
         })
     }
 
     pub(super) fn plan_join<'a>(&self, args: JoinArgs<'_>, at: UnixMs) -> Result<Plan<'a>, MasterError> {
         let JoinArgs { hash, key, server, root_until } = args;
-        let known = self.members.invitation(hash).cloned().or(root_until.map(Invited::root));
-        let invited = known.filter(|invited| at < invited.until).ok_or_else(|| {
+        let known = self.members.invitation(hash).cloned().or(root_until.map(StoredInvitation::root));
+        let invitation = known.filter(|invitation| at < invitation.until).ok_or_else(|| {
             refused(
                 "no invitation has this secret: it may have expired or been used; \
             ask root to create a new one with `cairn invite`",
             )
         })?;
-        let name = match (invited.role, server) {
-            (Role::User, None) => invited.name.clone(),
+        let name = match (invitation.role, server) {
+            (Role::User, None) => invitation.name.clone(),
             (Role::Master, None) => MASTER.to_string(),
             (Role::Server, Some(server)) => server.to_string(),
             (role, _) => return Err(refused(format!("this invitation is for a {role}"))),
         };
-        let joined = self.member(&name).filter(|member| member.role == invited.role);
+        let joined = self.member(&name).filter(|member| member.role == invitation.role);
         let first = joined.and_then(|member| Some((member, member.joined_with(key)?)));
-        match (invited.used, first) {
+        match (invitation.used, first) {
             (Some(used), Some((member, joined))) if used == *key => {
-                return Ok(Plan::Answered(joined_as(invited.role, &name, joined, &member.groups)));
+                return Ok(Plan::Reply(joined_as(invitation.role, &name, joined, &member.groups)));
             }
             (Some(_), _) => {
                 return Err(refused(
                     "this invitation was used already; ask root to create a new one with `cairn invite`",
                 ));
             }
-            (None, Some((member, joined))) if !invited.is_for_one() => {
-                return Ok(Plan::Answered(joined_as(invited.role, &name, joined, &member.groups)));
+            (None, Some((member, joined))) if !invitation.is_single_use() => {
+                return Ok(Plan::Reply(joined_as(invitation.role, &name, joined, &member.groups)));
             }
             (None, _) => {}
         }
-        if invited.role == Role::Server && joined.is_some() {
+        if invitation.role == Role::Server && joined.is_some() {
             // Otherwise any holder of the shared invitation could impersonate any chunkserver.
             return Err(refused(format!(
                 "{name} has already joined with another key; \
@@ -308,13 +310,13 @@ impl Catalog {
         if joined.is_none() && self.members.members.len() >= MAX_PRINCIPALS {
             return Err(refused(format!("the cluster has reached its limit of {MAX_PRINCIPALS} principals")));
         }
-        Ok(Plan::Join(Joining { hash: *hash, key: *key, invited, name }))
+        Ok(Plan::Join(NewKey { hash: *hash, key: *key, invitation, name }))
     }
 
-    pub(super) fn commit_join(&mut self, joining: Joining, at: UnixMs) -> MasterReply {
-        let Joining { hash, key, mut invited, name } = joining;
-        self.members.forget_ended(at);
-        let (role, groups, joined) = (invited.role, invited.groups.clone(), self.applied);
+    pub(super) fn commit_join(&mut self, new_key: NewKey, at: UnixMs) -> MasterReply {
+        let NewKey { hash, key, mut invitation, name } = new_key;
+        self.members.remove_expired(at);
+        let (role, groups, joined) = (invitation.role, invitation.groups.clone(), self.applied);
         let new = Account { role, groups: Vec::new(), since: joined, joined: at, keys: Vec::new() };
         let member = self.members.members.entry(name.clone()).or_insert(new);
         member.keys.retain(|known| known.hash != key);
@@ -324,9 +326,9 @@ impl Catalog {
         }
         (member.groups, member.joined) = (groups, at);
         let reply = joined_as(role, &name, joined, &member.groups);
-        if invited.is_for_one() {
-            invited.used = Some(key);
-            self.members.invitations.insert(hash, invited);
+        if invitation.is_single_use() {
+            invitation.used = Some(key);
+            self.members.invitations.insert(hash, invitation);
         }
         reply
     }
@@ -339,9 +341,10 @@ impl Catalog {
         if !permission::is_root(identity) {
             return Err(MasterError::denied("the members", Denial::Revoke));
         }
-        let invites = |invited: &Invited| invited.used.is_none() && invited.name == name;
+        let is_pending_invitation =
+            |invitation: &StoredInvitation| invitation.used.is_none() && invitation.name == name;
         match self.member(name) {
-            None if !name.is_empty() && self.members.invitations.values().any(invites) => {}
+            None if !name.is_empty() && self.members.invitations.values().any(is_pending_invitation) => {}
             None => return Err(MasterError::NotFound(format!("member {name:?}"))),
             Some(_) if name == MASTER => {
                 return Err(refused(
@@ -361,12 +364,14 @@ impl Catalog {
     }
 
     pub(super) fn commit_revoke(&mut self, name: &str, events: &mut Vec<Event>) {
-        let Members { members, invitations } = &mut self.members;
+        let Principals { members, invitations } = &mut self.members;
         let role = members.get(name).map_or(Role::User, |member| member.role);
         // A revoked principal must not rejoin with an invitation that it knows. A chunkserver knows the
         // invitation that all chunkservers share.
-        invitations.retain(|_, invited| {
-            invited.used.is_some() || invited.role != role || role == Role::User && invited.name != name
+        invitations.retain(|_, invitation| {
+            invitation.used.is_some()
+                || invitation.role != role
+                || role == Role::User && invitation.name != name
         });
         if name == ROOT_USER
             && let Some(root) = members.get_mut(name)

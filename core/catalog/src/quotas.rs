@@ -130,8 +130,9 @@ impl Catalog {
 
     /// Adds the path to a quota, if `identity` could find and read its directory.
     fn visible_quota(&self, identity: &Identity, status: QuotaStatus) -> Option<QuotaStatus> {
-        let is_readable =
-            |id: FileId| self.namespace.node(id).is_none_or(|node| self.may_measure(identity, &node));
+        let is_readable = |id: FileId| {
+            self.namespace.node(id).is_none_or(|node| self.may_list_and_search_node(identity, &node))
+        };
         self.ancestry(status.directory).all(is_readable).then(|| self.with_path(status))
     }
 
@@ -190,7 +191,7 @@ impl Catalog {
             return Ok([None; 2]);
         }
         self.check_ancestors(identity, id)?;
-        Ok(self.capacities(self.namespace.named(id)))
+        Ok(self.capacities(self.namespace.locating_link(id)))
     }
 
     pub(super) fn capacities(&self, id: FileId) -> [Option<Capacity>; 2] {

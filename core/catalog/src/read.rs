@@ -11,7 +11,7 @@ use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ};
 use super::names::search_permission::conceal;
-use super::snapshots::lookup::{Located, Past};
+use super::snapshots::lookup::{Located, SnapshotTarget};
 use super::{Catalog, ShardRole};
 use cairn_core_types::access::Tokens;
 use cairn_core_types::error::MasterError;
@@ -44,10 +44,10 @@ pub(crate) struct PageRange<'a> {
 impl Catalog {
     /// Returns the status of a file or directory.
     pub fn stat(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
-        if let Some(past) = self.resolve_relative_in_snapshot(identity, path)? {
-            return Ok(self.snapshot_node_status(identity, &past, path));
+        if let Some(target) = self.resolve_relative_in_snapshot(identity, path)? {
+            return Ok(self.snapshot_node_status(identity, &target, path));
         }
-        let status = self.by_path(identity, path, |path| self.stat_from_root(identity, path))?;
+        let status = self.with_absolute_path(identity, path, |path| self.stat_from_root(identity, path))?;
         Ok(FileStatus { path: path.into(), ..status })
     }
 
@@ -60,8 +60,8 @@ impl Catalog {
 
     fn stat_from_root(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
         let path = Path::parse(path)?;
-        if let Some(past) = self.resolve_in_snapshot(identity, &path)? {
-            return Ok(self.snapshot_node_status(identity, &past, path.text()));
+        if let Some(target) = self.resolve_in_snapshot(identity, &path)? {
+            return Ok(self.snapshot_node_status(identity, &target, path.text()));
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         Ok(self.status_for(identity, id, &node, path.text()))
@@ -78,10 +78,14 @@ impl Catalog {
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
         let limit = limit.clamp(1, PAGE) as usize;
         match self.resolve_relative_in_snapshot(identity, path)? {
-            Some(past) => {
-                self.snapshot_page(identity, past, path.trim_start_matches('\0'), PageRange { after, limit })
-            }
-            None => self.by_path(identity, path, |path| self.list_from_root(identity, path, after, limit)),
+            Some(target) => self.snapshot_page(
+                identity,
+                target,
+                path.trim_start_matches('\0'),
+                PageRange { after, limit },
+            ),
+            None => self
+                .with_absolute_path(identity, path, |path| self.list_from_root(identity, path, after, limit)),
         }
     }
 
@@ -93,8 +97,8 @@ impl Catalog {
         limit: usize,
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
         let path = Path::parse(path)?;
-        if let Some(past) = self.resolve_in_snapshot(identity, &path)? {
-            return self.snapshot_page(identity, past, path.text(), PageRange { after, limit });
+        if let Some(target) = self.resolve_in_snapshot(identity, &path)? {
+            return self.snapshot_page(identity, target, path.text(), PageRange { after, limit });
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         match &node.kind {
@@ -107,12 +111,12 @@ impl Catalog {
                 }
                 Ok((page, more))
             }
-            Kind::File(_) | Kind::Special(..) | Kind::Name(_)
+            Kind::File(_) | Kind::Special(..) | Kind::HardLink(_)
                 if after.is_some_and(|after| *node.name <= *after) =>
             {
                 Ok((Vec::new(), false))
             }
-            Kind::File(_) | Kind::Special(..) | Kind::Name(_) => {
+            Kind::File(_) | Kind::Special(..) | Kind::HardLink(_) => {
                 Ok((Vec::from([self.status_for(identity, id, &node, &node.name)]), false))
             }
         }
@@ -141,7 +145,7 @@ impl Catalog {
             deleted: deleted.deleted,
             expires: self
                 .trash
-                .wall(deleted.expires.min(UnixMs(deleted.since.0.saturating_add(undelete_ms)))),
+                .to_wall_time(deleted.expires.min(UnixMs(deleted.since.0.saturating_add(undelete_ms)))),
             directory: self.namespace.node(deleted.node).is_some_and(|node| node.directory().is_some()),
             by: names.text(deleted.by).into(),
             bytes: deleted.bytes,
@@ -174,16 +178,16 @@ impl Catalog {
     /// because programs on other hosts may have them open.
     pub fn unlinked_open_remotely(&self, until: UnixMs, limit: usize) -> Vec<TrashId> {
         let until = self.trash.time(until);
-        let soon =
+        let expiring =
             self.trash.by_expiry().take_while(|(at, _)| at.0 <= until.0.saturating_add(REMOTE_OPEN_TTL_MS));
-        let is_it = |id: &TrashId| {
+        let is_open_remotely = |id: &TrashId| {
             let entry = self.trash.entry(*id);
             entry.is_some_and(|deleted| {
-                let kept = deleted.expires.0.saturating_sub(deleted.since.0);
-                deleted.is_unlinked() && kept <= REMOTE_OPEN_TTL_MS && deleted.since <= until
+                let retention_ms = deleted.expires.0.saturating_sub(deleted.since.0);
+                deleted.is_unlinked() && retention_ms <= REMOTE_OPEN_TTL_MS && deleted.since <= until
             })
         };
-        soon.map(|(_, id)| id).filter(is_it).take(limit).collect()
+        expiring.map(|(_, id)| id).filter(is_open_remotely).take(limit).collect()
     }
 
     /// Whether reclaiming of a trash entry has begun.
@@ -193,13 +197,13 @@ impl Catalog {
 
     /// Returns when the last trash entry expires.
     pub fn last_trash_expiry(&self, undelete_ms: u64) -> Option<UnixMs> {
-        let (expires, since) = (self.trash.last_expiry()?, self.trash.youngest()?);
-        Some(self.trash.wall(expires.min(UnixMs(since.0.saturating_add(undelete_ms)))))
+        let (expires, since) = (self.trash.last_expiry()?, self.trash.latest_deletion()?);
+        Some(self.trash.to_wall_time(expires.min(UnixMs(since.0.saturating_add(undelete_ms)))))
     }
 
     /// Returns when the next trash entry expires.
     pub fn next_trash_expiry(&self) -> Option<UnixMs> {
-        self.trash.by_expiry().next().map(|(expires, _)| self.trash.wall(expires))
+        self.trash.by_expiry().next().map(|(expires, _)| self.trash.to_wall_time(expires))
     }
 
     /// Returns up to `max` extents that cover a byte range of a file. `replicas` are left empty for the
@@ -216,7 +220,7 @@ impl Catalog {
         let mut path = String::from(path);
         for _ in 0..=MAX_LINKS {
             let parsed = Path::parse(&path)?;
-            let located = self.found(identity, &parsed)?;
+            let located = self.locate(identity, &parsed)?;
             let Some(next) = located.node.symlink_target(&path) else {
                 let file = located.node.regular_file(|| parsed.text().into())?;
                 located.names.require(identity, &located.node, READ, parsed.text())?;
@@ -246,7 +250,7 @@ impl Catalog {
             located.names.require(identity, &located.node, READ, &id.to_string())?;
             return Ok(self.build_read_plan(&located, file, range));
         }
-        let id = self.namespace.of_content(id).ok_or_else(missing)?;
+        let id = self.namespace.file_of_content(id).ok_or_else(missing)?;
         let node = self.namespace.node(id).ok_or_else(missing)?;
         if self.check_ancestors(identity, id)? {
             cairn_core_types::reached!("catalog.located_in_trash");
@@ -287,7 +291,7 @@ impl Catalog {
                 file_offset,
                 chunk_offset: u64::from(extent.offset),
                 length: u64::from(extent.length),
-                chunk: self.whole(&extent).or_else(|| self.unsealed(&extent))?,
+                chunk: self.covering_seal(&extent).or_else(|| self.provisional_seal(&extent))?,
                 replicas: Vec::new(),
                 group: None,
                 corrupt: 0,
@@ -295,12 +299,12 @@ impl Catalog {
                 decode: None,
             })
         });
-        let number = self.marked(snapshot, file.content.unwrap_or(id));
+        let number = self.id_in_snapshot(snapshot, file.content.unwrap_or(id));
         FilePlan { file: number, length: file.length, extents: extents.collect(), tail: None }
     }
 
     /// Returns an extent's chunk, if it is sealed and contains the whole extent.
-    fn whole(&self, extent: &Extent) -> Option<SealedChunk> {
+    fn covering_seal(&self, extent: &Extent) -> Option<SealedChunk> {
         let end = u64::from(extent.offset) + u64::from(extent.length);
         self.sealed(extent.chunk).filter(|chunk| chunk.length >= end)
     }
@@ -309,7 +313,7 @@ impl Catalog {
     /// appending to the chunk, and then the extent's data is committed. Or the chunk was sealed too short,
     /// because disks were lost or an older backup was accepted, and then the reader finds that no replica has
     /// the data.
-    fn unsealed(&self, extent: &Extent) -> Option<SealedChunk> {
+    fn provisional_seal(&self, extent: &Extent) -> Option<SealedChunk> {
         let version = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts)?.version;
         let length = u64::from(extent.offset) + u64::from(extent.length);
         Some(SealedChunk { chunk: extent.chunk, version, length, crc: 0 })
@@ -322,8 +326,8 @@ impl Catalog {
             return Ok(self.snapshot_node_status(identity, &list, &id.to_string()));
         }
         if let Some(Located { names, id: found, node, snapshot }) = self.snapshot_node(identity, id)? {
-            let past = Past::Found { number: snapshot, names, id: found, node };
-            return Ok(self.snapshot_node_status(identity, &past, &id.to_string()));
+            let target = SnapshotTarget::Found { number: snapshot, names, id: found, node };
+            return Ok(self.snapshot_node_status(identity, &target, &id.to_string()));
         }
         // A reader knows only the content id, and needs the file's id to hold it, even if it is deleted.
         let requested = id;
@@ -355,10 +359,9 @@ impl Catalog {
 
     /// Returns the logged grant of an open chunk.
     pub fn open_chunk(&self, chunk: ChunkId) -> Option<&OpenChunk> {
-        self.chunks.granted(chunk)
+        self.chunks.grant_of(chunk)
     }
 
-    /// Iterates over the open chunks of uploads.
     pub fn open_upload_chunks(&self) -> impl Iterator<Item = ChunkId> {
         let is_upload = |chunk: Chunk| matches!(chunk.owner, Owner::Upload(_));
         self.chunks.open().filter(move |chunk| self.chunk(*chunk).is_some_and(is_upload))
@@ -372,7 +375,7 @@ impl Catalog {
     /// Returns a `drawn` value that makes this log skip past `chunk`, an id of another log. See
     /// [`Change::Accept`].
     pub fn skip_past(&self, chunk: ChunkId, random: u64) -> u64 {
-        super::id_skip::behind(self.next_chunk().0, chunk.0, random)
+        super::id_skip::draw_past(self.next_chunk().0, chunk.0, random)
     }
 
     /// Whether this log allocated a chunk's id, and may therefore delete its replicas. If not, the id is at

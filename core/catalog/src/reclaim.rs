@@ -17,59 +17,59 @@ impl Catalog {
         invariant!(self.trash.entry(entry).is_some(), "the plan names the missing {entry}");
         let Some(deleted) = self.trash.entry(entry) else { return };
         let at_once = deleted.is_purged;
-        let mut at = deleted.reclaiming.unwrap_or(deleted.node);
-        let mut doomed = Vec::new();
+        let mut cursor = deleted.reclaiming.unwrap_or(deleted.node);
+        let mut references = Vec::new();
         for _ in 0..budget.max(1) {
-            let mut node = self.namespace.known(at);
+            let mut node = self.namespace.existing_node(cursor);
             match &mut node.kind {
                 Kind::Directory(directory) if directory.entries > 0 => {
-                    at = self.namespace.last_entry(at).unwrap_or(at);
+                    cursor = self.namespace.last_entry(cursor).unwrap_or(cursor);
                     continue;
                 }
-                Kind::File(_) if self.is_held(at) => {
-                    at = self.orphan(entry, at);
-                    if at == NOWHERE {
+                Kind::File(_) if self.is_held(cursor) => {
+                    cursor = self.orphan(entry, cursor);
+                    if cursor == NOWHERE {
                         break;
                     }
                     continue;
                 }
                 Kind::File(file) => {
-                    if let Some(extent) = self.namespace.extents.pop(at, file) {
-                        self.namespace.put(at, &node);
-                        doomed.push((extent.chunk, Owner::File(at), extent.length));
+                    if let Some(extent) = self.namespace.extents.pop(cursor, file) {
+                        self.namespace.put(cursor, &node);
+                        references.push((extent.chunk, Owner::File(cursor), extent.length));
                         continue;
                     }
                 }
-                Kind::Directory(_) | Kind::Special(..) | Kind::Name(_) => {}
+                Kind::Directory(_) | Kind::Special(..) | Kind::HardLink(_) => {}
             }
-            if let Some(tail) = self.tails.erase(at) {
-                doomed.push((tail, Owner::File(at), 0));
+            if let Some(tail) = self.tails.erase(cursor) {
+                references.push((tail, Owner::File(cursor), 0));
             }
             let file = match node.kind {
-                Kind::Name(file) => self.namespace.unname(file, at),
+                Kind::HardLink(file) => self.namespace.remove_link(file, cursor),
                 _ => None,
             };
-            self.erase_xattrs(at);
-            self.classes.erase(at);
-            self.snapshots.erase(at);
-            self.quotas.set(at, QuotaLimits::default());
-            at = self.namespace.erase(at);
+            self.erase_xattrs(cursor);
+            self.classes.erase(cursor);
+            self.snapshots.erase(cursor);
+            self.quotas.set(cursor, QuotaLimits::default());
+            cursor = self.namespace.erase(cursor);
             if let Some(file) = file {
                 // That was the file's last name.
-                self.discard_hidden(file, self.latest, 0, self.namespace.known(file).weight().bytes);
+                self.discard_hidden(file, self.latest, 0, self.namespace.existing_node(file).weight().bytes);
             }
-            if at == NOWHERE {
+            if cursor == NOWHERE {
                 break;
             }
         }
-        match at {
+        match cursor {
             NOWHERE => drop(self.trash.remove(entry)),
             _ => {
                 cairn_core_types::reached!("catalog.reclaim_goes_on");
-                self.trash.reclaim_at(entry, at);
+                self.trash.reclaim_at(entry, cursor);
             }
         }
-        self.release(doomed, at_once, events);
+        self.release(references, at_once, events);
     }
 
     /// Releases chunk references, each given as chunk, owner and byte count. A chunk that loses its last
@@ -80,9 +80,10 @@ impl Catalog {
         at_once: bool,
         events: &mut Vec<Event>,
     ) {
-        let gone =
-            references.into_iter().filter(|(chunk, by, length)| self.chunks.release(*chunk, *by, *length));
-        let chunks: Vec<ChunkId> = gone.map(|(chunk, ..)| chunk).collect();
+        let removed = references
+            .into_iter()
+            .filter(|(chunk, owner, length)| self.chunks.release(*chunk, *owner, *length));
+        let chunks: Vec<ChunkId> = removed.map(|(chunk, ..)| chunk).collect();
         self.retire_chunks(chunks, at_once, events);
     }
 }

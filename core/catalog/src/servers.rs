@@ -18,7 +18,7 @@ pub struct Place {
 }
 
 /// The locations of all chunkservers of the cluster.
-pub(super) type Places = BTreeMap<ServerId, Place>;
+pub(super) type ServerLocations = BTreeMap<ServerId, Place>;
 
 impl Catalog {
     /// Returns the last known location of a chunkserver.
@@ -28,7 +28,7 @@ impl Catalog {
 
     /// Iterates over all chunkservers of the cluster, with their last known locations.
     pub fn places(&self) -> impl Iterator<Item = (ServerId, &Place)> {
-        self.places.iter().map(|(server, place)| (*server, place))
+        self.places.iter().map(|(server, location)| (*server, location))
     }
 
     /// Whether all chunkservers had only memory volumes when a leader last knew them all.
@@ -38,8 +38,8 @@ impl Catalog {
 
     /// Records a server's location. Any earlier server at the same address is forgotten, because its disks
     /// must have been replaced.
-    pub(super) fn commit_place(&mut self, server: ServerId, place: Place) {
-        self.places.retain(|_, other| other.address != place.address);
-        self.places.insert(server, place);
+    pub(super) fn commit_set_server(&mut self, server: ServerId, location: Place) {
+        self.places.retain(|_, other| other.address != location.address);
+        self.places.insert(server, location);
     }
 }

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use super::apply::Plan;
 use super::changes::{Discard, Retention};
-use super::names::namespace::Place;
+use super::names::namespace::EntrySlot;
 use super::names::node::Node;
 use super::read::REMOTE_OPEN_TTL_MS;
 use super::{Catalog, Event};
@@ -49,22 +49,22 @@ impl Catalog {
     ) -> MasterReply {
         let [path, _] = make.paths();
         let directory = self.deepest_at(path).0;
-        let Node { modified, changed, .. } = self.namespace.known(directory);
-        let Ok(MasterReply::Status(made)) = self.carry_out(make, at, events) else {
+        let Node { modified, changed, .. } = self.namespace.existing_node(directory);
+        let Ok(MasterReply::Status(status)) = self.execute(make, at, events) else {
             unreachable!("the plan has validated the file's creation")
         };
-        let path = self.path_of(made.node).unwrap_or_default();
+        let path = self.path_of(status.node).unwrap_or_default();
         let discard = Discard {
-            node: made.node,
+            node: status.node,
             path,
             by: identity,
             retention: Retention::while_open(REMOTE_OPEN_TTL_MS),
         };
         self.commit_discard(&discard, at);
-        self.namespace.put(directory, &Node { modified, changed, ..self.namespace.known(directory) });
-        let node = Node { name: "".into(), ..self.namespace.known(made.node) };
-        self.namespace.put(made.node, &node);
-        MasterReply::Status(self.status_for(identity, made.node, &node, ""))
+        self.namespace.put(directory, &Node { modified, changed, ..self.namespace.existing_node(directory) });
+        let node = Node { name: "".into(), ..self.namespace.existing_node(status.node) };
+        self.namespace.put(status.node, &node);
+        MasterReply::Status(self.status_for(identity, status.node, &node, ""))
     }
 
     /// Whether a file was created without a name, and can still get one.
@@ -78,7 +78,7 @@ impl Catalog {
     }
 
     /// Gives an [unnamed](Catalog::is_unnamed) file its first name.
-    pub(super) fn name_unnamed(&mut self, file: FileId, to: Place, at: UnixMs) {
+    pub(super) fn name_unnamed(&mut self, file: FileId, to: EntrySlot, at: UnixMs) {
         if let Some((entry, _)) = self.trash.of_node(file) {
             self.trash.remove(entry);
         }

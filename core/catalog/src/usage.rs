@@ -10,7 +10,7 @@ use super::names::namespace::ROOT;
 use super::names::node::{Node, Weight};
 use super::names::path::Path;
 use super::names::permission::{EXECUTE, READ};
-use super::snapshots::lookup::Past;
+use super::snapshots::lookup::SnapshotTarget;
 use cairn_core_types::error::{MasterError, Reason};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{DirectoryUsage, FileStatus, Identity, Usage};
@@ -37,8 +37,8 @@ impl Catalog {
         let parsed = Path::parse(path)?;
         let unknown = || MasterError::invalid(Reason::UsageUnknown, path);
         let (names, (id, node), is_live) = match self.resolve_in_snapshot(identity, &parsed)? {
-            Some(Past::List(..)) => return Err(unknown()),
-            Some(Past::Found { names, id, node, .. }) => (names, (id, node), false),
+            Some(SnapshotTarget::List(..)) => return Err(unknown()),
+            Some(SnapshotTarget::Found { names, id, node, .. }) => (names, (id, node), false),
             None => (&self.namespace, self.namespace.find(identity, &parsed)?, true),
         };
         let mut usage = Usage::from(match node.directory() {
@@ -51,7 +51,7 @@ impl Catalog {
             None => Weight { length: names.file_length(id), ..node.weight() },
         });
         for (file, chunk) in self.tails_after(FileId(0)).filter(|_| is_live) {
-            let links = self.namespace.names_of(file).chain([file]);
+            let links = self.namespace.links_of(file).chain([file]);
             let count = links.filter(|name| self.ancestry(*name).any(|above| above == id)).count() as u64;
             usage.bytes = usage.bytes.saturating_add(tail_length(chunk) * count);
             if let Some(found) =
@@ -70,13 +70,15 @@ impl Catalog {
     }
 
     /// Whether `identity` may list and search a directory.
-    pub(super) fn may_measure(&self, identity: &Identity, node: &Node) -> bool {
+    pub(super) fn may_list_and_search_node(&self, identity: &Identity, node: &Node) -> bool {
         [READ, EXECUTE].into_iter().all(|needs| self.namespace.require(identity, node, needs, "").is_ok())
     }
 
     /// Returns the largest directories in the first two levels, of those that `identity` may read.
     pub fn largest_directories(&self, identity: &Identity) -> Vec<DirectoryUsage> {
-        if !self.namespace.is_counted() || !self.may_measure(identity, &self.namespace.known(ROOT)) {
+        if !self.namespace.is_counted()
+            || !self.may_list_and_search_node(identity, &self.namespace.existing_node(ROOT))
+        {
             return Vec::new();
         }
         let mut all = self.largest_in(identity, ROOT, "");
@@ -96,7 +98,7 @@ impl Catalog {
     ) -> Vec<(FileId, DirectoryUsage)> {
         let measure = |(name, id): (String, FileId)| {
             let node = self.namespace.node(id)?;
-            let below = node.directory().filter(|_| self.may_measure(identity, &node))?.below;
+            let below = node.directory().filter(|_| self.may_list_and_search_node(identity, &node))?.below;
             (below.length > 0)
                 .then(|| (id, DirectoryUsage { path: format!("{path}/{name}"), usage: below.into() }))
         };

@@ -31,8 +31,8 @@ fn row(file: FileId, name: &str) -> Vec<u8> {
 
 impl Catalog {
     fn xattrs_of(&self, file: FileId) -> Vec<Xattr> {
-        let Some((names, file, _)) = self.names_with(file) else { return Vec::new() };
-        let mut rows = names.notes.from(&row(file, "\0"));
+        let Some((names, file, _)) = self.namespace_of(file) else { return Vec::new() };
+        let mut rows = names.metadata.from(&row(file, "\0"));
         let next = || {
             let (mut key, value) = rows.next()?;
             if take_key(&mut key)? != file.0 {
@@ -92,10 +92,10 @@ impl Catalog {
                 "extended attributes need a `user.` name of at most 255 bytes and a value of at most 16 KiB";
             return Err(MasterError::InvalidArgument(text.into()));
         }
-        let there = self.namespace.notes.get(&row(file, name)).is_some();
+        let is_present = self.namespace.metadata.get(&row(file, name)).is_some();
         match exists {
-            Some(true) if !there => return Err(MasterError::NotFound(String::from(name))),
-            Some(false) if there => return Err(MasterError::AlreadyExists(String::from(name))),
+            Some(true) if !is_present => return Err(MasterError::NotFound(String::from(name))),
+            Some(false) if is_present => return Err(MasterError::AlreadyExists(String::from(name))),
             _ => {}
         }
         let others = self.xattrs_of(file).into_iter().filter(|other| other.name != name);
@@ -112,22 +112,22 @@ impl Catalog {
 
     pub(super) fn commit_set_xattr(&mut self, file: FileId, name: &str, value: Option<&[u8]>, at: UnixMs) {
         match value {
-            Some(value) => drop(self.namespace.notes.insert(&row(file, name), value)),
-            None => drop(self.namespace.notes.remove(&row(file, name))),
+            Some(value) => drop(self.namespace.metadata.insert(&row(file, name), value)),
+            None => drop(self.namespace.metadata.remove(&row(file, name))),
         }
         self.namespace.touch(file, at);
     }
 
     pub(super) fn copy_xattrs(&mut self, from: FileId, to: FileId) {
         for xattr in self.xattrs_of(from) {
-            self.namespace.notes.insert(&row(to, &xattr.name), &xattr.value);
+            self.namespace.metadata.insert(&row(to, &xattr.name), &xattr.value);
         }
     }
 
     /// Removes all extended attributes of a file.
     pub(super) fn erase_xattrs(&mut self, file: FileId) {
         for xattr in self.xattrs_of(file) {
-            self.namespace.notes.remove(&row(file, &xattr.name));
+            self.namespace.metadata.remove(&row(file, &xattr.name));
         }
     }
 }

@@ -17,19 +17,21 @@ impl Catalog {
     /// Checks that every string and list in `change` is within its limit. Only such changes may be logged, so
     /// that no record exceeds the maximum record size.
     pub fn check_bounds(change: &Change) -> Result<(), MasterError> {
-        Self::checked(change).map(drop)
+        Self::checked_user_and_paths(change).map(drop)
     }
 
     /// Returns the name of the user that requested `change`.
     pub fn user_of(change: &Change) -> &str {
-        Self::checked(change)
+        Self::checked_user_and_paths(change)
             .ok()
             .and_then(|(identity, _)| identity)
             .map_or("the master", |identity| &identity.user)
     }
 
     /// Checks the size limits of `change`. Returns the caller's identity and the affected paths.
-    pub(super) fn checked(change: &Change) -> Result<(Option<&Identity>, [&str; 2]), MasterError> {
+    pub(super) fn checked_user_and_paths(
+        change: &Change,
+    ) -> Result<(Option<&Identity>, [&str; 2]), MasterError> {
         change.check_limits(check_limit)?;
         let (identity, paths) = (change.user(), change.paths());
         paths.into_iter().try_for_each(check_length)?;
@@ -40,7 +42,7 @@ impl Catalog {
 
 fn check_limit(limit: Limit<'_, '_>) -> Result<(), MasterError> {
     match limit {
-        Limit::Count(count, max, what) if count > max => too_many(what, max),
+        Limit::Count(count, max, description) if count > max => too_many(description, max),
         Limit::Holds(false, error) => Err(MasterError::InvalidArgument(error.to_string())),
         Limit::Count(..) | Limit::Holds(true, _) => Ok(()),
         Limit::Text(text) => check_length(text),
@@ -59,6 +61,6 @@ fn check_limit(limit: Limit<'_, '_>) -> Result<(), MasterError> {
     }
 }
 
-fn too_many(what: Arguments<'_>, max: usize) -> Result<(), MasterError> {
-    Err(MasterError::InvalidArgument(format!("{what}; at most {max} are allowed")))
+fn too_many(description: Arguments<'_>, max: usize) -> Result<(), MasterError> {
+    Err(MasterError::InvalidArgument(format!("{description}; at most {max} are allowed")))
 }

@@ -18,8 +18,8 @@ use crate::files::stripes::Stripe;
 use crate::files::tails;
 use crate::files::uploads::Completion;
 use crate::mounts::{Link, MakeNode};
-use crate::principals::{Invited, Joining};
-use crate::snapshots::{Restoration, TemporarySnapshotArgs};
+use crate::principals::{NewKey, StoredInvitation};
+use crate::snapshots::{SnapshotRestore, TemporarySnapshotArgs};
 use crate::xattrs::SetXattr;
 use crate::{Place, Rules, Seat, Upload, changes};
 use cairn_core_types::access::Sum;
@@ -31,10 +31,10 @@ use cairn_core_types::message::{
 /// A validated change, with the results of the lookups that validation made.
 pub(crate) enum Plan<'a> {
     /// Nothing has to change; this is the response.
-    Answered(MasterReply),
+    Reply(MasterReply),
     Format(ClusterId),
     Start,
-    Adopt(Option<u64>),
+    AcceptBackup(Option<u64>),
     SkipChunkIds(u64),
     Mkdir(changes::Mkdir<'a>),
     Attributes(NewAttributes<'a>),
@@ -49,7 +49,7 @@ pub(crate) enum Plan<'a> {
         forward: bool,
         by_ms: u64,
     },
-    Begin(Box<Upload>),
+    BeginUpload(Box<Upload>),
     Grant(UploadId, OpenChunk, u8),
     CreateFile(tails::CreateFile<'a>),
     GrantTail(tails::GrantTail),
@@ -58,24 +58,24 @@ pub(crate) enum Plan<'a> {
     ReleaseTail(FileId),
     Raise(Rules),
     Lead(u64),
-    SeatMaster(u64, Seat),
-    UnseatMaster(u64),
-    Invite(Sum, Invited),
-    Join(Joining),
+    SetMaster(u64, Seat),
+    RemoveMaster(u64),
+    Invite(Sum, StoredInvitation),
+    Join(NewKey),
     Revoke(&'a str),
     Seal {
         chunk: ChunkId,
         length: u64,
         crc: u32,
     },
-    Complete(Completion<'a>),
-    Abandon(UploadId),
+    CompleteUpload(Completion<'a>),
+    AbandonUpload(UploadId),
     Reclaim {
         entry: TrashId,
         budget: u32,
     },
     Drain(ServerId, bool),
-    Windows,
+    EnableRangeTokens,
     SetServer(ServerId, Place),
     ForgetServer(ServerId),
     BeginPack(&'a Identity, StorageOptions),
@@ -91,21 +91,21 @@ pub(crate) enum Plan<'a> {
     Link(Link<'a>),
     SetAttributes(&'a Identity, NewAttributes<'a>),
     SetClass(FileId, Option<Keeping>, Option<ColdAge>),
-    BeginGroup(Stripe),
-    SealGroup(ChunkId, &'a [u32]),
-    EndGroup(ChunkId),
-    DissolveGroup(ChunkId),
+    BeginStripe(Stripe),
+    SealStripe(ChunkId, &'a [u32]),
+    EndStripe(ChunkId),
+    DissolveStripe(ChunkId),
     Snapshot(FileId, &'a str, bool),
     DropSnapshot(u16),
-    FreeKept(&'a [ChunkId], u64),
+    FreeSnapshotChunks(&'a [ChunkId], u64),
     Schedule(FileId, Schedule),
-    SetGoals(&'a [FileId], &'a [ChunkGoal]),
+    SetTargets(&'a [FileId], &'a [ChunkGoal]),
     ScheduledSnapshot(FileId, String, Period),
     RenameSnapshot(u16, &'a str),
-    RestoreSnapshot(Restoration<'a>),
+    RestoreSnapshot(SnapshotRestore<'a>),
     DeleteWithSnapshots(changes::Discard<'a>, Vec<u16>),
-    BorrowSnapshot(FileId, TemporarySnapshotArgs<'a>),
-    LowerGoals(&'a [ChunkGoal], u64),
+    TemporarySnapshot(FileId, TemporarySnapshotArgs<'a>),
+    LowerTargets(&'a [ChunkGoal], u64),
     SetMemoryOnly(bool),
     Recount(u32),
     CountEarlyDeletion {

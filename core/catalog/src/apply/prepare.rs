@@ -25,20 +25,23 @@ use cairn_core_types::message::MasterReply;
 
 impl Catalog {
     pub(super) fn prepare<'a>(&self, change: &'a Change) -> Result<Plan<'a>, MasterError> {
-        let [path, other] = Self::checked(change)?.1;
+        let [path, second_path] = Self::checked_user_and_paths(change)?.1;
         // A symbolic link may point into a snapshot.
         let is_target = matches!(change, Change::MakeNode { .. }) && self.rules.level >= levels::JOINED;
-        self.check_not_in_snapshot([path, if is_target { "" } else { other }])?;
-        self.check_name_level([path, if matches!(change, Change::MakeNode { .. }) { "" } else { other }])?;
+        self.check_not_in_snapshot([path, if is_target { "" } else { second_path }])?;
+        self.check_name_level([
+            path,
+            if matches!(change, Change::MakeNode { .. }) { "" } else { second_path },
+        ])?;
         match change {
             Change::Format { cluster } => self.prepare_format(*cluster),
             Change::Start {} => Ok(Plan::Start),
-            Change::Adopt {} => Ok(Plan::Adopt(None)),
-            Change::Accept { drawn } => Ok(Plan::Adopt(Some(*drawn))),
+            Change::Adopt {} => Ok(Plan::AcceptBackup(None)),
+            Change::Accept { drawn } => Ok(Plan::AcceptBackup(Some(*drawn))),
             Change::SkipChunkIds { drawn } => Ok(Plan::SkipChunkIds(*drawn)),
-            Change::Tell {} => Ok(Plan::Answered(MasterReply::Done)),
-            Change::Reject { response } => crate::dedup::read(response).map(Plan::Answered),
-            Change::Windows {} => Ok(Plan::Windows),
+            Change::Tell {} => Ok(Plan::Reply(MasterReply::Done)),
+            Change::Reject { response } => crate::dedup::read(response).map(Plan::Reply),
+            Change::Windows {} => Ok(Plan::EnableRangeTokens),
             Change::Lead { term } => Ok(Plan::Lead(*term)),
             &Change::Publish { ref identity, ref from, ref to, replaces, ref notes, undelete_ms } => {
                 self.prepare_publish(identity, PublishArgs { from, to, replaces, notes, undelete_ms })
@@ -70,10 +73,10 @@ impl Catalog {
                 )
             }
             Change::SeatMaster { master, address, role } => {
-                Ok(Plan::SeatMaster(*master, Seat { address: address.clone(), role: *role }))
+                Ok(Plan::SetMaster(*master, Seat { address: address.clone(), role: *role }))
             }
             Change::UnseatMaster { master } => {
-                self.check_voter_remains(*master).map(|()| Plan::UnseatMaster(*master))
+                self.check_voter_remains(*master).map(|()| Plan::RemoveMaster(*master))
             }
             Change::Invite { identity, hash, role, name, groups, valid_ms } => self.prepare_invite(
                 identity,
@@ -112,9 +115,11 @@ impl Catalog {
             Change::Restore { identity, entry, path, to } => {
                 self.prepare_restore(identity, *entry, path, to.as_deref())
             }
-            Change::BeginUpload { identity, path, replace, mode, options } => {
-                self.prepare_begin(identity, Destination { path, replace: *replace, mode: *mode }, *options)
-            }
+            Change::BeginUpload { identity, path, replace, mode, options } => self.prepare_begin_upload(
+                identity,
+                Destination { path, replace: *replace, mode: *mode },
+                *options,
+            ),
             Change::GrantChunk { upload, ordinal, members, replication, quorum, durability, capacity } => {
                 let open = OpenChunk {
                     members: members.clone(),
@@ -149,17 +154,17 @@ impl Catalog {
                 self.prepare_complete(identity, *upload, *length, *undelete_ms)
             }
             Change::AbortUpload { identity, upload } => {
-                self.writable_upload(identity, *upload).map(|_| Plan::Abandon(*upload))
+                self.writable_upload(identity, *upload).map(|_| Plan::AbandonUpload(*upload))
             }
             Change::ExpireUpload { upload } => match self.upload(*upload) {
-                Some(_) => Ok(Plan::Abandon(*upload)),
+                Some(_) => Ok(Plan::AbandonUpload(*upload)),
                 None => Err(MasterError::UploadGone(*upload)),
             },
             Change::ReclaimTrash { entry, budget } => match self.trash.entry(*entry) {
                 Some(_) => Ok(Plan::Reclaim { entry: *entry, budget: *budget }),
                 None => Err(MasterError::NotFound(entry.to_string())),
             },
-            Change::DropReplicas { .. } => Ok(Plan::Answered(MasterReply::Done)),
+            Change::DropReplicas { .. } => Ok(Plan::Reply(MasterReply::Done)),
             Change::SetServer { server, address, rack } => {
                 Ok(Plan::SetServer(*server, Place { address: address.clone(), rack: rack.clone() }))
             }
@@ -196,7 +201,7 @@ impl Catalog {
             Change::BeginGroup { data, parity } => self.prepare_begin_stripe(data, *parity),
             Change::SealGroup { group, crcs } => self.prepare_seal_stripe(*group, crcs),
             Change::EndGroup { group } => self.prepare_end_stripe(*group),
-            Change::DissolveGroup { group } => Ok(Plan::DissolveGroup(*group)),
+            Change::DissolveGroup { group } => Ok(Plan::DissolveStripe(*group)),
             Change::Snapshot { identity, path, name, by_schedule } => {
                 self.prepare_snapshot(identity, path, name, *by_schedule)
             }
@@ -204,8 +209,8 @@ impl Catalog {
             Change::KeepSnapshots { identity, path, schedule } => {
                 self.prepare_schedule(identity, path, *schedule)
             }
-            Change::FreeKept { chunks, since } => Ok(Plan::FreeKept(chunks, *since)),
-            Change::SetGoals { files, chunks } => Ok(Plan::SetGoals(files, chunks)),
+            Change::FreeKept { chunks, since } => Ok(Plan::FreeSnapshotChunks(chunks, *since)),
+            Change::SetGoals { files, chunks } => Ok(Plan::SetTargets(files, chunks)),
             Change::ScheduledSnapshot { directory, period } => self.prepare_scheduled(*directory, *period),
             Change::RenameSnapshot { identity, path, from, to } => {
                 self.prepare_rename_snapshot(identity, path, from, to)
@@ -227,7 +232,7 @@ impl Catalog {
                     copy,
                 })
             }
-            Change::LowerGoals { chunks, since } => Ok(Plan::LowerGoals(chunks, *since)),
+            Change::LowerGoals { chunks, since } => Ok(Plan::LowerTargets(chunks, *since)),
             Change::SetMemoryOnly { is_so } => Ok(Plan::SetMemoryOnly(*is_so)),
             &Change::Changes {
                 ref identity,

@@ -2,7 +2,7 @@
 //! permissions on the two directories only. When another user moves a node, the class that applied to it until then stays with it as a *floor*:
 //! classes above the node can raise its redundancy, but not lower it. The floor ends when the owner or root moves the node or sets its class.
 
-use super::best;
+use super::max_keeping;
 use super::resolve::{NameClass, default_class};
 use crate::Catalog;
 use crate::apply::Plan;
@@ -38,7 +38,7 @@ impl Floor {
     /// The floor that satisfies both.
     pub(super) fn and(self, other: Floor) -> Floor {
         Floor {
-            class: self.class.into_iter().chain(other.class).reduce(best),
+            class: self.class.into_iter().chain(other.class).reduce(max_keeping),
             includes_default: self.includes_default || other.includes_default,
         }
     }
@@ -112,7 +112,7 @@ impl Catalog {
     }
 
     fn update_floor_on_rename(&mut self, user: &str, rename: &Rename<'_>) {
-        let (id, node) = (rename.node, self.namespace.known(rename.node));
+        let (id, node) = (rename.node, self.namespace.existing_node(rename.node));
         if node.parent == rename.to.parent || matches!(node.kind, Kind::Special(..)) {
             return;
         }
@@ -141,7 +141,9 @@ impl Catalog {
     /// A link followed by an unlink is a move. So if `user` removes a name of another user's file from a directory whose class `user` does not
     /// control, the class of that name becomes a floor for the remaining names.
     pub(crate) fn update_floor_on_unlink(&mut self, user: &str, name: FileId) {
-        let Node { kind: Kind::Name(file), parent, .. } = self.namespace.known(name) else { return };
+        let Node { kind: Kind::HardLink(file), parent, .. } = self.namespace.existing_node(name) else {
+            return;
+        };
         if self.rules.level >= levels::SAFETY
             && !self.may_set_class(user, file)
             && !self.may_set_class(user, parent)
@@ -167,7 +169,7 @@ impl Catalog {
 
     /// Removes the floors of a node and of all its names.
     pub(super) fn remove_all_floors(&mut self, id: FileId) {
-        for name in self.namespace.names_of(id).chain([id]) {
+        for name in self.namespace.links_of(id).chain([id]) {
             self.classes.floors.remove(name);
         }
     }
@@ -195,6 +197,6 @@ impl Catalog {
         let replicas = self.default_replicas(to);
         let current =
             self.resolve_class(to, replicas).0.map_or(default_class(replicas), |(_, current)| current);
-        best(keeping, current) == keeping
+        max_keeping(keeping, current) == keeping
     }
 }

@@ -49,10 +49,10 @@ impl Catalog {
 
     /// Copies the original storage options of `from` to its recreation `to`, which lacks them if its snapshot was
     /// taken at an earlier feature level.
-    pub(crate) fn inherit_stored(&mut self, from: FileId, to: FileId) {
+    pub(crate) fn inherit_original_options(&mut self, from: FileId, to: FileId) {
         let original = |id| {
             let StorageOptions { replication, quorum, .. } =
-                self.classes.as_stored(id, self.namespace.node(id)?.file()?);
+                self.classes.original_options(id, self.namespace.node(id)?.file()?);
             Some([replication, quorum].to_vec())
         };
         let row = match self.rules.level >= levels::SAFETY {

@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::{best, target_if_in_snapshot};
+use super::{max_keeping, target_if_in_snapshot};
 use crate::Catalog;
 use crate::names::node::Node;
 use cairn_core_types::id::{ChunkId, FileId};
@@ -44,21 +44,21 @@ pub struct SharedDemand {
 impl SharedDemand {
     pub(super) fn add_file(&mut self, requirement: Requirement) {
         let (first, highest) = self.files.get_or_insert((requirement, requirement.keeping));
-        *highest = best(*highest, requirement.keeping);
+        *highest = max_keeping(*highest, requirement.keeping);
         self.has_other_storage |= first.storage() != requirement.storage();
         self.has_other_key |= first.key != requirement.key;
         self.wants_cold |= requirement.keeping.class == StorageClass::Cold;
     }
 
     pub(super) fn hold(&mut self, keeping: Keeping) {
-        self.held = Some(self.held.map_or(keeping, |held| best(held, keeping)));
+        self.held = Some(self.held.map_or(keeping, |held| max_keeping(held, keeping)));
     }
 
     /// The least that satisfies all users. Deleted files and packs count like snapshots: they allow erasure coding, which is as safe, and nothing lower.
     pub fn keeping(&self) -> Option<Keeping> {
         match (self.files, self.held) {
-            (Some((_, asked)), Some(held)) => Some(target_if_in_snapshot(asked, held)),
-            (files, held) => files.map(|(_, asked)| asked).or(held),
+            (Some((_, required)), Some(held)) => Some(target_if_in_snapshot(required, held)),
+            (files, held) => files.map(|(_, required)| required).or(held),
         }
     }
 
@@ -92,10 +92,14 @@ impl Catalog {
                 entries.iter_mut().for_each(|entry| entry.pack_key = self.pack_key(entry.node));
             }
             MasterReply::Changed(changed) => {
-                let Some(loan) = &mut changed.loan else { return };
+                let Some(delegation) = &mut changed.loan else { return };
                 // Nothing below a delegated directory has a class of its own.
-                let key = self.pack_key(loan.status.node);
-                loan.below.iter_mut().chain([&mut loan.status]).for_each(|status| status.pack_key = key);
+                let key = self.pack_key(delegation.status.node);
+                delegation
+                    .below
+                    .iter_mut()
+                    .chain([&mut delegation.status])
+                    .for_each(|status| status.pack_key = key);
             }
             _ => {}
         }
@@ -112,10 +116,9 @@ impl Catalog {
     /// The first chunk of a cold file that is too young for erasure coding; `None` for a file of another class.
     pub fn first_young_chunk(&self, id: FileId, now: UnixMs) -> Option<ChunkId> {
         let keeping = self.keeping_for(id).filter(|keeping| keeping.class == StorageClass::Cold)?;
-        Some(self.demand_of(id, keeping, now).young)
+        Some(self.demand_of(id, keeping, now).first_young_chunk)
     }
 
-    /// Returns the number of a file's bytes in each of its chunks.
     pub fn bytes_by_chunk(&self, id: FileId) -> BTreeMap<ChunkId, u64> {
         let (node, mut bytes) = (self.namespace.node(id), BTreeMap::new());
         if let Some(file) = node.as_ref().and_then(Node::file) {

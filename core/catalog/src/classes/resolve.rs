@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::floors::Floor;
-use super::{best, target_if_in_snapshot};
+use super::{max_keeping, target_if_in_snapshot};
 use crate::Catalog;
 use crate::names::namespace::{NOWHERE, ROOT};
 use crate::names::node::Node;
@@ -37,7 +37,7 @@ impl Catalog {
     /// Callers that need only the medium may pass 0.
     pub(crate) fn resolve_class(&self, id: FileId, default_replicas: u8) -> (Option<Source>, bool) {
         let default = default_class(default_replicas);
-        if self.namespace.names_of(id).next().is_none() {
+        if self.namespace.links_of(id).next().is_none() {
             let name = self.name_class(id, id);
             return (self.with_floor(name, default), name.is_reachable);
         }
@@ -52,7 +52,7 @@ impl Catalog {
             return (chosen.flatten(), is_reachable);
         }
         let combined =
-            classes.clone().map(|class| class.map_or(default, |(_, keeping)| keeping)).reduce(best);
+            classes.clone().map(|class| class.map_or(default, |(_, keeping)| keeping)).reduce(max_keeping);
         if combined == Some(default) && classes.clone().any(|class| class.is_none()) {
             return (None, is_reachable);
         }
@@ -73,13 +73,15 @@ impl Catalog {
     pub fn default_replicas(&self, id: FileId) -> u8 {
         let id = self.namespace.file_at(id);
         let node = self.namespace.node(id);
-        node.as_ref().and_then(Node::file).map_or(0, |file| self.classes.as_stored(id, file).replication)
+        node.as_ref()
+            .and_then(Node::file)
+            .map_or(0, |file| self.classes.original_options(id, file).replication)
     }
 
     /// One entry for each name that counts: names in the trash count only if the file has no others.
     fn name_classes(&self, id: FileId) -> Vec<NameClass> {
         let mut names: Vec<NameClass> =
-            self.namespace.names_of(id).map(|name| self.name_class(id, name)).collect();
+            self.namespace.links_of(id).map(|name| self.name_class(id, name)).collect();
         if names.is_empty() {
             names.push(self.name_class(id, id));
         }
@@ -125,10 +127,11 @@ impl Catalog {
     fn with_floor(&self, name: NameClass, default: Keeping) -> Option<Source> {
         let of_root = || self.classes.assigned.get(&ROOT).copied().unwrap_or(default);
         let floors = name.floor.class.into_iter().chain(name.floor.includes_default.then(of_root));
-        let Some(minimum) = floors.reduce(best) else { return name.nearest };
+        let Some(minimum) = floors.reduce(max_keeping) else { return name.nearest };
         match name.nearest {
             Some((source, keeping)) => Some((source, target_if_in_snapshot(keeping, minimum))),
-            None => Some((name.floor_at, best(default, minimum))).filter(|(_, keeping)| *keeping != default),
+            None => Some((name.floor_at, max_keeping(default, minimum)))
+                .filter(|(_, keeping)| *keeping != default),
         }
     }
 }

@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::packing::{Requirement, SharedDemand};
-use super::{adapted, best, target_if_in_snapshot};
+use super::{max_keeping, options_under_class, target_if_in_snapshot};
 use crate::command::ChunkGoal;
 use crate::files::chunks::{Chunk, Owner};
 use crate::files::file::{Extent, File};
@@ -25,16 +25,17 @@ type Demands = BTreeMap<FileId, Option<Option<Demand>>>;
 pub(super) struct Demand {
     keeping: Keeping,
     /// Chunks from this id on are too young for erasure coding.
-    pub(super) young: ChunkId,
+    pub(super) first_young_chunk: ChunkId,
 }
 
 impl Demand {
     /// Returns the requirement for one chunk. A chunk that has become cold stays cold, even if the clock is
     /// set back.
     pub(super) fn of(self, id: ChunkId, chunk: &Chunk) -> Keeping {
-        let is_old = chunk.class == StorageClass::Cold || id < self.young && chunk.open().is_none();
+        let is_old =
+            chunk.class == StorageClass::Cold || id < self.first_young_chunk && chunk.open().is_none();
         let class = if is_old { self.keeping.class } else { self.keeping.class.before_encoding() };
-        chunk.may_be(Keeping { class, ..self.keeping })
+        chunk.clamp_keeping(Keeping { class, ..self.keeping })
     }
 }
 
@@ -51,23 +52,29 @@ pub struct ChunkTarget {
 impl Catalog {
     /// Returns what a file of class `keeping` requires of its chunks at time `now`.
     pub(super) fn demand_of(&self, id: FileId, keeping: Keeping, now: UnixMs) -> Demand {
-        let young = || {
+        let first_too_young = || {
             let modified = self.namespace.node(id)?.modified.to_ms();
             let sources = self.cold_sources(id).into_iter();
             sources.map(|source| self.classes.ages.first_too_young(source, modified, now)).min()
         };
-        let young = if keeping.class == StorageClass::Cold { young() } else { None };
-        Demand { keeping, young: young.unwrap_or_default() }
+        let first_young_chunk = if keeping.class == StorageClass::Cold { first_too_young() } else { None };
+        Demand { keeping, first_young_chunk: first_young_chunk.unwrap_or_default() }
     }
 
     /// Returns the target of a wholly referenced chunk: that of its most demanding file. A file in the trash
     /// requires the current target. Copies share all their chunks, so each file's requirement is cached in
-    /// `known`.
-    fn replication_target_of(&self, id: ChunkId, chunk: &Chunk, now: UnixMs, known: &mut Demands) -> Keeping {
+    /// `demands`.
+    fn replication_target_of(
+        &self,
+        id: ChunkId,
+        chunk: &Chunk,
+        now: UnixMs,
+        demands: &mut Demands,
+    ) -> Keeping {
         let Owner::File(owner) = chunk.owner else { return chunk.keeping() };
         let (mut class, mut replicas) = (StorageClass::Scratch, 0);
         for file in self.chunks.sharers_of(id).chain([owner]) {
-            let demand = known.entry(file).or_insert_with(|| {
+            let demand = demands.entry(file).or_insert_with(|| {
                 let node = self.namespace.node(file)?;
                 Some(
                     self.effective_class_of(file, node.file()?)
@@ -92,22 +99,22 @@ impl Catalog {
         let wanted = self.demand_of(id, wanted, now);
         let chunks: BTreeSet<ChunkId> =
             self.namespace.extents.from(id, file, 0).map(|(_, _, extent)| extent.chunk).collect();
-        let mut known = Demands::new();
-        let wish = |id: ChunkId| {
+        let mut demands = Demands::new();
+        let target_of = |id: ChunkId| {
             let chunk = self.chunk(id)?;
             let asked = if chunk.in_parts {
                 wanted.of(id, &chunk)
             } else {
-                self.replication_target_of(id, &chunk, now, &mut known)
+                self.replication_target_of(id, &chunk, now, &mut demands)
             };
             let goal = match chunk.in_parts {
-                true => best(asked, chunk.keeping()),
+                true => max_keeping(asked, chunk.keeping()),
                 false if self.may_be_in_snapshot(id) => target_if_in_snapshot(asked, chunk.keeping()),
                 false => asked,
             };
             Some(ChunkTarget { id, chunk, asked, goal })
         };
-        chunks.into_iter().filter_map(wish).collect()
+        chunks.into_iter().filter_map(target_of).collect()
     }
 
     /// Returns the chunks of a file, each with its target. The list is empty if the file is deleted.
@@ -138,25 +145,25 @@ impl Catalog {
 
     /// Returns the storage options that a file should have under the class `wanted`.
     fn options_for(&self, id: FileId, file: &File, wanted: Keeping) -> StorageOptions {
-        let stored = self.classes.as_stored(id, file);
+        let stored = self.classes.original_options(id, file);
         if stored.replication == wanted.replicas && wanted.class != StorageClass::Scratch {
             stored
         } else {
-            adapted(file.options, wanted)
+            options_under_class(file.options, wanted)
         }
     }
 
     /// Returns whether a file and its chunks match their class, and the number of entries examined.
     ///
     /// Requirements for partially referenced chunks are accumulated in `shared`, because only a scan of all
-    /// files shows how few replicas suffice. `spare` receives the chunks whose target could be lowered unless
+    /// files shows how few replicas suffice. `on_lowerable` receives the chunks whose target could be lowered unless
     /// a snapshot contains them.
     pub fn matches_class(
         &self,
         id: FileId,
         now: UnixMs,
         shared: &mut BTreeMap<ChunkId, SharedDemand>,
-        mut spare: impl FnMut(ChunkGoal),
+        mut on_lowerable: impl FnMut(ChunkGoal),
     ) -> (bool, usize) {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return (true, 1) };
@@ -169,25 +176,25 @@ impl Catalog {
             }
             return (true, 1 + file.extents as usize);
         };
-        let mut is_right =
+        let mut matches =
             self.options_for(id, file, wanted) == file.options && self.raised_tail(id, wanted).is_none();
         let key = self.class_key(id, wanted);
         for ChunkTarget { id, chunk, asked, goal } in self.chunk_targets(id, file, wanted, now) {
-            is_right &= goal == chunk.keeping();
+            matches &= goal == chunk.keeping();
             if chunk.in_parts {
                 let demand = shared.entry(id).or_default();
                 demand.add_file(Requirement { keeping: asked, key });
                 demand.is_stale |= chunk.open().is_some();
             } else if asked != goal {
-                spare(ChunkGoal { chunk: id, refs: chunk.refs, keeping: asked });
+                on_lowerable(ChunkGoal { chunk: id, refs: chunk.refs, keeping: asked });
             }
         }
-        (is_right, 1 + file.extents as usize)
+        (matches, 1 + file.extents as usize)
     }
 
     /// Raises the targets of chunks that `file` now refers to, since it may require more than their other
     /// users.
-    pub(crate) fn raise_targets(&mut self, file: FileId, parts: &[Extent], events: &mut Vec<Event>) {
+    pub(crate) fn raise_targets(&mut self, file: FileId, extents: &[Extent], events: &mut Vec<Event>) {
         if !self.has_classes() {
             return;
         }
@@ -197,15 +204,16 @@ impl Catalog {
         else {
             return;
         };
-        let raised = parts.iter().map(|part| part.chunk).filter(|chunk| self.raise_target(*chunk, wanted));
+        let raised =
+            extents.iter().map(|extent| extent.chunk).filter(|chunk| self.raise_target(*chunk, wanted));
         emit_targets_changed(raised.collect(), events);
     }
 
     /// Raises a chunk's target to at least `min`. Returns whether it changed.
     pub(crate) fn raise_target(&mut self, id: ChunkId, min: Keeping) -> bool {
-        let min = Demand { keeping: min, young: ChunkId(0) };
+        let min = Demand { keeping: min, first_young_chunk: ChunkId(0) };
         self.chunk(id).is_some_and(|chunk| {
-            self.chunks.set_class_and_target(id, best(chunk.keeping(), min.of(id, &chunk)))
+            self.chunks.set_class_and_target(id, max_keeping(chunk.keeping(), min.of(id, &chunk)))
         })
     }
 
@@ -222,7 +230,7 @@ impl Catalog {
             let Some(file) = node.file().cloned() else { continue };
             let Some(wanted) = self.effective_class_of(*id, &file) else { continue };
             let (stored, options) =
-                (self.classes.as_stored(*id, &file), self.options_for(*id, &file, wanted));
+                (self.classes.original_options(*id, &file), self.options_for(*id, &file, wanted));
             let original = (options != stored).then_some([stored.replication, stored.quorum]);
             self.classes.stored.remove(&key(id.0));
             match (&mut node.kind, original) {
@@ -232,7 +240,7 @@ impl Catalog {
                 }
                 _ => {}
             }
-            self.namespace.adapt(*id, node, options);
+            self.namespace.set_options(*id, node, options);
             let targets = self.chunk_targets(*id, &file, wanted, self.latest).into_iter();
             for (id, goal) in
                 targets.map(|target| (target.id, target.goal)).chain(self.raised_tail(*id, wanted))
@@ -243,12 +251,13 @@ impl Catalog {
             }
         }
         for goal in chunks {
-            let only_cools = |chunk: Chunk| {
+            let only_encodes = |chunk: Chunk| {
                 goal.keeping.class == StorageClass::Cold
                     && target_if_in_snapshot(goal.keeping, chunk.keeping()) == goal.keeping
             };
-            let may = !self.may_be_in_snapshot(goal.chunk) || self.chunk(goal.chunk).is_some_and(only_cools);
-            if may && self.lower_shared(goal) {
+            let may_lower =
+                !self.may_be_in_snapshot(goal.chunk) || self.chunk(goal.chunk).is_some_and(only_encodes);
+            if may_lower && self.lower_shared(goal) {
                 changed.insert(goal.chunk);
             }
         }
@@ -267,10 +276,10 @@ impl Catalog {
         if self.has_snapshot_after(since) {
             return;
         }
-        let mut known = Demands::new();
+        let mut demands = Demands::new();
         let lowered = chunks.iter().filter(|goal| match self.chunk(goal.chunk) {
             Some(chunk) if !chunk.in_parts => {
-                let keeping = self.replication_target_of(goal.chunk, &chunk, self.latest, &mut known);
+                let keeping = self.replication_target_of(goal.chunk, &chunk, self.latest, &mut demands);
                 self.chunks.set_class_and_target(goal.chunk, keeping)
             }
             _ => self.lower_shared(goal),

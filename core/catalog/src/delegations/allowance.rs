@@ -54,7 +54,11 @@ impl Catalog {
 
     /// Returns one of a holder's directories. All of them are under the same quotas.
     fn directory_of(&self, holder: FileId) -> Option<FileId> {
-        self.delegations.delegated.iter().find(|(_, its)| **its == holder).map(|(directory, _)| *directory)
+        self.delegations
+            .delegated
+            .iter()
+            .find(|(_, owner)| **owner == holder)
+            .map(|(directory, _)| *directory)
     }
 
     /// Whether the quotas of a holder's directories have room for a full allowance.
@@ -86,7 +90,7 @@ impl Catalog {
     ) -> bool {
         let nearest = |id: FileId| self.quotas_above(id).next().map(|(directory, _)| directory);
         let has_default_acl = || {
-            self.namespace.known(top).acls.default.is_some()
+            self.namespace.existing_node(top).acls.default.is_some()
                 || below.iter().any(|status| status.default_acl.is_some())
         };
         let knows_rules = plan.steps.iter().all(|step| step.number == Step::KNOWS_QUOTAS_AND_ACLS);

@@ -38,14 +38,14 @@ impl ConflictCheck<'_> {
     }
 
     /// Like `path`, but also follows symbolic links at the end of the path.
-    fn followed(&mut self, path: &str) {
+    fn path_following_links(&mut self, path: &str) {
         let Catalog { namespace, .. } = self.catalog;
         let target = |path: &String| {
             namespace.node(namespace.file_at(self.catalog.node_at(path)?))?.symlink_target(path)
         };
-        let way: Vec<String> =
+        let link_chain: Vec<String> =
             core::iter::successors(Some(path.into()), target).take(MAX_LINKS + 1).collect();
-        way.iter().for_each(|path| self.path(path));
+        link_chain.iter().for_each(|path| self.path(path));
     }
 
     fn tree(&mut self, id: FileId) {
@@ -80,8 +80,8 @@ impl ConflictCheck<'_> {
     }
 
     /// Checks a change of a node's attributes. A change of permissions affects the whole tree below it.
-    fn attributes(&mut self, id: FileId, are_rights: bool) {
-        if are_rights {
+    fn attributes(&mut self, id: FileId, are_permissions: bool) {
+        if are_permissions {
             self.tree(id)
         } else {
             self.file(id)
@@ -125,7 +125,7 @@ impl ConflictCheck<'_> {
         match request.rules().tells {
             Subject::Nothing => {}
             Subject::Path(path) => self.path(path),
-            Subject::Target(path) => self.followed(path),
+            Subject::Target(path) => self.path_following_links(path),
             Subject::Tree(path) => self.tree_at(path),
             Subject::File(file) => {
                 self.file(self.catalog.file_of(file));
@@ -144,7 +144,7 @@ impl ConflictCheck<'_> {
 impl Catalog {
     /// Returns the holders that must return their delegations before `change` can be applied.
     pub fn conflicting_holders(&self, client: Option<ClientId>, change: &Change) -> BTreeSet<FileId> {
-        self.find_conflicts(client, |door| door.change(change))
+        self.find_conflicts(client, |check| check.change(change))
     }
 
     /// Returns the holders that must return their delegations before a read request can be served.
@@ -153,7 +153,7 @@ impl Catalog {
         client: ClientId,
         request: &MasterRequest,
     ) -> BTreeSet<FileId> {
-        self.find_conflicts(Some(client), |door| door.read(request))
+        self.find_conflicts(Some(client), |check| check.read(request))
     }
 
     /// Returns the permission error of a change, if no holder's steps could alter it. This keeps an
@@ -173,32 +173,32 @@ impl Catalog {
         client: Option<ClientId>,
         change: &Change,
     ) -> BTreeSet<FileId> {
-        self.touched(directories, client, |door| {
-            door.change(change);
-            door.ignore_own_delegations();
+        self.touched(directories, client, |check| {
+            check.change(change);
+            check.ignore_own_delegations();
         })
     }
 
     fn find_conflicts(
         &self,
         client: Option<ClientId>,
-        ask: impl FnOnce(&mut ConflictCheck<'_>),
+        collect: impl FnOnce(&mut ConflictCheck<'_>),
     ) -> BTreeSet<FileId> {
         let delegated = &self.delegations.delegated;
-        self.touched(delegated, client, ask).iter().map(|directory| delegated[directory]).collect()
+        self.touched(delegated, client, collect).iter().map(|directory| delegated[directory]).collect()
     }
 
     fn touched(
         &self,
         delegated: &BTreeMap<FileId, FileId>,
         client: Option<ClientId>,
-        ask: impl FnOnce(&mut ConflictCheck<'_>),
+        collect: impl FnOnce(&mut ConflictCheck<'_>),
     ) -> BTreeSet<FileId> {
-        let mut door = ConflictCheck { catalog: self, client, delegated, touched: BTreeSet::new() };
+        let mut check = ConflictCheck { catalog: self, client, delegated, touched: BTreeSet::new() };
         if !delegated.is_empty() {
-            ask(&mut door);
+            collect(&mut check);
         }
-        door.touched
+        check.touched
     }
 
     /// Returns the holder of the delegation that covers a node. There is at most one: delegations never nest,
@@ -215,7 +215,7 @@ impl Catalog {
     /// Returns the deepest existing node on `path`, ignoring permissions, and whether it is the path's last
     /// component.
     pub(crate) fn deepest_at(&self, path: &str) -> (FileId, bool) {
-        let (mut at, rest) = self.start_of(path).unwrap_or((ROOT, path));
+        let (mut at, rest) = self.split_relative(path).unwrap_or((ROOT, path));
         for name in rest.split('/').filter(|name| !name.is_empty()) {
             match self.namespace.entry(at, name) {
                 Some(next) => at = next,

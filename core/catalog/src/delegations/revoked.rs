@@ -49,7 +49,7 @@ impl Revoked {
 
     /// Iterates over the directories in which `holder` may replay steps.
     pub(super) fn directories_of(&self, holder: FileId) -> impl Iterator<Item = FileId> + '_ {
-        self.directories.iter().filter(move |(_, its)| **its == holder).map(|(directory, _)| *directory)
+        self.directories.iter().filter(move |(_, owner)| **owner == holder).map(|(directory, _)| *directory)
     }
 
     /// Whether another client created a file after the revocation of `holder`.
@@ -78,7 +78,9 @@ impl Catalog {
             return self.commit_end_pack(holder, at, events);
         }
         self.revoked.holders.insert(holder, self.namespace.reserve(0));
-        self.revoked.directories.extend(self.delegations.delegated.extract_if(.., |_, its| *its == holder));
+        self.revoked
+            .directories
+            .extend(self.delegations.delegated.extract_if(.., |_, owner| *owner == holder));
     }
 
     /// Whether a node lies in a directory in which a revoked holder may still replay steps.

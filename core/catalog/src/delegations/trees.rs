@@ -42,8 +42,9 @@ impl Catalog {
         check_options(plan.options)?;
         self.stat(plan.identity, &numbered(top))?;
         let node = self.namespace.node(top).ok_or_else(not_delegated)?;
-        let is_small =
-            node.directory().is_some_and(|it| it.below.files + it.below.directories <= MAX_TREE_NAMES);
+        let is_small = node
+            .directory()
+            .is_some_and(|directory| directory.below.files + directory.below.directories <= MAX_TREE_NAMES);
         let may_delegate = is_small
             // This excludes the root and deleted directories.
             && self.path_of(node.parent).is_some()
@@ -52,15 +53,15 @@ impl Catalog {
             && self.holder_above(top).is_none()
             && !self.overlaps_revoked(top)
             && !self.has_snapshots_below(top)
-            && self.tree(plan.identity, top).is_some_and(|below| self.may_delegate_under_rules(plan, top, &below));
+            && self.list_delegable_tree(plan.identity, top).is_some_and(|below| self.may_delegate_under_rules(plan, top, &below));
         if may_delegate { Ok(()) } else { Err(not_delegated()) }
     }
 
     /// Lists a tree in the form of [`Delegation::below`](cairn_core_types::message::Delegation::below). Returns `None`
     /// if it cannot be delegated.
-    pub(super) fn tree(&self, identity: &Identity, top: FileId) -> Option<Vec<FileStatus>> {
-        let (mut below, mut due, mut bytes) = (Vec::new(), VecDeque::from([top]), 0);
-        while let Some(directory) = due.pop_front() {
+    pub(super) fn list_delegable_tree(&self, identity: &Identity, top: FileId) -> Option<Vec<FileStatus>> {
+        let (mut below, mut pending, mut bytes) = (Vec::new(), VecDeque::from([top]), 0);
+        while let Some(directory) = pending.pop_front() {
             if !self.may_list_and_search(identity, directory) {
                 return None;
             }
@@ -77,7 +78,7 @@ impl Catalog {
                     return None;
                 }
                 if status.directory {
-                    due.push_back(id);
+                    pending.push_back(id);
                 }
                 below.push(status);
             }
@@ -85,9 +86,8 @@ impl Catalog {
         Some(below)
     }
 
-    /// Whether `identity` may list and search a directory.
     fn may_list_and_search(&self, identity: &Identity, directory: FileId) -> bool {
-        let node = self.namespace.known(directory);
+        let node = self.namespace.existing_node(directory);
         self.namespace.require(identity, &node, READ | EXECUTE, "").is_ok()
     }
 
@@ -95,7 +95,7 @@ impl Catalog {
     /// the node goes through the conflict check.
     fn is_plain(&self, identity: &Identity, id: FileId, node: &Node) -> bool {
         // A hard link's other names may be anywhere.
-        !matches!(node.kind, Kind::Name(_))
+        !matches!(node.kind, Kind::HardLink(_))
             && self.namespace.owns(identity, node)
             && !self.delegations.delegated.contains_key(&id)
             && !self.classes.has_own_class(id)

@@ -27,26 +27,26 @@ pub(crate) struct ColdAge {
 pub(crate) struct Ages {
     pub(crate) assigned: BTreeMap<FileId, ColdAge>,
     /// Samples: at each time, all chunks below the given id existed.
-    notes: Vec<(UnixMs, ChunkId)>,
+    samples: Vec<(UnixMs, ChunkId)>,
 }
 
 impl Ages {
     pub(crate) fn is_used(&self) -> bool {
-        !self.notes.is_empty()
+        !self.samples.is_empty()
     }
 
     /// Records that `next` is the next chunk id at time `now`.
-    pub(crate) fn note(&mut self, now: UnixMs, next: ChunkId) {
+    pub(crate) fn record_sample(&mut self, now: UnixMs, next: ChunkId) {
         // Samples from a clock that was ahead must not keep chunks young.
-        self.notes.iter_mut().rev().take_while(|(at, _)| *at > now).for_each(|(at, _)| *at = now);
-        match self.notes.last_mut() {
+        self.samples.iter_mut().rev().take_while(|(at, _)| *at > now).for_each(|(at, _)| *at = now);
+        match self.samples.last_mut() {
             Some((_, last)) if *last == next => {}
             Some(last) if last.0.0 / MIN_SAMPLE_INTERVAL_MS == now.0 / MIN_SAMPLE_INTERVAL_MS => {
                 *last = (now, next)
             }
             _ => {
                 self.thin_out(now);
-                self.notes.push((now, next));
+                self.samples.push((now, next));
             }
         }
     }
@@ -54,16 +54,16 @@ impl Ages {
     /// Drops samples that are too close together. The chunks of a dropped sample get the time of the next
     /// one.
     fn thin_out(&mut self, now: UnixMs) {
-        let mut kept: Vec<(UnixMs, ChunkId)> = Vec::with_capacity(self.notes.len() + 1);
-        for note in self.notes.drain(..) {
-            if let [.., before, _] = kept[..]
-                && note.0.0 - before.0.0 <= (now.0 - note.0.0) / SAMPLE_AGE_DIVISOR
+        let mut thinned: Vec<(UnixMs, ChunkId)> = Vec::with_capacity(self.samples.len() + 1);
+        for sample in self.samples.drain(..) {
+            if let [.., before, _] = thinned[..]
+                && sample.0.0 - before.0.0 <= (now.0 - sample.0.0) / SAMPLE_AGE_DIVISOR
             {
-                kept.pop();
+                thinned.pop();
             }
-            kept.push(note);
+            thinned.push(sample);
         }
-        self.notes = kept;
+        self.samples = thinned;
     }
 
     /// Returns the first chunk id that is too young for encoding, for a file that was last written at
@@ -76,7 +76,7 @@ impl Ages {
         if is_old(modified) {
             return ChunkId(u64::MAX);
         }
-        let old = &self.notes[..self.notes.partition_point(|(at, _)| is_old(*at))];
+        let old = &self.samples[..self.samples.partition_point(|(at, _)| is_old(*at))];
         old.last().map_or(before, |(_, next)| before.max(*next))
     }
 }
@@ -97,8 +97,8 @@ mod tests {
     fn a_year_needs_few_samples_and_chunk_ages_stay_accurate() {
         let mut ages = Ages::default();
         // Chunk n is allocated in hour n.
-        (1..=YEAR).for_each(|hour| ages.note(UnixMs(hour * HOUR), ChunkId(hour + 1)));
-        assert!(ages.notes.len() < 300, "{}", ages.notes.len());
+        (1..=YEAR).for_each(|hour| ages.record_sample(UnixMs(hour * HOUR), ChunkId(hour + 1)));
+        assert!(ages.samples.len() < 300, "{}", ages.samples.len());
         for after in [1, 24, 30 * 24, 300 * 24] {
             let youngest_old = first_too_young(&mut ages, after, YEAR) - 1;
             assert!((after..=after + after / 14).contains(&(YEAR - youngest_old)), "{after}: {youngest_old}");
@@ -108,9 +108,9 @@ mod tests {
     #[test]
     fn chunks_allocated_while_the_clock_was_ahead_still_age() {
         let mut ages = Ages::default();
-        ages.note(UnixMs(HOUR), ChunkId(1));
-        ages.note(UnixMs(YEAR * HOUR), ChunkId(9));
-        ages.note(UnixMs(2 * HOUR), ChunkId(9));
+        ages.record_sample(UnixMs(HOUR), ChunkId(1));
+        ages.record_sample(UnixMs(YEAR * HOUR), ChunkId(9));
+        ages.record_sample(UnixMs(2 * HOUR), ChunkId(9));
         assert_eq!([25, 26].map(|hour| first_too_young(&mut ages, 24, hour)), [1, 9]);
     }
 }

@@ -44,6 +44,6 @@ impl Catalog {
                 core::iter::successors(self.namespace.node(name), |node| self.namespace.node(node.parent));
             path.skip(1).any(|directory| directory.changed.is_some_and(|changed| changed >= written))
         };
-        node.changed.is_some() || self.namespace.names_of(file).chain([file]).any(is_changed_above)
+        node.changed.is_some() || self.namespace.links_of(file).chain([file]).any(is_changed_above)
     }
 }

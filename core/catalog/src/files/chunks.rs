@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::entry::{Chunk, ChunkState, OpenChunk, Owner};
 use crate::files::snapshot_only::SnapshotOnly;
-use crate::files::stripes::{ShardRole, Stripes, unowned};
-use crate::id_skip::Leap;
+use crate::files::stripes::{ShardRole, Stripes, unowned_shard};
+use crate::id_skip::IdSkip;
 use crate::tree::Tree;
 use crate::tree::number::{key, put, put_each, take, take_key};
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, UploadId};
@@ -37,7 +37,7 @@ const COLD: u64 = 32;
 const ROLE: u32 = 6;
 
 /// The table entry of a sealed, partially referenced chunk.
-pub(crate) struct Parts {
+pub(crate) struct PartialChunk {
     /// The sum of all referenced bytes.
     pub(crate) refs: u64,
     pub(crate) length: u64,
@@ -45,15 +45,15 @@ pub(crate) struct Parts {
     pub(crate) owner: FileId,
 }
 
-impl Parts {
-    pub(crate) fn of(chunks: &Tree, chunk: ChunkId) -> Option<Parts> {
+impl PartialChunk {
+    pub(crate) fn of(chunks: &Tree, chunk: ChunkId) -> Option<PartialChunk> {
         let row = &mut chunks.get(&key(chunk.0))?;
         let (flags, _, owner) = (take(row)?, take(row)?, FileId(take(row)?));
         let (refs, goal) = (take(row)?, take(row)? as u8);
         if flags & (PARTIALLY_REFERENCED | OPEN) != PARTIALLY_REFERENCED {
             return None;
         }
-        Some(Parts { refs, length: take(row)?, goal, owner })
+        Some(PartialChunk { refs, length: take(row)?, goal, owner })
     }
 }
 
@@ -82,9 +82,9 @@ pub(crate) struct ChunkTable {
     #[serde(skip)]
     pub(crate) scratch: u64,
     #[serde(skip)]
-    pub(crate) kept: SnapshotOnly,
+    pub(crate) snapshot_only: SnapshotOnly,
     #[serde(skip)]
-    pub(crate) groups: Stripes,
+    pub(crate) stripes: Stripes,
 }
 
 impl Default for ChunkTable {
@@ -99,8 +99,8 @@ impl Default for ChunkTable {
             shared_bytes: 0,
             dead_bytes: 0,
             scratch: 0,
-            kept: SnapshotOnly::default(),
-            groups: Stripes::default(),
+            snapshot_only: SnapshotOnly::default(),
+            stripes: Stripes::default(),
         }
     }
 }
@@ -160,12 +160,12 @@ impl ChunkTable {
     pub(super) fn put(&mut self, id: ChunkId, chunk: &Chunk) {
         if chunk.group.is_some() {
             if let Some(before) = self.chunk(id) {
-                self.groups.bytes.count(&before, u64::saturating_sub);
+                self.stripes.bytes.count(&before, u64::saturating_sub);
             }
-            self.groups.bytes.count(chunk, u64::saturating_add);
+            self.stripes.bytes.count(chunk, u64::saturating_add);
         }
         if chunk.in_parts {
-            self.kept.changes += 1;
+            self.snapshot_only.changes += 1;
             self.dead_bytes -= self.chunk(id).map_or(0, |before| before.dead_bytes());
             self.dead_bytes += chunk.dead_bytes();
         }
@@ -201,7 +201,7 @@ impl ChunkTable {
     }
 
     /// Skips ids that another log may have allocated. No chunk in the resulting gap was ever in this catalog.
-    pub(crate) fn skip(&mut self, leap: Leap) {
+    pub(crate) fn skip(&mut self, leap: IdSkip) {
         let next = ChunkId(leap.id(self.next.0));
         self.gaps.push((self.next, next));
         self.next = next;
@@ -227,8 +227,8 @@ impl ChunkTable {
     /// delete data that the longer log stored under that id.
     pub(crate) fn disown(&mut self, chunk: ChunkId) {
         if self.predates_accepted_backup(chunk) && !self.is_in_gap(chunk) {
-            let place = self.gaps.partition_point(|(from, _)| *from <= chunk);
-            self.gaps.insert(place, (chunk, ChunkId(chunk.0 + 1)));
+            let index = self.gaps.partition_point(|(from, _)| *from <= chunk);
+            self.gaps.insert(index, (chunk, ChunkId(chunk.0 + 1)));
         }
     }
 
@@ -244,12 +244,10 @@ impl ChunkTable {
         self.shared_bytes
     }
 
-    /// Returns the grant of an open chunk.
-    pub(crate) fn granted(&self, chunk: ChunkId) -> Option<&OpenChunk> {
+    pub(crate) fn grant_of(&self, chunk: ChunkId) -> Option<&OpenChunk> {
         self.open.get(&chunk).map(|open| &**open)
     }
 
-    /// Iterates over the open chunks.
     pub(crate) fn open(&self) -> impl ExactSizeIterator<Item = ChunkId> {
         self.open.keys().copied()
     }
@@ -294,7 +292,7 @@ impl ChunkTable {
     pub(super) fn set_stripe(&mut self, id: ChunkId, group: Option<(ChunkId, ShardRole)>) {
         let Some(chunk) = self.chunk(id) else { return };
         if group.is_none() {
-            self.groups.bytes.count(&chunk, u64::saturating_sub);
+            self.stripes.bytes.count(&chunk, u64::saturating_sub);
         }
         match chunk.is_live_data() {
             true => self.put(id, &Chunk { group, ..chunk }),
@@ -310,7 +308,7 @@ impl ChunkTable {
     /// Sets a chunk's class and replication target. Returns whether they changed.
     pub(crate) fn set_class_and_target(&mut self, id: ChunkId, to: Keeping) -> bool {
         let Some(mut chunk) = self.chunk(id).filter(Chunk::is_live_data) else { return false };
-        let to = chunk.may_be(to);
+        let to = chunk.clamp_keeping(to);
         if chunk.keeping() == to {
             return false;
         }
@@ -345,7 +343,7 @@ impl ChunkTable {
     }
 
     /// Transfers a chunk from its upload to its file.
-    pub(crate) fn hand_over(&mut self, id: ChunkId, file: FileId) {
+    pub(crate) fn transfer_to_file(&mut self, id: ChunkId, file: FileId) {
         if let Some(mut chunk) = self.chunk(id) {
             invariant!(matches!(chunk.owner, Owner::Upload(_)), "{id} does not belong to an upload");
             self.upload_bytes -= chunk.upload_bytes();
@@ -392,15 +390,15 @@ impl ChunkTable {
         }
     }
 
-    /// Releases the reference of `by` to `length` bytes. Returns whether it was the last one and the chunk
+    /// Releases the reference of `referrer` to `length` bytes. Returns whether it was the last one and the chunk
     /// was removed.
-    pub(crate) fn release(&mut self, id: ChunkId, by: Owner, length: u32) -> bool {
+    pub(crate) fn release(&mut self, id: ChunkId, referrer: Owner, length: u32) -> bool {
         let Some(mut chunk) = self.chunk(id) else { return false };
         if chunk.in_parts {
             chunk.refs = chunk.refs.saturating_sub(length.into());
             self.put(id, &chunk);
             // A chunk that a pack is still appending to stays until it is sealed.
-            if chunk.refs > 0 || chunk.open().is_some() || self.keep(id, &chunk) {
+            if chunk.refs > 0 || chunk.open().is_some() || self.retain_for_snapshots(id, &chunk) {
                 return false;
             }
             self.forget(id, &chunk);
@@ -409,25 +407,25 @@ impl ChunkTable {
         chunk.refs -= 1;
         if chunk.refs > 0 {
             self.shared_bytes -= chunk.bytes();
-            let own = match by {
+            let sharer = match referrer {
                 Owner::File(file) if self.sharers.contains_key(&(id, file)) => Some(file),
                 _ => None,
             };
             // If the owner releases the chunk, one of the other files becomes its owner.
-            let heir = || {
+            let first_sharer = || {
                 self.sharers
                     .range((id, FileId(0))..=(id, FileId(u64::MAX)))
                     .next()
                     .map(|((_, file), _)| *file)
             };
-            if let Some(file) = own.or_else(heir) {
-                if own.is_none() {
+            if let Some(file) = sharer.or_else(first_sharer) {
+                if sharer.is_none() {
                     chunk.owner = Owner::File(file);
                 }
-                if let Entry::Occupied(mut times) = self.sharers.entry((id, file)) {
-                    *times.get_mut() -= 1;
-                    if *times.get() == 0 {
-                        times.remove();
+                if let Entry::Occupied(mut count) = self.sharers.entry((id, file)) {
+                    *count.get_mut() -= 1;
+                    if *count.get() == 0 {
+                        count.remove();
                     }
                 }
             }
@@ -435,7 +433,7 @@ impl ChunkTable {
             return false;
         }
         self.upload_bytes -= chunk.upload_bytes();
-        if self.keep(id, &chunk) {
+        if self.retain_for_snapshots(id, &chunk) {
             chunk.owner = Owner::File(FileId(0));
             self.put(id, &chunk);
             return false;
@@ -452,30 +450,30 @@ impl ChunkTable {
         self.scratch -= chunk.scratch();
         self.open.remove(&id);
         match chunk.group.zip(chunk.sealed(id)) {
-            Some(((group, _), sealed)) => self.put(id, &unowned(sealed, (group, ShardRole::Dead))),
+            Some(((group, _), sealed)) => self.put(id, &unowned_shard(sealed, (group, ShardRole::Dead))),
             None => drop(self.chunks.remove(&key(id.0))),
         }
     }
 
     /// Retains an unreferenced chunk as snapshot-only if a snapshot may need it. Returns whether it did.
-    fn keep(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
-        if id >= self.kept.before || chunk.open().is_some() {
+    fn retain_for_snapshots(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
+        if id >= self.snapshot_only.before || chunk.open().is_some() {
             return false;
         }
-        self.kept.chunks.insert(id, self.kept.now);
-        self.kept.latest = self.kept.now;
-        self.kept.bytes += chunk.bytes();
-        self.kept.in_parts += chunk.dead_bytes();
+        self.snapshot_only.chunks.insert(id, self.snapshot_only.now);
+        self.snapshot_only.latest = self.snapshot_only.now;
+        self.snapshot_only.bytes += chunk.bytes();
+        self.snapshot_only.in_parts += chunk.dead_bytes();
         true
     }
 
     /// Clears a chunk's snapshot-only state, because it is referenced again or about to be freed. Returns
     /// whether it was snapshot-only.
     fn clear_snapshot_only(&mut self, id: ChunkId, chunk: &Chunk) -> bool {
-        let was_snapshot_only = self.kept.chunks.remove(&id).is_some();
+        let was_snapshot_only = self.snapshot_only.chunks.remove(&id).is_some();
         if was_snapshot_only {
-            self.kept.bytes = self.kept.bytes.saturating_sub(chunk.bytes());
-            self.kept.in_parts = self.kept.in_parts.saturating_sub(chunk.dead_bytes());
+            self.snapshot_only.bytes = self.snapshot_only.bytes.saturating_sub(chunk.bytes());
+            self.snapshot_only.in_parts = self.snapshot_only.in_parts.saturating_sub(chunk.dead_bytes());
         }
         was_snapshot_only
     }
@@ -483,7 +481,7 @@ impl ChunkTable {
     /// Frees a snapshot-only chunk that no snapshot needs, provided that it has been unreferenced since
     /// record `since`.
     pub(crate) fn free_snapshot_only(&mut self, id: ChunkId, since: u64) -> bool {
-        if self.kept.chunks.get(&id).is_none_or(|released_at| *released_at > since) {
+        if self.snapshot_only.chunks.get(&id).is_none_or(|released_at| *released_at > since) {
             return false;
         }
         let Some(chunk) = self.chunk(id) else { return false };

@@ -36,24 +36,25 @@ impl Catalog {
         let file = node.file().ok_or_else(changed)?.clone();
         let old = Extent::new(*chunk, *from, piece.length);
         let to = offset.checked_add(piece.length.into()).ok_or_else(changed)?;
-        let (_, start, found) =
+        let (_, start, current) =
             self.namespace.extents.from(*id, &file, *offset).next().ok_or_else(changed)?;
-        let inside = offset.checked_sub(start).ok_or_else(changed)?;
-        let is_there = found.chunk == *chunk && u64::from(found.offset) + inside == u64::from(*from);
-        if !is_there || to > start + u64::from(found.length) {
+        let offset_in_extent = offset.checked_sub(start).ok_or_else(changed)?;
+        let chunk_offset = u64::from(current.offset) + offset_in_extent;
+        let is_unchanged = current.chunk == *chunk && chunk_offset == u64::from(*from);
+        if !is_unchanged || to > start + u64::from(current.length) {
             return Err(changed());
         }
-        self.check_moved(plan, &file, piece)?;
-        let new = Extent { is_hole: found.is_hole, ..self.extent_of(plan.pack, piece)? };
+        self.check_moved_piece(plan, &file, piece)?;
+        let new = Extent { is_hole: current.is_hole, ..self.extent_of(plan.pack, piece)? };
         let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
         let merges = self.has_joined_level();
-        let touched = if merges { node.changed } else { None };
+        let change_time = if merges { node.changed } else { None };
         self.namespace.change(*id, node, at, |extents, file| {
             extents.replace(*id, file, Replacement { range: *offset..to, extents: &[new], merges });
         });
-        if touched.is_some() {
-            let mut node = self.namespace.known(*id);
-            node.changed = touched;
+        if change_time.is_some() {
+            let mut node = self.namespace.existing_node(*id);
+            node.changed = change_time;
             self.namespace.put(*id, &node);
         }
         self.chunks.make_partially_referenced(old.chunk);
@@ -75,7 +76,7 @@ impl Catalog {
     }
 
     /// Checks that `piece`, a range of a pack, may replace an extent of `file`.
-    pub(crate) fn check_moved(
+    pub(crate) fn check_moved_piece(
         &self,
         plan: &EditFiles<'_>,
         file: &File,

@@ -9,7 +9,7 @@ use super::file::{Contents, File};
 use super::overwrite::{Destination, NewFile};
 use crate::apply::Plan;
 use crate::changes::Discard;
-use crate::names::namespace::Place;
+use crate::names::namespace::EntrySlot;
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::READ;
@@ -29,7 +29,7 @@ pub(crate) struct Concat<'a> {
     identity: &'a Identity,
     sources: Vec<FileId>,
     options: StorageOptions,
-    pub(crate) to: Place,
+    pub(crate) to: EntrySlot,
     pub(crate) length: u64,
     path: String,
     mode: u16,
@@ -47,12 +47,12 @@ impl Catalog {
         let Destination { path: to, replace, mode } = destination;
         self.check_whole_file_mode(mode)?;
         let mut length = 0_u64;
-        let mut found = Vec::with_capacity(sources.len());
+        let mut source_ids = Vec::with_capacity(sources.len());
         let mut options: Option<StorageOptions> = None;
         let mut extents = 0;
         for source in sources {
             let path = Path::parse(source)?;
-            let Located { names, id, node, snapshot } = self.found(identity, &path)?;
+            let Located { names, id, node, snapshot } = self.locate(identity, &path)?;
             let file = node.regular_file(|| path.text().into())?;
             names.require(identity, &node, READ, path.text())?;
             let first = options.get_or_insert(file.options);
@@ -67,7 +67,7 @@ impl Catalog {
             }
             extents += file.extents as usize;
             length = length.saturating_add(file.length);
-            found.push(self.marked(snapshot, id));
+            source_ids.push(self.id_in_snapshot(snapshot, id));
         }
         let options =
             options.ok_or_else(|| MasterError::InvalidArgument("no source file was given".into()))?;
@@ -77,13 +77,13 @@ impl Catalog {
             )));
         }
         let path = Path::parse(to)?;
-        let place = self.whole_file_place(identity, &path, replace, mode)?;
-        let replaced = place.existing.map(|node| Discard::new(node, to, identity, undelete_ms));
+        let slot = self.whole_file_slot(identity, &path, replace, mode)?;
+        let replaced = slot.existing.map(|node| Discard::new(node, to, identity, undelete_ms));
         Ok(Plan::Concat(Concat {
             identity,
-            sources: found,
+            sources: source_ids,
             options,
-            to: place,
+            to: slot,
             length,
             path: to.into(),
             mode,
@@ -99,7 +99,7 @@ impl Catalog {
     ) -> MasterReply {
         let (mut extents, mut new) = (Vec::new(), File::new(plan.options));
         for id in &plan.sources {
-            let Some((names, id, _)) = self.names_with(*id) else { continue };
+            let Some((names, id, _)) = self.namespace_of(*id) else { continue };
             let node = names.node(id);
             let Some(file) = node.as_ref().and_then(Node::file) else { continue };
             extents.extend(names.extents.from(id, file, 0).map(|(_, _, extent)| extent));

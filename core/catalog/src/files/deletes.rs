@@ -43,16 +43,16 @@ impl Catalog {
     pub(crate) fn commit_delete_files(&mut self, plan: &DeleteFiles<'_>, at: UnixMs) -> MasterReply {
         let DeleteFiles { identity, files, undelete_ms } = plan;
         let delete = |file| {
-            let found = self.prepare_delete_file(identity, file, *undelete_ms);
-            Deletion::of(found.map(|found| self.commit_discard(&found, at)))
+            let discard = self.prepare_delete_file(identity, file, *undelete_ms);
+            Deletion::of(discard.map(|discard| self.commit_discard(&discard, at)))
         };
         MasterReply::Deleted { files: files.iter().map(delete).collect() }
     }
 
     /// Returns for each file why it would not be deleted, or `None` if it would be.
     pub fn precheck_deletes(&self, identity: &Identity, files: &[FileToDelete]) -> Vec<Option<Deletion>> {
-        let judge = |file| self.prepare_delete_file(identity, file, 0).err();
-        files.iter().map(|file| judge(file).map(|why| Deletion::of(Err(why)))).collect()
+        let rejection = |file| self.prepare_delete_file(identity, file, 0).err();
+        files.iter().map(|file| rejection(file).map(|error| Deletion::of(Err(error)))).collect()
     }
 
     /// Reconstructs the response to a request that was executed as consecutive single deletes. The first file
@@ -65,20 +65,22 @@ impl Catalog {
     ) -> MasterReply {
         let at = self.trash.entry(first).map(|deleted| deleted.deleted);
         let mut next = first;
-        let answer = |file: &FileToDelete| {
-            let is_it = |at| self.trash.entry(next).is_some_and(|d| *d.path == *file.path && d.deleted == at);
-            if at.is_some_and(is_it) {
+        let outcome = |file: &FileToDelete| {
+            let is_next_entry = |at| {
+                self.trash.entry(next).is_some_and(|entry| *entry.path == *file.path && entry.deleted == at)
+            };
+            if at.is_some_and(is_next_entry) {
                 let entry = next;
                 next = TrashId(entry.0 + 1);
                 return Deletion::Trashed(entry);
             }
             match self.prepare_delete_file(identity, file, 0) {
-                Err(why) => Deletion::of(Err(why)),
+                Err(error) => Deletion::of(Err(error)),
                 Ok(_) => Deletion::Refused(MasterError::Unavailable(
                     "the leader changed and this file still exists; check it and retry".into(),
                 )),
             }
         };
-        MasterReply::Deleted { files: files.iter().map(answer).collect() }
+        MasterReply::Deleted { files: files.iter().map(outcome).collect() }
     }
 }

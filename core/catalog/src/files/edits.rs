@@ -10,7 +10,7 @@ use core::cell::Cell;
 use super::chunks::Owner;
 use super::file::{Contents, Extent, File, Replacement};
 use super::overwrite::NewFile;
-use super::packs::MODE;
+use super::packs::PACK_MODE;
 use crate::apply::Plan;
 use crate::changes::{Discard, NewAttributes};
 use crate::names::namespace::NOWHERE;
@@ -104,7 +104,7 @@ impl Catalog {
     ) -> MasterReply {
         let mut refused: BTreeSet<FileId> = BTreeSet::new();
         let mut moved = Vec::new();
-        let mut past = SnapshotMoves::new();
+        let mut snapshot_moves = SnapshotMoves::new();
         let changed_before = |edit: &Edit| {
             let file = edit.stamp().and(edit.file())?;
             self.namespace.node(file).map(|node| (file, node.changed.unwrap_or(node.modified)))
@@ -115,22 +115,22 @@ impl Catalog {
             let is_independent = self.has_joined_level() && matches!(edit, Edit::Move { .. });
             let file = if is_independent { None } else { edit.file() };
             if file.is_some_and(|file| refused.contains(&file)) {
-                let why = "an earlier change to the same file was rejected";
-                return Edited::Refused(MasterError::InvalidArgument(why.into()));
+                let message = "an earlier change to the same file was rejected";
+                return Edited::Refused(MasterError::InvalidArgument(message.into()));
             }
             if edit.file() != self.namespace.deferred_file() {
                 self.namespace.settle_lengths();
             }
-            let done = match edit {
+            let result = match edit {
                 Edit::Make { .. } => self.make_file(plan, edit, at, events),
                 Edit::Publish { .. } => self.publish_file(plan, edit, at, events),
                 Edit::Move { file, .. } if file.of_present() != *file => {
-                    self.plan_snapshot_move(plan, edit, &mut past, &mut moved)
+                    self.plan_snapshot_move(plan, edit, &mut snapshot_moves, &mut moved)
                 }
                 Edit::Move { .. } => self.apply_extent_move(plan, edit, &mut moved, events),
                 Edit::Stamp { file, .. } | Edit::StampNs { file, .. } => {
                     let modified = edit.stamp().filter(|time| is_plausible(*time, at)).unwrap_or(at.into());
-                    self.set_written(plan.identity, *file, modified, changed.get(file).copied())
+                    self.set_write_time(plan.identity, *file, modified, changed.get(file).copied())
                 }
                 &Edit::SetAttributes { file, mode, ref owner, ref group, modified } => {
                     let new = NewAttributes {
@@ -148,7 +148,7 @@ impl Catalog {
                 }
                 _ => self.edit_file(plan, edit, at, events),
             };
-            done.unwrap_or_else(|error| {
+            result.unwrap_or_else(|error| {
                 refused.extend(file);
                 // Omit the path: the caller knows it, and the deduplication table has to store the response.
                 let error = Deletion::Refused(error).at("").err().map(|error| match error {
@@ -164,21 +164,24 @@ impl Catalog {
         let edits: Vec<Edited> = plan.edits.iter().map(edit).collect();
         self.raise_referenced_end(plan.pack, plan.edits, &edits);
         self.namespace.settle_lengths();
-        self.move_in_snapshots(past);
-        self.keep_moved(plan, moved, at);
+        self.move_in_snapshots(snapshot_moves);
+        self.retain_moved_extents(plan, moved, at);
         MasterReply::Edited { edits }
     }
 
     /// Retains the old extents of moved data for as long as a deleted file.
-    fn keep_moved(&mut self, plan: &EditFiles<'_>, moved: Vec<Extent>, at: UnixMs) {
+    fn retain_moved_extents(&mut self, plan: &EditFiles<'_>, moved: Vec<Extent>, at: UnixMs) {
         if moved.is_empty() {
             return;
         }
-        let attributes = self.attributes(plan.identity, MODE);
-        let options =
-            self.namespace.known(plan.pack).file().map_or_else(StorageOptions::default, |f| f.options);
+        let attributes = self.attributes(plan.identity, PACK_MODE);
+        let options = self
+            .namespace
+            .existing_node(plan.pack)
+            .file()
+            .map_or_else(StorageOptions::default, |f| f.options);
         let id = self.namespace.create_hidden(attributes, File::new(options), at);
-        let node = self.namespace.known(id);
+        let node = self.namespace.existing_node(id);
         let bytes = self.namespace.change(id, node, at.into(), |extents, file| {
             moved.into_iter().for_each(|extent| extents.push(id, file, extent));
         });
@@ -186,7 +189,7 @@ impl Catalog {
     }
 
     /// Returns the node of a file that `identity` may edit now.
-    pub(crate) fn changeable(&self, identity: &Identity, id: FileId) -> Result<Node, MasterError> {
+    pub(crate) fn editable_node(&self, identity: &Identity, id: FileId) -> Result<Node, MasterError> {
         let missing = || MasterError::NotFound(self.name_for(identity, id));
         let in_trash = self.check_ancestors(identity, id)? && !self.is_unlinked(id);
         if in_trash || self.packs.contains(&id) {
@@ -194,7 +197,7 @@ impl Catalog {
         }
         let node = self.namespace.node(id).ok_or_else(missing)?;
         self.check_writable(identity, id, &node)?;
-        if let Some(term) = self.tails.taken(id) {
+        if let Some(term) = self.tails.exclusive_writer(id) {
             return Err(MasterError::Taken { path: self.name_for(identity, id), term: term.0 });
         }
         if self.tails.chunk(id).is_some() {
@@ -214,7 +217,7 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> Result<Edited, MasterError> {
         let id = edit.file().unwrap_or_default();
-        let mut node = self.changeable(plan.identity, id)?;
+        let mut node = self.editable_node(plan.identity, id)?;
         let Some(file) = node.file().cloned() else { return Err(MasterError::IsADirectory(id.to_string())) };
         let length = file.length;
         let wanted = file.options.replication;
@@ -234,7 +237,7 @@ impl Catalog {
             return Ok(Edited::Done { offset: from, length, content: file.content.unwrap_or(id) });
         }
         if !new.is_empty() {
-            self.check_fragments(plan.identity, id, &file, new.len() as u64 + 1)?;
+            self.check_extent_limit(plan.identity, id, &file, new.len() as u64 + 1)?;
         }
         let added: u64 = new.iter().map(|extent| u64::from(extent.length)).sum();
         if to == length && from + added != length {
@@ -244,10 +247,10 @@ impl Catalog {
         // A file that only grows keeps its content id.
         if from < to {
             let mut file = file;
-            self.namespace.renew(id, &mut file);
+            self.namespace.assign_content_id(id, &mut file);
             node.kind = Kind::File(file);
         }
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         let mut new_length = 0;
         let mut content = id;
         let merges = self.has_joined_level();
@@ -257,19 +260,19 @@ impl Catalog {
                 (file.crc, file.is_crc_unknown) = (0, false);
             }
             file.extend_crc(if replaces_all || from == length { crc } else { None }, added);
-            gone = extents.replace(id, file, Replacement { range: from..to, extents: &new, merges });
+            removed = extents.replace(id, file, Replacement { range: from..to, extents: &new, merges });
             new_length = file.length;
             content = file.content.unwrap_or(id);
         });
-        for extent in &gone {
+        for extent in &removed {
             self.chunks.make_partially_referenced(extent.chunk);
         }
         for extent in &new {
             self.chunks.share(extent.chunk, id, extent.length);
         }
         self.raise_targets(id, &new, events);
-        let gone = gone.into_iter().map(|extent| (extent.chunk, Owner::File(id), extent.length));
-        self.release(gone.collect(), false, events);
+        let removed = removed.into_iter().map(|extent| (extent.chunk, Owner::File(id), extent.length));
+        self.release(removed.collect(), false, events);
         Ok(Edited::Done { offset: from, length: new_length, content })
     }
 
@@ -284,7 +287,7 @@ impl Catalog {
         let hole = |piece: &Piece, size: u64| {
             let zeros =
                 Extent { is_hole: self.rules.level >= levels::SAFETY, ..self.extent_of(plan.pack, piece)? };
-            self.check_fragments(plan.identity, id, file, size.div_ceil(zeros.length.into()))?;
+            self.check_extent_limit(plan.identity, id, file, size.div_ceil(zeros.length.into()))?;
             plan.repeat_zeros(zeros, size)
         };
         Ok(match edit {
@@ -335,14 +338,14 @@ impl Catalog {
 
     /// Sets a file's modification time to the time of a write. `changed` is its change time before this
     /// record, which may be later.
-    fn set_written(
+    fn set_write_time(
         &mut self,
         identity: &Identity,
         id: FileId,
         modified: UnixNs,
         changed: Option<UnixNs>,
     ) -> Result<Edited, MasterError> {
-        let node = self.changeable(identity, id)?;
+        let node = self.editable_node(identity, id)?;
         let file = node.regular_file(|| id.to_string())?;
         let done =
             Edited::Done { offset: file.length, length: file.length, content: file.content.unwrap_or(id) };
@@ -359,7 +362,7 @@ impl Catalog {
         at: UnixMs,
     ) -> Result<Edited, MasterError> {
         let id = new.node;
-        let node = self.changeable(identity, id)?;
+        let node = self.editable_node(identity, id)?;
         let file = node.regular_file(|| id.to_string())?;
         let done =
             Edited::Done { offset: file.length, length: file.length, content: file.content.unwrap_or(id) };
@@ -369,7 +372,7 @@ impl Catalog {
         Ok(done)
     }
 
-    fn check_fragments(
+    fn check_extent_limit(
         &self,
         identity: &Identity,
         id: FileId,
@@ -404,18 +407,17 @@ impl Catalog {
         let options = node.file().map_or_else(StorageOptions::default, |file| file.options);
         let extent = piece.as_ref().map(|piece| self.extent_of(plan.pack, piece)).transpose()?;
         self.check_name_level([path, ""])?;
-        let place = self.whole_file_place(plan.identity, &Path::parse(path)?, *replace, *mode)?;
-        self.check_new_file_quota(plan.identity, &place, extent.map_or(0, |extent| extent.length.into()))?;
+        let slot = self.whole_file_slot(plan.identity, &Path::parse(path)?, *replace, *mode)?;
+        self.check_new_file_quota(plan.identity, &slot, extent.map_or(0, |extent| extent.length.into()))?;
 
-        if let Some(node) = place.existing {
+        if let Some(node) = slot.existing {
             self.commit_discard(&Discard::new(node, path, plan.identity, plan.undelete_ms), at);
         }
         let mut file = File::new(options);
         file.crc = piece.map_or(0, |piece| piece.crc);
         let contents = Contents { file, extents: extent.into_iter().collect() };
-        let id =
-            self.create_whole_file(&place, NewFile { creator: plan.identity, mode: *mode, contents }, at);
-        if let Some(replaced) = place.existing {
+        let id = self.create_whole_file(&slot, NewFile { creator: plan.identity, mode: *mode, contents }, at);
+        if let Some(replaced) = slot.existing {
             self.inherit_class(replaced, id);
         }
         if let Some(extent) = extent {
@@ -426,11 +428,11 @@ impl Catalog {
             }
         }
         if let Some(modified) = modified {
-            let mut node = self.namespace.known(id);
+            let mut node = self.namespace.existing_node(id);
             node.modified = (*modified).into();
             self.namespace.put(id, &node);
         }
-        let node = self.namespace.known(id);
+        let node = self.namespace.existing_node(id);
         // Omit the path: the caller knows it, and the deduplication table has to store the response.
         let mut status = self.namespace.status(id, &node, "");
         conceal(plan.identity, &mut status);

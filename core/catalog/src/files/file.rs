@@ -44,7 +44,6 @@ pub(crate) struct File {
     /// The replica count and quorum that the file was created with, if a class has changed them. They are part of the
     /// node so that snapshots keep them.
     pub(crate) original: Option<[u8; 2]>,
-    /// The number of extents.
     pub(crate) extents: u32,
     /// The chunk and offset of a file with a single extent, which is the common case. Other files have one
     /// row per extent in [`Extents`].
@@ -74,7 +73,7 @@ impl File {
     }
 
     /// Returns the extent of a single-extent file.
-    pub(crate) fn whole(&self) -> Option<Extent> {
+    pub(crate) fn inline_extent(&self) -> Option<Extent> {
         self.only.map(|(chunk, offset)| Extent {
             chunk,
             offset,
@@ -136,12 +135,12 @@ fn read(mut key: &[u8], mut row: &[u8]) -> Option<(FileId, u64, u32, Extent)> {
 }
 
 /// Decodes a row of [`Extents`] into file, file offset and extent.
-pub(crate) fn place_of(key: &[u8], row: &[u8]) -> Option<(FileId, u64, Extent)> {
+pub(crate) fn extent_of_row(key: &[u8], row: &[u8]) -> Option<(FileId, u64, Extent)> {
     read(key, row).map(|(file, start, _, extent)| (file, start, extent))
 }
 
 /// Returns a row of [`Extents`] with `old` replaced by `new`, or `None` if it does not hold `old`.
-pub(crate) fn moved(key: &[u8], row: &[u8], old: Extent, new: Extent) -> Option<Vec<u8>> {
+pub(crate) fn row_after_move(key: &[u8], row: &[u8], old: Extent, new: Extent) -> Option<Vec<u8>> {
     let (_, _, index, extent) = read(key, row)?;
     (extent.as_data() == old).then(|| write(index, Extent { is_hole: extent.is_hole, ..new }))
 }
@@ -167,7 +166,7 @@ impl Extents {
         file: &File,
         offset: u64,
     ) -> impl Iterator<Item = (u32, u64, Extent)> + use<'_> {
-        let only = file.whole().filter(|_| offset < file.length).map(|extent| (0, 0, extent));
+        let only = file.inline_extent().filter(|_| offset < file.length).map(|extent| (0, 0, extent));
         let has_rows = file.extents > 0 && file.only.is_none();
         only.into_iter().chain(has_rows.then(|| self.rows_from(id, offset)).into_iter().flatten())
     }
@@ -197,12 +196,12 @@ impl Extents {
         offset: u64,
     ) -> impl Iterator<Item = (FileId, u64, Extent)> + '_ {
         let mut rows = self.rows.from(&key(file, offset));
-        core::iter::from_fn(move || rows.next().and_then(|(key, row)| place_of(key, row)))
+        core::iter::from_fn(move || rows.next().and_then(|(key, row)| extent_of_row(key, row)))
     }
 
     /// Adds an extent at the end of a file.
     pub(crate) fn push(&mut self, id: FileId, file: &mut File, extent: Extent) {
-        self.spread(id, file);
+        self.move_inline_to_row(id, file);
         if file.extents == 0 && file.length == 0 {
             file.only = Some((extent.chunk, extent.offset));
         } else {
@@ -214,8 +213,8 @@ impl Extents {
     }
 
     /// Moves the inline extent of a single-extent file into a row.
-    fn spread(&mut self, id: FileId, file: &mut File) {
-        if let Some(extent) = file.whole() {
+    fn move_inline_to_row(&mut self, id: FileId, file: &mut File) {
+        if let Some(extent) = file.inline_extent() {
             file.only = None;
             self.insert(id, 0, 0, extent);
         }
@@ -229,16 +228,16 @@ impl Extents {
         replacement: Replacement<'_>,
     ) -> Vec<Extent> {
         let Replacement { range: Range { start: from, end: to }, extents: new, merges } = replacement;
-        self.spread(id, file);
+        self.move_inline_to_row(id, file);
         let mut covered = Vec::new();
         if from < to && file.extents > 0 {
             let rows = self.rows_from(id, from).take_while(|(_, start, _)| *start < to);
             covered.extend(rows.map(|(_, start, extent)| (start, extent)));
         }
-        let mut gone = Vec::with_capacity(covered.len());
+        let mut removed = Vec::with_capacity(covered.len());
         for (start, extent) in covered {
             let end = start + u64::from(extent.length);
-            let part = |a: u64, b: u64| Extent {
+            let slice = |a: u64, b: u64| Extent {
                 offset: extent.offset + (a - start) as u32,
                 length: (b - a) as u32,
                 ..extent
@@ -247,13 +246,13 @@ impl Extents {
             file.extents -= 1;
             for (a, b) in [(start, from), (to, end)] {
                 if a < b {
-                    self.insert(id, a, 0, part(a, b));
+                    self.insert(id, a, 0, slice(a, b));
                     file.extents += 1;
                 }
             }
-            gone.push(part(start.max(from), end.min(to)));
+            removed.push(slice(start.max(from), end.min(to)));
         }
-        file.holes -= gone.iter().map(|extent| extent.hole_bytes()).sum::<u64>();
+        file.holes -= removed.iter().map(|extent| extent.hole_bytes()).sum::<u64>();
         let mut at = from;
         for extent in new {
             self.insert(id, at, 0, *extent);
@@ -263,17 +262,17 @@ impl Extents {
         }
         file.length = if to >= file.length { at } else { file.length };
         if merges {
-            self.join(id, file, from, at);
+            self.merge_contiguous(id, file, from, at);
         }
-        self.gather(id, file);
-        gone
+        self.inline_single_extent(id, file);
+        removed
     }
 
     /// Merges contiguous extents, from the one that ends at `from` to the one that starts at `to`.
-    fn join(&mut self, id: FileId, file: &mut File, from: u64, to: u64) {
+    fn merge_contiguous(&mut self, id: FileId, file: &mut File, from: u64, to: u64) {
         let rows = self.rows_from(id, from.saturating_sub(1)).take_while(|(_, start, _)| *start <= to);
         let mut joined: Vec<(u64, Extent, u32)> = Vec::new();
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         for (_, start, extent) in rows {
             match joined.last_mut() {
                 Some((_, last, count))
@@ -282,13 +281,13 @@ impl Extents {
                 {
                     last.length += extent.length;
                     *count += 1;
-                    gone.push(start);
+                    removed.push(start);
                 }
                 _ => joined.push((start, extent, 1)),
             }
         }
-        file.extents -= gone.len() as u32;
-        for start in gone {
+        file.extents -= removed.len() as u32;
+        for start in removed {
             self.rows.remove(&key(id, start));
         }
         for (start, extent, _) in joined.into_iter().filter(|(.., count)| *count > 1) {
@@ -297,7 +296,7 @@ impl Extents {
     }
 
     /// Stores the extent inline again if the file has only one.
-    fn gather(&mut self, id: FileId, file: &mut File) {
+    fn inline_single_extent(&mut self, id: FileId, file: &mut File) {
         let first = if file.extents == 1 { self.rows_from(id, 0).next() } else { None };
         if let Some((_, 0, extent)) = first
             && u64::from(extent.length) == file.length
@@ -349,13 +348,13 @@ mod tests {
                 .map(|(i, (offset, length))| Extent::new(ChunkId(i as u64 + 1), *offset, *length)).collect();
             list.iter().for_each(|extent| extents.push(id, &mut file, *extent));
             prop_assert_eq!(file.length, list.iter().map(|e| u64::from(e.length)).sum::<u64>());
-            let mut place = 0;
+            let mut position = 0;
             for (index, extent) in list.iter().enumerate() {
-                for offset in [place, place + u64::from(extent.length) - 1] {
-                    prop_assert_eq!(extents.from(id, &file, offset).next(), Some((index as u32, place, *extent)));
+                for offset in [position, position + u64::from(extent.length) - 1] {
+                    prop_assert_eq!(extents.from(id, &file, offset).next(), Some((index as u32, position, *extent)));
                     prop_assert_eq!(extents.from(id, &file, offset).count(), list.len() - index);
                 }
-                place += u64::from(extent.length);
+                position += u64::from(extent.length);
             }
             prop_assert_eq!(extents.from(id, &file, file.length).next(), None);
             for extent in list.iter().rev() {
@@ -368,13 +367,13 @@ mod tests {
         #[test]
         fn replacing_a_range_preserves_all_other_bytes(
             steps in proptest::collection::vec((0_u64..40, 0_u64..30, 0_u32..20), 1..60),
-            joins in any::<bool>(),
+            merges in any::<bool>(),
         ) {
             let (mut extents, id) = (Extents::default(), FileId(7));
             let (mut file, mut model, mut next) = (File::new(StorageOptions::default()), Vec::new(), 0_u32);
-            let places = |extent: &Extent| {
+            let positions = |extent: &Extent| {
                 let chunk = extent.chunk;
-                (extent.offset..extent.offset + extent.length).map(move |place| (chunk, place)).collect::<Vec<_>>()
+                (extent.offset..extent.offset + extent.length).map(move |position| (chunk, position)).collect::<Vec<_>>()
             };
             for (from, covered, length) in steps {
                 let from = from.min(file.length);
@@ -386,20 +385,20 @@ mod tests {
                 let new = if length > 0 { Vec::from([new]) } else { Vec::new() };
                 let to = if new.is_empty() { file.length } else { to.max(from) };
                 next += length;
-                let gone = extents.replace(id, &mut file, Replacement { range: from..to, extents: &new, merges: joins });
-                let was: Vec<_> = model.splice(from as usize..to as usize, new.iter().flat_map(places)).collect();
-                prop_assert_eq!(gone.iter().flat_map(places).collect::<Vec<_>>(), was);
+                let removed = extents.replace(id, &mut file, Replacement { range: from..to, extents: &new, merges });
+                let replaced: Vec<_> = model.splice(from as usize..to as usize, new.iter().flat_map(positions)).collect();
+                prop_assert_eq!(removed.iter().flat_map(positions).collect::<Vec<_>>(), replaced);
                 prop_assert_eq!(file.length, model.len() as u64);
                 let all: Vec<_> = extents.from(id, &file, 0).collect();
                 prop_assert_eq!(all.len(), file.extents as usize);
-                let goes_on = |pair: &[(u32, u64, Extent)]| pair[0].2.offset + pair[0].2.length == pair[1].2.offset;
-                prop_assert!(!joins || !all.windows(2).any(goes_on), "{:?}", all);
+                let is_contiguous = |pair: &[(u32, u64, Extent)]| pair[0].2.offset + pair[0].2.length == pair[1].2.offset;
+                prop_assert!(!merges || !all.windows(2).any(is_contiguous), "{:?}", all);
                 let mut at = 0;
                 for (_, start, extent) in &all {
                     prop_assert_eq!(*start, at);
                     at += u64::from(extent.length);
                 }
-                prop_assert_eq!(all.iter().flat_map(|(_, _, e)| places(e)).collect::<Vec<_>>(), model.clone());
+                prop_assert_eq!(all.iter().flat_map(|(_, _, e)| positions(e)).collect::<Vec<_>>(), model.clone());
             }
         }
     }

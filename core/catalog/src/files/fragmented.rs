@@ -21,10 +21,10 @@ const MIN_RUN_EXTENTS: usize = 16;
 const MIN_RUN_EXTENTS_EAGER: usize = 4;
 /// The maximum average extent length in a run. A longer extent starts no run, so that an append log is not
 /// copied repeatedly. An extent of more than four times this length is in no run.
-const SMALL: u64 = 64 << 10;
+const MAX_SMALL_EXTENT_BYTES: u64 = 64 << 10;
 /// The maximum average length if rewriting costs space: snapshots retain the old data, or the zeros of a hole
 /// become real data.
-const TINY: u64 = 8 << 10;
+const MAX_TINY_EXTENT_BYTES: u64 = 8 << 10;
 /// The maximum number of runs returned, and of extents examined, per response. This takes a few milliseconds.
 const MAX_RUNS: usize = 4;
 const SCAN_BUDGET: usize = 20_000;
@@ -32,17 +32,17 @@ const SCAN_BUDGET: usize = 20_000;
 /// A run of consecutive extents of one file.
 struct ExtentRun {
     place: PartPlace,
-    parts: Vec<Extent>,
+    extents: Vec<Extent>,
     bytes: u64,
 }
 
 impl Catalog {
     /// Returns the next runs to defragment, starting at `from`, and the position at which to continue. Files
-    /// that were modified within `rest_ms` count as still in use. No extent can exceed `chunk_bytes`.
+    /// that were modified within `idle_ms` count as still in use. No extent can exceed `chunk_bytes`.
     pub fn scattered(
         &self,
         from: Option<PartPlace>,
-        (now, rest_ms): (UnixMs, u64),
+        (now, idle_ms): (UnixMs, u64),
         chunk_bytes: u64,
     ) -> (Vec<LivePart>, Option<PartPlace>) {
         let mut found = Vec::new();
@@ -50,62 +50,64 @@ impl Catalog {
             return (found, None);
         }
         let from = from.unwrap_or(PartPlace { file: FileId(0), offset: 0 });
-        let small = SMALL.min(chunk_bytes / 8);
+        let max_small_bytes = MAX_SMALL_EXTENT_BYTES.min(chunk_bytes / 8);
         let mut last = None;
-        let mut stretch = ExtentRun { place: from, parts: Vec::new(), bytes: 0 };
-        for (looks, (file, offset, extent)) in
+        let mut run = ExtentRun { place: from, extents: Vec::new(), bytes: 0 };
+        for (examined, (file, offset, extent)) in
             self.namespace.extents.all_from(from.file, from.offset).enumerate()
         {
             let (place, length) = (PartPlace { file, offset }, u64::from(extent.length));
             // A hole repeats the same extent of zeros, and takes no space as long as it is not rewritten.
             let is_hole = last.replace((file, extent)) == Some((file, extent));
-            if is_hole && stretch.parts.pop_if(|part| *part == extent).is_some() {
-                stretch.bytes -= length;
+            if is_hole && run.extents.pop_if(|last| *last == extent).is_some() {
+                run.bytes -= length;
             }
-            let stays = is_hole || length > small * 4;
-            let is_full = stretch.parts.len() == MAX_EDITS || stretch.bytes + length > MAX_RUN_BYTES;
-            if file != stretch.place.file || stays || is_full || stretch.parts.is_empty() {
-                found.extend(self.defragmentation_candidate(&stretch, now, rest_ms, small));
-                if found.len() == MAX_RUNS || looks >= SCAN_BUDGET {
+            let is_skipped = is_hole || length > max_small_bytes * 4;
+            let is_full = run.extents.len() == MAX_EDITS || run.bytes + length > MAX_RUN_BYTES;
+            if file != run.place.file || is_skipped || is_full || run.extents.is_empty() {
+                found.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
+                if found.len() == MAX_RUNS || examined >= SCAN_BUDGET {
                     return (found, Some(place));
                 }
-                stretch.parts.clear();
-                (stretch.place, stretch.bytes) = (place, 0);
+                run.extents.clear();
+                (run.place, run.bytes) = (place, 0);
             }
-            if !stays && (length <= small || !stretch.parts.is_empty()) {
-                stretch.parts.push(extent);
-                stretch.bytes += length;
+            if !is_skipped && (length <= max_small_bytes || !run.extents.is_empty()) {
+                run.extents.push(extent);
+                run.bytes += length;
             }
         }
-        found.extend(self.defragmentation_candidate(&stretch, now, rest_ms, small));
+        found.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
         (found, None)
     }
 
     fn defragmentation_candidate(
         &self,
-        stretch: &ExtentRun,
+        run: &ExtentRun,
         now: UnixMs,
-        rest_ms: u64,
-        small: u64,
+        idle_ms: u64,
+        max_small_bytes: u64,
     ) -> Option<LivePart> {
-        let ExtentRun { place, parts, bytes } = stretch;
-        let min_extents = if rest_ms == 0 { MIN_RUN_EXTENTS_EAGER } else { MIN_RUN_EXTENTS };
-        if parts.len() < min_extents {
+        let ExtentRun { place, extents, bytes } = run;
+        let min_extents = if idle_ms == 0 { MIN_RUN_EXTENTS_EAGER } else { MIN_RUN_EXTENTS };
+        if extents.len() < min_extents {
             return None;
         }
-        let first = parts[0];
+        let first = extents[0];
         // A nameless file is a pack, or holds the old extents of moved data.
         let node = self.namespace.node(place.file).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
         // A modification time from a clock that was ahead must not keep a file from counting as idle.
-        let rests = now.0.abs_diff(node.modified.to_ms().0) >= rest_ms;
-        let average = bytes / parts.len() as u64;
-        let oldest = parts.iter().map(|part| part.chunk).min()?;
-        let is_costly = || self.may_share_with_snapshot(place.file, oldest) || repeats(parts);
+        let is_idle = now.0.abs_diff(node.modified.to_ms().0) >= idle_ms;
+        let average = bytes / extents.len() as u64;
+        let oldest = extents.iter().map(|extent| extent.chunk).min()?;
+        let is_costly = || self.may_share_with_snapshot(place.file, oldest) || has_overlap(extents);
         // The new chunk would stay replicated until there are others of similar length for a stripe.
-        let is_encoded = || parts.iter().any(|part| self.chunk(part.chunk).is_some_and(|it| it.is_encoded()));
-        let is_worthwhile = average <= small
-            && (parts.len() == MAX_EDITS || rests && (average <= TINY || !is_costly()) && !is_encoded())
+        let is_encoded =
+            || extents.iter().any(|extent| self.chunk(extent.chunk).is_some_and(|chunk| chunk.is_encoded()));
+        let is_worthwhile = average <= max_small_bytes
+            && (extents.len() == MAX_EDITS
+                || is_idle && (average <= MAX_TINY_EXTENT_BYTES || !is_costly()) && !is_encoded())
             && self.namespace.top_of(place.file) == Some(ROOT)
             && self.chunk(first.chunk)?.class != StorageClass::Scratch;
         if !is_worthwhile {
@@ -113,12 +115,12 @@ impl Catalog {
         }
         reached!("catalog.scattered");
         // Data that is due for erasure coding stays apart from younger data of its class.
-        let is_due = |part: &Extent| {
-            self.requirement(place.file, part.chunk, now)
-                .is_some_and(|it| it.keeping.class == StorageClass::Cold)
+        let is_due = |extent: &Extent| {
+            self.requirement(place.file, extent.chunk, now)
+                .is_some_and(|requirement| requirement.keeping.class == StorageClass::Cold)
         };
         let pack_key =
-            if parts.iter().all(is_due) { PackKey::DUE_FOR_ENCODING } else { self.pack_key(place.file) };
+            if extents.iter().all(is_due) { PackKey::DUE_FOR_ENCODING } else { self.pack_key(place.file) };
         Some(LivePart {
             place: *place,
             content: file.content.unwrap_or(place.file),
@@ -133,9 +135,10 @@ impl Catalog {
 }
 
 /// Whether any two extents overlap, as the remains of a hole do.
-fn repeats(parts: &[Extent]) -> bool {
-    let sorted: BTreeSet<&Extent> = parts.iter().collect();
-    let overlaps =
-        |(one, next): (&&Extent, &&Extent)| one.chunk == next.chunk && one.offset + one.length > next.offset;
-    sorted.len() < parts.len() || sorted.iter().zip(sorted.iter().skip(1)).any(overlaps)
+fn has_overlap(extents: &[Extent]) -> bool {
+    let sorted: BTreeSet<&Extent> = extents.iter().collect();
+    let overlaps = |(previous, next): (&&Extent, &&Extent)| {
+        previous.chunk == next.chunk && previous.offset + previous.length > next.offset
+    };
+    sorted.len() < extents.len() || sorted.iter().zip(sorted.iter().skip(1)).any(overlaps)
 }

@@ -15,34 +15,34 @@ const SCAN_BUDGET: usize = 20_000;
 
 impl Catalog {
     /// Returns up to `limit` files with missing data, in id order from `first`, each with its first affected
-    /// chunk. Also returns the id at which to continue, if there may be more. `is_there` reports whether any
+    /// chunk. Also returns the id at which to continue, if there may be more. `has_replica` reports whether any
     /// replica of a chunk exists.
     pub fn files_with_missing_data(
         &self,
         first: FileId,
         limit: usize,
-        is_there: impl Fn(ChunkId, &Chunk) -> bool,
+        has_replica: impl Fn(ChunkId, &Chunk) -> bool,
     ) -> (Vec<(FileId, ChunkId)>, Option<FileId>) {
-        let end_of = |id: ChunkId| match self.chunk(id) {
+        let readable_length = |id: ChunkId| match self.chunk(id) {
             // For any other chunk, the table names the file.
             Some(chunk) if !chunk.in_parts => u64::MAX,
-            Some(chunk) if !is_there(id, &chunk) => 0,
+            Some(chunk) if !has_replica(id, &chunk) => 0,
             Some(Chunk { state: ChunkState::Sealed { length, .. }, .. }) => length,
             _ => u64::MAX,
         };
-        let (mut found, mut next, mut looks) = (Vec::new(), first, 0);
+        let (mut found, mut next, mut examined) = (Vec::new(), first, 0);
         // Consecutive extents are usually in the same chunk, so cache the last lookup.
         let mut last = (ChunkId(0), u64::MAX);
-        while looks < SCAN_BUDGET && found.len() < limit {
+        while examined < SCAN_BUDGET && found.len() < limit {
             let Some((id, node)) = self.namespace.node_from(next) else { return (found, None) };
             next = FileId(id.0 + 1);
-            looks += 1;
+            examined += 1;
             // A nameless file is a pack, or holds the old extents of moved data.
             let Some(file) = node.file().filter(|_| !node.name.is_empty()) else { continue };
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
-                looks += 1;
+                examined += 1;
                 if last.0 != extent.chunk {
-                    last = (extent.chunk, end_of(extent.chunk));
+                    last = (extent.chunk, readable_length(extent.chunk));
                 }
                 if u64::from(extent.offset) + u64::from(extent.length) > last.1 {
                     found.push((id, extent.chunk));

@@ -3,7 +3,7 @@
 
 use super::file::Contents;
 use crate::Catalog;
-use crate::names::namespace::{Attributes, Place};
+use crate::names::namespace::{Attributes, EntrySlot};
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::WRITE;
@@ -41,39 +41,39 @@ impl Catalog {
         self.check_creation_mode(self.overwrite_mode(mode).unwrap_or(mode))
     }
 
-    /// Like `file_place`, for the requests that can overwrite.
-    pub(super) fn whole_file_place(
+    /// Like `file_slot`, for the requests that can overwrite.
+    pub(super) fn whole_file_slot(
         &self,
         identity: &Identity,
         path: &Path<'_>,
         replace: bool,
         mode: u16,
-    ) -> Result<Place, MasterError> {
+    ) -> Result<EntrySlot, MasterError> {
         if replace && self.overwrite_mode(mode).is_some() && !path.parts().is_empty() {
             self.check_not_in_snapshot([path.text(), ""])?;
-            let place = self.namespace.place(identity, path)?;
-            if let Some(existing) = place.existing {
-                let old = self.namespace.known(self.namespace.file_at(existing));
+            let slot = self.namespace.slot(identity, path)?;
+            if let Some(existing) = slot.existing {
+                let old = self.namespace.existing_node(self.namespace.file_at(existing));
                 old.regular_file(|| path.text().into())?;
                 self.namespace.require(identity, &old, WRITE, path.text())?;
-                return Ok(place);
+                return Ok(slot);
             }
         }
-        self.file_place(identity, path, replace)
+        self.file_slot(identity, path, replace)
     }
 
-    /// Creates a file at the result of `whole_file_place`, whose old file the caller has moved to the trash.
-    pub(super) fn create_whole_file(&mut self, place: &Place, file: NewFile<'_>, at: UnixMs) -> FileId {
+    /// Creates a file at the result of `whole_file_slot`, whose old file the caller has moved to the trash.
+    pub(super) fn create_whole_file(&mut self, slot: &EntrySlot, file: NewFile<'_>, at: UnixMs) -> FileId {
         let NewFile { creator, mode, contents } = file;
         let overwrite = self.overwrite_mode(mode);
-        let Some(existing) = overwrite.and(place.existing) else {
-            let attributes = self.new_file_attributes(creator, place.parent, overwrite.unwrap_or(mode));
-            return self.namespace.create_file(place, attributes, contents, at);
+        let Some(existing) = overwrite.and(slot.existing) else {
+            let attributes = self.new_file_attributes(creator, slot.parent, overwrite.unwrap_or(mode));
+            return self.namespace.create_file(slot, attributes, contents, at);
         };
         let old = self.namespace.file_at(existing);
-        let Node { owner, group, mode, acls, .. } = self.namespace.known(old);
+        let Node { owner, group, mode, acls, .. } = self.namespace.existing_node(old);
         let attributes = Attributes { owner, group, mode: mode & !SET_ID_BITS, acls };
-        let new = self.namespace.create_file(place, attributes, contents, at);
+        let new = self.namespace.create_file(slot, attributes, contents, at);
         self.copy_xattrs(old, new);
         new
     }

@@ -22,7 +22,7 @@ use cairn_core_types::message::{Identity, MasterReply, Pack, Piece, StorageOptio
 use cairn_core_types::time::UnixMs;
 
 /// Only a pack's owner may append to it.
-pub(super) const MODE: u16 = 0o600;
+pub(super) const PACK_MODE: u16 = 0o600;
 
 /// Packs that have not ended.
 pub(crate) type Packs = BTreeSet<FileId>;
@@ -41,7 +41,7 @@ impl Catalog {
     /// Whether access tokens are limited to byte ranges, so that files of different principals may share a
     /// chunk.
     pub fn has_range_tokens(&self) -> bool {
-        self.windows
+        self.range_tokens
     }
 
     /// Whether the log has reached [`levels::JOINED`], from which contiguous extents are merged.
@@ -50,8 +50,8 @@ impl Catalog {
     }
 
     /// Resolves a content id to its file. Any other id is returned unchanged.
-    pub fn file_of(&self, number: FileId) -> FileId {
-        self.namespace.of_content(number).unwrap_or(number)
+    pub fn file_of(&self, content_id: FileId) -> FileId {
+        self.namespace.file_of_content(content_id).unwrap_or(content_id)
     }
 
     pub(crate) fn prepare_begin_pack<'a>(
@@ -77,7 +77,7 @@ impl Catalog {
         MasterReply::Pack(Pack {
             file,
             chunk_bytes: options.chunk_bytes,
-            alone: self.has_members() && !self.windows,
+            alone: self.has_members() && !self.range_tokens,
         })
     }
 
@@ -88,7 +88,7 @@ impl Catalog {
         at: UnixMs,
         events: &mut Vec<Event>,
     ) -> FileId {
-        let attributes = self.attributes(identity, MODE);
+        let attributes = self.attributes(identity, PACK_MODE);
         let file = self.namespace.create_hidden(attributes, File::new(options), at);
         self.packs.insert(file);
         events.push(Event::PackBegun(file));
@@ -111,11 +111,11 @@ impl Catalog {
 
     /// Returns the node of a live pack that `identity` may use.
     pub(crate) fn pack_of(&self, identity: &Identity, pack: FileId) -> Result<Node, MasterError> {
-        let gone = || MasterError::UploadGone(UploadId(pack.0));
+        let ended_error = || MasterError::UploadGone(UploadId(pack.0));
         if !self.packs.contains(&pack) {
-            return Err(gone());
+            return Err(ended_error());
         }
-        let node = self.namespace.node(pack).ok_or_else(gone)?;
+        let node = self.namespace.node(pack).ok_or_else(ended_error)?;
         if !self.namespace.owns(identity, &node) {
             return Err(MasterError::denied(pack.to_string(), Denial::ForeignPack));
         }
@@ -128,7 +128,7 @@ impl Catalog {
         pack: FileId,
     ) -> Result<Plan<'a>, MasterError> {
         if !self.packs.contains(&pack) {
-            return Ok(Plan::Answered(MasterReply::Done));
+            return Ok(Plan::Reply(MasterReply::Done));
         }
         self.pack_of(identity, pack).map(|_| Plan::EndPack(pack))
     }
@@ -155,7 +155,7 @@ impl Catalog {
 
     /// Adds a nameless file to the trash as an entry that cannot be restored.
     pub(crate) fn discard_hidden(&mut self, node: FileId, at: UnixMs, undelete_ms: u64, bytes: u64) {
-        let owner = self.namespace.known(node).owner;
+        let owner = self.namespace.existing_node(node).owner;
         let since = self.trash.time(at);
         let entry = self.trash.insert(Deleted {
             node,
@@ -180,9 +180,9 @@ impl Catalog {
         };
         let node = self.namespace.node(pack).ok_or_else(missing)?;
         let file = node.file().ok_or_else(missing)?;
-        let (start, room, extent) = match self.tails.chunk(pack) {
+        let (start, extent_length, extent) = match self.tails.chunk(pack) {
             Some(chunk) if piece.at >= file.length => {
-                let capacity = self.chunks.granted(chunk).map_or(0, |open| open.capacity);
+                let capacity = self.chunks.grant_of(chunk).map_or(0, |open| open.capacity);
                 (file.length, capacity, Extent::new(chunk, 0, 0))
             }
             _ => {
@@ -191,10 +191,10 @@ impl Catalog {
                 (start, extent.length.into(), extent)
             }
         };
-        let inside = piece.at - start;
-        if piece.length == 0 || inside.saturating_add(piece.length.into()) > room {
+        let offset_in_extent = piece.at - start;
+        if piece.length == 0 || offset_in_extent.saturating_add(piece.length.into()) > extent_length {
             return Err(missing());
         }
-        Ok(Extent::new(extent.chunk, extent.offset + inside as u32, piece.length))
+        Ok(Extent::new(extent.chunk, extent.offset + offset_in_extent as u32, piece.length))
     }
 }

@@ -42,7 +42,6 @@ pub(crate) struct Publish<'a> {
 }
 
 impl Publish<'_> {
-    /// Returns the file, if it is moved.
     pub(crate) fn moved(&self) -> Option<FileId> {
         self.moved.as_ref().map(|_| self.node)
     }
@@ -70,25 +69,32 @@ impl Catalog {
             )));
         }
         let (source, target) = (Path::parse(from)?, Path::parse(to)?);
-        let (node, found) = self.namespace.find(identity, &source)?;
+        let (node, source_node) = self.namespace.find(identity, &source)?;
         let is_in_place = source.parts() == target.parts();
-        let there = if is_in_place { Some(node) } else { self.namespace.place(identity, &target)?.existing };
-        self.check_replaces(replaces, there, to)?;
+        let existing =
+            if is_in_place { Some(node) } else { self.namespace.slot(identity, &target)?.existing };
+        self.check_replaces(replaces, existing, to)?;
         let mut moved = None;
         if !is_in_place {
             let args = RenameArgs { from, to, replace: true, retention: Retention::restorable(undelete_ms) };
             moved = Some(Box::new(self.prepare_rename(identity, args)?));
-        } else if !self.namespace.owns(identity, &found) {
-            self.namespace.require(identity, &found, WRITE, from)?;
+        } else if !self.namespace.owns(identity, &source_node) {
+            self.namespace.require(identity, &source_node, WRITE, from)?;
         }
         Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity, mode: None }))
     }
 
-    /// Checks the precondition on the destination `to`, which currently holds `there`.
-    fn check_replaces(&self, replaces: Replaces, there: Option<FileId>, to: &str) -> Result<(), MasterError> {
-        match (replaces, there) {
+    /// Checks the precondition on the destination `to`, which currently holds `existing`.
+    fn check_replaces(
+        &self,
+        replaces: Replaces,
+        existing: Option<FileId>,
+        to: &str,
+    ) -> Result<(), MasterError> {
+        match (replaces, existing) {
             (Replaces::Anything, _) | (Replaces::Nothing, None) => {}
-            (Replaces::File(expected), Some(there)) if self.namespace.content_of(there) == expected => {}
+            (Replaces::File(expected), Some(existing)) if self.namespace.content_of(existing) == expected => {
+            }
             (Replaces::Nothing, Some(_)) => return Err(MasterError::AlreadyExists(to.into())),
             (Replaces::File(_), _) => return Err(MasterError::Changed(to.into())),
         }
@@ -106,27 +112,27 @@ impl Catalog {
         let &Edit::Publish { ref path, replaces, mode, ref notes, piece } = edit else {
             return Err(MasterError::Protocol("the edit does not publish a file".into()));
         };
-        let there = self.file_place(plan.identity, &Path::parse(path)?, true)?.existing;
-        self.check_replaces(replaces, there, "")?;
+        let existing = self.file_slot(plan.identity, &Path::parse(path)?, true)?.existing;
+        self.check_replaces(replaces, existing, "")?;
         let extent = piece.map(|piece| self.extent_of(plan.pack, &piece)).transpose()?;
         let make = Edit::Make { path: path.clone(), replace: true, mode, modified: None, piece };
-        let made = self.make_file(plan, &make, at, events)?;
-        if let Edited::Made(status) = &made {
+        let result = self.make_file(plan, &make, at, events)?;
+        if let Edited::Made(status) = &result {
             // Stored after the status was taken, so that the deduplication table need not hold the metadata.
             if !notes.is_empty() {
-                self.namespace.notes.insert(&key(status.node.0), notes.as_bytes());
+                self.namespace.metadata.insert(&key(status.node.0), notes.as_bytes());
             }
             // The writer chose the pack by a storage class that may have changed since.
             self.raise_targets(status.node, extent.as_slice(), events);
         }
-        Ok(made)
+        Ok(result)
     }
 
     /// Turns the plan of a publish into one that also gives the file the attributes of a new one.
     pub(crate) fn prepare_publish_new<'a>(&self, plan: Plan<'a>, mode: u16) -> Result<Plan<'a>, MasterError> {
         self.check_creation_mode(mode)?;
         let Plan::Publish(publish) = plan else { return Ok(plan) };
-        let node = self.namespace.known(publish.node);
+        let node = self.namespace.existing_node(publish.node);
         self.require_owner(publish.by, &node, publish.path)?;
         // Other names and running appenders would keep access under the old permissions.
         let is_finished =
@@ -145,15 +151,15 @@ impl Catalog {
             self.commit_rename(rename, at);
         }
         if let Some(mode) = plan.mode {
-            let node = self.namespace.known(plan.node);
+            let node = self.namespace.existing_node(plan.node);
             let Attributes { group, mode, acls, .. } = self.new_file_attributes(plan.by, node.parent, mode);
             self.namespace.put(plan.node, &Node { group, mode, acls, ..node });
         }
         match plan.notes.is_empty() {
-            true => self.namespace.notes.remove(&key(plan.node.0)),
-            false => self.namespace.notes.insert(&key(plan.node.0), plan.notes.as_bytes()),
+            true => self.namespace.metadata.remove(&key(plan.node.0)),
+            false => self.namespace.metadata.insert(&key(plan.node.0), plan.notes.as_bytes()),
         };
-        let node = self.namespace.known(plan.node);
+        let node = self.namespace.existing_node(plan.node);
         let mut status = self.namespace.status(plan.node, &node, plan.path);
         conceal(plan.by, &mut status);
         MasterReply::Status(status)

@@ -41,27 +41,26 @@ impl Catalog {
     /// Iterates over the snapshot-only chunks, each with the index of the record that removed its last
     /// reference.
     pub fn snapshot_only_chunks(&self) -> impl Iterator<Item = (ChunkId, u64)> + '_ {
-        self.chunks.kept.chunks.iter().map(|(chunk, since)| (*chunk, *since))
+        self.chunks.snapshot_only.chunks.iter().map(|(chunk, since)| (*chunk, *since))
     }
 
-    /// Whether a chunk is snapshot-only.
     pub fn is_snapshot_only(&self, chunk: ChunkId) -> bool {
-        self.chunks.kept.chunks.contains_key(&chunk)
+        self.chunks.snapshot_only.chunks.contains_key(&chunk)
     }
 
     /// Returns a value that changes whenever a partially referenced chunk is updated.
     pub fn partial_chunks_version(&self) -> u64 {
-        self.chunks.kept.changes
+        self.chunks.snapshot_only.changes
     }
 
     /// Whether a chunk is too new to be in any snapshot.
     pub fn is_after_snapshots(&self, chunk: ChunkId) -> bool {
-        chunk >= self.chunks.kept.before
+        chunk >= self.chunks.snapshot_only.before
     }
 
     /// Returns the disk space of the snapshot-only chunks.
     pub fn snapshot_only_bytes(&self) -> u64 {
-        self.chunks.kept.bytes
+        self.chunks.snapshot_only.bytes
     }
 
     /// Applies [`Change::FreeKept`](crate::command::Change::FreeKept). A garbage collection pass that began at record `since` found `chunks` in
@@ -72,8 +71,8 @@ impl Catalog {
         since: u64,
         events: &mut Vec<Event>,
     ) {
-        let gone: Vec<ChunkId> =
+        let freed: Vec<ChunkId> =
             chunks.iter().copied().filter(|chunk| self.chunks.free_snapshot_only(*chunk, since)).collect();
-        self.retire_chunks(gone, false, events);
+        self.retire_chunks(freed, false, events);
     }
 }

@@ -77,7 +77,7 @@ impl Catalog {
         if self.rules.level < levels::SAFETY {
             return Vec::new();
         }
-        let node = self.namespace.known(pack);
+        let node = self.namespace.existing_node(pack);
         let Some(file) = node.file() else { return Vec::new() };
         // The pack itself refers to all bytes of its sealed chunks, and to none of its tail.
         let sealed =

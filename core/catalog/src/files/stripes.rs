@@ -66,13 +66,13 @@ impl Stripe {
         Code { data: self.data.len() as u8, parity: self.parity }
     }
 
-    /// Iterates over all shards, data first. `name` is the stripe's id.
-    pub fn members(&self, name: ChunkId) -> impl Iterator<Item = ChunkId> {
-        self.data.iter().copied().chain(self.parity_chunks(name))
+    /// Iterates over all shards, data first. `stripe_id` is the stripe's id.
+    pub fn members(&self, stripe_id: ChunkId) -> impl Iterator<Item = ChunkId> {
+        self.data.iter().copied().chain(self.parity_chunks(stripe_id))
     }
 
-    fn parity_chunks(&self, name: ChunkId) -> impl Iterator<Item = ChunkId> + use<> {
-        (name.0..name.0 + u64::from(self.parity)).map(ChunkId)
+    fn parity_chunks(&self, stripe_id: ChunkId) -> impl Iterator<Item = ChunkId> + use<> {
+        (stripe_id.0..stripe_id.0 + u64::from(self.parity)).map(ChunkId)
     }
 
     fn row(&self) -> Vec<u8> {
@@ -106,17 +106,17 @@ pub struct StripeBytes {
 }
 
 impl StripeBytes {
-    /// Adds or subtracts a chunk's contribution, using the operation `how`.
-    pub(super) fn count(&mut self, chunk: &Chunk, how: fn(u64, u64) -> u64) {
+    /// Adds or subtracts a chunk's contribution, using the operation `operation`.
+    pub(super) fn count(&mut self, chunk: &Chunk, operation: fn(u64, u64) -> u64) {
         let (Some((_, role)), ChunkState::Sealed { length, .. }) = (chunk.group, &chunk.state) else {
             return;
         };
         match role {
-            ShardRole::Dead => self.dead = how(self.dead, *length),
-            ShardRole::Parity => self.parity = how(self.parity, *length),
+            ShardRole::Dead => self.dead = operation(self.dead, *length),
+            ShardRole::Parity => self.parity = operation(self.parity, *length),
             _ if chunk.is_encoded() => {
-                self.encoded = how(self.encoded, *length);
-                self.saved = how(self.saved, chunk.bytes().saturating_sub(*length));
+                self.encoded = operation(self.encoded, *length);
+                self.saved = operation(self.saved, chunk.bytes().saturating_sub(*length));
             }
             _ => {}
         }
@@ -145,7 +145,7 @@ impl Hash for Stripes {
 }
 
 /// Returns the chunk table entry for a shard that no file refers to.
-pub(super) fn unowned(sealed: SealedChunk, group: (ChunkId, ShardRole)) -> Chunk {
+pub(super) fn unowned_shard(sealed: SealedChunk, group: (ChunkId, ShardRole)) -> Chunk {
     Chunk {
         state: ChunkState::Sealed { length: sealed.length, crc: sealed.crc },
         owner: Owner::File(FileId(0)),
@@ -159,13 +159,18 @@ pub(super) fn unowned(sealed: SealedChunk, group: (ChunkId, ShardRole)) -> Chunk
     }
 }
 
-/// Returns the identity of a stripe's parity chunk number `place`, without its checksum, and the chunk's
+/// Returns the identity of a stripe's parity chunk number `index`, without its checksum, and the chunk's
 /// trailer.
-pub fn parity_of(group: ChunkId, code: Code, place: u8, data: &[SealedChunk]) -> (SealedChunk, Vec<u8>) {
-    let trailer = code.trailer(group, place, data);
+pub fn parity_of(stripe_id: ChunkId, code: Code, index: u8, data: &[SealedChunk]) -> (SealedChunk, Vec<u8>) {
+    let trailer = code.trailer(stripe_id, index, data);
     let length = data.iter().map(|chunk| chunk.length).max().unwrap_or(0) + trailer.len() as u64;
     (
-        SealedChunk { chunk: ChunkId(group.0 + u64::from(place)), version: PARITY_VERSION, length, crc: 0 },
+        SealedChunk {
+            chunk: ChunkId(stripe_id.0 + u64::from(index)),
+            version: PARITY_VERSION,
+            length,
+            crc: 0,
+        },
         trailer,
     )
 }
@@ -176,36 +181,36 @@ fn changed(chunk: ChunkId) -> MasterError {
 
 impl Catalog {
     /// Returns a sealed stripe.
-    pub fn group(&self, name: ChunkId) -> Option<Stripe> {
-        Stripe::of_row(self.chunks.groups.rows.get(&key(name.0))?)
+    pub fn group(&self, stripe_id: ChunkId) -> Option<Stripe> {
+        Stripe::of_row(self.chunks.stripes.rows.get(&key(stripe_id.0))?)
     }
 
     /// Iterates over the ids of the sealed stripes after `after`, in order.
     pub fn stripes_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
-        let mut rows = self.chunks.groups.rows.from(&key(after.0 + 1));
+        let mut rows = self.chunks.stripes.rows.from(&key(after.0 + 1));
         core::iter::from_fn(move || take_key(&mut rows.next()?.0).map(ChunkId))
     }
 
     /// Returns the stripes that were begun and are not yet sealed.
     pub fn pending_stripes(&self) -> &BTreeMap<ChunkId, Stripe> {
-        &self.chunks.groups.begun
+        &self.chunks.stripes.begun
     }
 
     /// Returns the number of sealed stripes for each code.
     pub fn stripe_codes(&self) -> &BTreeMap<Code, u64> {
-        &self.chunks.groups.codes
+        &self.chunks.stripes.codes
     }
 
     /// Returns the disk space that stripes use and save.
     pub fn stripe_bytes(&self) -> StripeBytes {
-        self.chunks.groups.bytes
+        self.chunks.stripes.bytes
     }
 
     /// Whether `chunk` is parity that is still being computed. It has no row yet, but its replica is not an
     /// orphan.
     pub fn is_pending_parity(&self, chunk: ChunkId) -> bool {
         let before = self.pending_stripes().range(..=chunk).next_back();
-        before.is_some_and(|(name, group)| chunk.0 - name.0 < u64::from(group.parity))
+        before.is_some_and(|(stripe_id, stripe)| chunk.0 - stripe_id.0 < u64::from(stripe.parity))
     }
 
     /// Returns a file's length and how many of its bytes are erasure-coded.
@@ -215,15 +220,16 @@ impl Catalog {
         if !self.has_cold() {
             return (file.length, 0);
         }
-        let parts = self.namespace.extents.from(id, file, 0).map(|(.., extent)| extent);
-        let encoded = parts.filter(|part| self.chunk(part.chunk).is_some_and(|chunk| chunk.is_encoded()));
-        (file.length, encoded.map(|part| u64::from(part.length)).sum())
+        let extents = self.namespace.extents.from(id, file, 0).map(|(.., extent)| extent);
+        let encoded =
+            extents.filter(|extent| self.chunk(extent.chunk).is_some_and(|chunk| chunk.is_encoded()));
+        (file.length, encoded.map(|extent| u64::from(extent.length)).sum())
     }
 
     /// Returns a sealed chunk that files or snapshots may refer to.
-    fn living(&self, id: ChunkId) -> Result<Chunk, MasterError> {
-        let is_it = |chunk: &Chunk| chunk.open().is_none() && chunk.is_live_data();
-        self.chunk(id).filter(is_it).ok_or_else(|| changed(id))
+    fn live_sealed_chunk(&self, id: ChunkId) -> Result<Chunk, MasterError> {
+        let is_live = |chunk: &Chunk| chunk.open().is_none() && chunk.is_live_data();
+        self.chunk(id).filter(is_live).ok_or_else(|| changed(id))
     }
 
     pub(crate) fn prepare_begin_stripe<'a>(
@@ -231,137 +237,142 @@ impl Catalog {
         data: &[ChunkId],
         parity: u8,
     ) -> Result<Plan<'a>, MasterError> {
-        let group = Stripe { data: data.to_vec(), parity, dead_since: None };
-        if !group.code().is_valid()
-            || data.iter().collect::<BTreeSet<_>>().len() != usize::from(group.code().data)
+        let stripe = Stripe { data: data.to_vec(), parity, dead_since: None };
+        if !stripe.code().is_valid()
+            || data.iter().collect::<BTreeSet<_>>().len() != usize::from(stripe.code().data)
         {
             return Err(MasterError::InvalidArgument(format!(
                 "these chunks cannot form a {} stripe",
-                group.code()
+                stripe.code()
             )));
         }
-        data.iter().try_for_each(|chunk| self.living(*chunk).map(drop))?;
-        Ok(Plan::BeginGroup(group))
+        data.iter().try_for_each(|chunk| self.live_sealed_chunk(*chunk).map(drop))?;
+        Ok(Plan::BeginStripe(stripe))
     }
 
-    pub(crate) fn commit_begin_stripe(&mut self, group: Stripe) {
-        let name = self.chunks.allocate_ids(group.parity.into());
-        self.chunks.groups.begun.insert(name, group);
+    pub(crate) fn commit_begin_stripe(&mut self, stripe: Stripe) {
+        let stripe_id = self.chunks.allocate_ids(stripe.parity.into());
+        self.chunks.stripes.begun.insert(stripe_id, stripe);
     }
 
     pub(crate) fn prepare_seal_stripe<'a>(
         &self,
-        name: ChunkId,
+        stripe_id: ChunkId,
         crcs: &'a [u32],
     ) -> Result<Plan<'a>, MasterError> {
-        let begun = self.pending_stripes().get(&name).filter(|group| crcs.len() == usize::from(group.parity));
-        let group = begun.ok_or_else(|| changed(name))?;
-        for chunk in &group.data {
-            let entry = self.living(*chunk)?;
+        let begun =
+            self.pending_stripes().get(&stripe_id).filter(|stripe| crcs.len() == usize::from(stripe.parity));
+        let stripe = begun.ok_or_else(|| changed(stripe_id))?;
+        for chunk in &stripe.data {
+            let entry = self.live_sealed_chunk(*chunk)?;
             if entry.class == StorageClass::Scratch {
                 return Err(changed(*chunk));
             }
             if let Some((old, _)) = entry.group {
-                self.check_unneeded(old, &group.data)?;
+                self.check_unneeded(old, &stripe.data)?;
             }
         }
-        Ok(Plan::SealGroup(name, crcs))
+        Ok(Plan::SealStripe(stripe_id, crcs))
     }
 
-    /// Checks that a stripe may end: no chunk outside `taken` relies on it for redundancy.
-    fn check_unneeded(&self, name: ChunkId, taken: &[ChunkId]) -> Result<(), MasterError> {
-        let group = self.group(name).ok_or_else(|| changed(name))?;
-        let depends =
-            |id: &ChunkId| !taken.contains(id) && self.chunk(*id).is_some_and(|chunk| chunk.is_encoded());
-        group.data.into_iter().find(depends).map_or(Ok(()), |chunk| Err(changed(chunk)))
+    /// Checks that a stripe may end: no chunk outside `replacement_data` relies on it for redundancy.
+    fn check_unneeded(&self, stripe_id: ChunkId, replacement_data: &[ChunkId]) -> Result<(), MasterError> {
+        let stripe = self.group(stripe_id).ok_or_else(|| changed(stripe_id))?;
+        let depends = |id: &ChunkId| {
+            !replacement_data.contains(id) && self.chunk(*id).is_some_and(|chunk| chunk.is_encoded())
+        };
+        stripe.data.into_iter().find(depends).map_or(Ok(()), |chunk| Err(changed(chunk)))
     }
 
-    pub(crate) fn commit_seal_stripe(&mut self, name: ChunkId, crcs: &[u32], events: &mut Vec<Event>) {
-        invariant!(self.pending_stripes().contains_key(&name), "the stripe {name} was not begun");
-        let Some(group) = self.chunks.groups.begun.remove(&name) else { return };
-        for chunk in &group.data {
+    pub(crate) fn commit_seal_stripe(&mut self, stripe_id: ChunkId, crcs: &[u32], events: &mut Vec<Event>) {
+        invariant!(self.pending_stripes().contains_key(&stripe_id), "the stripe {stripe_id} was not begun");
+        let Some(stripe) = self.chunks.stripes.begun.remove(&stripe_id) else { return };
+        for chunk in &stripe.data {
             if let Some((old, _)) = self.chunk(*chunk).and_then(|chunk| chunk.group) {
                 self.end_stripe(old, false, events);
             }
-            self.chunks.set_stripe(*chunk, Some((name, ShardRole::Data)));
+            self.chunks.set_stripe(*chunk, Some((stripe_id, ShardRole::Data)));
         }
-        let data: Vec<SealedChunk> = group.data.iter().filter_map(|chunk| self.sealed(*chunk)).collect();
-        invariant!(data.len() == group.data.len(), "the stripe {name} lacks a sealed data chunk");
-        for (place, crc) in (0..).zip(crcs) {
-            let sealed = SealedChunk { crc: *crc, ..parity_of(name, group.code(), place, &data).0 };
-            self.chunks.put(sealed.chunk, &unowned(sealed, (name, ShardRole::Parity)));
+        let data: Vec<SealedChunk> = stripe.data.iter().filter_map(|chunk| self.sealed(*chunk)).collect();
+        invariant!(data.len() == stripe.data.len(), "the stripe {stripe_id} lacks a sealed data chunk");
+        for (index, crc) in (0..).zip(crcs) {
+            let sealed = SealedChunk { crc: *crc, ..parity_of(stripe_id, stripe.code(), index, &data).0 };
+            self.chunks.put(sealed.chunk, &unowned_shard(sealed, (stripe_id, ShardRole::Parity)));
         }
-        self.chunks.groups.rows.insert(&key(name.0), &group.row());
-        *self.chunks.groups.codes.entry(group.code()).or_default() += 1;
-        events.push(Event::TargetsChanged(group.members(name).collect()));
+        self.chunks.stripes.rows.insert(&key(stripe_id.0), &stripe.row());
+        *self.chunks.stripes.codes.entry(stripe.code()).or_default() += 1;
+        events.push(Event::TargetsChanged(stripe.members(stripe_id).collect()));
     }
 
-    pub(crate) fn prepare_end_stripe<'a>(&self, name: ChunkId) -> Result<Plan<'a>, MasterError> {
-        if !self.pending_stripes().contains_key(&name) {
-            self.check_unneeded(name, &[])?;
+    pub(crate) fn prepare_end_stripe<'a>(&self, stripe_id: ChunkId) -> Result<Plan<'a>, MasterError> {
+        if !self.pending_stripes().contains_key(&stripe_id) {
+            self.check_unneeded(stripe_id, &[])?;
         }
-        Ok(Plan::EndGroup(name))
+        Ok(Plan::EndStripe(stripe_id))
     }
 
     /// Ends a stripe. Its parity and dead shards leave the chunk table, and its other shards become ordinary
     /// chunks.
-    pub(crate) fn end_stripe(&mut self, name: ChunkId, at_once: bool, events: &mut Vec<Event>) {
-        if let Some(begun) = self.chunks.groups.begun.remove(&name) {
+    pub(crate) fn end_stripe(&mut self, stripe_id: ChunkId, at_once: bool, events: &mut Vec<Event>) {
+        if let Some(begun) = self.chunks.stripes.begun.remove(&stripe_id) {
             return events
-                .push(Event::ChunksRemoved { chunks: begun.parity_chunks(name).collect(), at_once });
+                .push(Event::ChunksRemoved { chunks: begun.parity_chunks(stripe_id).collect(), at_once });
         }
-        let Some(group) = self.group(name) else { return };
-        let (living, chunks): (Vec<ChunkId>, Vec<ChunkId>) =
-            group.members(name).partition(|member| self.living(*member).is_ok());
-        group.members(name).for_each(|member| self.chunks.set_stripe(member, None));
-        let groups = &mut self.chunks.groups;
-        groups.rows.remove(&key(name.0));
-        groups.codes.entry(group.code()).and_modify(|count| *count -= 1);
-        groups.codes.retain(|_, count| *count > 0);
+        let Some(stripe) = self.group(stripe_id) else { return };
+        let (live, chunks): (Vec<ChunkId>, Vec<ChunkId>) =
+            stripe.members(stripe_id).partition(|shard| self.live_sealed_chunk(*shard).is_ok());
+        stripe.members(stripe_id).for_each(|shard| self.chunks.set_stripe(shard, None));
+        let stripes = &mut self.chunks.stripes;
+        stripes.rows.remove(&key(stripe_id.0));
+        stripes.codes.entry(stripe.code()).and_modify(|count| *count -= 1);
+        stripes.codes.retain(|_, count| *count > 0);
         events.extend([
-            Event::TargetsChanged(living),
+            Event::TargetsChanged(live),
             Event::ChunksRemoved { chunks, at_once },
-            Event::StripeEnded(name),
+            Event::StripeEnded(stripe_id),
         ]);
     }
 
     /// Abandons the stripes that an earlier leader began. After a backup was accepted, the longer log may
     /// have sealed some of them, and this log must not delete their parity.
     pub(crate) fn abandon_pending_stripes(&mut self, events: &mut Vec<Event>) {
-        for (name, group) in core::mem::take(&mut self.chunks.groups.begun) {
-            group.parity_chunks(name).for_each(|chunk| self.record_release(chunk));
-            group.parity_chunks(name).for_each(|chunk| self.chunks.disown(chunk));
-            let chunks = group.parity_chunks(name).filter(|chunk| self.has_allocated(*chunk)).collect();
+        for (stripe_id, stripe) in core::mem::take(&mut self.chunks.stripes.begun) {
+            stripe.parity_chunks(stripe_id).for_each(|chunk| self.record_release(chunk));
+            stripe.parity_chunks(stripe_id).for_each(|chunk| self.chunks.disown(chunk));
+            let chunks = stripe.parity_chunks(stripe_id).filter(|chunk| self.has_allocated(*chunk)).collect();
             events.push(Event::ChunksRemoved { chunks, at_once: false });
         }
     }
 
-    pub(crate) fn commit_dissolve_stripe(&mut self, name: ChunkId, events: &mut Vec<Event>) {
-        let Some(mut group) = self.group(name) else { return };
-        group.data.retain(|chunk| self.living(*chunk).is_ok());
-        group.data.iter().for_each(|chunk| self.chunks.set_stripe(*chunk, Some((name, ShardRole::Leaving))));
-        events.push(Event::TargetsChanged(group.data));
+    pub(crate) fn commit_dissolve_stripe(&mut self, stripe_id: ChunkId, events: &mut Vec<Event>) {
+        let Some(mut stripe) = self.group(stripe_id) else { return };
+        stripe.data.retain(|chunk| self.live_sealed_chunk(*chunk).is_ok());
+        stripe
+            .data
+            .iter()
+            .for_each(|chunk| self.chunks.set_stripe(*chunk, Some((stripe_id, ShardRole::Leaving))));
+        events.push(Event::TargetsChanged(stripe.data));
     }
 
     /// Handles chunks that have lost their last reference. A shard stays as long as its stripe has a live
     /// data chunk.
     pub(crate) fn retire_chunks(&mut self, mut chunks: Vec<ChunkId>, at_once: bool, events: &mut Vec<Event>) {
-        let name = |chunk: &ChunkId| Some(self.chunk(*chunk)?.group?.0);
-        let names: BTreeSet<ChunkId> = chunks.iter().filter_map(name).collect();
-        let dead: Vec<ChunkId> = chunks.extract_if(.., |chunk| name(chunk).is_some()).collect();
+        let stripe_id = |chunk: &ChunkId| Some(self.chunk(*chunk)?.group?.0);
+        let stripe_ids: BTreeSet<ChunkId> = chunks.iter().filter_map(stripe_id).collect();
+        let dead: Vec<ChunkId> = chunks.extract_if(.., |chunk| stripe_id(chunk).is_some()).collect();
         if !chunks.is_empty() {
             events.push(Event::ChunksRemoved { chunks, at_once });
         }
         if !dead.is_empty() {
             events.push(Event::TargetsChanged(dead));
         }
-        for name in names {
-            let Some(mut group) = self.group(name) else { continue };
-            if group.data.iter().any(|chunk| self.living(*chunk).is_ok()) {
-                group.dead_since.get_or_insert(self.latest);
-                self.chunks.groups.rows.insert(&key(name.0), &group.row());
+        for stripe_id in stripe_ids {
+            let Some(mut stripe) = self.group(stripe_id) else { continue };
+            if stripe.data.iter().any(|chunk| self.live_sealed_chunk(*chunk).is_ok()) {
+                stripe.dead_since.get_or_insert(self.latest);
+                self.chunks.stripes.rows.insert(&key(stripe_id.0), &stripe.row());
             } else {
-                self.end_stripe(name, at_once, events);
+                self.end_stripe(stripe_id, at_once, events);
             }
         }
     }

@@ -13,7 +13,7 @@ use super::chunks::{ChunkState, OpenChunk, Owner};
 use super::file::{Contents, Extent, File};
 use super::uploads::check_options;
 use crate::apply::Plan;
-use crate::names::namespace::{Place, ROOT};
+use crate::names::namespace::{EntrySlot, ROOT};
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::{self, READ, WRITE};
@@ -42,9 +42,8 @@ pub(crate) struct Tail {
     is_taken: bool,
 }
 
-/// A sealed tail.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
-struct Ended {
+struct SealedTail {
     sealed: SealedChunk,
     /// The tail's offset in its file.
     offset: u64,
@@ -57,7 +56,7 @@ struct Ended {
 pub(crate) struct Tails {
     files: BTreeMap<FileId, Tail>,
     /// Keyed by chunk and the version under which it was open.
-    ended: BTreeMap<(ChunkId, ChunkVersion), Ended>,
+    ended: BTreeMap<(ChunkId, ChunkVersion), SealedTail>,
 }
 
 impl Tails {
@@ -67,7 +66,7 @@ impl Tails {
     }
 
     /// Returns the exclusive writer that holds a file.
-    pub(crate) fn taken(&self, file: FileId) -> Option<ExclusiveWriter> {
+    pub(crate) fn exclusive_writer(&self, file: FileId) -> Option<ExclusiveWriter> {
         self.files.get(&file).filter(|tail| tail.is_taken).map(|tail| tail.term)
     }
 
@@ -76,12 +75,12 @@ impl Tails {
         self.files.remove(&file)?.chunk
     }
 
-    fn end(&mut self, key: (ChunkId, ChunkVersion), ended: Ended) {
-        let forgets = |old: &Ended| old.at.0.saturating_add(SEALED_TAIL_TTL_MS) < ended.at.0;
+    fn end(&mut self, key: (ChunkId, ChunkVersion), ended: SealedTail) {
+        let is_expired = |old: &SealedTail| old.at.0.saturating_add(SEALED_TAIL_TTL_MS) < ended.at.0;
         while self
             .ended
             .first_key_value()
-            .is_some_and(|(_, old)| forgets(old) || self.ended.len() >= MAX_SEALED_TAILS)
+            .is_some_and(|(_, old)| is_expired(old) || self.ended.len() >= MAX_SEALED_TAILS)
         {
             self.ended.pop_first();
         }
@@ -96,7 +95,6 @@ pub(crate) struct GrantTail {
     goal: Keeping,
 }
 
-/// A tail to seal.
 pub(crate) struct SealTail<'a> {
     pub(crate) chunk: ChunkId,
     pub(crate) version: ChunkVersion,
@@ -109,7 +107,7 @@ pub(crate) struct SealTail<'a> {
 /// An empty file to create.
 pub(crate) struct CreateFile<'a> {
     identity: &'a Identity,
-    pub(crate) to: Place,
+    pub(crate) to: EntrySlot,
     path: &'a str,
     mode: u16,
     options: StorageOptions,
@@ -157,11 +155,11 @@ impl Catalog {
         term: ExclusiveWriter,
     ) -> Result<StorageOptions, MasterError> {
         self.check_ancestors(identity, file)?;
-        self.appendable_there(identity, file, term)
+        self.appendable_ignoring_ancestors(identity, file, term)
     }
 
     /// Like `appendable`, but does not check search permission on the directories above the file.
-    fn appendable_there(
+    fn appendable_ignoring_ancestors(
         &self,
         identity: &Identity,
         file: FileId,
@@ -211,12 +209,12 @@ impl Catalog {
     ) -> Option<MasterReply> {
         let ended = self.tails.ended.get(&(chunk, version))?;
         let mark = ended.marks.iter().find(|mark| mark.writer == writer).copied();
-        let reads = |file| {
+        let is_readable = |file| {
             let node = self.namespace.node(file);
             node.is_some_and(|node| self.namespace.require(identity, &node, READ, "").is_ok())
         };
         let may_read = match self.chunk(chunk).map(|entry| entry.owner) {
-            Some(Owner::File(file)) => reads(file),
+            Some(Owner::File(file)) => is_readable(file),
             _ => permission::is_root(identity),
         };
         let crc = if may_read { ended.sealed.crc } else { 0 };
@@ -234,13 +232,13 @@ impl Catalog {
         self.check_creation_mode(mode)?;
         check_options(options)?;
         let parsed = Path::parse(path)?;
-        match self.file_place(identity, &parsed, false) {
+        match self.file_slot(identity, &parsed, false) {
             Ok(to) => Ok(Plan::CreateFile(CreateFile { identity, to, path, mode, options })),
             Err(MasterError::AlreadyExists(_)) => {
                 let (id, node) = self.namespace.find(identity, &parsed)?;
                 node.regular_file(|| path.into())?;
                 let status = self.status_for(identity, id, &node, path);
-                Ok(Plan::Answered(MasterReply::Status(status)))
+                Ok(Plan::Reply(MasterReply::Status(status)))
             }
             Err(error) => Err(error),
         }
@@ -263,10 +261,11 @@ impl Catalog {
         members: &[Member],
     ) -> Result<Plan<'a>, MasterError> {
         self.check_ancestors_for_record(identity, file)?;
-        let (class, options) = self.granted_to(file, self.appendable_there(identity, file, term)?);
+        let (class, options) =
+            self.granted_to(file, self.appendable_ignoring_ancestors(identity, file, term)?);
         let StorageOptions { replication, quorum, chunk_bytes, durability } = options;
         if let Some(chunk) = self.tails.chunk(file) {
-            return self.tail_reply(file, chunk).map(Plan::Answered);
+            return self.tail_reply(file, chunk).map(Plan::Reply);
         }
         // With a quorum of one, a single corrupt replica could permanently hide the file's length. Appenders
         // keep no copy from which to start again.
@@ -274,7 +273,7 @@ impl Catalog {
         let members = members.to_vec();
         let open = OpenChunk { members, quorum, durability, capacity: chunk_bytes, term };
         // The replicas may have been chosen before the file's class changed.
-        self.check_open(&open, replication.max(open.members.len() as u8))?;
+        self.check_grant(&open, replication.max(open.members.len() as u8))?;
         Ok(Plan::GrantTail(GrantTail { file, open, goal: Keeping { class, replicas: replication } }))
     }
 
@@ -324,16 +323,17 @@ impl Catalog {
                 self.tails.files.remove(&file);
             }
         }
-        self.tails.end((chunk, version), Ended { sealed, offset, marks: marks.to_vec(), at });
+        self.tails.end((chunk, version), SealedTail { sealed, offset, marks: marks.to_vec(), at });
         if length == 0 {
             self.release(Vec::from([(chunk, Owner::File(file), 0)]), false, events);
             // A replica that has data after all may have received it under an abandoned, longer log.
             self.disown_released(chunk, events);
         } else {
             // The file's attributes may have changed after its last record was appended.
-            let changed = if self.has_joined_level() { self.namespace.known(file).changed } else { None };
+            let changed =
+                if self.has_joined_level() { self.namespace.existing_node(file).changed } else { None };
             let bytes = self.namespace.grow(file, Extent::new(chunk, 0, length as u32), crc, modified);
-            let mut node = self.namespace.known(file);
+            let mut node = self.namespace.existing_node(file);
             if changed > Some(node.modified) {
                 node.changed = changed;
                 self.namespace.put(file, &node);
@@ -352,7 +352,7 @@ impl Catalog {
         file: FileId,
     ) -> Result<Plan<'a>, MasterError> {
         self.check_ancestors_for_record(identity, file)?;
-        match self.appendable_there(identity, file, ExclusiveWriter::NONE) {
+        match self.appendable_ignoring_ancestors(identity, file, ExclusiveWriter::NONE) {
             Ok(_) | Err(MasterError::Taken { .. }) => Ok(Plan::TakeTail(file)),
             Err(error) => Err(error),
         }
@@ -373,8 +373,9 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         self.check_ancestors_for_record(identity, file)?;
         self.may_write(identity, file)?;
-        let holds = self.tails.files.get(&file).is_some_and(|tail| tail.is_taken && tail.term == term);
-        Ok(if holds { Plan::ReleaseTail(file) } else { Plan::Answered(MasterReply::Done) })
+        let is_current_writer =
+            self.tails.files.get(&file).is_some_and(|tail| tail.is_taken && tail.term == term);
+        Ok(if is_current_writer { Plan::ReleaseTail(file) } else { Plan::Reply(MasterReply::Done) })
     }
 
     pub(crate) fn commit_release_tail(&mut self, file: FileId) {

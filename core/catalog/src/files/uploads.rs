@@ -13,8 +13,8 @@ use super::file::{Contents, Extent, File};
 use super::overwrite::{Destination, NewFile};
 use crate::apply::Plan;
 use crate::changes::Discard;
-use crate::id_skip::Leap;
-use crate::names::namespace::Place;
+use crate::id_skip::IdSkip;
+use crate::names::namespace::EntrySlot;
 use crate::names::path::Path;
 use crate::names::permission;
 use crate::{Catalog, Event};
@@ -36,7 +36,6 @@ pub struct Upload {
     pub replace: bool,
     /// The requested permission bits, or a [`CreationMode`](cairn_core_types::message::CreationMode).
     pub mode: u16,
-    /// The file's storage options.
     pub options: StorageOptions,
     /// The user that began the upload.
     pub identity: Identity,
@@ -54,14 +53,14 @@ pub(crate) struct Uploads {
 /// An upload that is ready to become a file.
 pub(crate) struct Completion<'a> {
     upload: UploadId,
-    pub(crate) to: Place,
+    pub(crate) to: EntrySlot,
     pub(crate) length: u64,
     replaced: Option<Discard<'a>>,
 }
 
 impl Uploads {
     /// Skips ids that another log may have allocated.
-    pub(crate) fn skip(&mut self, leap: Leap) {
+    pub(crate) fn skip(&mut self, leap: IdSkip) {
         self.last.0 = leap.id(self.last.0);
     }
 
@@ -90,7 +89,7 @@ impl Catalog {
         Ok(found)
     }
 
-    pub(crate) fn prepare_begin<'a>(
+    pub(crate) fn prepare_begin_upload<'a>(
         &self,
         identity: &Identity,
         destination: Destination<'_>,
@@ -99,9 +98,9 @@ impl Catalog {
         let Destination { path, replace, mode } = destination;
         self.check_whole_file_mode(mode)?;
         check_options(options)?;
-        self.whole_file_place(identity, &Path::parse(path)?, replace, mode)?;
+        self.whole_file_slot(identity, &Path::parse(path)?, replace, mode)?;
         let (path, identity) = (path.into(), identity.clone());
-        Ok(Plan::Begin(Box::new(Upload { path, replace, mode, options, identity, chunks: Vec::new() })))
+        Ok(Plan::BeginUpload(Box::new(Upload { path, replace, mode, options, identity, chunks: Vec::new() })))
     }
 
     /// Checks that `identity` could create a file at `path`.
@@ -113,24 +112,24 @@ impl Catalog {
         mode: u16,
     ) -> Result<(), MasterError> {
         self.check_whole_file_mode(mode)?;
-        let place = self.whole_file_place(identity, &Path::parse(path)?, replace, mode)?;
-        self.check_new_file_quota(identity, &place, 0)
+        let slot = self.whole_file_slot(identity, &Path::parse(path)?, replace, mode)?;
+        self.check_new_file_quota(identity, &slot, 0)
     }
 
     /// Returns the directory entry for a new file. The name must be free or, with `replace`, belong to a file
     /// that `identity` may remove.
-    pub(crate) fn file_place(
+    pub(crate) fn file_slot(
         &self,
         identity: &Identity,
         path: &Path<'_>,
         replace: bool,
-    ) -> Result<Place, MasterError> {
+    ) -> Result<EntrySlot, MasterError> {
         if path.parts().is_empty() {
             return Err(MasterError::IsADirectory(path.text().into()));
         }
         self.check_not_in_snapshot([path.text(), ""])?;
-        let place = self.namespace.place(identity, path)?;
-        if let Some(existing) = place.existing {
+        let slot = self.namespace.slot(identity, path)?;
+        if let Some(existing) = slot.existing {
             if self.namespace.node(existing).is_some_and(|node| node.directory().is_some()) {
                 return Err(MasterError::IsADirectory(path.text().into()));
             }
@@ -139,11 +138,11 @@ impl Catalog {
             }
             self.namespace.check_sticky_bit(identity, existing, path.text())?;
         }
-        self.namespace.require_writable(identity, &place, path)?;
-        Ok(place)
+        self.namespace.require_writable(identity, &slot, path)?;
+        Ok(slot)
     }
 
-    pub(crate) fn commit_begin(&mut self, upload: Upload, events: &mut Vec<Event>) -> MasterReply {
+    pub(crate) fn commit_begin_upload(&mut self, upload: Upload, events: &mut Vec<Event>) -> MasterReply {
         let id = UploadId(self.uploads.last.0 + 1);
         let options = upload.options;
         self.uploads.last = id;
@@ -161,7 +160,7 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let upload = self.upload(id).ok_or(MasterError::UploadGone(id))?;
         if let Some(chunk) = upload.chunks.get(ordinal as usize) {
-            return self.reply_for(*chunk).map(Plan::Answered);
+            return self.reply_for(*chunk).map(Plan::Reply);
         }
         if ordinal as usize != upload.chunks.len() {
             return Err(MasterError::InvalidArgument(format!(
@@ -169,20 +168,20 @@ impl Catalog {
                 upload.chunks.len()
             )));
         }
-        self.check_open(&open, replication)?;
+        self.check_grant(&open, replication)?;
         Ok(Plan::Grant(id, open, replication))
     }
 
     /// Checks that a grant is valid and names no draining server.
-    pub(crate) fn check_open(&self, open: &OpenChunk, replication: u8) -> Result<(), MasterError> {
+    pub(crate) fn check_grant(&self, open: &OpenChunk, replication: u8) -> Result<(), MasterError> {
         let members = &open.members;
         let distinct = members
             .iter()
             .enumerate()
-            .all(|(i, m)| members[..i].iter().all(|other| other.server != m.server));
+            .all(|(i, member)| members[..i].iter().all(|other| other.server != member.server));
         let counts = [1, usize::from(open.quorum), members.len(), usize::from(replication)];
-        let sound = distinct && counts.is_sorted() && replication <= MAX_REPLICATION;
-        if !sound || open.capacity == 0 || open.capacity > MAX_CHUNK_BYTES {
+        let is_valid = distinct && counts.is_sorted() && replication <= MAX_REPLICATION;
+        if !is_valid || open.capacity == 0 || open.capacity > MAX_CHUNK_BYTES {
             return Err(MasterError::InvalidArgument(format!(
                 "invalid grant: {} servers (must be distinct), quorum {} of {replication}, {} bytes",
                 members.len(),
@@ -239,7 +238,7 @@ impl Catalog {
             }
             ChunkState::Sealed { .. } if version.0.checked_add(1) == Some(chunk.version.0) => {
                 cairn_core_types::reached!("catalog.sealed_before");
-                self.reply_for(id).map(Plan::Answered)
+                self.reply_for(id).map(Plan::Reply)
             }
             _ => Err(MasterError::ChunkNotOpen(id)),
         }
@@ -266,9 +265,9 @@ impl Catalog {
             )));
         }
         let path = Path::parse(&upload.path)?;
-        let to = self.whole_file_place(identity, &path, upload.replace, upload.mode)?;
+        let to = self.whole_file_slot(identity, &path, upload.replace, upload.mode)?;
         let replaced = to.existing.map(|node| Discard::new(node, &upload.path, identity, undelete_ms));
-        Ok(Plan::Complete(Completion { upload: id, to, length, replaced }))
+        Ok(Plan::CompleteUpload(Completion { upload: id, to, length, replaced }))
     }
 
     pub(crate) fn commit_complete(
@@ -299,7 +298,7 @@ impl Catalog {
             self.inherit_class(replaced.node, id);
         }
         for chunk in &upload.chunks {
-            self.chunks.hand_over(*chunk, id);
+            self.chunks.transfer_to_file(*chunk, id);
         }
         // The class may have changed during the upload, or come from the replaced file.
         if self.rules.level >= levels::SAFETY {
@@ -344,17 +343,17 @@ pub(crate) fn check_options(options: StorageOptions) -> Result<(), MasterError> 
     Ok(())
 }
 
-/// Fills in the cluster's defaults for the options that `asked` leaves unset. The result is validated by
+/// Fills in the cluster's defaults for the options that `requested` leaves unset. The result is validated by
 /// [`Change::BeginUpload`](crate::command::Change::BeginUpload).
-pub fn resolve_options(asked: StorageOptions, config: &MasterConfig) -> StorageOptions {
-    let replication = if asked.replication == 0 { config.replication } else { asked.replication };
+pub fn resolve_options(requested: StorageOptions, config: &MasterConfig) -> StorageOptions {
+    let replication = if requested.replication == 0 { config.replication } else { requested.replication };
     let majority = replication / 2 + 1;
-    let quorum = match (asked.quorum, config.quorum) {
+    let quorum = match (requested.quorum, config.quorum) {
         (0, 0) => majority,
         (0, default) if default > replication => majority,
         (0, default) => default,
         (quorum, _) => quorum,
     };
-    let chunk_bytes = if asked.chunk_bytes == 0 { config.chunk_bytes } else { asked.chunk_bytes };
-    StorageOptions { replication, quorum, chunk_bytes, durability: asked.durability }
+    let chunk_bytes = if requested.chunk_bytes == 0 { config.chunk_bytes } else { requested.chunk_bytes };
+    StorageOptions { replication, quorum, chunk_bytes, durability: requested.durability }
 }

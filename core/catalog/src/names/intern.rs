@@ -29,12 +29,10 @@ impl Names {
         id
     }
 
-    /// Returns the id of `text`, if it has one.
     pub(crate) fn find(&self, text: &str) -> Option<NameId> {
         self.ids.get(text).copied()
     }
 
-    /// Returns the name with this id.
     pub(crate) fn text(&self, id: NameId) -> &str {
         &self.texts[id.0 as usize]
     }

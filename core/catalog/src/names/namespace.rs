@@ -21,7 +21,7 @@ use super::node::{Directory, Kind, Node, Weight};
 use super::path::Path;
 use super::permission::{self, EXECUTE, READ, ROOT_USER, STICKY, WRITE};
 use crate::files::file::Extents;
-use crate::id_skip::Leap;
+use crate::id_skip::IdSkip;
 use crate::tree::Tree;
 use crate::tree::number::{key, put_key, take, take_key};
 use cairn_core_types::access::acl::Permissions;
@@ -45,15 +45,15 @@ pub(crate) struct Attributes {
 
 /// A name in a directory, and the node that has it, if any.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Place {
+pub(crate) struct EntrySlot {
     pub(crate) parent: FileId,
     pub(crate) name: Arc<str>,
     pub(crate) existing: Option<FileId>,
 }
 
-impl Place {
-    pub(crate) fn vacant(parent: FileId, name: Arc<str>) -> Place {
-        Place { parent, name, existing: None }
+impl EntrySlot {
+    pub(crate) fn vacant(parent: FileId, name: Arc<str>) -> EntrySlot {
+        EntrySlot { parent, name, existing: None }
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Namespace {
     pub(crate) extents: Extents,
     /// Object metadata and extended attributes, keyed by file id.
     #[serde(skip)]
-    pub(crate) notes: Tree,
+    pub(crate) metadata: Tree,
     /// The ids of overwritten files, keyed by their current content id.
     #[serde(skip)]
     pub(crate) contents: Tree,
@@ -105,13 +105,13 @@ impl Default for Namespace {
             changed: None,
             link_count: None,
         };
-        let (nodes, entries, extents, notes, contents, links) = Default::default();
+        let (nodes, entries, extents, metadata, contents, links) = Default::default();
         let next = FileId(2);
         let mut namespace = Namespace {
             nodes,
             entries,
             extents,
-            notes,
+            metadata,
             contents,
             links,
             names,
@@ -127,14 +127,14 @@ impl Default for Namespace {
 
 impl Namespace {
     /// Returns a namespace without nodes that has the user names, group names and ACL table of `other`.
-    pub(crate) fn of_names(other: &Namespace) -> Namespace {
-        let (nodes, entries, extents, notes, contents, links) = Default::default();
+    pub(crate) fn with_names_of(other: &Namespace) -> Namespace {
+        let (nodes, entries, extents, metadata, contents, links) = Default::default();
         let (names, next) = (other.names.clone(), other.next);
         Namespace {
             nodes,
             entries,
             extents,
-            notes,
+            metadata,
             contents,
             links,
             names,
@@ -146,17 +146,17 @@ impl Namespace {
     }
 
     /// Skips ids that another log may have allocated.
-    pub(crate) fn skip(&mut self, leap: Leap) {
+    pub(crate) fn skip(&mut self, leap: IdSkip) {
         self.next.0 = leap.id(self.next.0);
     }
 
     /// Reserves `count` consecutive ids and returns the first.
     pub(crate) fn reserve(&mut self, count: u64) -> FileId {
-        self.number_from(FileId(self.next.0 + count))
+        self.replace_next_id(FileId(self.next.0 + count))
     }
 
     /// Sets the next id to allocate, and returns the previous value.
-    pub(crate) fn number_from(&mut self, next: FileId) -> FileId {
+    pub(crate) fn replace_next_id(&mut self, next: FileId) -> FileId {
         core::mem::replace(&mut self.next, next)
     }
 
@@ -172,7 +172,7 @@ impl Namespace {
     }
 
     /// Returns a node that is known to exist, because a plan has found it in the current state.
-    pub(crate) fn known(&self, id: FileId) -> Node {
+    pub(crate) fn existing_node(&self, id: FileId) -> Node {
         self.node(id).expect("a plan names only nodes that exist")
     }
 
@@ -222,25 +222,25 @@ impl Namespace {
     }
 
     /// Returns the length in bytes of the longest path from a node's directory to the node or a descendant.
-    /// The stored upper bound is used if it is within `limit`. The search stops descending after `enough`
+    /// The stored upper bound is used if it is within `limit`. The search stops descending after `max_nodes`
     /// nodes, so the result can be too low.
-    pub(crate) fn reach(&self, id: FileId, limit: u32, enough: usize) -> u32 {
+    pub(crate) fn longest_path(&self, id: FileId, limit: u32, max_nodes: usize) -> u32 {
         let Some(node) = self.node(id) else { return 0 };
-        let mut longest = node.reach();
+        let mut longest = node.path_bound();
         if longest <= limit {
             return longest;
         }
         // The stored bound may stem from a node that has since been removed.
         longest = 0;
-        let mut due = Vec::from([(0, id, node)]);
-        let mut seen = 0;
-        while let Some((above, id, node)) = due.pop() {
-            let here = above + node.name.len() as u32 + 1;
-            longest = longest.max(here);
-            seen += 1;
-            let Some(directory) = node.directory().filter(|_| seen < enough) else { continue };
-            if here + directory.reach > limit {
-                due.extend(self.entries(id).filter_map(|id| Some((here, id, self.node(id)?))));
+        let mut pending = Vec::from([(0, id, node)]);
+        let mut visited = 0;
+        while let Some((above, id, node)) = pending.pop() {
+            let length = above + node.name.len() as u32 + 1;
+            longest = longest.max(length);
+            visited += 1;
+            let Some(directory) = node.directory().filter(|_| visited < max_nodes) else { continue };
+            if length + directory.reach > limit {
+                pending.extend(self.entries(id).filter_map(|id| Some((length, id, self.node(id)?))));
             }
         }
         longest
@@ -267,7 +267,7 @@ impl Namespace {
         if permissions.allows(&identity.user, &identity.groups, needs) {
             return Ok(());
         }
-        Err(permission::lacks(path, needs))
+        Err(permission::missing_bits_error(path, needs))
     }
 
     /// Whether `identity` owns `node`, or is root.
@@ -307,7 +307,9 @@ impl Namespace {
         let node = self.node(id).ok_or_else(|| MasterError::NotFound(path.into()))?;
         match &node.kind {
             Kind::Directory(_) => Ok(node),
-            Kind::File(_) | Kind::Special(..) | Kind::Name(_) => Err(MasterError::NotADirectory(path.into())),
+            Kind::File(_) | Kind::Special(..) | Kind::HardLink(_) => {
+                Err(MasterError::NotADirectory(path.into()))
+            }
         }
     }
 
@@ -346,25 +348,25 @@ impl Namespace {
 
     /// Whether a node is `directory` or lies below it, under any of its names.
     pub(crate) fn is_below(&self, id: FileId, directory: FileId) -> bool {
-        let is_searchable_from = |mut at: FileId| {
+        let is_inside = |mut at: FileId| {
             while at != directory && at != NOWHERE {
                 at = self.node(at).map_or(NOWHERE, |node| node.parent);
             }
             at == directory
         };
-        is_searchable_from(id) || self.names_of(id).any(is_searchable_from)
+        is_inside(id) || self.links_of(id).any(is_inside)
     }
 
     /// Resolves a hard link to its file. Any other id is returned unchanged.
     pub(crate) fn file_at(&self, id: FileId) -> FileId {
         match self.node(id).map(|node| node.kind) {
-            Some(Kind::Name(file)) => file,
+            Some(Kind::HardLink(file)) => file,
             _ => id,
         }
     }
 
     /// Iterates over a file's hard links. A file that was never linked has none.
-    pub(crate) fn names_of(&self, file: FileId) -> impl Iterator<Item = FileId> + '_ {
+    pub(crate) fn links_of(&self, file: FileId) -> impl Iterator<Item = FileId> + '_ {
         let mut rows = self.links.from(&key(file.0));
         core::iter::from_fn(move || {
             let (mut key, _) = rows.next()?;
@@ -377,13 +379,13 @@ impl Namespace {
 
     /// Returns the node that gives a file its location: the file itself, or one of its hard links, preferably
     /// one outside the trash.
-    pub(crate) fn named(&self, file: FileId) -> FileId {
-        let is_there = |name: &FileId| self.top_from(*name) == Some(ROOT);
-        self.names_of(file).find(is_there).or_else(|| self.names_of(file).next()).unwrap_or(file)
+    pub(crate) fn locating_link(&self, file: FileId) -> FileId {
+        let is_live = |name: &FileId| self.top_from(*name) == Some(ROOT);
+        self.links_of(file).find(is_live).or_else(|| self.links_of(file).next()).unwrap_or(file)
     }
 
     /// Returns the directory entry that `path` names. The directory must exist, but the entry need not.
-    pub(crate) fn place(&self, identity: &Identity, path: &Path<'_>) -> Result<Place, MasterError> {
+    pub(crate) fn slot(&self, identity: &Identity, path: &Path<'_>) -> Result<EntrySlot, MasterError> {
         let Some((name, above)) = path.parts().split_last() else {
             return Err(MasterError::InvalidArgument(
                 "the root directory can't be moved, replaced or deleted".into(),
@@ -393,18 +395,18 @@ impl Namespace {
         let parent_path = path.prefix(above.len());
         let node = self.directory_at(parent, parent_path)?;
         self.require(identity, &node, EXECUTE, parent_path)?;
-        Ok(Place { parent, name: Arc::from(*name), existing: self.entry(parent, name) })
+        Ok(EntrySlot { parent, name: Arc::from(*name), existing: self.entry(parent, name) })
     }
 
-    /// Checks that `identity` may add and remove entries in the directory of `place`, whose path is `path`.
+    /// Checks that `identity` may add and remove entries in the directory of `slot`, whose path is `path`.
     pub(crate) fn require_writable(
         &self,
         identity: &Identity,
-        place: &Place,
+        slot: &EntrySlot,
         path: &Path<'_>,
     ) -> Result<(), MasterError> {
         let above = path.prefix(path.parts().len() - 1);
-        match self.node(place.parent) {
+        match self.node(slot.parent) {
             Some(node) => self.require(identity, &node, WRITE | EXECUTE, above),
             None => Err(MasterError::NotFound(above.into())),
         }
@@ -460,34 +462,35 @@ impl Namespace {
         let mut path = String::from(path);
         // Nodes to visit, each with the length of its directory's path and the length of the prefix that an
         // error may reveal. No name below an unreadable directory is revealed.
-        let mut due = Vec::from([(path.rfind('/').unwrap_or(0), usize::MAX, top)]);
-        while let Some((above, told, id)) = due.pop() {
+        let mut pending = Vec::from([(path.rfind('/').unwrap_or(0), usize::MAX, top)]);
+        while let Some((above, visible_length, id)) = pending.pop() {
             let Some(node) = self.node(id) else { continue };
             path.truncate(above);
             path.extend(["/", &*node.name]);
-            let name = &path[..told.min(path.len())];
+            let name = &path[..visible_length.min(path.len())];
             self.check_sticky_bit(identity, id, name)?;
-            let Some(directory) = node.directory().filter(|d| d.entries > 0) else { continue };
+            let Some(directory) = node.directory().filter(|directory| directory.entries > 0) else {
+                continue;
+            };
             self.require(identity, &node, WRITE | EXECUTE, name)?;
             // A directory with only files needs no further checks, unless it is sticky.
             if directory.below.directories > 0 || node.mode & STICKY != 0 {
-                let lists = self.require(identity, &node, READ, name).is_ok();
-                let told = if lists { told } else { told.min(path.len()) };
-                due.extend(self.entries(id).map(|child| (path.len(), told, child)));
+                let may_list = self.require(identity, &node, READ, name).is_ok();
+                let visible_length = if may_list { visible_length } else { visible_length.min(path.len()) };
+                pending.extend(self.entries(id).map(|child| (path.len(), visible_length, child)));
             }
         }
         Ok(())
     }
 
     /// Returns the file whose current content id is `number`.
-    pub(crate) fn of_content(&self, number: FileId) -> Option<FileId> {
+    pub(crate) fn file_of_content(&self, number: FileId) -> Option<FileId> {
         if let Some(mut row) = self.contents.get(&key(number.0)) {
             return take(&mut row).map(FileId);
         }
         self.node(number)?.file().is_none_or(|file| file.content.is_none()).then_some(number)
     }
 
-    /// Returns a file's content id.
     pub(crate) fn content_of(&self, id: FileId) -> FileId {
         let id = self.file_at(id);
         self.node(id).and_then(|node| node.file()?.content).unwrap_or(id)
@@ -496,7 +499,7 @@ impl Namespace {
     /// Returns the topmost ancestor of a node, or the node itself. That is [`ROOT`] unless the node is
     /// detached, as in the trash.
     pub(crate) fn top_of(&self, id: FileId) -> Option<FileId> {
-        self.top_from(self.named(id))
+        self.top_from(self.locating_link(id))
     }
 
     fn top_from(&self, id: FileId) -> Option<FileId> {
@@ -511,7 +514,7 @@ impl Namespace {
     /// unless the node is detached, as in the trash.
     pub(crate) fn path_from_top(&self, id: FileId) -> Option<(FileId, String)> {
         let mut names = Vec::new();
-        let id = self.named(id);
+        let id = self.locating_link(id);
         let (mut top, mut node) = (id, self.node(id)?);
         while let Some(parent) = self.node(node.parent) {
             names.push(node.name);

@@ -39,7 +39,7 @@ pub(crate) enum Kind {
     /// A symbolic link or another node without data, and its target.
     Special(FileKind, Arc<str>),
     /// A hard link. The file that it refers to is a separate node, which is in no directory.
-    Name(FileId),
+    HardLink(FileId),
 }
 
 /// A directory's entry count, and the totals of its subtree.
@@ -75,7 +75,7 @@ const CHANGED: u64 = 16;
 /// The node is a special file without data.
 const SPECIAL: u64 = 32;
 /// The node is a hard link.
-const NAME: u64 = 64;
+const HARD_LINK: u64 = 64;
 /// The node has a separate change time.
 const HAS_CHANGE_TIME: u64 = 128;
 /// The directory has a total file length.
@@ -86,7 +86,6 @@ const HAS_ACL: u64 = 1 << 9;
 const HAS_DEFAULT_ACL: u64 = 1 << 10;
 /// The node has a link count.
 const HAS_LINK_COUNT: u64 = 1 << 11;
-/// The file has holes.
 const HAS_HOLES: u64 = 1 << 12;
 /// Each time is followed by its sign and its nanoseconds.
 const PRECISE: u64 = 1 << 13;
@@ -97,14 +96,14 @@ impl Node {
     pub(crate) fn directory(&self) -> Option<&Directory> {
         match &self.kind {
             Kind::Directory(directory) => Some(directory),
-            Kind::File(_) | Kind::Special(..) | Kind::Name(_) => None,
+            Kind::File(_) | Kind::Special(..) | Kind::HardLink(_) => None,
         }
     }
 
     pub(crate) fn file(&self) -> Option<&File> {
         match &self.kind {
             Kind::File(file) => Some(file),
-            Kind::Directory(_) | Kind::Special(..) | Kind::Name(_) => None,
+            Kind::Directory(_) | Kind::Special(..) | Kind::HardLink(_) => None,
         }
     }
 
@@ -117,7 +116,7 @@ impl Node {
                 "{} is a symbolic link to {target:?} and has no data of its own",
                 path()
             ))),
-            Kind::Name(_) => Err(MasterError::NotFound(path())),
+            Kind::HardLink(_) => Err(MasterError::NotFound(path())),
             Kind::Special(..) => Err(MasterError::InvalidArgument(alloc::format!(
                 "{} is a device, a pipe or a socket",
                 path()
@@ -141,13 +140,13 @@ impl Node {
                 let bytes = file.length.saturating_mul(u64::from(file.options.replication));
                 Weight { files: 1, directories: 0, bytes, length: 0 }
             }
-            Kind::Special(..) | Kind::Name(_) => Weight { files: 1, ..Weight::default() },
+            Kind::Special(..) | Kind::HardLink(_) => Weight { files: 1, ..Weight::default() },
         }
     }
 
     /// Returns an upper bound on the length of any path from the node's directory to the node or a
     /// descendant.
-    pub(crate) fn reach(&self) -> u32 {
+    pub(crate) fn path_bound(&self) -> u32 {
         self.name.len() as u32 + 1 + self.directory().map_or(0, |directory| directory.reach)
     }
 
@@ -157,7 +156,7 @@ impl Node {
         let flags = match &self.kind {
             Kind::Directory(directory) => DIRECTORY | if directory.below.length > 0 { HAS_LENGTH } else { 0 },
             Kind::Special(..) => SPECIAL,
-            Kind::Name(_) => NAME,
+            Kind::HardLink(_) => HARD_LINK,
             Kind::File(file) => {
                 let is_async = if file.options.durability == Durability::Async { ASYNC } else { 0 };
                 let extents = match file.only {
@@ -204,7 +203,7 @@ impl Node {
                     put(&mut row, below.length);
                 }
             }
-            Kind::Name(file) => put(&mut row, file.0),
+            Kind::HardLink(file) => put(&mut row, file.0),
             Kind::Special(kind, target) => {
                 put_each(&mut row, [kind_code(*kind), target.len() as u64]);
                 row.extend_from_slice(target.as_bytes());
@@ -253,8 +252,8 @@ impl Node {
             let (files, directories, bytes, reach) = (take(row)?, take(row)?, take(row)?, take(row)? as u32);
             let length = if flags & HAS_LENGTH != 0 { take(row)? } else { 0 };
             Kind::Directory(Directory { entries, below: Weight { files, directories, bytes, length }, reach })
-        } else if flags & NAME != 0 {
-            Kind::Name(FileId(take(row)?))
+        } else if flags & HARD_LINK != 0 {
+            Kind::HardLink(FileId(take(row)?))
         } else if flags & SPECIAL != 0 {
             let kind = kind_of_code(take(row)?)?;
             let length = usize::try_from(take(row)?).ok()?;
@@ -397,7 +396,7 @@ mod tests {
             file().prop_map(Kind::File),
             any::<(u64, [u64; 4], u32)>().prop_map(directory),
             (1_u64..6, "\\PC{0,20}").prop_map(special),
-            any::<u64>().prop_map(|file| Kind::Name(FileId(file))),
+            any::<u64>().prop_map(|file| Kind::HardLink(FileId(file))),
         ]
     }
 

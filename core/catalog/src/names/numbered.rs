@@ -8,7 +8,7 @@ use super::path::Path;
 use super::permission::{EXECUTE, READ};
 use crate::Catalog;
 use crate::read::PageRange;
-use crate::snapshots::lookup::{Located, Past};
+use crate::snapshots::lookup::{Located, SnapshotTarget};
 use cairn_core_types::error::{MasterError, Reason};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
@@ -18,19 +18,19 @@ use cairn_core_types::path::split_numbered;
 impl Catalog {
     /// Splits a relative path into its directory id and the rest. Below [`levels::JOINED`] such a path is
     /// invalid, as it is for the releases of those levels.
-    pub(crate) fn start_of<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
+    pub(crate) fn split_relative<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
         if self.rules.level >= levels::JOINED { split_numbered(path) } else { None }
     }
 
-    /// Calls `work` with the absolute form of `path`. If the starting directory is deleted, the error
+    /// Calls `operation` with the absolute form of `path`. If the starting directory is deleted, the error
     /// contains only its id.
-    pub(crate) fn by_path<T>(
+    pub(crate) fn with_absolute_path<T>(
         &self,
         identity: &Identity,
         path: &str,
-        work: impl FnOnce(&str) -> Result<T, MasterError>,
+        operation: impl FnOnce(&str) -> Result<T, MasterError>,
     ) -> Result<T, MasterError> {
-        let Some((id, rest)) = self.start_of(path) else { return work(path) };
+        let Some((id, rest)) = self.split_relative(path) else { return operation(path) };
         let missing = || MasterError::NotFound(id.to_string());
         if self.check_ancestors(identity, id)? {
             return Err(missing());
@@ -40,34 +40,35 @@ impl Catalog {
         }
         let (_, above) = self.namespace.path_from_top(id).ok_or_else(missing)?;
         let path = format!("{above}{rest}");
-        work(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
+        operation(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
             // Ids can be guessed, and the caller may not be allowed to see the names above the directory.
-            let told = self.name_for(identity, id);
+            let visible_name = self.name_for(identity, id);
             if !above.is_empty()
-                && told != above
+                && visible_name != above
                 && let Some(text) = text_of(&mut error)
             {
-                *text = if text.ends_with('…') { told } else { text.replace(&above, &told) };
+                *text =
+                    if text.ends_with('…') { visible_name } else { text.replace(&above, &visible_name) };
             }
             error
         })
     }
 
-    /// Like `by_path`, but for a change: paths in snapshots are rejected.
-    pub(crate) fn change_by_path<T>(
+    /// Like `with_absolute_path`, but for a change: paths in snapshots are rejected.
+    pub(crate) fn with_writable_path<T>(
         &self,
         identity: &Identity,
         path: &str,
-        work: impl FnOnce(&str) -> Result<T, MasterError>,
+        operation: impl FnOnce(&str) -> Result<T, MasterError>,
     ) -> Result<T, MasterError> {
-        match self.start_of(path) {
-            None => work(path),
+        match self.split_relative(path) {
+            None => operation(path),
             Some((id, _)) if id.of_present() != id => {
                 Err(MasterError::invalid(Reason::ReadOnlySnapshot, format!("{id} is in a snapshot")))
             }
-            Some(_) => self.by_path(identity, path, |path| {
+            Some(_) => self.with_absolute_path(identity, path, |path| {
                 self.check_not_in_snapshot([path, ""])?;
-                work(path)
+                operation(path)
             }),
         }
     }
@@ -77,15 +78,15 @@ impl Catalog {
         &self,
         identity: &Identity,
         id: FileId,
-    ) -> Result<Option<Past<'_>>, MasterError> {
+    ) -> Result<Option<SnapshotTarget<'_>>, MasterError> {
         let directory = id.of_present();
-        if self.names_with(id).is_some() {
+        if self.namespace_of(id).is_some() {
             return Ok(None);
         }
         let Some(node) = self.namespace.node(directory).filter(|node| node.directory().is_some()) else {
             return Ok(None);
         };
-        let list = Past::List(directory, node.clone());
+        let list = SnapshotTarget::List(directory, node.clone());
         let FileStatus { node: number, length, .. } = self.snapshot_node_status(identity, &list, "");
         if number != id || length == 0 {
             return Ok(None);
@@ -101,8 +102,8 @@ impl Catalog {
         &self,
         identity: &Identity,
         path: &str,
-    ) -> Result<Option<Past<'_>>, MasterError> {
-        let Some((mut id, rest)) = self.start_of(path).filter(|(id, _)| id.of_present() != *id) else {
+    ) -> Result<Option<SnapshotTarget<'_>>, MasterError> {
+        let Some((mut id, rest)) = self.split_relative(path).filter(|(id, _)| id.of_present() != *id) else {
             return Ok(None);
         };
         let (rest, mut first) = (Path::parse(if rest.is_empty() { "/" } else { rest })?, 0);
@@ -119,7 +120,7 @@ impl Catalog {
             return Ok(None);
         };
         let (id, node) = names.find_below(identity, directory, &rest, first)?;
-        Ok(Some(Past::Found { number, names, id, node }))
+        Ok(Some(SnapshotTarget::Found { number, names, id, node }))
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn primary_group(identity: &Identity) -> &str {
 }
 
 /// Returns the error for missing permission bits `needs` on `path`.
-pub(crate) fn lacks(path: &str, needs: u16) -> MasterError {
+pub(crate) fn missing_bits_error(path: &str, needs: u16) -> MasterError {
     let denial = match needs {
         READ => Denial::Read,
         WRITE => Denial::Write,
@@ -101,17 +101,17 @@ mod tests {
         let owner = caller("ann", &["staff"]);
         let member = caller("bob", &["x", "staff"]);
         let other = caller("eve", &[]);
-        let may = |identity: &Identity, mode, needs| {
+        let is_allowed = |identity: &Identity, mode, needs| {
             let permissions = Permissions { owner: "ann", group: "staff", mode, directory: true, acl: None };
             permissions.allows(&identity.user, &identity.groups, needs)
         };
-        assert!(may(&owner, 0o400, READ) && !may(&owner, 0o400, WRITE));
-        assert!(may(&member, 0o040, READ) && !may(&member, 0o400, READ));
-        assert!(may(&other, 0o004, READ) && !may(&other, 0o440, READ));
+        assert!(is_allowed(&owner, 0o400, READ) && !is_allowed(&owner, 0o400, WRITE));
+        assert!(is_allowed(&member, 0o040, READ) && !is_allowed(&member, 0o400, READ));
+        assert!(is_allowed(&other, 0o004, READ) && !is_allowed(&other, 0o440, READ));
         // The first matching class decides, even if a later one would allow more.
-        assert!(!may(&owner, 0o077, READ) && !may(&member, 0o707, READ));
-        assert!(!may(&other, 0o002, WRITE | EXECUTE) && may(&other, 0o003, WRITE | EXECUTE));
-        assert!(may(&caller("root", &[]), 0, READ | WRITE | EXECUTE));
+        assert!(!is_allowed(&owner, 0o077, READ) && !is_allowed(&member, 0o707, READ));
+        assert!(!is_allowed(&other, 0o002, WRITE | EXECUTE) && is_allowed(&other, 0o003, WRITE | EXECUTE));
+        assert!(is_allowed(&caller("root", &[]), 0, READ | WRITE | EXECUTE));
     }
 
     #[test]

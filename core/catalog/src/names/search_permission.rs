@@ -32,21 +32,21 @@ impl Catalog {
         identity: &Identity,
         id: FileId,
     ) -> Result<bool, MasterError> {
-        let mut names = self.namespace.names_of(id).peekable();
+        let mut names = self.namespace.links_of(id).peekable();
         if names.peek().is_none() {
             return self.check_ancestors_of_name(identity, id, id);
         }
         // Any accessible name suffices, but one outside the trash is preferred.
-        let mut answer = Err(MasterError::NotFound(id.to_string()));
+        let mut result = Err(MasterError::NotFound(id.to_string()));
         for name in names {
             match self.check_ancestors_of_name(identity, id, name) {
                 Ok(false) => return Ok(false),
-                Ok(true) => answer = Ok(true),
-                Err(error) if answer.is_err() => answer = Err(error),
+                Ok(true) => result = Ok(true),
+                Err(error) if result.is_err() => result = Err(error),
                 Err(_) => {}
             }
         }
-        answer
+        result
     }
 
     /// Like `check_ancestors`, for one `name`: a hard link to the file, or the file itself.
@@ -57,10 +57,10 @@ impl Catalog {
         name: FileId,
     ) -> Result<bool, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
-        let closed = || permission::lacks(&id.to_string(), EXECUTE);
+        let denied = || permission::missing_bits_error(&id.to_string(), EXECUTE);
         let (mut top, mut above) = (name, self.namespace.node(name).ok_or_else(missing)?.parent);
         while let Some(directory) = self.namespace.node(above) {
-            self.namespace.require(identity, &directory, EXECUTE, "").map_err(|_| closed())?;
+            self.namespace.require(identity, &directory, EXECUTE, "").map_err(|_| denied())?;
             (top, above) = (above, directory.parent);
         }
         if top == ROOT || self.packs.contains(&top) {
@@ -73,9 +73,9 @@ impl Catalog {
             .ok_or_else(missing)?;
         let path = Path::parse(&deleted.path)?;
         match self.namespace.deepest(identity, &path) {
-            Err(MasterError::PermissionDenied { .. }) => Err(closed()),
+            Err(MasterError::PermissionDenied { .. }) => Err(denied()),
             Ok((_, depth)) => {
-                self.check_deleted_ancestors(identity, &path, depth).map_err(|_| closed())?;
+                self.check_deleted_ancestors(identity, &path, depth).map_err(|_| denied())?;
                 Ok(true)
             }
             Err(_) => Ok(true),
@@ -129,13 +129,13 @@ impl Catalog {
             return Ok(());
         }
         let allowed = self.namespace.require(identity, node, needs, "");
-        allowed.map_err(|_| permission::lacks(&self.name_for(identity, id), needs))
+        allowed.map_err(|_| permission::missing_bits_error(&self.name_for(identity, id), needs))
     }
 
     /// Returns the name of a file for use in messages to `identity`. That is its path if the caller could
     /// list every directory on it and, for a deleted file, see the trash entry. Otherwise it is the id.
     pub fn name_for(&self, identity: &Identity, id: FileId) -> String {
-        let name = self.namespace.named(id);
+        let name = self.namespace.locating_link(id);
         let (mut top, mut next) = (name, self.namespace.node(name).map(|node| node.parent));
         let mut is_shown = true;
         while let Some((above, directory)) = next.and_then(|above| Some((above, self.namespace.node(above)?)))

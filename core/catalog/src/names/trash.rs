@@ -126,7 +126,7 @@ impl Trash {
     }
 
     /// Converts a time on the trash clock to the wall clock.
-    pub(crate) fn wall(&self, time: UnixMs) -> UnixMs {
+    pub(crate) fn to_wall_time(&self, time: UnixMs) -> UnixMs {
         UnixMs(time.0.saturating_add_signed(self.ahead.saturating_neg()))
     }
 
@@ -213,7 +213,7 @@ impl Trash {
     }
 
     /// Returns when the newest entry was deleted.
-    pub(crate) fn youngest(&self) -> Option<UnixMs> {
+    pub(crate) fn latest_deletion(&self) -> Option<UnixMs> {
         self.entries.last_key_value().map(|(_, deleted)| deleted.since)
     }
 
@@ -248,7 +248,7 @@ impl Trash {
             && deleted.reclaiming.replace(node).is_none()
         {
             let deleted = deleted.clone();
-            self.unlist(id, &deleted);
+            self.remove_from_listings(id, &deleted);
         }
     }
 
@@ -258,11 +258,11 @@ impl Trash {
         self.by_node.remove(&deleted.node);
         self.retained.remove(id);
         self.bytes = self.bytes.saturating_sub(deleted.bytes);
-        self.unlist(id, &deleted);
+        self.remove_from_listings(id, &deleted);
         Some(deleted)
     }
 
-    fn unlist(&mut self, id: TrashId, deleted: &Deleted) {
+    fn remove_from_listings(&mut self, id: TrashId, deleted: &Deleted) {
         self.by_user.remove(&(deleted.by, id));
         self.by_user.remove(&(deleted.owner, id));
         self.by_path.remove(&(deleted.path.clone(), id));

@@ -19,7 +19,7 @@ impl Catalog {
         end: u64,
         appended: u64,
     ) -> Result<Edited, MasterError> {
-        let node = self.changeable(plan.identity, file)?;
+        let node = self.editable_node(plan.identity, file)?;
         let old_length = node.file().map_or(0, |file| file.length);
         let new_length = old_length.max(end).saturating_add(appended);
         if new_length > old_length {
@@ -35,7 +35,7 @@ impl Catalog {
     /// Adds the current restrictions on writing to a reply. They are not logged.
     pub fn fill_write_access(&self, reply: &mut MasterReply, is_cluster_full: bool) {
         let fill = |file: FileId, access: &mut WriteAccess| {
-            access.is_blocked = is_cluster_full || self.tails.taken(file).is_some();
+            access.is_blocked = is_cluster_full || self.tails.exclusive_writer(file).is_some();
             (access.quota, access.room) = self.room_of(file).unwrap_or_default();
             access.has_writer = self.has_writer(file);
         };
@@ -63,7 +63,7 @@ impl Catalog {
             return None;
         }
         let node = self.namespace.node(file)?;
-        if self.namespace.names_of(file).nth(MAX_LINKS).is_some() {
+        if self.namespace.links_of(file).nth(MAX_LINKS).is_some() {
             return Some((file, 0));
         }
         let parents = self.namespace.parents_of(file, &node);

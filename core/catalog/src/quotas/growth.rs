@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use crate::apply::Plan;
 use crate::changes::Rename;
 use crate::command::Change;
-use crate::names::namespace::{Place, ROOT};
+use crate::names::namespace::{EntrySlot, ROOT};
 use crate::names::node::{Node, Weight};
 use crate::names::path::Path;
 use crate::{Catalog, Upload, as_root};
@@ -74,14 +74,14 @@ impl Growth {
 
     /// Removes an entry with its subtree from its directory.
     pub(crate) fn remove(&mut self, catalog: &Catalog, entry: FileId) {
-        let node = catalog.namespace.known(entry);
+        let node = catalog.namespace.existing_node(entry);
         let Weight { length, files, directories, .. } = catalog.namespace.weight_of(entry, &node);
         let (bytes, inodes) = (-i128::from(length), -i128::from(files + directories));
         self.apply(node.parent, Delta { bytes, inodes, appendable: 0 });
     }
 
     /// Adds a new file, and removes the one that it replaces.
-    fn create(&mut self, catalog: &Catalog, to: &Place, length: u64) {
+    fn create(&mut self, catalog: &Catalog, to: &EntrySlot, length: u64) {
         self.add(to.parent, length, 1);
         to.existing.into_iter().for_each(|replaced| self.remove(catalog, replaced));
     }
@@ -89,7 +89,7 @@ impl Growth {
     /// Adds an existing node with its subtree to a directory.
     fn attach(&mut self, catalog: &Catalog, id: FileId, directory: FileId) {
         let Weight { length, files, directories, .. } =
-            catalog.namespace.weight_of(id, &catalog.namespace.known(id));
+            catalog.namespace.weight_of(id, &catalog.namespace.existing_node(id));
         self.apply(
             directory,
             Delta { bytes: length.into(), inodes: (files + directories).into(), appendable: 1 },
@@ -100,7 +100,10 @@ impl Growth {
     fn rename(&mut self, catalog: &Catalog, rename: &Rename<'_>) {
         self.attach(catalog, rename.node, rename.to.parent);
         self.remove(catalog, rename.node);
-        self.apply(catalog.namespace.known(rename.node).parent, Delta { appendable: -1, ..Delta::default() });
+        self.apply(
+            catalog.namespace.existing_node(rename.node).parent,
+            Delta { appendable: -1, ..Delta::default() },
+        );
         rename.replaced.iter().for_each(|replaced| self.remove(catalog, replaced.node));
     }
 }
@@ -121,8 +124,8 @@ impl Catalog {
             Plan::Mkdir(plan) => growth.add(plan.parent, 0, plan.names.len() as u64),
             Plan::MakeNode(plan) => growth.create(self, &plan.to, 0),
             Plan::CreateFile(plan) => growth.create(self, &plan.to, 0),
-            Plan::Begin(upload) => return self.check_upload_quota(upload),
-            Plan::Complete(plan) => growth.create(self, &plan.to, plan.length),
+            Plan::BeginUpload(upload) => return self.check_upload_quota(upload),
+            Plan::CompleteUpload(plan) => growth.create(self, &plan.to, plan.length),
             Plan::Concat(plan) => growth.create(self, &plan.to, plan.length),
             Plan::Rename(rename) | Plan::Move(rename) => growth.rename(self, rename),
             Plan::Exchange(renames) => renames.iter().for_each(|rename| growth.rename(self, rename)),
@@ -137,13 +140,15 @@ impl Catalog {
             }
             Plan::GrantTail(plan) => {
                 growth.opens_tail = true;
-                for parent in self.namespace.parents_of(plan.file, &self.namespace.known(plan.file)).keys() {
+                for parent in
+                    self.namespace.parents_of(plan.file, &self.namespace.existing_node(plan.file)).keys()
+                {
                     growth.apply(*parent, Delta { appendable: 1, ..Delta::default() });
                 }
             }
             Plan::Snapshot(directory, ..)
             | Plan::ScheduledSnapshot(directory, ..)
-            | Plan::BorrowSnapshot(directory, ..) => {
+            | Plan::TemporarySnapshot(directory, ..) => {
                 return self.check_snapshot_quota(identity, *directory);
             }
             Plan::RestoreSnapshot(plan) => {
@@ -159,7 +164,7 @@ impl Catalog {
     pub(crate) fn check_new_file_quota(
         &self,
         identity: &Identity,
-        to: &Place,
+        to: &EntrySlot,
         length: u64,
     ) -> Result<(), MasterError> {
         if self.quotas.is_empty() {
@@ -175,16 +180,16 @@ impl Catalog {
         if self.quotas.is_empty() {
             return Ok(());
         }
-        let place = Path::parse(&upload.path).and_then(|path| self.namespace.place(&upload.identity, &path));
-        let Some(place) = place.ok().filter(|place| self.quotas_above(place.parent).next().is_some()) else {
+        let slot = Path::parse(&upload.path).and_then(|path| self.namespace.slot(&upload.identity, &path));
+        let Some(slot) = slot.ok().filter(|slot| self.quotas_above(slot.parent).next().is_some()) else {
             return Ok(());
         };
         // The chunks are visited only near the limit.
         let at_most = (upload.chunks.len() as u64).saturating_mul(upload.options.chunk_bytes);
-        self.check_new_file_quota(&upload.identity, &place, at_most).or_else(|_| {
+        self.check_new_file_quota(&upload.identity, &slot, at_most).or_else(|_| {
             let sealed =
                 upload.chunks.iter().filter_map(|chunk| self.sealed(*chunk)).map(|sealed| sealed.length);
-            self.check_new_file_quota(&upload.identity, &place, sealed.sum())
+            self.check_new_file_quota(&upload.identity, &slot, sealed.sum())
         })
     }
 
@@ -195,15 +200,18 @@ impl Catalog {
         overshoot: u64,
     ) -> Result<(), MasterError> {
         let Resize { id, node, length } = resize;
-        let more = length.saturating_sub(node.file().map_or(0, |file| file.length));
+        let increase = length.saturating_sub(node.file().map_or(0, |file| file.length));
         let is_far_from_overflow =
-            || more < ORDINARY_GROWTH && self.namespace.totals().length < QuotaLimits::MAX / 2;
-        if more == 0 || !self.namespace.is_counted() || self.quotas.is_empty() && is_far_from_overflow() {
+            || increase < ORDINARY_GROWTH && self.namespace.totals().length < QuotaLimits::MAX / 2;
+        if increase == 0 || !self.namespace.is_counted() || self.quotas.is_empty() && is_far_from_overflow() {
             return Ok(());
         }
         let mut growth = Growth { overshoot, ..Growth::default() };
         for (parent, names) in self.namespace.parents_of(id, node).iter() {
-            growth.apply(*parent, Delta { bytes: i128::from(more) * i128::from(*names), ..Delta::default() });
+            growth.apply(
+                *parent,
+                Delta { bytes: i128::from(increase) * i128::from(*names), ..Delta::default() },
+            );
         }
         // A deleted file is not charged, but must not grow without bound: all of it must fit where it was.
         if let Some(directory) = self.former_directory(id) {
@@ -241,13 +249,13 @@ impl Catalog {
                 (QuotaResource::Inodes, limits.inodes, files + directories, delta.inodes),
                 (QuotaResource::Bytes, limits.bytes, length, bytes),
             ];
-            for (resource, limit, used, more) in all {
+            for (resource, limit, used, increase) in all {
                 if let Some(limit) = limit.filter(|limit| {
-                    more > 0 && i128::from(used) + more > i128::from(*limit) + i128::from(overshoot)
+                    increase > 0 && i128::from(used) + increase > i128::from(*limit) + i128::from(overshoot)
                 }) && self.namespace.top_of(id) == Some(ROOT)
                 {
                     let (directory, needs) =
-                        (self.quota_name(identity, id), u64::try_from(more).unwrap_or(u64::MAX));
+                        (self.quota_name(identity, id), u64::try_from(increase).unwrap_or(u64::MAX));
                     return Err(QuotaViolation { directory, resource, used, limit, needs }.into());
                 }
             }

@@ -37,16 +37,16 @@ impl Catalog {
         let overshoot = if budget.buffered_file.get() == Some(id) { BUFFERED_OVERSHOOT_BYTES } else { 0 };
         if !self.supports_quotas_and_acls()
             || node.parent != NOWHERE
-            || self.namespace.names_of(id).next().is_none()
+            || self.namespace.links_of(id).next().is_none()
         {
             return self.check_length_quota(identity, resize, overshoot);
         }
         let old = node.file().map_or(0, |file| file.length);
-        let is_running = self.namespace.deferred_file() == Some(id);
-        if is_running && length <= budget.fits.get().max(old) {
+        let is_deferred = self.namespace.deferred_file() == Some(id);
+        if is_deferred && length <= budget.fits.get().max(old) {
             return Ok(());
         }
-        if !is_running && budget.visited.get() >= MAX_LINKS_VISITED {
+        if !is_deferred && budget.visited.get() >= MAX_LINKS_VISITED {
             return Err(MasterError::Busy(
                 "too many hard links in one request; send the rest in the next".into(),
             ));

@@ -10,13 +10,13 @@ use cairn_core_types::id::FileId;
 
 /// A resumable scan for the nodes whose rows differ between two namespaces.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Touched {
+pub(super) struct ChangedNodeScan {
     /// The number of tables that are finished.
     tables: usize,
     from: Vec<u8>,
 }
 
-impl Touched {
+impl ChangedNodeScan {
     /// Examines about `budget` rows, and calls `each` for every differing node, possibly more than once.
     /// Returns whether the scan is finished. Directory entries and extents need no scan, because they change
     /// together with their nodes.
@@ -26,31 +26,34 @@ impl Touched {
         budget: usize,
         mut each: impl FnMut(FileId),
     ) -> bool {
-        while let Some([a, b]) = [both.map(|all| &all.nodes), both.map(|all| &all.notes)].get(self.tables) {
+        while let Some([a, b]) = [both.map(|all| &all.nodes), both.map(|all| &all.metadata)].get(self.tables)
+        {
             let found = |mut key: &[u8]| take_key(&mut key).into_iter().for_each(|id| each(FileId(id)));
             if let Some(from) = a.differences(b, &self.from, budget, found) {
                 self.from = from;
                 return false;
             }
-            *self = Touched { tables: self.tables + 1, from: Vec::new() };
+            *self = ChangedNodeScan { tables: self.tables + 1, from: Vec::new() };
         }
         true
     }
 }
 
 /// A file or directory in one version of the namespace, independent of its names.
-pub(super) struct Seen<'a> {
+pub(super) struct ResolvedNode<'a> {
     names: &'a Namespace,
     pub(super) id: FileId,
     pub(super) node: Node,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> ResolvedNode<'a> {
     /// Returns the node behind a directory entry, resolving a hard link.
-    pub(super) fn behind(names: &'a Namespace, entry: FileId) -> Seen<'a> {
-        match names.known(entry) {
-            Node { kind: Kind::Name(id), .. } => Seen { names, id, node: names.known(id) },
-            node => Seen { names, id: entry, node },
+    pub(super) fn of_entry(names: &'a Namespace, entry: FileId) -> ResolvedNode<'a> {
+        match names.existing_node(entry) {
+            Node { kind: Kind::HardLink(id), .. } => {
+                ResolvedNode { names, id, node: names.existing_node(id) }
+            }
+            node => ResolvedNode { names, id: entry, node },
         }
     }
 
@@ -60,14 +63,14 @@ impl<'a> Seen<'a> {
 
     /// Whether the file has hard links.
     pub(super) fn is_linked(&self) -> bool {
-        self.names.names_of(self.id).next().is_some()
+        self.names.links_of(self.id).next().is_some()
     }
 
     /// Returns the node's object metadata and extended attributes, each with the part of its key after the
     /// file id.
-    pub(super) fn notes(&self) -> Vec<(Vec<u8>, &'a [u8])> {
+    pub(super) fn metadata(&self) -> Vec<(Vec<u8>, &'a [u8])> {
         let prefix = key(self.id.0);
-        let mut rows = self.names.notes.from(&prefix);
+        let mut rows = self.names.metadata.from(&prefix);
         core::iter::from_fn(|| {
             let (key, value) = rows.next()?;
             Some((key.strip_prefix(&prefix[..])?.to_vec(), value))
@@ -77,36 +80,36 @@ impl<'a> Seen<'a> {
 
     /// Whether two nodes are indistinguishable except by name. For directories, entries and times are
     /// ignored.
-    pub(super) fn is_same(&self, other: &Seen<'_>) -> bool {
+    pub(super) fn is_same(&self, other: &ResolvedNode<'_>) -> bool {
         self.compare(other, false)
     }
 
     /// Like `is_same`, but accepts equal checksums as equal data. Use it only where a false match loses no
     /// data.
-    pub(super) fn looks_same(&self, other: &Seen<'_>) -> bool {
+    pub(super) fn looks_same(&self, other: &ResolvedNode<'_>) -> bool {
         self.compare(other, true)
     }
 
-    fn compare(&self, other: &Seen<'_>, by_sums: bool) -> bool {
+    fn compare(&self, other: &ResolvedNode<'_>, trusts_checksums: bool) -> bool {
         let (a, b) = (&self.node, &other.node);
         let is_same = || match (&a.kind, &b.kind) {
             (Kind::Directory(_), Kind::Directory(_)) => true,
             _ if a.modified != b.modified => false,
             (Kind::File(x), Kind::File(y)) => {
-                let extents = |seen: &Seen<'_>, file| -> Vec<_> {
+                let extents = |seen: &ResolvedNode<'_>, file| -> Vec<_> {
                     seen.names.extents.from(seen.id, file, 0).map(|(.., extent)| extent).collect()
                 };
                 // Compacted data has other extents but the same content id. A restored file has the same
                 // extents but another id.
                 x.length == y.length
                     && (x.content.unwrap_or(self.id) == y.content.unwrap_or(other.id)
-                        || by_sums && !x.is_crc_unknown && !y.is_crc_unknown && x.crc == y.crc
+                        || trusts_checksums && !x.is_crc_unknown && !y.is_crc_unknown && x.crc == y.crc
                         || extents(self, x) == extents(other, y))
             }
             (x, y) => x == y,
         };
         (a.mode, a.owner, a.group, a.acls) == (b.mode, b.owner, b.group, b.acls)
             && is_same()
-            && self.notes() == other.notes()
+            && self.metadata() == other.metadata()
     }
 }

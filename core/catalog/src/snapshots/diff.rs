@@ -8,8 +8,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::NAME;
-use super::compare::{Seen, Touched};
+use super::SNAPSHOT_DIRECTORY;
+use super::compare::{ChangedNodeScan, ResolvedNode};
 use crate::Catalog;
 use crate::names::namespace::Namespace;
 use crate::names::node::Node;
@@ -29,17 +29,17 @@ const NEW: usize = 1;
 
 /// The compared directory, or a directory below it.
 #[derive(Clone, Debug)]
-struct Inside {
+struct DirectoryPath {
     /// The path relative to the compared directory, with a trailing slash.
     path: Arc<str>,
     /// The first directory on that path that the caller may not list.
-    closed: Option<Arc<str>>,
+    unlistable: Option<Arc<str>>,
 }
 
 /// A node, and the location of its directory.
 struct Entry {
     node: Node,
-    directory: Inside,
+    directory: DirectoryPath,
 }
 
 /// One of the two versions.
@@ -47,7 +47,7 @@ struct Entry {
 struct Side {
     names: Arc<Namespace>,
     /// A cache of directory lookups, with `None` for directories outside the compared tree.
-    directories: BTreeMap<FileId, Option<Inside>>,
+    directories: BTreeMap<FileId, Option<DirectoryPath>>,
 }
 
 /// A difference, in a form that sorts in output order: existing entries by their old path, then new entries.
@@ -61,23 +61,23 @@ pub struct Diff {
     top: FileId,
     top_path: String,
     sides: [Side; 2],
-    touched: Touched,
+    changed_nodes: ChangedNodeScan,
     /// Files with an open tail, whose latest data the catalog does not know.
     growing: BTreeSet<FileId>,
     /// Names that remain to be classified.
-    due: Vec<FileId>,
+    pending: Vec<FileId>,
     /// Directories that replaced or were replaced by another, as side, directory and the next name to queue.
     /// All their entries must be classified.
     replaced: Vec<(usize, FileId, String)>,
     /// The replaced directories that were already queued.
-    opened: BTreeSet<FileId>,
+    queued: BTreeSet<FileId>,
     lines: BTreeSet<Line>,
 }
 
 /// Hashes the progress and results, which determine all later steps.
 impl Hash for Diff {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.touched, &self.due, &self.replaced, &self.lines).hash(state);
+        (&self.changed_nodes, &self.pending, &self.replaced, &self.lines).hash(state);
     }
 }
 
@@ -100,13 +100,17 @@ impl Catalog {
             let names = match name {
                 None => Arc::new(self.namespace.clone()),
                 Some(name) => {
-                    let names =
-                        self.snapshots.named(top, name).and_then(|n| self.snapshots.all[&n].names.clone());
-                    names.ok_or_else(|| MasterError::NotFound(format!("{base}/{NAME}/{name}")))?
+                    let names = self
+                        .snapshots
+                        .number_of(top, name)
+                        .and_then(|n| self.snapshots.all[&n].names.clone());
+                    names
+                        .ok_or_else(|| MasterError::NotFound(format!("{base}/{SNAPSHOT_DIRECTORY}/{name}")))?
                 }
             };
-            names.require(identity, &names.known(top), READ | EXECUTE, path)?;
-            let directories = BTreeMap::from([(top, Some(Inside { path: "".into(), closed: None }))]);
+            names.require(identity, &names.existing_node(top), READ | EXECUTE, path)?;
+            let directories =
+                BTreeMap::from([(top, Some(DirectoryPath { path: "".into(), unlistable: None }))]);
             Ok::<_, MasterError>(Side { names, directories })
         };
         let tails = self.tails_after(FileId(0)).filter(|_| to.is_none());
@@ -115,22 +119,22 @@ impl Catalog {
             top,
             top_path: base.into(),
             sides: [side(Some(from))?, side(to)?],
-            touched: Touched::default(),
+            changed_nodes: ChangedNodeScan::default(),
             growing: tails.map(|(file, _)| file).collect(),
-            due: Vec::new(),
+            pending: Vec::new(),
             replaced: Vec::new(),
-            opened: BTreeSet::new(),
+            queued: BTreeSet::new(),
             lines: BTreeSet::new(),
         };
-        diff.growing.iter().for_each(|file| enqueue_names(&mut diff.due, &diff.sides, *file));
+        diff.growing.iter().for_each(|file| enqueue_names(&mut diff.pending, &diff.sides, *file));
         Ok(diff)
     }
 }
 
 /// Queues a file and all its hard links for classification.
-fn enqueue_names(due: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
-    due.push(file);
-    due.extend(sides.iter().flat_map(|side| side.names.names_of(file)));
+fn enqueue_names(pending: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
+    pending.push(file);
+    pending.extend(sides.iter().flat_map(|side| side.names.links_of(file)));
 }
 
 /// What the other version has at the location of a name that exists in only one version.
@@ -138,24 +142,26 @@ enum Counterpart {
     Is(FileId),
     Nothing,
     /// Its directory is missing too.
-    NoPlace,
+    NoDirectory,
 }
 
 impl Diff {
     /// Continues for about `budget` rows. Returns whether the comparison is finished.
     pub fn step(&mut self, budget: usize) -> Result<bool, MasterError> {
         for _ in 0..budget.div_ceil(CLASSIFY_COST) {
-            if let Some(name) = self.due.pop() {
+            if let Some(name) = self.pending.pop() {
                 self.classify(name)?;
             } else if let Some((side, directory, from)) = self.replaced.pop() {
                 let entries: Vec<_> =
                     self.sides[side].names.named_entries(directory, &from).take(BATCH).collect();
                 self.replaced.extend(entries.last().map(|(last, _)| (side, directory, format!("{last}\0"))));
-                self.due.extend(entries.into_iter().map(|(_, name)| name));
+                self.pending.extend(entries.into_iter().map(|(_, name)| name));
             } else {
-                let Diff { sides, touched, due, .. } = self;
+                let Diff { sides, changed_nodes, pending, .. } = self;
                 let both = [&*sides[OLD].names, &*sides[NEW].names];
-                if touched.step(both, BATCH, |file| enqueue_names(due, sides, file)) && due.is_empty() {
+                if changed_nodes.step(both, BATCH, |file| enqueue_names(pending, sides, file))
+                    && pending.is_empty()
+                {
                     return Ok(true);
                 }
             }
@@ -170,29 +176,32 @@ impl Diff {
 
     /// Returns all differences of a finished comparison.
     pub fn finish(self) -> Vec<Difference> {
-        let told = |(_, first, kind, second): Line| match second {
+        let to_difference = |(_, first, kind, second): Line| match second {
             Some(path) => Difference { kind, path, from: (kind == DifferenceKind::Moved).then_some(first) },
             None => Difference { kind, path: first, from: None },
         };
-        self.lines.into_iter().map(told).collect()
+        self.lines.into_iter().map(to_difference).collect()
     }
 
     /// Returns a directory's location in one version, if it is inside the compared tree.
-    fn directory(&mut self, side: usize, mut at: FileId) -> Option<Inside> {
+    fn directory(&mut self, side: usize, mut at: FileId) -> Option<DirectoryPath> {
         let Side { names, directories } = &mut self.sides[side];
-        let mut way = Vec::new();
+        let mut ancestors = Vec::new();
         while !directories.contains_key(&at) {
             let Some(node) = names.node(at) else { break };
             let parent = node.parent;
-            way.push((at, node));
+            ancestors.push((at, node));
             at = parent;
         }
         let mut inside = directories.get(&at).cloned().flatten();
-        for (id, node) in way.into_iter().rev() {
+        for (id, node) in ancestors.into_iter().rev() {
             inside = inside.map(|above| {
                 let path: Arc<str> = format!("{}{}/", above.path, node.name).into();
-                let is_closed = names.require(&self.identity, &node, READ | EXECUTE, "").is_err();
-                Inside { closed: above.closed.or_else(|| is_closed.then(|| path.clone())), path }
+                let is_unlistable = names.require(&self.identity, &node, READ | EXECUTE, "").is_err();
+                DirectoryPath {
+                    unlistable: above.unlistable.or_else(|| is_unlistable.then(|| path.clone())),
+                    path,
+                }
             });
             directories.insert(id, inside.clone());
         }
@@ -200,7 +209,7 @@ impl Diff {
     }
 
     /// Returns a node and the location of its directory in one version, if that is inside the compared tree.
-    fn place(&mut self, side: usize, name: FileId) -> Option<Entry> {
+    fn entry_in(&mut self, side: usize, name: FileId) -> Option<Entry> {
         let node = self.sides[side].names.node(name)?;
         let directory = self.directory(side, node.parent)?;
         Some(Entry { node, directory })
@@ -209,10 +218,10 @@ impl Diff {
     /// Returns a node's relative path, or an error if the caller may not see it.
     fn path(&self, entry: &Entry) -> Result<String, MasterError> {
         let Entry { node, directory } = entry;
-        match &directory.closed {
+        match &directory.unlistable {
             None => Ok(format!("{}{}", directory.path, node.name)),
-            Some(closed) => Err(permission::lacks(
-                &format!("{}/{}", self.top_path, closed.trim_end_matches('/')),
+            Some(unlistable) => Err(permission::missing_bits_error(
+                &format!("{}/{}", self.top_path, unlistable.trim_end_matches('/')),
                 READ | EXECUTE,
             )),
         }
@@ -222,22 +231,22 @@ impl Diff {
     /// in the other.
     fn counterpart(&mut self, side: usize, node: &Node) -> Counterpart {
         let other = 1 - side;
-        let (mut way, mut at) = (Vec::from([node.clone()]), node.parent);
+        let (mut ancestors, mut at) = (Vec::from([node.clone()]), node.parent);
         while self.directory(other, at).is_none() {
-            let above = self.sides[side].names.known(at);
+            let above = self.sides[side].names.existing_node(at);
             at = above.parent;
-            way.push(above);
+            ancestors.push(above);
         }
-        while let Some(node) = way.pop() {
-            let is_directory = |side: &Side, id| side.names.known(id).directory().is_some();
+        while let Some(node) = ancestors.pop() {
+            let is_directory = |side: &Side, id| side.names.existing_node(id).directory().is_some();
             let found = self.sides[other].names.entry(at, &node.name);
             let found =
                 found.filter(|id| is_directory(&self.sides[other], *id) == node.directory().is_some());
             // A node that was moved there is reported separately.
-            match found.filter(|id| self.place(side, *id).is_none()) {
+            match found.filter(|id| self.entry_in(side, *id).is_none()) {
                 Some(id) => at = id,
-                None if way.is_empty() => return Counterpart::Nothing,
-                None => return Counterpart::NoPlace,
+                None if ancestors.is_empty() => return Counterpart::Nothing,
+                None => return Counterpart::NoDirectory,
             }
         }
         Counterpart::Is(at)
@@ -247,13 +256,13 @@ impl Diff {
     /// if they have changes of their own.
     fn classify(&mut self, name: FileId) -> Result<(), MasterError> {
         if name == self.top {
-            let [was, is] = self.sides.each_ref().map(|side| Seen::behind(&side.names, name));
-            if !was.looks_same(&is) {
+            let [before, after] = self.sides.each_ref().map(|side| ResolvedNode::of_entry(&side.names, name));
+            if !before.looks_same(&after) {
                 self.lines.insert((false, ".".into(), DifferenceKind::Changed, None));
             }
             return Ok(());
         }
-        let (old, new, now) = match (self.place(OLD, name), self.place(NEW, name)) {
+        let (old, new, new_name) = match (self.entry_in(OLD, name), self.entry_in(NEW, name)) {
             (None, None) => return Ok(()),
             (None, Some(new)) => {
                 if matches!(self.counterpart(NEW, &new.node), Counterpart::Nothing) {
@@ -262,17 +271,17 @@ impl Diff {
                 return Ok(());
             }
             (Some(old), None) => match self.counterpart(OLD, &old.node) {
-                Counterpart::NoPlace => return Ok(()),
+                Counterpart::NoDirectory => return Ok(()),
                 Counterpart::Nothing => {
                     self.lines.insert((false, self.path(&old)?, DifferenceKind::Deleted, None));
                     return Ok(());
                 }
-                Counterpart::Is(now) => {
-                    let Some(new) = self.place(NEW, now) else { return Ok(()) };
-                    if old.node.directory().is_some() && self.opened.insert(name) {
-                        self.replaced.extend([(OLD, name, String::new()), (NEW, now, String::new())]);
+                Counterpart::Is(new_name) => {
+                    let Some(new) = self.entry_in(NEW, new_name) else { return Ok(()) };
+                    if old.node.directory().is_some() && self.queued.insert(name) {
+                        self.replaced.extend([(OLD, name, String::new()), (NEW, new_name, String::new())]);
                     }
-                    (old, new, now)
+                    (old, new, new_name)
                 }
             },
             (Some(old), Some(new)) => {
@@ -289,9 +298,11 @@ impl Diff {
                 (old, new, name)
             }
         };
-        let (was, is) =
-            (Seen::behind(&self.sides[OLD].names, name), Seen::behind(&self.sides[NEW].names, now));
-        if !was.looks_same(&is) || self.growing.contains(&is.id) {
+        let (before, after) = (
+            ResolvedNode::of_entry(&self.sides[OLD].names, name),
+            ResolvedNode::of_entry(&self.sides[NEW].names, new_name),
+        );
+        if !before.looks_same(&after) || self.growing.contains(&after.id) {
             let (from, to) = (self.path(&old)?, self.path(&new)?);
             let to = (to != from).then_some(to);
             self.lines.insert((false, from, DifferenceKind::Changed, to));

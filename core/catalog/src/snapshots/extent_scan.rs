@@ -21,7 +21,7 @@ const MAX_VISITED: usize = 100_000;
 
 /// One version of the files: the whole live state, or one snapshot's directory tree.
 #[derive(Clone, Debug)]
-pub(super) struct Past {
+pub(super) struct Version {
     /// The snapshot number, or 0 for the live state.
     pub(super) number: u16,
     pub(super) directory: FileId,
@@ -30,77 +30,78 @@ pub(super) struct Past {
     pub(super) names: Arc<Namespace>,
 }
 
-/// An extent and its location in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Place {
+pub(crate) struct ExtentLocation {
     pub(super) file: FileId,
     /// The offset in the file, or `None` for the inline extent of a single-extent file.
     pub(super) offset: Option<u64>,
     pub(super) extent: Extent,
 }
 
-impl Past {
+impl Version {
     /// Whether this version has the extent at that location.
-    pub(super) fn has(&self, Place { file, offset, extent }: &Place) -> bool {
+    pub(super) fn has(&self, ExtentLocation { file, offset, extent }: &ExtentLocation) -> bool {
         if extent.chunk >= self.next_chunk {
             return false;
         }
-        let there = match offset {
+        let stored = match offset {
             Some(offset) => self.names.extents.at(*file, *offset),
-            None => self.names.node(*file).and_then(|node| node.file()?.whole()),
+            None => self.names.node(*file).and_then(|node| node.file()?.inline_extent()),
         };
-        there == Some(*extent) && self.names.is_below(*file, self.directory)
+        stored == Some(*extent) && self.names.is_below(*file, self.directory)
     }
 }
 
 /// A resumable scan of the extents of all versions.
 #[derive(Clone, Debug)]
-pub(super) struct Places {
-    pub(super) all: Vec<Past>,
+pub(super) struct ExtentScan {
+    pub(super) all: Vec<Version>,
     walk: Walk,
 }
 
-impl Places {
+impl ExtentScan {
     /// Starts a scan. The live state comes first, followed by the snapshots in order of `key` and then of
     /// their numbers.
-    pub(super) fn of(catalog: &Catalog, key: &dyn Fn(u16, FileId) -> u64) -> Places {
+    pub(super) fn of(catalog: &Catalog, key: &dyn Fn(u16, FileId) -> u64) -> ExtentScan {
         let names = Arc::new(catalog.namespace.clone());
-        let now = Past { number: 0, directory: NOWHERE, next_chunk: ChunkId(u64::MAX), names };
+        let live = Version { number: 0, directory: NOWHERE, next_chunk: ChunkId(u64::MAX), names };
         let Snapshots { all, .. } = &catalog.snapshots;
-        let mut past: Vec<Past> = all
+        let mut versions: Vec<Version> = all
             .iter()
             .filter_map(|(number, snapshot)| {
                 let (directory, next_chunk) = (snapshot.directory, snapshot.next_chunk);
-                Some(Past { number: *number, directory, next_chunk, names: snapshot.names.clone()? })
+                Some(Version { number: *number, directory, next_chunk, names: snapshot.names.clone()? })
             })
             .collect();
-        past.sort_by_key(|past| key(past.number, past.directory));
-        past.insert(0, now);
+        versions.sort_by_key(|version| key(version.number, version.directory));
+        versions.insert(0, live);
         // Each version has two trees: the nodes hold inline extents, and the extent rows hold all others.
-        let trees = past.iter().flat_map(|p| [p.names.nodes.clone(), p.names.extents.rows.clone()]);
-        Places { walk: Walk::through(trees.collect::<Vec<_>>().into_iter()), all: past }
+        let trees = versions
+            .iter()
+            .flat_map(|version| [version.names.nodes.clone(), version.names.extents.rows.clone()]);
+        ExtentScan { walk: Walk::through(trees.collect::<Vec<_>>().into_iter()), all: versions }
     }
 
     /// Calls `each` for every extent on the next page, with the index in `all` of the version that has the
     /// page. Returns the page's number of rows, or `None` at the end.
-    pub(super) fn next_page(&mut self, mut each: impl FnMut(usize, Place)) -> Option<usize> {
+    pub(super) fn next_page(&mut self, mut each: impl FnMut(usize, ExtentLocation)) -> Option<usize> {
         let mut entries = 0;
-        let is_any = self.walk.next_page(|tree, mut key, row| {
+        let has_page = self.walk.next_page(|tree, mut key, row| {
             entries += 1;
-            let place = match tree % 2 {
+            let location = match tree % 2 {
                 0 => Node::read(row).and_then(|node| {
-                    let extent = node.file()?.whole()?;
-                    Some(Place { file: FileId(take_key(&mut key)?), offset: None, extent })
+                    let extent = node.file()?.inline_extent()?;
+                    Some(ExtentLocation { file: FileId(take_key(&mut key)?), offset: None, extent })
                 }),
-                _ => file::place_of(key, row).map(|(file, offset, extent)| Place {
+                _ => file::extent_of_row(key, row).map(|(file, offset, extent)| ExtentLocation {
                     file,
                     offset: Some(offset),
                     extent,
                 }),
             };
-            place.into_iter().for_each(|place| each(tree / 2, place));
+            location.into_iter().for_each(|location| each(tree / 2, location));
         });
-        is_any.then_some(entries)
+        has_page.then_some(entries)
     }
 }
 
@@ -109,15 +110,15 @@ impl Places {
 /// A change copies a whole page, so the other extents on it recur in many snapshots. Each lookup can check
 /// all snapshots, so repeating it would make an extent cost the square of their number.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Visited(BTreeSet<Place>);
+pub(super) struct Visited(BTreeSet<ExtentLocation>);
 
 impl Visited {
     /// Records an extent on a page of `version`, and returns whether it must be looked up. Extents of the
     /// live state are not recorded, because most of them do not recur.
-    pub(super) fn is_new(&mut self, version: usize, place: Place) -> bool {
+    pub(super) fn is_new(&mut self, version: usize, location: ExtentLocation) -> bool {
         match version > 0 && self.0.len() < MAX_VISITED {
-            true => self.0.insert(place),
-            false => !self.0.contains(&place),
+            true => self.0.insert(location),
+            false => !self.0.contains(&location),
         }
     }
 }
@@ -139,7 +140,7 @@ impl Ranges {
 
     /// Adds an extent, and returns the number of bytes that were new.
     pub(super) fn add(&mut self, Extent { chunk, offset, length, .. }: Extent) -> u64 {
-        let (mut from, mut to, mut had) = (offset, offset + length, 0);
+        let (mut from, mut to, mut overlap) = (offset, offset + length, 0);
         loop {
             let before = self.0.range((chunk, 0)..=(chunk, to)).next_back();
             let Some((start, end)) =
@@ -147,12 +148,12 @@ impl Ranges {
             else {
                 break;
             };
-            had += end.min(offset + length).saturating_sub(start.max(offset));
+            overlap += end.min(offset + length).saturating_sub(start.max(offset));
             (from, to) = (from.min(start), to.max(end));
             self.0.remove(&(chunk, start));
         }
         self.0.insert((chunk, from), to);
-        u64::from(length - had)
+        u64::from(length - overlap)
     }
 }
 

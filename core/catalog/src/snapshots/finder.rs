@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::hash::{Hash, Hasher};
 
-use super::NAME;
-use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges, Visited};
+use super::SNAPSHOT_DIRECTORY;
+use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Ranges, Visited};
 use crate::Catalog;
 use crate::files::chunks::Owner;
 use crate::files::file::Extent;
@@ -26,18 +26,18 @@ const MAX_LISTED_USERS: usize = 100;
 /// A found extent, in sort order: its chunk's priority (lowest first), its chunk, its offset there, and its
 /// length (longest first). Extents that share data are therefore adjacent. The last fields are the snapshot
 /// number and the extent's location.
-type Found = (u8, ChunkId, u32, Reverse<u32>, u16, Place);
+type Found = (u8, ChunkId, u32, Reverse<u32>, u16, ExtentLocation);
 
 /// A resumable search for the extents in given chunks.
 #[derive(Clone, Debug)]
 pub struct Finder {
     /// The index of the last record before the search began.
     pub since: u64,
-    places: Places,
+    scan: ExtentScan,
     visited: Visited,
     /// The chunks to search for, with their priorities (lowest first).
     wanted: BTreeMap<ChunkId, u8>,
-    asks: Vec<(Place, usize)>,
+    lookups: Vec<(ExtentLocation, usize)>,
     found: BTreeSet<Found>,
     /// The maximum number of extents to collect.
     max: usize,
@@ -47,7 +47,7 @@ pub struct Finder {
 
 impl Hash for Finder {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.since, &self.wanted, &self.asks, &self.found, self.is_cut).hash(state);
+        (self.since, &self.wanted, &self.lookups, &self.found, self.is_cut).hash(state);
     }
 }
 
@@ -55,10 +55,10 @@ impl Finder {
     pub fn new(catalog: &Catalog, wanted: BTreeMap<ChunkId, u8>, max: usize) -> Finder {
         Finder {
             since: catalog.applied(),
-            places: Places::of(catalog, &|_, directory| directory.0),
+            scan: ExtentScan::of(catalog, &|_, directory| directory.0),
             visited: Visited::default(),
             wanted,
-            asks: Vec::new(),
+            lookups: Vec::new(),
             found: BTreeSet::new(),
             max,
             is_cut: false,
@@ -67,46 +67,47 @@ impl Finder {
 
     /// Continues for about `budget` rows. Returns whether the search is finished.
     pub fn step(&mut self, budget: usize) -> bool {
-        let mut looks = 0;
-        while looks < budget && !self.wanted.is_empty() {
-            looks += LOOKUP_COST;
-            if let Some((place, next)) = self.asks.pop() {
-                self.ask(place, next);
+        let mut cost = 0;
+        while cost < budget && !self.wanted.is_empty() {
+            cost += LOOKUP_COST;
+            if let Some((location, next)) = self.lookups.pop() {
+                self.look_up(location, next);
                 continue;
             }
-            let Finder { places, visited, wanted, asks, .. } = self;
-            let page = places.next_page(|version, place| {
-                if wanted.contains_key(&place.extent.chunk) && visited.is_new(version, place) {
-                    asks.push((place, 0));
+            let Finder { scan, visited, wanted, lookups, .. } = self;
+            let page = scan.next_page(|version, location| {
+                if wanted.contains_key(&location.extent.chunk) && visited.is_new(version, location) {
+                    lookups.push((location, 0));
                 }
             });
             let Some(entries) = page else { return true };
-            looks += entries;
+            cost += entries;
         }
         self.wanted.is_empty()
     }
 
     /// Checks whether version number `next` has the extent. After a match, the other snapshots of the same
     /// directory are skipped, because a move applies to all of them.
-    fn ask(&mut self, place: Place, next: usize) {
-        let all = &self.places.all;
-        let Some(past) = all.get(next) else { return };
-        let has = past.has(&place);
-        let others = all[next..].iter().take_while(|other| has && other.directory == past.directory).count();
-        if has && let Some(turn) = self.wanted.get(&place.extent.chunk) {
-            let Extent { chunk, offset, length, .. } = place.extent;
-            self.found.insert((*turn, chunk, offset, Reverse(length), past.number, place));
+    fn look_up(&mut self, location: ExtentLocation, next: usize) {
+        let all = &self.scan.all;
+        let Some(version) = all.get(next) else { return };
+        let is_match = version.has(&location);
+        let others =
+            all[next..].iter().take_while(|other| is_match && other.directory == version.directory).count();
+        if is_match && let Some(priority) = self.wanted.get(&location.extent.chunk) {
+            let Extent { chunk, offset, length, .. } = location.extent;
+            self.found.insert((*priority, chunk, offset, Reverse(length), version.number, location));
             if self.found.len() > self.max {
                 self.found.pop_last();
                 self.is_cut = true;
             }
         }
-        self.asks.push((place, next + others.max(1)));
+        self.lookups.push((location, next + others.max(1)));
     }
 
     /// Returns the number of pending and found extents.
     pub fn entry_count(&self) -> usize {
-        self.asks.len() + self.found.len()
+        self.lookups.len() + self.found.len()
     }
 }
 
@@ -124,47 +125,50 @@ impl Catalog {
     /// extent. In the `mixed` chunks, references from a pack or from retained old extents are ignored,
     /// because a move helps even if the chunk stays.
     pub fn movable(&self, finder: Finder, mixed: &BTreeSet<ChunkId>) -> Vec<LivePart> {
-        let (mut parts, mut stay) = (Vec::with_capacity(finder.found.len()), BTreeSet::new());
+        let (mut parts, mut unmovable) = (Vec::with_capacity(finder.found.len()), BTreeSet::new());
         for (.., number, place) in finder.found {
             // The search took time. A file that has changed since then has other data at this offset.
-            if !self.has_place(number, &place) {
+            if !self.has_extent_at(number, &place) {
                 continue;
             }
             let part = self.live_part(number, &place);
             // An extent of a snapshot must be moved whole, in one record.
-            let moves = part.filter(|part| number == 0 || u64::from(part.length) <= MAX_BATCH);
-            match moves {
+            let movable_part = part.filter(|part| number == 0 || u64::from(part.length) <= MAX_BATCH);
+            match movable_part {
                 Some(part) => parts.push(part),
                 None if part.is_none() && mixed.contains(&place.extent.chunk) => {}
-                None => drop(stay.insert(place.extent.chunk)),
+                None => drop(unmovable.insert(place.extent.chunk)),
             }
         }
-        parts.retain(|part| !stay.contains(&part.chunk));
+        parts.retain(|part| !unmovable.contains(&part.chunk));
         parts
     }
 
     /// Whether a file still has this extent at this offset.
-    fn has_place(&self, number: u16, place: &Place) -> bool {
-        let Some((names, ..)) = self.names_with(self.marked(number, place.file)) else { return false };
-        let node = names.node(place.file);
+    fn has_extent_at(&self, number: u16, location: &ExtentLocation) -> bool {
+        let Some((names, ..)) = self.namespace_of(self.id_in_snapshot(number, location.file)) else {
+            return false;
+        };
+        let node = names.node(location.file);
         let Some(file) = node.as_ref().and_then(Node::file) else { return false };
-        match place.offset {
-            None => file.whole() == Some(place.extent),
+        match location.offset {
+            None => file.inline_extent() == Some(location.extent),
             Some(offset) => {
-                file.whole().is_none() && names.extents.at(place.file, offset) == Some(place.extent)
+                file.inline_extent().is_none()
+                    && names.extents.at(location.file, offset) == Some(location.extent)
             }
         }
     }
 
-    fn live_part(&self, number: u16, place: &Place) -> Option<LivePart> {
-        let Place { file: id, offset, extent: Extent { chunk, offset: at, length, .. } } = *place;
-        let (names, ..) = self.names_with(self.marked(number, id))?;
+    fn live_part(&self, number: u16, place: &ExtentLocation) -> Option<LivePart> {
+        let ExtentLocation { file: id, offset, extent: Extent { chunk, offset: at, length, .. } } = *place;
+        let (names, ..) = self.namespace_of(self.id_in_snapshot(number, id))?;
         // A nameless file is a pack, or holds the old extents of moved data.
         let node = names.node(id).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
         let (content, replication) =
-            (self.marked(number, file.content.unwrap_or(id)), file.options.replication);
-        let place = PartPlace { file: self.marked(number, id), offset: offset.unwrap_or(0) };
+            (self.id_in_snapshot(number, file.content.unwrap_or(id)), file.options.replication);
+        let place = PartPlace { file: self.id_in_snapshot(number, id), offset: offset.unwrap_or(0) };
         let (pack_key, is_continued) = (PackKey::default(), false);
         Some(LivePart { place, content, chunk, at, length, replication, pack_key, is_continued })
     }
@@ -174,9 +178,9 @@ impl Catalog {
         let Some(entry) = self.chunk(chunk) else { return ChunkUsers::default() };
         let (mut ranges, mut needed) = (Ranges::default(), 0);
         let mut users: BTreeMap<(u16, FileId), u64> = BTreeMap::new();
-        for (.., number, place) in finder.found {
-            needed += ranges.add(place.extent);
-            *users.entry((number, place.file)).or_default() += u64::from(place.extent.length);
+        for (.., number, location) in finder.found {
+            needed += ranges.add(location.extent);
+            *users.entry((number, location.file)).or_default() += u64::from(location.extent.length);
         }
         let (mut count, length) =
             (users.len() as u64, entry.sealed(chunk).map_or(needed, |sealed| sealed.length));
@@ -204,7 +208,11 @@ impl Catalog {
                 below.and_then(|(file, directory)| Some(String::from(file.strip_prefix(&*directory)?)));
             let directory = self.path_of(snapshot.directory).unwrap_or_default();
             let directory = directory.trim_end_matches('/');
-            let path = alloc::format!("{directory}/{NAME}/{}{}", snapshot.name, inside.unwrap_or_default());
+            let path = alloc::format!(
+                "{directory}/{SNAPSHOT_DIRECTORY}/{}{}",
+                snapshot.name,
+                inside.unwrap_or_default()
+            );
             return (UserKind::Snapshot, path);
         }
         let kind = match self.namespace.node(file) {

@@ -8,31 +8,31 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges, Visited};
+use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Ranges, Visited};
 use crate::Catalog;
-use crate::files::chunks::Parts;
+use crate::files::chunks::PartialChunk;
 use crate::files::file::Extent;
 use crate::tree::Tree;
 use cairn_core_types::id::ChunkId;
 
 /// Which snapshots need a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Need {
+enum Dependents {
     One(u16),
     Several,
 }
 
 /// The live bytes of a chunk: those that the primary versions need, and those that any version needs.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-struct Needed {
-    first: u64,
+struct LiveBytes {
+    primary: u64,
     all: u64,
 }
 
 /// An extent that is being looked up in one version after another.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Lookup {
-    place: Place,
+    location: ExtentLocation,
     next_version: usize,
     is_counted: bool,
 }
@@ -44,26 +44,25 @@ pub struct GcPass {
     /// The record index at which the pass began. Only chunks that have been snapshot-only since then are
     /// freed, so it is safe to copy a file out of a snapshot meanwhile.
     pub since: u64,
-    places: Places,
+    scan: ExtentScan,
     visited: Visited,
-    /// The number of primary versions.
-    first: usize,
+    primary_versions: usize,
     /// The chunk table at the start of the pass.
     chunks: Tree,
     /// The index of the version that has the last scanned page.
-    whose: usize,
-    found: Vec<Lookup>,
+    page_version: usize,
+    lookups: Vec<Lookup>,
     /// Extents that only non-primary versions need. They are counted at the end.
-    later: Vec<Extent>,
+    deferred: Vec<Extent>,
     ranges: Ranges,
-    bytes: BTreeMap<ChunkId, Needed>,
-    needs: BTreeMap<ChunkId, Need>,
+    bytes: BTreeMap<ChunkId, LiveBytes>,
+    needs: BTreeMap<ChunkId, Dependents>,
 }
 
 /// Hashes the progress and results, which determine all later steps.
 impl Hash for GcPass {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.since, self.places.all.len(), &self.found, &self.bytes, &self.needs).hash(state);
+        (self.since, self.scan.all.len(), &self.lookups, &self.bytes, &self.needs).hash(state);
     }
 }
 
@@ -101,26 +100,26 @@ impl Uses {
 impl GcPass {
     /// Starts a pass that measures what files need, and what snapshots need in addition.
     pub fn new(catalog: &Catalog) -> GcPass {
-        GcPass::with(catalog, 1, Places::of(catalog, &|_, _| 0))
+        GcPass::with(catalog, 1, ExtentScan::of(catalog, &|_, _| 0))
     }
 
     /// Starts a pass that measures what the snapshots `numbers` need in addition to files and all other
     /// snapshots.
     pub fn of_snapshots(catalog: &Catalog, numbers: &[u16]) -> GcPass {
-        let places = Places::of(catalog, &|number, _| numbers.contains(&number).into());
-        GcPass::with(catalog, places.all.len() - numbers.len(), places)
+        let scan = ExtentScan::of(catalog, &|number, _| numbers.contains(&number).into());
+        GcPass::with(catalog, scan.all.len() - numbers.len(), scan)
     }
 
-    fn with(catalog: &Catalog, first: usize, places: Places) -> GcPass {
+    fn with(catalog: &Catalog, primary_versions: usize, scan: ExtentScan) -> GcPass {
         GcPass {
             since: catalog.applied(),
-            places,
+            scan,
             visited: Visited::default(),
-            first,
+            primary_versions,
             chunks: catalog.chunks.chunks.clone(),
-            whose: 0,
-            found: Vec::new(),
-            later: Vec::new(),
+            page_version: 0,
+            lookups: Vec::new(),
+            deferred: Vec::new(),
             ranges: Ranges::default(),
             bytes: BTreeMap::new(),
             needs: BTreeMap::new(),
@@ -129,42 +128,42 @@ impl GcPass {
 
     /// Continues for about `budget` rows. Returns whether the pass is finished.
     pub fn step(&mut self, catalog: &Catalog, budget: usize) -> bool {
-        let mut looks = 0;
-        while looks < budget {
-            looks += LOOKUP_COST;
-            if let Some(found) = self.found.pop() {
-                self.ask(catalog, found);
+        let mut cost = 0;
+        while cost < budget {
+            cost += LOOKUP_COST;
+            if let Some(lookup) = self.lookups.pop() {
+                self.look_up(catalog, lookup);
                 continue;
             }
-            let GcPass { places, visited, chunks, found, ranges, bytes, whose: at, .. } = self;
+            let GcPass { scan, visited, chunks, lookups, ranges, bytes, page_version: at, .. } = self;
             // Consecutive extents are usually in the same chunk.
             let mut last_chunk = ChunkId(0);
             let mut is_snapshot_only = false;
             let mut is_partial = false;
-            let page = places.next_page(|version, place| {
+            let page = scan.next_page(|version, location| {
                 *at = version;
-                let chunk = place.extent.chunk;
+                let chunk = location.extent.chunk;
                 if chunk != last_chunk {
                     last_chunk = chunk;
                     is_snapshot_only = catalog.is_snapshot_only(chunk);
-                    is_partial = Parts::of(chunks, chunk).is_some();
+                    is_partial = PartialChunk::of(chunks, chunk).is_some();
                 }
                 // A snapshot-only chunk is attributed to its snapshots. For other chunks it only matters
                 // whether a byte is live, and most are found in the live state.
-                if !is_snapshot_only && (!is_partial || ranges.has(place.extent)) {
+                if !is_snapshot_only && (!is_partial || ranges.has(location.extent)) {
                     return;
                 }
                 if version == 0 {
                     // Every extent on a page of the live state is live.
-                    count(ranges, bytes, place.extent, true);
-                } else if visited.is_new(version, place) {
-                    found.push(Lookup { place, next_version: 0, is_counted: false });
+                    count_live(ranges, bytes, location.extent, true);
+                } else if visited.is_new(version, location) {
+                    lookups.push(Lookup { location, next_version: 0, is_counted: false });
                 }
             });
             if let Some(entries) = page {
-                looks += entries;
-            } else if let Some(extent) = self.later.pop() {
-                count(&mut self.ranges, &mut self.bytes, extent, false);
+                cost += entries;
+            } else if let Some(extent) = self.deferred.pop() {
+                count_live(&mut self.ranges, &mut self.bytes, extent, false);
             } else {
                 return true;
             }
@@ -172,42 +171,43 @@ impl GcPass {
         false
     }
 
-    fn ask(&mut self, catalog: &Catalog, lookup: Lookup) {
-        let Lookup { place, next_version: next, is_counted } = lookup;
-        let chunk = place.extent.chunk;
+    fn look_up(&mut self, catalog: &Catalog, lookup: Lookup) {
+        let Lookup { location, next_version: next, is_counted } = lookup;
+        let chunk = location.extent.chunk;
         let need = self.needs.get(&chunk).copied();
-        let Some(past) = self.places.all.get(next) else { return };
+        let Some(version) = self.scan.all.get(next) else { return };
         // A counted extent needs further checks only to attribute a snapshot-only chunk to a single snapshot.
-        if is_counted && (need == Some(Need::Several) || !catalog.is_snapshot_only(chunk)) {
+        if is_counted && (need == Some(Dependents::Several) || !catalog.is_snapshot_only(chunk)) {
             return;
         }
-        let is_new = !is_counted || need != Some(Need::One(past.number));
-        let has = is_new && past.has(&place);
-        if has && past.number > 0 {
-            let one = Need::One(past.number);
-            self.needs.insert(chunk, if need.is_none_or(|need| need == one) { one } else { Need::Several });
+        let is_new = !is_counted || need != Some(Dependents::One(version.number));
+        let is_match = is_new && version.has(&location);
+        if is_match && version.number > 0 {
+            let one = Dependents::One(version.number);
+            self.needs
+                .insert(chunk, if need.is_none_or(|need| need == one) { one } else { Dependents::Several });
         }
-        if has && !is_counted {
-            match next < self.first {
+        if is_match && !is_counted {
+            match next < self.primary_versions {
                 // Pages of primary versions may still be unscanned.
-                false if self.whose < self.first => self.later.push(place.extent),
-                is_first => count(&mut self.ranges, &mut self.bytes, place.extent, is_first),
+                false if self.page_version < self.primary_versions => self.deferred.push(location.extent),
+                is_primary => count_live(&mut self.ranges, &mut self.bytes, location.extent, is_primary),
             }
         }
-        self.found.push(Lookup { place, next_version: next + 1, is_counted: is_counted || has });
+        self.lookups.push(Lookup { location, next_version: next + 1, is_counted: is_counted || is_match });
     }
 
     /// Returns the snapshot-only chunks that no snapshot needs. The pass must be finished.
     pub fn unneeded(&self, catalog: &Catalog) -> Vec<ChunkId> {
-        let nobody = |(chunk, at): &(ChunkId, u64)| *at <= self.since && !self.needs.contains_key(chunk);
-        catalog.snapshot_only_chunks().filter(nobody).map(|(chunk, _)| chunk).collect()
+        let is_unneeded = |(chunk, at): &(ChunkId, u64)| *at <= self.since && !self.needs.contains_key(chunk);
+        catalog.snapshot_only_chunks().filter(is_unneeded).map(|(chunk, _)| chunk).collect()
     }
 
     /// Returns for each snapshot the disk space of the snapshot-only chunks that it alone needs.
     pub fn alone(&self, catalog: &Catalog) -> BTreeMap<u16, u64> {
         let mut frees = BTreeMap::new();
         for (chunk, need) in self.needs.iter().filter(|(chunk, _)| catalog.is_snapshot_only(**chunk)) {
-            if let Need::One(number) = need {
+            if let Dependents::One(number) = need {
                 *frees.entry(*number).or_default() += catalog.chunk(*chunk).map_or(0, |chunk| chunk.bytes());
             }
         }
@@ -217,14 +217,17 @@ impl GcPass {
     /// Returns the disk space that only the non-primary versions need.
     pub fn rest(&self, catalog: &Catalog) -> u64 {
         let goal = |chunk| catalog.chunk(chunk).map_or(0, |chunk| u64::from(chunk.goal));
-        self.bytes.iter().map(|(chunk, Needed { first, all })| (all - first) * goal(*chunk)).sum()
+        self.bytes.iter().map(|(chunk, LiveBytes { primary, all })| (all - primary) * goal(*chunk)).sum()
     }
 
     /// Returns the results for partially referenced chunks.
     pub fn uses(&self, catalog: &Catalog) -> Uses {
         let mut uses = Uses::default();
-        for (chunk, Needed { first, all }) in &self.bytes {
-            let Some(Parts { refs, length, goal, owner }) = Parts::of(&self.chunks, *chunk) else { continue };
+        for (chunk, LiveBytes { primary, all }) in &self.bytes {
+            let Some(PartialChunk { refs, length, goal, owner }) = PartialChunk::of(&self.chunks, *chunk)
+            else {
+                continue;
+            };
             // A live pack refers to all of its chunks, but is not counted as usage.
             if catalog.packs.contains(&owner) {
                 continue;
@@ -243,8 +246,8 @@ impl GcPass {
                 uses.dead += on_disks(length, *all);
                 continue;
             }
-            uses.shared += on_disks(refs, *first);
-            uses.kept += on_disks(*all, *first);
+            uses.shared += on_disks(refs, *primary);
+            uses.kept += on_disks(*all, *primary);
             uses.dead += on_disks(length.saturating_sub(*all), length.saturating_sub(refs));
         }
         uses
@@ -252,21 +255,28 @@ impl GcPass {
 
     /// Returns the number of extents and chunks that the pass is tracking.
     pub fn entry_count(&self) -> usize {
-        self.bytes.len() + self.needs.len() + self.found.len() + self.later.len()
+        self.bytes.len() + self.needs.len() + self.lookups.len() + self.deferred.len()
     }
 }
 
-fn count(ranges: &mut Ranges, bytes: &mut BTreeMap<ChunkId, Needed>, extent: Extent, is_first: bool) {
+fn count_live(
+    ranges: &mut Ranges,
+    bytes: &mut BTreeMap<ChunkId, LiveBytes>,
+    extent: Extent,
+    is_primary: bool,
+) {
     let new = ranges.add(extent);
     let needed = bytes.entry(extent.chunk).or_default();
     needed.all += new;
-    needed.first += if is_first { new } else { 0 };
+    needed.primary += if is_primary { new } else { 0 };
 }
 
 impl Catalog {
     /// Returns the percentage of a partially referenced chunk that is known to be dead.
     pub fn dead_percent(&self, chunk: ChunkId, uses: &Uses) -> u64 {
-        let Some(Parts { refs, length, .. }) = Parts::of(&self.chunks.chunks, chunk) else { return 0 };
+        let Some(PartialChunk { refs, length, .. }) = PartialChunk::of(&self.chunks.chunks, chunk) else {
+            return 0;
+        };
         let needed = match uses.chunks.get(&chunk) {
             Some((before, needed)) if *before == refs => *needed,
             // The chunk's references have changed since the last pass, and snapshots may need the released

@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::extent_scan::{LOOKUP_COST, Place, Places, Visited};
+use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Visited};
 use crate::Catalog;
 use crate::command::ChunkGoal;
 use cairn_core_types::id::ChunkId;
@@ -17,10 +17,10 @@ pub struct Holders {
     pub since: u64,
     /// The number of snapshots that had been deleted by then.
     pub dropped: u64,
-    places: Places,
+    scan: ExtentScan,
     visited: Visited,
     /// Pending extents, each with the index of the next snapshot to check.
-    asks: Vec<(Place, usize)>,
+    lookups: Vec<(ExtentLocation, usize)>,
     /// The chunks not found in any snapshot so far, with the targets that their files require.
     pub free: BTreeMap<ChunkId, ChunkGoal>,
     /// The chunks found in a snapshot.
@@ -29,7 +29,7 @@ pub struct Holders {
 
 impl Hash for Holders {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.since, &self.asks, &self.free, &self.held).hash(state);
+        (self.since, &self.lookups, &self.free, &self.held).hash(state);
     }
 }
 
@@ -38,9 +38,9 @@ impl Holders {
         Holders {
             since: catalog.applied(),
             dropped: catalog.snapshots.dropped,
-            places: Places::of(catalog, &|_, _| 0),
+            scan: ExtentScan::of(catalog, &|_, _| 0),
             visited: Visited::default(),
-            asks: Vec::new(),
+            lookups: Vec::new(),
             free: chunks,
             held: BTreeSet::new(),
         }
@@ -48,27 +48,29 @@ impl Holders {
 
     /// Continues for about `budget` rows. Returns whether the search is finished.
     pub fn step(&mut self, budget: usize) -> bool {
-        let Holders { places, visited, asks, free, held, .. } = self;
-        let mut looks = 0;
-        while looks < budget && !free.is_empty() {
-            looks += LOOKUP_COST;
-            if let Some((place, next)) = asks.pop() {
-                let chunk = place.extent.chunk;
-                match places.all.get(next).filter(|_| free.contains_key(&chunk)) {
-                    Some(past) if past.has(&place) => held.extend(free.remove(&chunk).map(|_| chunk)),
-                    Some(_) => asks.push((place, next + 1)),
+        let Holders { scan, visited, lookups, free, held, .. } = self;
+        let mut cost = 0;
+        while cost < budget && !free.is_empty() {
+            cost += LOOKUP_COST;
+            if let Some((location, next)) = lookups.pop() {
+                let chunk = location.extent.chunk;
+                match scan.all.get(next).filter(|_| free.contains_key(&chunk)) {
+                    Some(version) if version.has(&location) => {
+                        held.extend(free.remove(&chunk).map(|_| chunk))
+                    }
+                    Some(_) => lookups.push((location, next + 1)),
                     None => {}
                 }
                 continue;
             }
             // Index 0 is the live state, which is skipped.
-            let page = places.next_page(|version, place| {
-                if free.contains_key(&place.extent.chunk) && visited.is_new(version, place) {
-                    asks.push((place, 1));
+            let page = scan.next_page(|version, location| {
+                if free.contains_key(&location.extent.chunk) && visited.is_new(version, location) {
+                    lookups.push((location, 1));
                 }
             });
             let Some(entries) = page else { return true };
-            looks += entries;
+            cost += entries;
         }
         free.is_empty()
     }

@@ -45,17 +45,17 @@ pub use gc::{GcPass, Uses};
 pub(super) use generations::Generations;
 pub use holders::Holders;
 pub use restorable::{Restorable, RestorableScan};
-pub(super) use restore::{Restoration, RestoreArgs};
+pub(super) use restore::{RestoreArgs, SnapshotRestore};
 use temporary::TemporarySnapshot;
 pub(super) use temporary::TemporarySnapshotArgs;
 
 /// The name of the virtual subdirectory that lists a directory's snapshots.
-const NAME: &str = ".snapshot";
+const SNAPSHOT_DIRECTORY: &str = ".snapshot";
 /// The maximum number of snapshots of one directory, and in total.
 const MAX_PER_DIRECTORY: usize = 256;
 const MAX_SNAPSHOTS: usize = 4_000;
 /// The number that identifies `.snapshot` directories in file ids. All snapshot numbers are below it.
-const LIST: u16 = 4_095;
+const SNAPSHOT_LIST_NUMBER: u16 = 4_095;
 /// One snapshot of a directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Snapshot {
@@ -76,8 +76,8 @@ impl Snapshot {
     /// the current ones.
     fn trees(&self) -> impl Iterator<Item = &Tree> {
         self.names.iter().flat_map(|names| {
-            let Namespace { nodes, entries, extents, notes, contents, links, .. } = &**names;
-            [nodes, entries, &extents.rows, notes, contents, links]
+            let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &**names;
+            [nodes, entries, &extents.rows, metadata, contents, links]
         })
     }
 }
@@ -105,9 +105,9 @@ struct Stamp {
 pub(super) struct Ledger {
     stamps: BTreeMap<u16, Stamp>,
     /// The latest snapshot of each schedule and kind of period. It is not created again if it was deleted.
-    made: BTreeMap<(FileId, PeriodKind), Stamp>,
+    last_scheduled: BTreeMap<(FileId, PeriodKind), Stamp>,
     /// Temporary snapshots, keyed by the pack with which they end.
-    delegations: BTreeMap<FileId, TemporarySnapshot>,
+    temporary: BTreeMap<FileId, TemporarySnapshot>,
 }
 
 /// All snapshots, by number, and their schedules.
@@ -146,7 +146,7 @@ impl Snapshots {
     /// Removes the schedule of a node, if it has one.
     pub(super) fn erase(&mut self, id: FileId) {
         if self.schedules.remove(&id).is_some() {
-            self.ledger.made.retain(|(directory, _), _| *directory != id);
+            self.ledger.last_scheduled.retain(|(directory, _), _| *directory != id);
         }
     }
 
@@ -155,9 +155,10 @@ impl Snapshots {
         self.all.values().map(|snapshot| snapshot.next_chunk).max().unwrap_or_default()
     }
 
-    fn named(&self, directory: FileId, name: &str) -> Option<u16> {
-        let is_it = |(_, s): &(&u16, &Snapshot)| s.directory == directory && s.name == name;
-        self.all.iter().find(is_it).map(|(number, _)| *number)
+    fn number_of(&self, directory: FileId, name: &str) -> Option<u16> {
+        let matches =
+            |(_, snapshot): &(&u16, &Snapshot)| snapshot.directory == directory && snapshot.name == name;
+        self.all.iter().find(matches).map(|(number, _)| *number)
     }
 
     /// Iterates over the directory of each snapshot.
@@ -184,13 +185,13 @@ impl Snapshots {
     ) -> Option<()> {
         let (mut trees, mut cursors) = (trees.into_iter(), cursors.into_iter());
         for snapshot in self.all.values_mut() {
-            let mut names = Namespace::of_names(present);
+            let mut names = Namespace::with_names_of(present);
             names.lengths.cursor = cursors.next().unwrap_or_default();
             for tree in [
                 &mut names.nodes,
                 &mut names.entries,
                 &mut names.extents.rows,
-                &mut names.notes,
+                &mut names.metadata,
                 &mut names.contents,
                 &mut names.links,
             ] {
@@ -208,7 +209,6 @@ impl Catalog {
         !self.snapshots.is_empty()
     }
 
-    /// Returns the number of snapshots.
     pub fn snapshot_count(&self) -> u64 {
         self.snapshots.all.len() as u64
     }
@@ -219,13 +219,15 @@ impl Catalog {
             return Ok(());
         }
         let root = permission::as_root();
-        for path in paths.into_iter().filter(|path| path.contains(NAME)) {
+        for path in paths.into_iter().filter(|path| path.contains(SNAPSHOT_DIRECTORY)) {
             let Ok(parsed) = Path::parse(path) else { continue };
-            let place = parsed.parts().iter().position(|part| *part == NAME).unwrap_or(0);
-            let directory = self.namespace.descend(&root, &parsed, place);
-            let has_some = |id| self.snapshots.all.values().any(|snapshot| snapshot.directory == id);
-            if parsed.parts().get(place) == Some(&NAME)
-                && directory.is_ok_and(|id| has_some(id) && self.namespace.entry(id, NAME).is_none())
+            let depth = parsed.parts().iter().position(|part| *part == SNAPSHOT_DIRECTORY).unwrap_or(0);
+            let directory = self.namespace.descend(&root, &parsed, depth);
+            let has_snapshots = |id| self.snapshots.all.values().any(|snapshot| snapshot.directory == id);
+            if parsed.parts().get(depth) == Some(&SNAPSHOT_DIRECTORY)
+                && directory.is_ok_and(|id| {
+                    has_snapshots(id) && self.namespace.entry(id, SNAPSHOT_DIRECTORY).is_none()
+                })
             {
                 let detail = format!("{path} is in a snapshot directory");
                 return Err(MasterError::invalid(Reason::ReadOnlySnapshot, detail));
@@ -268,12 +270,12 @@ impl Catalog {
         name: &'a str,
         by_schedule: bool,
     ) -> Result<Plan<'a>, MasterError> {
-        let id = self.place_of_snapshot(identity, path, name)?;
+        let id = self.check_new_snapshot(identity, path, name)?;
         Ok(Plan::Snapshot(id, name, by_schedule))
     }
 
     /// Checks that `identity` may take a snapshot `name` of `path`, and returns the directory.
-    fn place_of_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<FileId, MasterError> {
+    fn check_new_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<FileId, MasterError> {
         let parsed = Path::parse(path)?;
         check_name(name)?;
         let (id, node) = self.namespace.find(identity, &parsed)?;
@@ -281,12 +283,12 @@ impl Catalog {
             return Err(MasterError::NotADirectory(path.into()));
         }
         self.require_owner(identity, &node, path)?;
-        if self.namespace.entry(id, NAME).is_some() {
-            let text = format!("{path} already has an entry called {NAME}; rename that first");
+        if self.namespace.entry(id, SNAPSHOT_DIRECTORY).is_some() {
+            let text = format!("{path} already has an entry called {SNAPSHOT_DIRECTORY}; rename that first");
             return Err(MasterError::InvalidArgument(text));
         }
-        if self.snapshots.named(id, name).is_some() {
-            return Err(MasterError::AlreadyExists(format!("{path}/{NAME}/{name}")));
+        if self.snapshots.number_of(id, name).is_some() {
+            return Err(MasterError::AlreadyExists(format!("{path}/{SNAPSHOT_DIRECTORY}/{name}")));
         }
         let own = self.snapshots.all.values().filter(|snapshot| snapshot.directory == id).count();
         if own >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= MAX_SNAPSHOTS {
@@ -312,7 +314,7 @@ impl Catalog {
         // Reuse numbers as late as possible, because a client may still have a file of a deleted snapshot
         // open.
         loop {
-            number = if number + 1 >= LIST { 1 } else { number + 1 };
+            number = if number + 1 >= SNAPSHOT_LIST_NUMBER { 1 } else { number + 1 };
             if !self.snapshots.all.contains_key(&number) {
                 break;
             }
@@ -328,7 +330,7 @@ impl Catalog {
             self.snapshots.ledger.stamps.insert(number, stamp);
         }
         self.snapshots.all.insert(number, snapshot);
-        self.chunks.kept.before = next_chunk;
+        self.chunks.snapshot_only.before = next_chunk;
         number
     }
 
@@ -336,17 +338,18 @@ impl Catalog {
     /// and the wall-clock time.
     fn stamp(&self, number: u16, snapshot: &Snapshot) -> Stamp {
         self.snapshots.ledger.stamps.get(&number).copied().unwrap_or_else(|| {
-            let is_it = |kind: &PeriodKind| snapshot.by_schedule && snapshot.name.starts_with(kind.name());
-            let period = schedule::KINDS.into_iter().find(is_it).map(|kind| Period::of(kind, snapshot.at));
+            let matches = |kind: &PeriodKind| snapshot.by_schedule && snapshot.name.starts_with(kind.name());
+            let period = schedule::KINDS.into_iter().find(matches).map(|kind| Period::of(kind, snapshot.at));
             Stamp { record: 0, steady: self.trash.time(snapshot.at), period }
         })
     }
 
     /// Stores stamps for all snapshots after the feature level was raised, so that later clock adjustments do
     /// not affect them.
-    pub(super) fn stamp_snapshots(&mut self) {
+    pub(super) fn store_snapshot_stamps(&mut self) {
         if self.has_joined_level() {
-            let stamps = self.snapshots.all.iter().map(|(number, one)| (*number, self.stamp(*number, one)));
+            let stamps =
+                self.snapshots.all.iter().map(|(number, snapshot)| (*number, self.stamp(*number, snapshot)));
             self.snapshots.ledger.stamps = stamps.collect();
         }
     }
@@ -354,7 +357,9 @@ impl Catalog {
     /// Returns the number of a snapshot of a directory that `identity` owns.
     fn own_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<u16, MasterError> {
         let (id, _) = self.find_owned(identity, path)?;
-        self.snapshots.named(id, name).ok_or_else(|| MasterError::NotFound(format!("{path}/{NAME}/{name}")))
+        self.snapshots
+            .number_of(id, name)
+            .ok_or_else(|| MasterError::NotFound(format!("{path}/{SNAPSHOT_DIRECTORY}/{name}")))
     }
 
     pub(super) fn prepare_rename_snapshot<'a>(
@@ -368,10 +373,10 @@ impl Catalog {
         let number = self.own_snapshot(identity, path, from)?;
         if self
             .snapshots
-            .named(self.snapshots.all[&number].directory, to)
+            .number_of(self.snapshots.all[&number].directory, to)
             .is_some_and(|other| other != number)
         {
-            return Err(MasterError::AlreadyExists(format!("{path}/{NAME}/{to}")));
+            return Err(MasterError::AlreadyExists(format!("{path}/{SNAPSHOT_DIRECTORY}/{to}")));
         }
         Ok(Plan::RenameSnapshot(number, to))
     }
@@ -400,7 +405,7 @@ impl Catalog {
         let below = self.snapshots.all.iter().filter(|(_, snapshot)| self.is_below(snapshot.directory, id));
         let mut numbers = Vec::new();
         for (number, Snapshot { directory, .. }) in below {
-            if !self.namespace.owns(identity, &self.namespace.known(*directory)) {
+            if !self.namespace.owns(identity, &self.namespace.existing_node(*directory)) {
                 return Err(MasterError::denied(
                     self.name_for(identity, *directory),
                     Denial::DeleteSnapshots,
@@ -436,7 +441,7 @@ impl Catalog {
         self.snapshots.ledger.stamps.remove(&number);
         self.snapshots.ledger.detach_from_pack(number);
         self.snapshots.dropped += 1;
-        self.chunks.kept.before = self.snapshots.next_chunk();
+        self.chunks.snapshot_only.before = self.snapshots.next_chunk();
     }
 
     /// Lists the snapshots, oldest first, and the schedules of all directories that `identity` may reach, or
@@ -492,14 +497,17 @@ impl Catalog {
 
     /// Returns a value that changes whenever a snapshot-only chunk may have become collectable.
     pub fn snapshot_only_state(&self) -> (u64, u64) {
-        (self.snapshots.dropped, self.chunks.kept.latest)
+        (self.snapshots.dropped, self.chunks.snapshot_only.latest)
     }
 
     /// Whether a directory above `file` has a snapshot that is not older than `chunk`.
     pub(super) fn may_share_with_snapshot(&self, file: FileId, chunk: ChunkId) -> bool {
-        let names = self.namespace.names_of(file).chain([file]);
+        let names = self.namespace.links_of(file).chain([file]);
         let above: Vec<FileId> = names.flat_map(|name| self.ancestry(name)).collect();
-        self.snapshots.all.values().any(|it| chunk < it.next_chunk && above.contains(&it.directory))
+        self.snapshots
+            .all
+            .values()
+            .any(|snapshot| chunk < snapshot.next_chunk && above.contains(&snapshot.directory))
     }
 
     /// Whether a snapshot was taken after the record with this index.

@@ -6,12 +6,12 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::extent_scan::Place;
+use super::extent_scan::ExtentLocation;
 use crate::files::edits::EditFiles;
 use crate::files::file::{self, Extent};
 use crate::names::node::{Kind, Node};
 use crate::names::permission;
-use crate::tree::Changed;
+use crate::tree::UpdatedPages;
 use crate::tree::number;
 use crate::{Catalog, Event};
 use cairn_core_types::error::{Denial, MasterError};
@@ -19,7 +19,7 @@ use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{Edit, Edited};
 
 /// Old extent locations and their new extents, keyed by the directory whose snapshots contain them.
-pub(crate) type SnapshotMoves = BTreeMap<FileId, Vec<(Place, Extent)>>;
+pub(crate) type SnapshotMoves = BTreeMap<FileId, Vec<(ExtentLocation, Extent)>>;
 
 impl Catalog {
     /// Validates an [`Edit::Move`] of a file in a snapshot and adds it to `moves`. At the end of the record,
@@ -29,7 +29,7 @@ impl Catalog {
         plan: &EditFiles<'_>,
         edit: &Edit,
         moves: &mut SnapshotMoves,
-        kept: &mut Vec<Extent>,
+        retained: &mut Vec<Extent>,
     ) -> Result<Edited, MasterError> {
         let Edit::Move { file: id, offset, chunk, from, piece, keep } = edit else {
             return Err(MasterError::Protocol("the edit is not a move".into()));
@@ -39,36 +39,36 @@ impl Catalog {
         }
         let changed = || MasterError::Changed(id.to_string());
         let (names, file_id, number) =
-            self.names_with(*id).filter(|_| self.has_joined_level()).ok_or_else(changed)?;
+            self.namespace_of(*id).filter(|_| self.has_joined_level()).ok_or_else(changed)?;
         let node = names.node(file_id).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?;
         let old = Extent::new(*chunk, *from, piece.length);
-        let place = match file.whole() {
+        let location = match file.inline_extent() {
             Some(whole) if whole.as_data() == old && *offset == 0 => {
-                Place { file: file_id, offset: None, extent: old }
+                ExtentLocation { file: file_id, offset: None, extent: old }
             }
             None if names.extents.at(file_id, *offset).map(Extent::as_data) == Some(old) => {
-                Place { file: file_id, offset: Some(*offset), extent: old }
+                ExtentLocation { file: file_id, offset: Some(*offset), extent: old }
             }
             _ => return Err(changed()),
         };
-        self.check_moved(plan, file, piece)?;
+        self.check_moved_piece(plan, file, piece)?;
         let new = self.extent_of(plan.pack, piece)?;
         let done =
             Edited::Done { offset: *offset, length: file.length, content: file.content.unwrap_or(file_id) };
         let directory = self.snapshots.all.get(&number).ok_or_else(changed)?.directory;
-        moves.entry(directory).or_default().push((place, new));
+        moves.entry(directory).or_default().push((location, new));
         if *keep {
             self.chunks.make_partially_referenced(old.chunk);
             self.chunks.share(old.chunk, file_id, old.length);
-            kept.push(old);
+            retained.push(old);
         }
         Ok(done)
     }
 
     /// Raises the targets of the chunks into which `edits` moved snapshot data, so that the data keeps its
     /// redundancy.
-    pub(crate) fn raise_moved(
+    pub(crate) fn raise_targets_of_moved(
         &mut self,
         pack: FileId,
         edits: &[Edit],
@@ -93,41 +93,41 @@ impl Catalog {
         }
         for (directory, moves) in moves {
             let latest = moves.iter().map(|(_, new)| new.chunk).max().unwrap_or_default();
-            let (mut files, mut parts) = (BTreeMap::new(), BTreeMap::new());
-            for (Place { file, offset, extent }, new) in moves {
+            let (mut files, mut rows) = (BTreeMap::new(), BTreeMap::new());
+            for (ExtentLocation { file, offset, extent }, new) in moves {
                 match offset {
                     None => files.insert(number::key(file.0), (extent, new)),
-                    Some(offset) => parts.insert(file::key(file, offset), (extent, new)),
+                    Some(offset) => rows.insert(file::key(file, offset), (extent, new)),
                 };
             }
-            let [keys_of_files, keys_of_parts] =
-                [&files, &parts].map(|moves| moves.keys().cloned().collect::<Vec<_>>());
-            let of_file = |key: &[u8], row: &[u8]| {
+            let [keys_of_files, keys_of_rows] =
+                [&files, &rows].map(|moves| moves.keys().cloned().collect::<Vec<_>>());
+            let update_file = |key: &[u8], row: &[u8]| {
                 let (old, new) = files.get(key)?;
                 let mut node = Node::read(row)?;
                 let Kind::File(file) = &mut node.kind else { return None };
-                if file.whole().map(Extent::as_data) != Some(*old) {
+                if file.inline_extent().map(Extent::as_data) != Some(*old) {
                     return None;
                 }
                 file.only = Some((new.chunk, new.offset));
                 Some(node.write())
             };
-            let of_part = |key: &[u8], row: &[u8]| {
-                let (old, new) = parts.get(key)?;
-                file::moved(key, row, *old, *new)
+            let update_row = |key: &[u8], row: &[u8]| {
+                let (old, new) = rows.get(key)?;
+                file::row_after_move(key, row, *old, *new)
             };
-            let (mut changed_files, mut changed_parts) = (Changed::default(), Changed::default());
+            let (mut changed_files, mut changed_rows) = (UpdatedPages::default(), UpdatedPages::default());
             let snapshots =
                 self.snapshots.all.values_mut().filter(|snapshot| snapshot.directory == directory);
             for snapshot in snapshots {
                 let Some(names) = snapshot.names.as_mut().map(Arc::make_mut) else { continue };
-                names.nodes.change_with(&keys_of_files, &of_file, &mut changed_files);
-                names.extents.rows.change_with(&keys_of_parts, &of_part, &mut changed_parts);
+                names.nodes.change_with(&keys_of_files, &update_file, &mut changed_files);
+                names.extents.rows.change_with(&keys_of_rows, &update_row, &mut changed_rows);
                 snapshot.next_chunk = snapshot.next_chunk.max(ChunkId(latest.0 + 1));
             }
         }
-        self.chunks.kept.before = self.snapshots.next_chunk();
+        self.chunks.snapshot_only.before = self.snapshots.next_chunk();
         // The old chunks may now be collectable.
-        self.chunks.kept.latest = self.chunks.kept.now;
+        self.chunks.snapshot_only.latest = self.chunks.snapshot_only.now;
     }
 }

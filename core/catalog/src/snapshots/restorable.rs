@@ -8,7 +8,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use super::extent_scan::{LOOKUP_COST, Place, Places, Ranges, Visited};
+use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Ranges, Visited};
 use crate::command::Change;
 use crate::files::file::Extent;
 use crate::{Catalog, as_root};
@@ -43,11 +43,11 @@ pub struct Candidate {
 #[derive(Clone, Debug)]
 pub struct RestorableScan {
     /// `None` once all pages are scanned.
-    places: Option<Places>,
+    scan: Option<ExtentScan>,
     visited: Visited,
     includes_snapshots: bool,
     /// The rest of the current page, each extent with the index of its version.
-    page: Vec<(usize, Place)>,
+    page: Vec<(usize, ExtentLocation)>,
     /// The holders of each deletable extent, keyed by the one that would be deleted last.
     deletable: BTreeMap<(Restorable, Extent), Vec<Restorable>>,
     /// Earlier scans have covered the keys up to this one.
@@ -75,7 +75,7 @@ impl Hash for RestorableScan {
 impl RestorableScan {
     pub fn new(catalog: &Catalog, includes_snapshots: bool) -> RestorableScan {
         RestorableScan {
-            places: Some(Places::of(catalog, &|_, _| 0)),
+            scan: Some(ExtentScan::of(catalog, &|_, _| 0)),
             visited: Visited::default(),
             includes_snapshots,
             page: Vec::new(),
@@ -107,22 +107,24 @@ impl RestorableScan {
         let mut cost = 0;
         while cost < budget {
             cost += LOOKUP_COST / 4;
-            if let Some((version, place)) = self.page.pop() {
-                let holders = self.holders_of(catalog, version, &place, &mut cost);
-                self.record(place.extent, holders);
-                let mut snapshots = self.places.iter().flat_map(|places| &places.all[1..]);
-                if u64::from(place.extent.length) > MAX_BATCH && snapshots.any(|past| past.has(&place)) {
-                    self.unmovable.insert(place.extent.chunk);
+            if let Some((version, location)) = self.page.pop() {
+                let holders = self.holders_of(catalog, version, &location, &mut cost);
+                self.record(location.extent, holders);
+                let mut snapshots = self.scan.iter().flat_map(|scan| &scan.all[1..]);
+                if u64::from(location.extent.length) > MAX_BATCH
+                    && snapshots.any(|snapshot_version| snapshot_version.has(&location))
+                {
+                    self.unmovable.insert(location.extent.chunk);
                 }
-            } else if let Some(places) = &mut self.places {
-                let rows = places.next_page(|version, place| {
-                    if self.visited.is_new(version, place) {
-                        self.page.push((version, place));
+            } else if let Some(scan) = &mut self.scan {
+                let rows = scan.next_page(|version, location| {
+                    if self.visited.is_new(version, location) {
+                        self.page.push((version, location));
                     }
                 });
                 match rows {
                     Some(rows) => cost += rows,
-                    None => self.places = None,
+                    None => self.scan = None,
                 }
             } else if let Some(((_, extent), holders)) = self.deletable.pop_last() {
                 // Shared bytes belong to the candidate that is deleted last, but need the earlier ones deleted too.
@@ -142,30 +144,34 @@ impl RestorableScan {
         &self,
         catalog: &Catalog,
         version: usize,
-        place: &Place,
+        location: &ExtentLocation,
         cost: &mut usize,
     ) -> Option<Vec<Restorable>> {
-        let (live, snapshots) = self.places.as_ref()?.all.split_first()?;
+        let (live, snapshots) = self.scan.as_ref()?.all.split_first()?;
         let mut holders = Vec::new();
         // The leader ends a pack that holds garbage.
-        if (version == 0 || live.has(place)) && !catalog.packs.contains(&place.file) {
-            holders = catalog.trash_entries_with(place.file)?;
+        if (version == 0 || live.has(location)) && !catalog.packs.contains(&location.file) {
+            holders = catalog.trash_entries_with(location.file)?;
         }
         *cost += snapshots.len() * LOOKUP_COST;
         let mut newest: BTreeMap<FileId, Restorable> = BTreeMap::new();
-        for past in snapshots.iter().filter(|past| past.has(place)) {
-            let snapshot = catalog.restorable_snapshot(past.number).filter(|_| self.includes_snapshots)?;
-            newest.entry(past.directory).and_modify(|it| *it = snapshot.max(*it)).or_insert(snapshot);
+        for snapshot_version in snapshots.iter().filter(|snapshot_version| snapshot_version.has(location)) {
+            let snapshot =
+                catalog.restorable_snapshot(snapshot_version.number).filter(|_| self.includes_snapshots)?;
+            newest
+                .entry(snapshot_version.directory)
+                .and_modify(|known| *known = snapshot.max(*known))
+                .or_insert(snapshot);
         }
         holders.extend(newest.into_values());
         Some(holders)
     }
 
     fn record(&mut self, extent: Extent, holders: Option<Vec<Restorable>>) {
-        let Some(holders) = holders else { return self.keep(extent) };
+        let Some(holders) = holders else { return self.mark_permanent(extent) };
         let Some(last) = holders.iter().max().copied() else { return };
         if Some((last, extent)) <= self.after {
-            return self.keep(extent);
+            return self.mark_permanent(extent);
         }
         let known = self.deletable.entry((last, extent)).or_default();
         for holder in holders {
@@ -176,12 +182,12 @@ impl RestorableScan {
         if self.deletable.len() > MAX_CANDIDATES
             && let Some(((_, newest), _)) = self.deletable.pop_last()
         {
-            self.keep(newest);
+            self.mark_permanent(newest);
             self.truncated_at = self.deletable.last_key_value().map(|(key, _)| *key);
         }
     }
 
-    fn keep(&mut self, extent: Extent) {
+    fn mark_permanent(&mut self, extent: Extent) {
         self.permanent.add(extent);
         self.count_as_live(extent);
     }
@@ -216,7 +222,7 @@ impl RestorableScan {
 impl Catalog {
     /// Returns the trash entries that have a file's names, or `None` if purging them would not free the file.
     fn trash_entries_with(&self, file: FileId) -> Option<Vec<Restorable>> {
-        let mut links = self.namespace.names_of(file).peekable();
+        let mut links = self.namespace.links_of(file).peekable();
         let own = links.peek().is_none().then_some(file);
         let entry = |name| {
             let (entry, _) = self.trash.of_node(self.namespace.top_of(name)?)?;
@@ -233,7 +239,7 @@ impl Catalog {
     /// Whether there is anything that could be deleted early.
     pub fn has_restorable(&self, includes_snapshots: bool) -> bool {
         self.trash.has_restorable()
-            || includes_snapshots && self.snapshots.all.values().any(|it| it.by_schedule)
+            || includes_snapshots && self.snapshots.all.values().any(|snapshot| snapshot.by_schedule)
     }
 
     /// Whether it has been neither restored, renamed nor deleted since a scan found it.
@@ -269,7 +275,8 @@ impl Catalog {
         };
         let newest: BTreeMap<FileId, Restorable> = holders.iter().filter_map(with_directory).collect();
         let changes = self.snapshots.all.iter().filter_map(|(number, snapshot)| {
-            self.restorable_snapshot(*number).filter(|it| Some(it) <= newest.get(&snapshot.directory))?;
+            self.restorable_snapshot(*number)
+                .filter(|holder| Some(holder) <= newest.get(&snapshot.directory))?;
             let (path, name) = (self.path_of(snapshot.directory)?, snapshot.name.clone());
             Some(Change::DropSnapshot { identity: as_root(), path, name })
         });

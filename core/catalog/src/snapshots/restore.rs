@@ -10,11 +10,11 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::compare::{Seen, Touched};
+use super::compare::{ChangedNodeScan, ResolvedNode};
 use crate::apply::Plan;
 use crate::changes::{Discard, MAX_PATH_SCAN_NODES};
 use crate::files::file::{Contents, Extent, File};
-use crate::names::namespace::{Attributes, NOWHERE, Namespace, Place};
+use crate::names::namespace::{Attributes, EntrySlot, NOWHERE, Namespace};
 use crate::names::node::{Directory, Kind, Node};
 use crate::names::permission::{self, EXECUTE};
 use crate::quotas::growth::Growth;
@@ -32,17 +32,17 @@ const MAX_RESTORED_NAMES: u64 = 1_200_000;
 
 /// A directory of the snapshot, and the live directory at the same path.
 #[derive(Clone, Copy)]
-struct Pair {
+struct DirectoryPair {
     snapshot: FileId,
     live: FileId,
 }
 
 /// A set of directory entries, as directory and name.
-type Marks = BTreeSet<(FileId, Arc<str>)>;
+type EntrySet = BTreeSet<(FileId, Arc<str>)>;
 
 /// Which entries a restore must visit, and which directories it must not replace.
 struct Scope {
-    differing: Marks,
+    differing: EntrySet,
     pinned: BTreeSet<FileId>,
 }
 
@@ -54,30 +54,30 @@ pub(crate) struct RestoreArgs<'a> {
 }
 
 /// The plan of a restore.
-pub(crate) struct Restoration<'a> {
+pub(crate) struct SnapshotRestore<'a> {
     identity: &'a Identity,
     pub(crate) top: FileId,
     path: &'a str,
-    then: Arc<Namespace>,
+    frozen: Arc<Namespace>,
     keep_as: &'a str,
     undelete_ms: u64,
     discards: Vec<(FileId, String)>,
     /// Entries of the snapshot to recreate, with their subtrees.
-    makes: Vec<(FileId, Place)>,
+    recreations: Vec<(FileId, EntrySlot)>,
     /// Directories whose attributes are restored.
-    resets: Vec<Pair>,
+    resets: Vec<DirectoryPair>,
     /// The number of names that are created or deleted.
     names: u64,
 }
 
-impl Restoration<'_> {
+impl SnapshotRestore<'_> {
     /// Returns what the restore creates and discards.
     pub(crate) fn growth(&self, catalog: &Catalog) -> Growth {
         let mut growth = Growth::default();
         self.discards.iter().for_each(|(entry, _)| growth.remove(catalog, *entry));
-        for (like, place) in &self.makes {
-            let weight = self.then.known(*like).weight();
-            growth.add(place.parent, self.then.total_length(*like), weight.files + weight.directories);
+        for (original, slot) in &self.recreations {
+            let weight = self.frozen.existing_node(*original).weight();
+            growth.add(slot.parent, self.frozen.total_length(*original), weight.files + weight.directories);
         }
         growth
     }
@@ -88,26 +88,26 @@ impl Restoration<'_> {
         if is_own { Ok(()) } else { Err(MasterError::denied(self.path, Denial::RestoreForeignFiles)) }
     }
 
-    /// Plans to recreate the snapshot's entry `like` in the directory whose path is `above`.
-    fn make(&mut self, like: FileId, place: Place, above: &str) -> Result<(), MasterError> {
+    /// Plans to recreate the snapshot's entry `original` in the directory whose path is `above`.
+    fn plan_recreation(&mut self, original: FileId, slot: EntrySlot, above: &str) -> Result<(), MasterError> {
         let limit = MAX_PATH_BYTES.saturating_sub(above.len()) as u32;
-        if self.then.reach(like, limit, MAX_PATH_SCAN_NODES) > limit {
+        if self.frozen.longest_path(original, limit, MAX_PATH_SCAN_NODES) > limit {
             return Err(MasterError::InvalidArgument(format!(
                 "paths below {} would exceed {MAX_PATH_BYTES} bytes; move it to a shorter path first",
                 self.path
             )));
         }
-        let weight = self.then.known(like).weight();
+        let weight = self.frozen.existing_node(original).weight();
         self.names += weight.files + weight.directories;
-        let mut due = Vec::from_iter((!permission::is_root(self.identity)).then_some(like));
-        while let Some(entry) = due.pop() {
-            let seen = Seen::behind(&self.then, entry);
-            self.require(self.then.owns(self.identity, &seen.node))?;
-            if seen.is_directory() {
-                due.extend(self.then.named_entries(entry, "").map(|(_, below)| below));
+        let mut pending = Vec::from_iter((!permission::is_root(self.identity)).then_some(original));
+        while let Some(entry) = pending.pop() {
+            let resolved = ResolvedNode::of_entry(&self.frozen, entry);
+            self.require(self.frozen.owns(self.identity, &resolved.node))?;
+            if resolved.is_directory() {
+                pending.extend(self.frozen.named_entries(entry, "").map(|(_, below)| below));
             }
         }
-        self.makes.push((like, place));
+        self.recreations.push((original, slot));
         Ok(())
     }
 }
@@ -120,27 +120,30 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let RestoreArgs { path, name, keep_as, undelete_ms } = args;
         let number = self.own_snapshot(identity, path, name)?;
-        let top = self.place_of_snapshot(identity, path, keep_as)?;
-        let then =
+        let top = self.check_new_snapshot(identity, path, keep_as)?;
+        let frozen =
             self.snapshots.all[&number].names.clone().ok_or_else(|| MasterError::NotFound(name.into()))?;
-        let scope = Scope { differing: self.marks(&then, top), pinned: self.above_snapshots() };
-        let (discards, makes, resets) = Default::default();
-        let mut plan = Restoration {
+        let scope =
+            Scope { differing: self.differing_entries(&frozen, top), pinned: self.pinned_directories() };
+        let (discards, recreations, resets) = Default::default();
+        let mut plan = SnapshotRestore {
             identity,
             top,
             path,
-            then,
+            frozen,
             keep_as,
             undelete_ms,
             discards,
-            makes,
+            recreations,
             resets,
             names: 0,
         };
-        let mut due =
-            Vec::from([(Pair { snapshot: top, live: top }, String::from(path.trim_end_matches('/')))]);
-        while let Some((pair, path)) = due.pop() {
-            due.extend(self.plan_directory(&mut plan, pair, &path, &scope)?);
+        let mut pending = Vec::from([(
+            DirectoryPair { snapshot: top, live: top },
+            String::from(path.trim_end_matches('/')),
+        )]);
+        while let Some((pair, path)) = pending.pop() {
+            pending.extend(self.plan_directory(&mut plan, pair, &path, &scope)?);
             if plan.names > MAX_RESTORED_NAMES {
                 return Err(MasterError::InvalidArgument(format!(
                     "restoring {} would create or delete more than {MAX_RESTORED_NAMES} entries in one step; \
@@ -154,35 +157,36 @@ impl Catalog {
 
     /// Returns the entries below `top`, in the snapshot or the live state, at or below which anything
     /// differs.
-    fn marks(&self, then: &Namespace, top: FileId) -> Marks {
-        let (both, mut marks) = ([then, &self.namespace], Marks::new());
+    fn differing_entries(&self, frozen: &Namespace, top: FileId) -> EntrySet {
+        let (both, mut differing_entries) = ([frozen, &self.namespace], EntrySet::new());
         let mut inside = [BTreeMap::new(), BTreeMap::new()];
         let mut mark = |file: FileId| {
             for (names, inside) in both.into_iter().zip(&mut inside) {
-                for name in names.names_of(file).chain([file]) {
+                for name in names.links_of(file).chain([file]) {
                     let is_inside = |node: &Node| {
                         node.parent != NOWHERE
                             && *inside.entry(node.parent).or_insert_with(|| names.is_below(node.parent, top))
                     };
                     let mut next = names.node(name).filter(is_inside);
                     while let Some(Node { parent, name, .. }) = next {
-                        next = (marks.insert((parent, name)) && parent != top).then(|| names.known(parent));
+                        next = (differing_entries.insert((parent, name)) && parent != top)
+                            .then(|| names.existing_node(parent));
                     }
                 }
             }
         };
         self.tails_after(FileId(0)).for_each(|(file, _)| mark(file));
-        Touched::default().step(both, usize::MAX, mark);
-        marks
+        ChangedNodeScan::default().step(both, usize::MAX, mark);
+        differing_entries
     }
 
     /// Returns the directories that have snapshots or a quota, and all their ancestors. They must keep their ids.
-    fn above_snapshots(&self) -> BTreeSet<FileId> {
+    fn pinned_directories(&self) -> BTreeSet<FileId> {
         let mut all = BTreeSet::new();
         for mut at in self.snapshots.directories().chain(self.quota_limits().map(|(directory, _)| directory))
         {
             while at != NOWHERE && all.insert(at) {
-                at = self.namespace.known(at).parent;
+                at = self.namespace.existing_node(at).parent;
             }
         }
         all
@@ -191,64 +195,67 @@ impl Catalog {
     /// Plans the changes in one directory. Returns the subdirectories that stay but may contain differences.
     fn plan_directory(
         &self,
-        plan: &mut Restoration<'_>,
-        pair: Pair,
+        plan: &mut SnapshotRestore<'_>,
+        pair: DirectoryPair,
         path: &str,
         scope: &Scope,
-    ) -> Result<Vec<(Pair, String)>, MasterError> {
-        let Pair { snapshot: was, live: is } = pair;
-        let (then, now, identity) = (plan.then.clone(), &self.namespace, plan.identity);
-        let (old, new) = (Seen::behind(&then, was), Seen::behind(now, is));
-        let is_own = now.owns(identity, &new.node) && then.owns(identity, &old.node);
-        plan.require(is_own || now.require(identity, &new.node, EXECUTE, "").is_ok())?;
-        let names: BTreeSet<Arc<str>> = match was == is {
+    ) -> Result<Vec<(DirectoryPair, String)>, MasterError> {
+        let DirectoryPair { snapshot: old_directory, live: live_directory } = pair;
+        let (frozen, current, identity) = (plan.frozen.clone(), &self.namespace, plan.identity);
+        let (old, new) =
+            (ResolvedNode::of_entry(&frozen, old_directory), ResolvedNode::of_entry(current, live_directory));
+        let is_own = current.owns(identity, &new.node) && frozen.owns(identity, &old.node);
+        plan.require(is_own || current.require(identity, &new.node, EXECUTE, "").is_ok())?;
+        let names: BTreeSet<Arc<str>> = match old_directory == live_directory {
             true => scope
                 .differing
-                .range((is, "".into())..(FileId(is.0 + 1), "".into()))
+                .range((live_directory, "".into())..(FileId(live_directory.0 + 1), "".into()))
                 .map(|(_, name)| name.clone())
                 .collect(),
-            false => then
-                .named_entries(was, "")
-                .chain(now.named_entries(is, ""))
+            false => frozen
+                .named_entries(old_directory, "")
+                .chain(current.named_entries(live_directory, ""))
                 .map(|(name, _)| name.into())
                 .collect(),
         };
         let (mut below, before) = (Vec::new(), plan.names);
         for name in names {
-            let (like, existing) = (then.entry(was, &name), now.entry(is, &name));
+            let (original, existing) =
+                (frozen.entry(old_directory, &name), current.entry(live_directory, &name));
             let path_below = || format!("{path}/{name}");
-            if let (Some(snapshot), Some(live)) = (like, existing) {
-                let (old, new) = (Seen::behind(&then, snapshot), Seen::behind(now, live));
+            if let (Some(snapshot), Some(live)) = (original, existing) {
+                let (old, new) =
+                    (ResolvedNode::of_entry(&frozen, snapshot), ResolvedNode::of_entry(current, live));
                 // A node that was elsewhere in the snapshot cannot stay, or a diff would report it as moved.
-                let is_moved = old.id != new.id && then.is_below(new.id, plan.top);
+                let is_moved = old.id != new.id && frozen.is_below(new.id, plan.top);
                 if old.is_directory() && new.is_directory() && (!is_moved || scope.pinned.contains(&new.id)) {
-                    below.push((Pair { snapshot, live }, path_below()));
+                    below.push((DirectoryPair { snapshot, live }, path_below()));
                     continue;
                 }
                 // Hard links must also be grouped as they were.
                 let may_stay = old.id == new.id || !is_moved && !old.is_linked() && !new.is_linked();
                 // A diff would also report another hard link of the same file as moved.
-                let may_stay = may_stay && (snapshot == live || !then.is_below(live, plan.top));
+                let may_stay = may_stay && (snapshot == live || !frozen.is_below(live, plan.top));
                 if may_stay && self.tails.chunk(new.id).is_none() && old.is_same(&new) {
                     continue;
                 }
             }
-            if let Some(gone) = existing {
-                plan.require(is_own && now.require_emptiable(identity, gone, "").is_ok())?;
-                if scope.pinned.contains(&gone) {
+            if let Some(obsolete) = existing {
+                plan.require(is_own && current.require_emptiable(identity, obsolete, "").is_ok())?;
+                if scope.pinned.contains(&obsolete) {
                     let has_snapshot =
-                        self.snapshots.directories().any(|directory| self.is_below(directory, gone));
-                    let what = if has_snapshot { "snapshot" } else { "quota" };
+                        self.snapshots.directories().any(|directory| self.is_below(directory, obsolete));
+                    let obstacle = if has_snapshot { "snapshot" } else { "quota" };
                     return Err(MasterError::InvalidArgument(format!(
-                        "{} would be deleted, but it or a directory below it has a {what}; move it away first",
-                        self.name_for(identity, gone)
+                        "{} would be deleted, but it or a directory below it has a {obstacle}; move it away first",
+                        self.name_for(identity, obsolete)
                     )));
                 }
-                plan.discards.push((gone, path_below()));
-                plan.names += u64::from(like.is_none());
+                plan.discards.push((obsolete, path_below()));
+                plan.names += u64::from(original.is_none());
             }
-            if let Some(like) = like {
-                plan.make(like, Place { parent: is, name, existing }, path)?;
+            if let Some(original) = original {
+                plan.plan_recreation(original, EntrySlot { parent: live_directory, name, existing }, path)?;
             }
         }
         plan.require(is_own || plan.names == before && old.is_same(&new))?;
@@ -260,11 +267,12 @@ impl Catalog {
 
     pub(crate) fn commit_restore_snapshot(
         &mut self,
-        plan: Restoration<'_>,
+        plan: SnapshotRestore<'_>,
         at: UnixMs,
         events: &mut Vec<Event>,
     ) {
-        let Restoration { identity: by, top, then, undelete_ms, mut makes, mut resets, .. } = plan;
+        let SnapshotRestore { identity: by, top, frozen, undelete_ms, mut recreations, mut resets, .. } =
+            plan;
         self.commit_snapshot(top, plan.keep_as, false, at);
         for (node, path) in plan.discards {
             self.commit_discard(&Discard::new(node, &path, by, undelete_ms), at);
@@ -272,33 +280,34 @@ impl Catalog {
         // Maps each hard-linked file of the snapshot to its recreation.
         let mut linked = BTreeMap::new();
         // Create entries in name order, because a listing is fastest if the ids are in that order.
-        makes.reverse();
-        while let Some((like, place)) = makes.pop() {
-            let old = Seen::behind(&then, like);
-            if old.id != like {
+        recreations.reverse();
+        while let Some((original, slot)) = recreations.pop() {
+            let old = ResolvedNode::of_entry(&frozen, original);
+            if old.id != original {
                 // A file that is still in the tree was kept because it is unchanged.
-                let stayed = || self.namespace.is_below(old.id, top).then_some(old.id);
-                if let Some(file) = linked.get(&old.id).copied().or_else(stayed) {
-                    self.namespace.add_name(file, place, at);
-                    self.inherit_floor(like, file);
+                let unchanged = || self.namespace.is_below(old.id, top).then_some(old.id);
+                if let Some(file) = linked.get(&old.id).copied().or_else(unchanged) {
+                    self.namespace.add_link(file, slot, at);
+                    self.inherit_floor(original, file);
                     continue;
                 }
             }
-            let id = self.recreate_node(&then, &old, &place, events);
+            let id = self.recreate_node(&frozen, &old, &slot, events);
             self.touch_restored(id, at);
             if old.is_directory() {
-                resets.push(Pair { snapshot: like, live: id });
-                let first = makes.len();
-                let entries = then.named_entries(like, "");
-                makes.extend(entries.map(|(name, like)| (like, Place::vacant(id, name.into()))));
-                makes[first..].reverse();
-            } else if old.id != like {
+                resets.push(DirectoryPair { snapshot: original, live: id });
+                let first = recreations.len();
+                let entries = frozen.named_entries(original, "");
+                recreations
+                    .extend(entries.map(|(name, original)| (original, EntrySlot::vacant(id, name.into()))));
+                recreations[first..].reverse();
+            } else if old.id != original {
                 linked.insert(old.id, id);
-                self.inherit_floor(like, id);
+                self.inherit_floor(original, id);
             }
         }
-        for Pair { snapshot: was, live: is } in resets {
-            let old = Seen::behind(&then, was);
+        for DirectoryPair { snapshot: old_directory, live: live_directory } in resets {
+            let old = ResolvedNode::of_entry(&frozen, old_directory);
             let Node { modified, owner, group, mode, acls, .. } = old.node;
             let node = Node {
                 modified,
@@ -307,12 +316,12 @@ impl Catalog {
                 mode,
                 acls,
                 changed: Some(self.namespace.clock.time(at)),
-                ..self.namespace.known(is)
+                ..self.namespace.existing_node(live_directory)
             };
-            self.namespace.put(is, &node);
-            self.erase_xattrs(is);
-            self.namespace.notes.remove(&key(is.0));
-            self.note_like(&old, is);
+            self.namespace.put(live_directory, &node);
+            self.erase_xattrs(live_directory);
+            self.namespace.metadata.remove(&key(live_directory.0));
+            self.copy_metadata(&old, live_directory);
         }
         if self.has_classes() {
             events.push(Event::ClassSet(top));
@@ -323,49 +332,49 @@ impl Catalog {
     /// caller must restore.
     fn recreate_node(
         &mut self,
-        then: &Namespace,
-        old: &Seen<'_>,
-        place: &Place,
+        frozen: &Namespace,
+        old: &ResolvedNode<'_>,
+        slot: &EntrySlot,
         events: &mut Vec<Event>,
     ) -> FileId {
         let Node { modified, owner, group, mode, acls, ref kind, .. } = old.node;
         let (attributes, mut extents) = (Attributes { owner, group, mode, acls }, Vec::<Extent>::new());
         let id = match kind {
             Kind::File(file) => {
-                extents.extend(then.extents.from(old.id, file, 0).map(|(.., extent)| extent));
+                extents.extend(frozen.extents.from(old.id, file, 0).map(|(.., extent)| extent));
                 let File { crc, is_crc_unknown, original, options, .. } = *file;
                 let empty = File { crc, is_crc_unknown, original, ..File::new(options) };
                 let contents = Contents { file: empty, extents: extents.clone() };
-                self.namespace.create_file(place, attributes, contents, modified.to_ms())
+                self.namespace.create_file(slot, attributes, contents, modified.to_ms())
             }
             kind => {
                 let kind =
                     if old.is_directory() { Kind::Directory(Directory::default()) } else { kind.clone() };
-                self.namespace.create(place.clone(), attributes, kind, modified.to_ms())
+                self.namespace.create(slot.clone(), attributes, kind, modified.to_ms())
             }
         };
-        self.namespace.put(id, &Node { modified, ..self.namespace.known(id) });
+        self.namespace.put(id, &Node { modified, ..self.namespace.existing_node(id) });
         for extent in &extents {
             self.chunks.share(extent.chunk, id, extent.length);
         }
-        self.note_like(old, id);
+        self.copy_metadata(old, id);
         // A class belongs to the location, not to the snapshot.
-        if let Some(entry) = place.existing {
+        if let Some(entry) = slot.existing {
             self.inherit_class(self.namespace.file_at(entry), id);
         }
         // A file that was moved elsewhere may have been given a class for its new location.
         if self.is_discarded(old.id) {
             self.copy_class(old.id, id);
         }
-        self.inherit_stored(old.id, id);
+        self.inherit_original_options(old.id, id);
         self.inherit_floor(old.id, id);
         self.raise_targets(id, &extents, events);
         id
     }
 
-    fn note_like(&mut self, old: &Seen<'_>, id: FileId) {
-        for (name, value) in old.notes() {
-            self.namespace.notes.insert(&[key(id.0), name].concat(), value);
+    fn copy_metadata(&mut self, old: &ResolvedNode<'_>, id: FileId) {
+        for (name, value) in old.metadata() {
+            self.namespace.metadata.insert(&[key(id.0), name].concat(), value);
         }
     }
 }

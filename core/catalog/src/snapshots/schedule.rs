@@ -39,7 +39,7 @@ fn retained_count(schedule: Schedule, kind: PeriodKind) -> u8 {
 
 /// Returns the forward adjustment above which the clock counts as having jumped: two days, or two weeks if
 /// weekly snapshots are retained.
-fn leap_ms(schedule: Schedule) -> u64 {
+fn jump_threshold_ms(schedule: Schedule) -> u64 {
     2 * if schedule.weekly > 0 { PeriodKind::Weekly } else { PeriodKind::Daily }.ms()
 }
 
@@ -86,16 +86,16 @@ impl Catalog {
         directory: FileId,
         period: Period,
     ) -> Result<Plan<'a>, MasterError> {
-        let path = self.scheduled_path(directory).filter(|_| !self.has_had(directory, period));
-        let Some(path) = path else { return Ok(Plan::Answered(MasterReply::Done)) };
+        let path = self.scheduled_path(directory).filter(|_| !self.was_scheduled(directory, period));
+        let Some(path) = path else { return Ok(Plan::Reply(MasterReply::Done)) };
         let mut name = name_of(period);
         // The name may be taken by a user's snapshot, or by one from a clock that was ahead.
         for number in 2..=MAX_PER_DIRECTORY {
-            if self.snapshots.named(directory, &name).is_some() {
+            if self.snapshots.number_of(directory, &name).is_some() {
                 name = format!("{}-{number}", name_of(period));
             }
         }
-        self.place_of_snapshot(&permission::as_root(), &path, &name)?;
+        self.check_new_snapshot(&permission::as_root(), &path, &name)?;
         Ok(Plan::ScheduledSnapshot(directory, name, period))
     }
 
@@ -103,7 +103,7 @@ impl Catalog {
         let number = self.commit_snapshot(directory, name, true, at);
         let stamp = Stamp { record: self.applied, steady: self.trash.time(at), period: Some(period) };
         self.snapshots.ledger.stamps.insert(number, stamp);
-        self.snapshots.ledger.made.insert((directory, period.kind), stamp);
+        self.snapshots.ledger.last_scheduled.insert((directory, period.kind), stamp);
     }
 
     /// Returns the path of a directory that has a schedule and is not in the trash.
@@ -132,13 +132,13 @@ impl Catalog {
     /// Whether a snapshot was taken by a clock that was ahead: its period has not begun, or had not begun at
     /// the time according to the current clock.
     fn is_from_future(&self, stamp: &Stamp, present: Period) -> bool {
-        let made = self.trash.wall(stamp.steady).0.saturating_add(SLACK_MS);
-        stamp.period.is_some_and(|period| period.number > present.number || made < period.begins().0)
+        let taken_at = self.trash.to_wall_time(stamp.steady).0.saturating_add(SLACK_MS);
+        stamp.period.is_some_and(|period| period.number > present.number || taken_at < period.begins().0)
     }
 
     /// Whether a snapshot was already taken for `period`, even if a user has since deleted it.
-    fn has_had(&self, directory: FileId, period: Period) -> bool {
-        let last = self.snapshots.ledger.made.get(&(directory, period.kind)).copied();
+    fn was_scheduled(&self, directory: FileId, period: Period) -> bool {
+        let last = self.snapshots.ledger.last_scheduled.get(&(directory, period.kind)).copied();
         let mut stamps = self.scheduled(directory, period.kind).map(|(_, stamp, _)| stamp).chain(last);
         stamps.any(|stamp| stamp.period == Some(period) && !self.is_from_future(&stamp, period))
     }
@@ -152,18 +152,18 @@ impl Catalog {
         now: UnixMs,
     ) -> Vec<&Snapshot> {
         let keep = retained_count(schedule, kind);
-        let leap_ms = leap_ms(schedule);
+        let jump_threshold_ms = jump_threshold_ms(schedule);
         let present = Period::of(kind, now);
-        let has_room = self.snapshots.all.values().filter(|one| one.directory == directory).count()
+        let has_room = self.snapshots.all.values().filter(|snapshot| snapshot.directory == directory).count()
             + HEADROOM
             <= MAX_PER_DIRECTORY;
-        let lasts = u64::from(keep) * kind.ms();
+        let retention_ms = u64::from(keep) * kind.ms();
         let is_young = |stamp: &Stamp| {
-            keep > 0 && has_room && self.trash.time(now).0 < stamp.steady.0.saturating_add(lasts)
+            keep > 0 && has_room && self.trash.time(now).0 < stamp.steady.0.saturating_add(retention_ms)
         };
         let mut own: Vec<_> = self.scheduled(directory, kind).collect();
         own.sort_by_key(|(period, stamp, _)| (*period, stamp.record));
-        let (mut surplus, mut later, mut has_leapt) = (Vec::new(), 0, false);
+        let (mut surplus, mut later, mut has_jumped) = (Vec::new(), 0, false);
         // The period of the next newer snapshot, and the offset of the wall clock from the trash clock when
         // it was taken.
         let mut next: Option<(u64, i128)> = None;
@@ -174,16 +174,17 @@ impl Catalog {
                 }
                 continue;
             }
-            let set = i128::from(snapshot.at.0) - i128::from(stamp.steady.0);
+            let clock_offset = i128::from(snapshot.at.0) - i128::from(stamp.steady.0);
             if next.is_none() {
                 // The first snapshot after a jump may not have been taken yet.
-                has_leapt = i128::from(now.0) - i128::from(self.trash.time(now).0) - set > leap_ms.into();
+                has_jumped = i128::from(now.0) - i128::from(self.trash.time(now).0) - clock_offset
+                    > jump_threshold_ms.into();
             }
-            if let Some((next_period, next_set)) = next.replace((period, set)) {
+            if let Some((next_period, next_clock_offset)) = next.replace((period, clock_offset)) {
                 later += usize::from(next_period != period);
-                has_leapt |= next_set - set > leap_ms.into();
+                has_jumped |= next_clock_offset - clock_offset > jump_threshold_ms.into();
             }
-            if later >= keep.into() && !(has_leapt && is_young(&stamp)) {
+            if later >= keep.into() && !(has_jumped && is_young(&stamp)) {
                 surplus.push(snapshot);
             }
         }
@@ -198,11 +199,11 @@ impl Catalog {
             let Some(path) = self.scheduled_path(directory) else { continue };
             for kind in KINDS {
                 let period = Period::of(kind, now);
-                if retained_count(schedule, kind) > 0 && !self.has_had(directory, period) {
+                if retained_count(schedule, kind) > 0 && !self.was_scheduled(directory, period) {
                     let (path, name) = (path.clone(), name_of(period));
                     if self.has_joined_level() {
                         due.push(Change::ScheduledSnapshot { directory, period });
-                    } else if self.snapshots.named(directory, &name).is_none() {
+                    } else if self.snapshots.number_of(directory, &name).is_none() {
                         due.push(Change::Snapshot { identity: identity(), path, name, by_schedule: true });
                     }
                 }

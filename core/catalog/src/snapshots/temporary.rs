@@ -35,8 +35,8 @@ pub(crate) struct TemporarySnapshotArgs<'a> {
 impl Ledger {
     /// Detaches a snapshot from its pack.
     pub(super) fn detach_from_pack(&mut self, number: u16) {
-        for loan in self.delegations.values_mut() {
-            loan.snapshot.take_if(|delegated| *delegated == number);
+        for temporary in self.temporary.values_mut() {
+            temporary.snapshot.take_if(|own| *own == number);
         }
     }
 }
@@ -48,14 +48,14 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let TemporarySnapshotArgs { identity, path, name, pack, copy } = args;
         Path::parse(copy)?;
-        let directory = self.place_of_snapshot(identity, path, name)?;
+        let directory = self.check_new_snapshot(identity, path, name)?;
         self.pack_of(identity, pack)?;
-        if self.snapshots.ledger.delegations.contains_key(&pack) {
+        if self.snapshots.ledger.temporary.contains_key(&pack) {
             return Err(MasterError::InvalidArgument(format!(
                 "{pack} has already had a temporary snapshot; begin another pack"
             )));
         }
-        Ok(Plan::BorrowSnapshot(directory, args))
+        Ok(Plan::TemporarySnapshot(directory, args))
     }
 
     pub(crate) fn commit_temporary_snapshot(
@@ -66,12 +66,12 @@ impl Catalog {
     ) {
         let snapshot = Some(self.commit_snapshot(directory, args.name, false, at));
         let temporary = TemporarySnapshot { snapshot, by: args.identity.clone(), copy: args.copy.into() };
-        self.snapshots.ledger.delegations.insert(args.pack, temporary);
+        self.snapshots.ledger.temporary.insert(args.pack, temporary);
     }
 
     /// Deletes the temporary snapshot and unfinished copy of a pack that ends.
     pub(crate) fn end_temporary_snapshot(&mut self, pack: FileId, at: UnixMs) {
-        let Some(TemporarySnapshot { snapshot, by, copy }) = self.snapshots.ledger.delegations.remove(&pack)
+        let Some(TemporarySnapshot { snapshot, by, copy }) = self.snapshots.ledger.temporary.remove(&pack)
         else {
             return;
         };

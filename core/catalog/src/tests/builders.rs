@@ -164,7 +164,7 @@ pub(super) fn publish(user: &str, from: &str, to: &str, replaces: Replaces, note
     Change::Publish { identity: caller(user), from, to, replaces, notes, undelete_ms: DAY }
 }
 
-pub(super) fn back(user: &str, path: &str, name: &str, keep_as: &str) -> Change {
+pub(super) fn restore_snapshot(user: &str, path: &str, name: &str, keep_as: &str) -> Change {
     let (path, name, keep_as) = (path.into(), name.into(), keep_as.into());
     Change::RestoreSnapshot { identity: caller(user), path, name, keep_as, undelete_ms: DAY }
 }

@@ -65,9 +65,9 @@ impl Fixture {
 
     /// Returns the catalog restored from a checkpoint, and asserts that it is identical.
     pub(super) fn checkpointed(&self) -> Catalog {
-        let again = Catalog::from_image(self.catalog.image(), self.catalog.image_version()).unwrap();
-        assert_eq!(again.digest(), self.catalog.digest());
-        again
+        let restored = Catalog::from_image(self.catalog.image(), self.catalog.image_version()).unwrap();
+        assert_eq!(restored.digest(), self.catalog.digest());
+        restored
     }
 
     /// Asserts that the invariants hold, and that the catalog survives a checkpoint.
@@ -175,24 +175,24 @@ impl Fixture {
         self.catalog.stat(&caller("root"), path).unwrap()
     }
 
-    pub(super) fn made(&self) -> Vec<(String, UnixMs)> {
+    pub(super) fn snapshot_times(&self) -> Vec<(String, UnixMs)> {
         let (all, _) = self.catalog.list_snapshots(&caller("ann"), None, &BTreeMap::new()).unwrap();
         all.into_iter().map(|snapshot| (snapshot.name, snapshot.at)).collect()
     }
 
     /// Reclaims all trash entries, and returns the chunks that were removed.
     pub(super) fn empty_trash(&mut self) -> Vec<ChunkId> {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         while let Some(entry) = self.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
             let applied = self.apply(Change::ReclaimTrash { entry, budget: 3 });
             applied.reply.unwrap();
             for event in applied.events {
                 if let Event::ChunksRemoved { chunks, .. } = event {
-                    gone.extend(chunks);
+                    removed.extend(chunks);
                 }
             }
         }
-        gone
+        removed
     }
 
     /// Returns a fixture at the latest feature level.
@@ -249,20 +249,25 @@ impl Fixture {
     }
 
     /// Returns the changes to `/d` since a snapshot, as readable lines.
-    pub(super) fn told(&self, user: &str, from: &str, to: Option<&str>) -> Result<Vec<String>, MasterError> {
+    pub(super) fn diff_lines(
+        &self,
+        user: &str,
+        from: &str,
+        to: Option<&str>,
+    ) -> Result<Vec<String>, MasterError> {
         let mut diff = self.catalog.diff(&caller(user), "/d", from, to)?;
         while !diff.step(1)? {}
-        let line = |told: Difference| match told.kind {
-            DifferenceKind::Made => format!("+ {}", told.path),
-            DifferenceKind::Changed => format!("M {}", told.path),
-            DifferenceKind::Deleted => format!("- {}", told.path),
-            DifferenceKind::Moved => format!("R {} -> {}", told.from.unwrap(), told.path),
+        let line = |difference: Difference| match difference.kind {
+            DifferenceKind::Made => format!("+ {}", difference.path),
+            DifferenceKind::Changed => format!("M {}", difference.path),
+            DifferenceKind::Deleted => format!("- {}", difference.path),
+            DifferenceKind::Moved => format!("R {} -> {}", difference.from.unwrap(), difference.path),
         };
         Ok(diff.finish().into_iter().map(line).collect())
     }
 
-    pub(super) fn made_names(&self) -> Vec<String> {
-        self.made().into_iter().map(|(name, _)| name).collect()
+    pub(super) fn snapshot_names(&self) -> Vec<String> {
+        self.snapshot_times().into_iter().map(|(name, _)| name).collect()
     }
 
     pub(super) fn id_of(&self, path: &str) -> FileId {

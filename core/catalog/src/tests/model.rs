@@ -97,7 +97,7 @@ impl Model {
     }
 
     fn paste(&mut self, path: &str, tree: Tree) {
-        self.tree.extend(tree.into_iter().map(|(p, thing)| (format!("{path}{p}"), thing)));
+        self.tree.extend(tree.into_iter().map(|(p, entry)| (format!("{path}{p}"), entry)));
     }
 
     fn mkdir(&mut self, path: &str, parents: bool) -> bool {
@@ -207,27 +207,30 @@ impl Run {
     }
 
     fn delete_files(&mut self, files: &[(String, Option<bool>)]) {
-        let there = |path: &str| self.catalog.file_at(path).unwrap_or(FileId(0));
-        let only = |path: &str, is_meant| if is_meant { there(path) } else { FileId(u64::MAX) };
-        let asked = files.iter().map(|(path, meant)| FileToDelete {
+        let id_at = |path: &str| self.catalog.file_at(path).unwrap_or(FileId(0));
+        let only = |path: &str, matches| if matches { id_at(path) } else { FileId(u64::MAX) };
+        let requested = files.iter().map(|(path, condition)| FileToDelete {
             path: path.clone(),
-            only: meant.map(|is_meant| only(path, is_meant)),
+            only: condition.map(|matches| only(path, matches)),
         });
-        let asked = asked.collect();
-        let reply = self.apply(Change::DeleteFiles { identity: caller("u"), files: asked, undelete_ms: DAY });
-        let Ok(MasterReply::Deleted { files: answers }) = reply else { panic!("{reply:?}") };
-        assert_eq!(answers.len(), files.len());
-        for ((path, meant), answer) in files.iter().zip(answers) {
-            match (self.model.tree.get(path), answer) {
+        let requested = requested.collect();
+        let reply =
+            self.apply(Change::DeleteFiles { identity: caller("u"), files: requested, undelete_ms: DAY });
+        let Ok(MasterReply::Deleted { files: deletions }) = reply else { panic!("{reply:?}") };
+        assert_eq!(deletions.len(), files.len());
+        for ((path, condition), deletion) in files.iter().zip(deletions) {
+            match (self.model.tree.get(path), deletion) {
                 (None, Deletion::NotThere) => {}
                 (Some(ModelEntry::Directory), Deletion::Refused(MasterError::IsADirectory(_))) => {}
-                (Some(ModelEntry::File(_)), Deletion::Changed) => assert_eq!(*meant, Some(false)),
+                (Some(ModelEntry::File(_)), Deletion::Changed) => assert_eq!(*condition, Some(false)),
                 (Some(ModelEntry::File(_)), Deletion::Trashed(entry)) => {
-                    assert_ne!(*meant, Some(false));
+                    assert_ne!(*condition, Some(false));
                     let tree = self.model.cut(path);
                     assert!(self.model.trash.insert(entry, (path.clone(), tree)).is_none());
                 }
-                (there, answer) => panic!("{path}: the model has {there:?}, but the response is {answer:?}"),
+                (entry, deletion) => {
+                    panic!("{path}: the model has {entry:?}, but the response is {deletion:?}")
+                }
             }
         }
     }
@@ -279,7 +282,7 @@ impl Run {
         self.walk("", &mut found);
         let tree = self.model.tree.iter();
         let expected: BTreeMap<String, bool> =
-            tree.map(|(path, thing)| (path.clone(), *thing == ModelEntry::Directory)).collect();
+            tree.map(|(path, entry)| (path.clone(), *entry == ModelEntry::Directory)).collect();
         assert_eq!(found, expected);
         let directories = found.values().filter(|directory| **directory).count() as u64;
         let counts = self.catalog.counts();

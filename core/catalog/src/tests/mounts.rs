@@ -13,7 +13,7 @@ fn set_attributes(user: &str, file: FileId, mode: Option<u16>, modified: Option<
     Change::SetAttributes { identity: caller(user), file, mode, owner: None, group: None, modified }
 }
 
-fn renamed(user: &str, from: &str, to: &str, replace: bool) -> Change {
+fn posix_rename(user: &str, from: &str, to: &str, replace: bool) -> Change {
     let (identity, keep_ms) = (caller(user), Some(MINUTE));
     Change::Move { identity, from: from.into(), to: to.into(), replace, keep_ms, undelete_ms: DAY }
 }
@@ -27,8 +27,8 @@ fn link_response_flags_a_file_with_an_open_tail_as_growing() {
     let mut fixture = Fixture::raised();
     let file = fixture.status_of(make_node("ann", "/f", 0o644, FileKind::Regular, "")).node;
     let link = |to: &str| Change::Link { identity: caller("ann"), file, to: to.into() };
-    let still = fixture.status_of(link("/g"));
-    assert!(!still.growing);
+    let without_tail = fixture.status_of(link("/g"));
+    assert!(!without_tail.growing);
     fixture.open_tail("ann", file);
     let growing = fixture.status_of(link("/h"));
     assert!(growing.growing && growing.names == 3, "{growing:?}");
@@ -76,16 +76,16 @@ fn unlink_and_rename_follow_posix() {
         (unlink("ann", "/f", true), "not a directory"),
         (unlink("ann", "/full", true), "not empty"),
         (unlink("bob", "/f", false), "denied"),
-        (renamed("ann", "/d", "/full", true), "not empty"),
-        (renamed("ann", "/d", "/f", true), "not a directory"),
-        (renamed("ann", "/f", "/d", true), "directory"),
-        (renamed("ann", "/f", "/g", false), "exists"),
-        (renamed("ann", "/full", "/full/x/y", true), "into itself"),
+        (posix_rename("ann", "/d", "/full", true), "not empty"),
+        (posix_rename("ann", "/d", "/f", true), "not a directory"),
+        (posix_rename("ann", "/f", "/d", true), "directory"),
+        (posix_rename("ann", "/f", "/g", false), "exists"),
+        (posix_rename("ann", "/full", "/full/x/y", true), "into itself"),
     ] {
         fixture.refused_for(reason, change);
     }
-    assert_eq!(fixture.ok(renamed("ann", "/f", "/h", true)), MasterReply::Trashed(TrashId(0)));
-    assert!(matches!(fixture.ok(renamed("ann", "/h", "/g", true)), MasterReply::Trashed(TrashId(1..))));
+    assert_eq!(fixture.ok(posix_rename("ann", "/f", "/h", true)), MasterReply::Trashed(TrashId(0)));
+    assert!(matches!(fixture.ok(posix_rename("ann", "/h", "/g", true)), MasterReply::Trashed(TrashId(1..))));
     assert!(fixture.catalog.stat_file(&caller("ann"), file).is_ok(), "the replaced file stays usable by id");
     // Nodes created in a set-group-ID directory inherit its group.
     fixture.ok(chown("root", "/e", None, Some("team")));
@@ -95,7 +95,7 @@ fn unlink_and_rename_follow_posix() {
     let [sub, file] =
         ["/e/sub", "/e/sub/file"].map(|path| fixture.catalog.stat(&caller("ann"), path).unwrap());
     assert_eq!((&*sub.group, sub.mode, &*file.group, file.mode), ("team", 0o2755, "team", 0o644));
-    fixture.ok(renamed("ann", "/full", "/d", true));
+    fixture.ok(posix_rename("ann", "/full", "/d", true));
     assert!(fixture.catalog.stat(&caller("ann"), "/d/x").is_ok());
     fixture.ok(unlink("ann", "/d/x", true));
     fixture.empty_trash();
@@ -129,39 +129,42 @@ fn symbolic_links_report_their_target_and_have_no_data() {
 fn a_lock_has_one_holder_and_ends_with_its_pack() {
     let mut fixture = Fixture::raised();
     let file = fixture.status_of(make_node("ann", "/db", 0o644, FileKind::Regular, "")).node;
-    let (here, there) = (fixture.pack("ann"), fixture.pack("ann"));
+    let (first_pack, second_pack) = (fixture.pack("ann"), fixture.pack("ann"));
     let lock = |holder, owner, kind, from, to| Change::SetLock {
         identity: caller("ann"),
         holder,
         file,
         lock: Lock { owner, process: 1, kind, place: LockPlace { whole: false, from, to } },
     };
-    fixture.ok(lock(here, 1, LockKind::Exclusive, 0, u64::MAX));
+    fixture.ok(lock(first_pack, 1, LockKind::Exclusive, 0, u64::MAX));
     let whole = LockPlace { whole: true, from: 0, to: u64::MAX };
     let flock = Lock { owner: 2, process: 1, kind: LockKind::Exclusive, place: whole };
-    fixture.ok(Change::SetLock { identity: caller("ann"), holder: there, file, lock: flock });
+    fixture.ok(Change::SetLock { identity: caller("ann"), holder: second_pack, file, lock: flock });
     // An unlocked range in the middle is free for others, including another process on the same host.
-    fixture.ok(lock(here, 1, LockKind::Free, 10, 19));
-    fixture.ok(lock(here, 2, LockKind::Shared, 10, 14));
-    fixture.ok(lock(there, 1, LockKind::Shared, 10, 19));
+    fixture.ok(lock(first_pack, 1, LockKind::Free, 10, 19));
+    fixture.ok(lock(first_pack, 2, LockKind::Shared, 10, 14));
+    fixture.ok(lock(second_pack, 1, LockKind::Shared, 10, 19));
     for (holder, owner, kind, from, to) in [
-        (there, 1, LockKind::Shared, 9, 9),
-        (there, 1, LockKind::Shared, 15, 20),
-        (there, 1, LockKind::Exclusive, 12, 12),
-        (here, 1, LockKind::Exclusive, 19, 19),
+        (second_pack, 1, LockKind::Shared, 9, 9),
+        (second_pack, 1, LockKind::Shared, 15, 20),
+        (second_pack, 1, LockKind::Exclusive, 12, 12),
+        (first_pack, 1, LockKind::Exclusive, 19, 19),
     ] {
         fixture.refused_for("lock", lock(holder, owner, kind, from, to));
     }
     fixture.checkpointed();
-    fixture.ok(Change::EndPack { identity: caller("ann"), pack: here });
-    fixture.refused(lock(here, 1, LockKind::Exclusive, 30, 40));
-    fixture.ok(lock(there, 1, LockKind::Exclusive, 0, u64::MAX));
-    fixture.ok(Change::EndPack { identity: caller("ann"), pack: there });
+    fixture.ok(Change::EndPack { identity: caller("ann"), pack: first_pack });
+    fixture.refused(lock(first_pack, 1, LockKind::Exclusive, 30, 40));
+    fixture.ok(lock(second_pack, 1, LockKind::Exclusive, 0, u64::MAX));
+    fixture.ok(Change::EndPack { identity: caller("ann"), pack: second_pack });
     assert!(fixture.catalog.locks.is_empty());
     // A former lock holder can no longer write, since another client may hold the lock now.
     let (data, _) = fixture.open_pack("ann");
     let guarded = |holder| vec![Edit::Guard { file, holder }, zeros(file)];
-    assert!(matches!(fixture.edit("ann", data, guarded(here))[..], [Edited::Refused(_), Edited::Refused(_)]));
+    assert!(matches!(
+        fixture.edit("ann", data, guarded(first_pack))[..],
+        [Edited::Refused(_), Edited::Refused(_)]
+    ));
     let done = fixture.edit("ann", data, guarded(data));
     assert!(matches!(done[..], [Edited::Done { offset: 0, .. }, Edited::Done { length: 9, .. }]), "{done:?}");
 }
@@ -183,7 +186,7 @@ fn a_file_lives_as_long_as_its_last_name() {
     let (listed, _) = fixture.catalog.list(&caller("ann"), "/e", None, 10).unwrap();
     assert_eq!((&*listed[0].path, listed[0].node, listed[0].length), ("g", file, 100));
     // A hard link is not replaced by another link to the same file.
-    assert_eq!(fixture.ok(renamed("ann", "/h", "/e/g", true)), MasterReply::Trashed(TrashId(0)));
+    assert_eq!(fixture.ok(posix_rename("ann", "/h", "/e/g", true)), MasterReply::Trashed(TrashId(0)));
     assert!(status(&fixture, "/h").is_ok());
     // Delete and restore a tree that contains one of the links.
     fixture.ok(delete("ann", "/d", true));
@@ -236,14 +239,14 @@ fn extended_attributes_are_validated_and_freed_with_their_file() {
         fixture.refused_for(reason, change);
     }
     let all = fixture.catalog.xattrs(&caller("ann"), file).unwrap();
-    let all: Vec<_> = all.iter().map(|one| (&*one.name, &*one.value)).collect();
+    let all: Vec<_> = all.iter().map(|index| (&*index.name, &*index.value)).collect();
     assert_eq!(all, [("user.a", &b"one"[..]), ("user.b", b"2")]);
     assert!(fixture.catalog.xattrs(&caller("bob"), file).is_err());
     fixture.ok(set("ann", "user.b", None, Some(true)));
     fixture.ok(unlink("ann", "/f", false));
     assert_eq!(fixture.catalog.xattrs(&caller("ann"), file).unwrap().len(), 1);
     fixture.empty_trash();
-    assert!(fixture.catalog.namespace.notes.from(&[]).next().is_none());
+    assert!(fixture.catalog.namespace.metadata.from(&[]).next().is_none());
 }
 
 proptest! {
@@ -256,28 +259,28 @@ proptest! {
         let paths = ["/a", "/b", "/c", "/d/a", "/d/b", "/d/c"];
         let mut names: BTreeMap<&str, FileId> = BTreeMap::new();
         let mut at = 0;
-        for (step, one, other) in steps {
-            let (one, other) = (paths[one], paths[other]);
-            match (step, names.get(one).copied(), names.get(other).copied()) {
+        for (step, index, other) in steps {
+            let (index, other) = (paths[index], paths[other]);
+            match (step, names.get(index).copied(), names.get(other).copied()) {
                 (0, None, _) => {
-                    let file = fixture.status_of(make_node("ann", one, 0o644, FileKind::Regular, "")).node;
+                    let file = fixture.status_of(make_node("ann", index, 0o644, FileKind::Regular, "")).node;
                     let piece = Piece { at, length: 7, crc: 1 };
                     fixture.edit("ann", pack, vec![Edit::Append { file, piece }]);
                     at += 7;
-                    names.insert(one, file);
+                    names.insert(index, file);
                 }
                 (1 | 2, Some(file), None) => {
                     fixture.ok(Change::Link { identity: caller("ann"), file, to: other.into() });
                     names.insert(other, file);
                 }
                 (3, Some(_), _) => {
-                    fixture.ok(unlink("ann", one, false));
-                    names.remove(one);
+                    fixture.ok(unlink("ann", index, false));
+                    names.remove(index);
                 }
-                (4, Some(file), there) => {
-                    fixture.ok(renamed("ann", one, other, true));
-                    if there != Some(file) {
-                        names.remove(one);
+                (4, Some(file), replaced) => {
+                    fixture.ok(posix_rename("ann", index, other, true));
+                    if replaced != Some(file) {
+                        names.remove(index);
                         names.insert(other, file);
                     }
                 }

@@ -142,7 +142,7 @@ proptest! {
         let mut fixture = Fixture::new();
         let mut log = Vec::new();
         let mut valid: Vec<Proof> = Vec::new();
-        let mut void: Vec<Proof> = Vec::new();
+        let mut revoked: Vec<Proof> = Vec::new();
         for (change, pause) in changes {
             fixture.now += pause;
             let command = Command { origin: None, at: UnixMs(fixture.now), change, time: None };
@@ -150,7 +150,7 @@ proptest! {
             match (&command.change, applied.reply) {
                 (Change::Join { .. }, Ok(reply)) => {
                     let joined = proof(reply);
-                    prop_assert!(!void.contains(&joined), "{joined} was revoked, but joined again");
+                    prop_assert!(!revoked.contains(&joined), "{joined} was revoked, but joined again");
                     if !valid.contains(&joined) {
                         valid.push(joined);
                     }
@@ -158,14 +158,14 @@ proptest! {
                 (Change::Revoke { name, .. }, Ok(_)) => {
                     // Root keeps its newest key.
                     let newest = valid.iter().filter(|proof| proof.name == "root").map(|proof| proof.joined).max();
-                    let is_out = |proof: &mut Proof| proof.name == *name && (name != "root" || Some(proof.joined) < newest);
-                    void.extend(valid.extract_if(.., is_out));
+                    let is_revoked = |proof: &mut Proof| proof.name == *name && (name != "root" || Some(proof.joined) < newest);
+                    revoked.extend(valid.extract_if(.., is_revoked));
                 }
                 _ => {}
             }
             log.push(command);
             prop_assert!(valid.iter().all(|proof| fixture.catalog.proven(proof).is_some()));
-            prop_assert!(void.iter().all(|proof| fixture.catalog.proven(proof).is_none()));
+            prop_assert!(revoked.iter().all(|proof| fixture.catalog.proven(proof).is_none()));
         }
         let mut replayed = Fixture::new().catalog;
         for command in &log {

@@ -172,7 +172,7 @@ fn nested_limits_all_apply_and_follow_their_directory() {
     let tightest = fixture.catalog.capacities_for(&caller("eve"), fixture.id_of("/q/sub"));
     assert_eq!(tightest, Ok([Some(Capacity { limit: 100, used: 90 }), Some(Capacity { limit: 7, used: 0 })]));
     let paths = |all: Vec<cairn_core_types::message::QuotaStatus>| {
-        all.into_iter().map(|it| it.path).collect::<Vec<_>>()
+        all.into_iter().map(|status| status.path).collect::<Vec<_>>()
     };
     assert_eq!(
         paths(fixture.catalog.quotas_at(&caller("eve"), "/q/sub/absent/x").unwrap()),
@@ -238,7 +238,7 @@ fn an_unlinked_file_must_fit_where_it_was() {
 fn the_root_has_an_implicit_limit() {
     let mut fixture = Fixture::raised();
     let file = fixture.status_of(create("ann", "/f", 0o644)).node;
-    let node = fixture.catalog.namespace.known(file);
+    let node = fixture.catalog.namespace.existing_node(file);
     fixture
         .catalog
         .namespace
@@ -267,13 +267,13 @@ fn a_snapshot_restore_is_checked_as_a_whole_and_keeps_limited_directories() {
     fixture.ok(delete("ann", "/q/f", false));
     fixture.put("ann", "/q/g", 50, false);
     fixture.limit("/q", Some(89), None);
-    fixture.refused_for("used 50 of 89, needs 40 more", back("root", "/", "s", "before"));
+    fixture.refused_for("used 50 of 89, needs 40 more", restore_snapshot("root", "/", "s", "before"));
     fixture.limit("/q", Some(90), None);
     fixture.directories(&["/new"]);
     fixture.limit("/new", Some(1), None);
-    fixture.refused_for("has a quota", back("root", "/", "s", "before"));
+    fixture.refused_for("has a quota", restore_snapshot("root", "/", "s", "before"));
     fixture.limit("/new", None, None);
-    fixture.ok(back("root", "/", "s", "before"));
+    fixture.ok(restore_snapshot("root", "/", "s", "before"));
     assert!(!fixture.fits(small_file("/q/g", 1)));
 }
 

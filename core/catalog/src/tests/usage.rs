@@ -51,7 +51,12 @@ fn usage_needs_read_and_search_permission_on_the_directory_only() {
     assert!(matches!(usage("/d/private"), Err(MasterError::PermissionDenied { .. })));
     assert_eq!(fixture.used("/d/private/f"), (5_000, 1));
     let largest = |user| {
-        fixture.catalog.largest_directories(&caller(user)).into_iter().map(|it| it.path).collect::<Vec<_>>()
+        fixture
+            .catalog
+            .largest_directories(&caller(user))
+            .into_iter()
+            .map(|found| found.path)
+            .collect::<Vec<_>>()
     };
     assert_eq!(largest("ann"), ["/d", "/d/private"]);
     assert_eq!(largest("eve"), ["/d"]);
@@ -89,18 +94,21 @@ fn totals_are_unknown_until_counted_and_stay_so_in_an_older_snapshot() {
     // A restore from the older snapshot must measure it by a walk.
     fixture.ok(delete("ann", "/d/f", false));
     fixture.limit("/d", Some(9), None);
-    fixture.refused_for("needs 10 more", back("ann", "/d", "old", "before"));
+    fixture.refused_for("needs 10 more", restore_snapshot("ann", "/d", "old", "before"));
 }
 
 #[test]
 fn one_record_visits_a_bounded_number_of_hard_links() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     let [first, second] = ["/f", "/g"].map(|path| fixture.status_of(create("ann", path, 0o644)).node);
-    let place =
-        |name: String, parent| crate::names::namespace::Place { parent, name: name.into(), existing: None };
+    let slot = |name: String, parent| crate::names::namespace::EntrySlot {
+        parent,
+        name: name.into(),
+        existing: None,
+    };
     let directory = fixture.id_of("/d");
     for number in 0..20_000 {
-        fixture.catalog.namespace.add_name(first, place(number.to_string(), directory), UnixMs(1));
+        fixture.catalog.namespace.add_link(first, slot(number.to_string(), directory), UnixMs(1));
     }
     fixture.ok(link("ann", second, "/h"));
     fixture.limit("/d", Some(20_000 * 300), None);
@@ -110,7 +118,7 @@ fn one_record_visits_a_bounded_number_of_hard_links() {
     let done = fixture.edit("ann", pack, edits);
     assert!(matches!(done[299], Edited::Done { length: 300, .. }), "{:?}", done[299]);
     assert!(
-        matches!(&done[300], Edited::Refused(error) if error.quota_violation().is_some_and(|it| it.needs == 20_000))
+        matches!(&done[300], Edited::Refused(error) if error.quota_violation().is_some_and(|found| found.needs == 20_000))
     );
     assert!(matches!(done[301], Edited::Refused(MasterError::Busy(_))));
     assert!(matches!(fixture.edit("ann", pack, vec![append(second, 1)])[0], Edited::Done { .. }));
@@ -149,7 +157,7 @@ proptest! {
                 9 => copy_of(path, other),
                 10 => Change::ReclaimTrash { entry: TrashId(u64::from(number % 8)), budget: number % 3 },
                 11 => snapshot("root", "/", "s"),
-                12 => back("root", "/", "s", &index.to_string()),
+                12 => restore_snapshot("root", "/", "s", &index.to_string()),
                 _ if index > upgrade_at => Change::Recount { nodes: number % 3 },
                 _ => Change::Tell {},
             };

@@ -23,7 +23,7 @@ impl<'a> Cursor<'a> {
         let mut cursor = Cursor { above: Vec::new(), leaf: None, at: 0, key: Vec::from(from) };
         let mut page = Some(root);
         while let Some(Page::Inner(inner)) = page {
-            let at = inner.place(from);
+            let at = inner.child_index(from);
             cursor.above.push((inner, at + 1));
             page = inner.children.get(at).map(|page| &**page);
         }
@@ -87,7 +87,7 @@ impl Tree {
         }
         let (mut a, mut b) = (self.from(from), other.from(from));
         let (mut of_a, mut of_b) = (value(&mut a), value(&mut b));
-        let mut looks = 0;
+        let mut compared = 0;
         loop {
             let order = match (of_a, of_b) {
                 (None, None) => return None,
@@ -96,10 +96,10 @@ impl Tree {
                 (Some(_), Some(_)) => a.key.cmp(&b.key),
             };
             let key = if order.is_le() { &a.key } else { &b.key };
-            if looks == budget {
+            if compared == budget {
                 return Some(key.clone());
             }
-            looks += 1;
+            compared += 1;
             if order.is_ne() || of_a != of_b {
                 each(key);
             } else {
@@ -128,11 +128,11 @@ mod tests {
 
     #[test]
     fn diff_skips_shared_pages() {
-        let one = tree(20_000);
-        let mut other = one.clone();
+        let original = tree(20_000);
+        let mut other = original.clone();
         other.insert(&[50, 0], &[1]);
         let mut found = Vec::new();
-        assert_eq!(one.differences(&other, &[], 100, |key| found.push(key.to_vec())), None);
+        assert_eq!(original.differences(&other, &[], 100, |key| found.push(key.to_vec())), None);
         assert_eq!(found, [[50, 0]]);
     }
 
@@ -143,8 +143,8 @@ mod tests {
             changes in proptest::collection::vec((any::<bool>(), 0_u16..1_300, proptest::option::of(0_u8..2)), 0..200),
             budget in 1_usize..50,
         ) {
-            let one = tree(entries);
-            let mut trees = [one.clone(), one];
+            let original = tree(entries);
+            let mut trees = [original.clone(), original];
             for (second, key, value) in changes {
                 let (tree, key) = (&mut trees[usize::from(second)], key.to_be_bytes());
                 match value {

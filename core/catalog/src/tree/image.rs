@@ -54,9 +54,9 @@ pub struct ImageWriter {
     offset: u64,
     image: Image,
     /// The path from the root to the next page.
-    way: Vec<Step>,
+    path: Vec<Step>,
     roots: Vec<u64>,
-    written: Written,
+    written: WrittenPages,
     is_done: bool,
 }
 
@@ -71,16 +71,16 @@ struct Step {
 /// Maps the memory address of each written shared page to its file offset. The image keeps the pages alive,
 /// so addresses are not reused.
 #[derive(Clone, Debug, Default)]
-struct Written(BTreeMap<usize, u64>);
+struct WrittenPages(BTreeMap<usize, u64>);
 
 /// Memory addresses are not deterministic, so only their number is hashed.
-impl Hash for Written {
+impl Hash for WrittenPages {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.len().hash(state);
     }
 }
 
-fn place_of(page: &Arc<Page>) -> usize {
+fn address_of(page: &Arc<Page>) -> usize {
     Arc::as_ptr(page) as usize
 }
 
@@ -103,8 +103,8 @@ pub(super) fn put_page(out: &mut Vec<u8>, at: u64, kind: u8, body: &[u8]) {
 impl ImageWriter {
     /// Creates a writer for an image that starts at file offset `offset`.
     pub fn new(offset: u64, image: Image) -> ImageWriter {
-        let (way, roots, written) = (Vec::new(), Vec::new(), Written::default());
-        ImageWriter { offset, image, way, roots, written, is_done: false }
+        let (path, roots, written) = (Vec::new(), Vec::new(), WrittenPages::default());
+        ImageWriter { offset, image, path, roots, written, is_done: false }
     }
 
     /// How long the file is so far.
@@ -112,18 +112,18 @@ impl ImageWriter {
         self.offset
     }
 
-    /// Returns the next piece, which has at least `enough` bytes unless it is the last. Returns `None` at the
+    /// Returns the next piece, which has at least `min_bytes` bytes unless it is the last. Returns `None` at the
     /// end.
-    pub fn next_piece(&mut self, enough: usize) -> Option<Vec<u8>> {
-        let mut out = Vec::with_capacity(enough + 8 * 1024);
-        while out.len() < enough && !self.is_done {
+    pub fn next_piece(&mut self, min_bytes: usize) -> Option<Vec<u8>> {
+        let mut out = Vec::with_capacity(min_bytes + 8 * 1024);
+        while out.len() < min_bytes && !self.is_done {
             self.step(&mut out);
         }
         (!out.is_empty()).then_some(out)
     }
 
     fn step(&mut self, out: &mut Vec<u8>) {
-        let Some(Step { page, below, is_shared }) = self.way.last() else {
+        let Some(Step { page, below, is_shared }) = self.path.last() else {
             return match self.image.trees.get(self.roots.len()) {
                 Some(tree) => self.descend(tree.root.clone(), true),
                 None => self.end(out),
@@ -139,25 +139,25 @@ impl ImageWriter {
                 None => (INNER, inner.write(below)),
             },
         };
-        let (place, is_shared) = (place_of(page), *is_shared && self.image.shares);
-        self.way.pop();
+        let (address, is_shared) = (address_of(page), *is_shared && self.image.shares);
+        self.path.pop();
         let at = self.put(out, if is_shared { kind | SHARED } else { kind }, &body);
         if is_shared {
-            self.written.0.insert(place, at);
+            self.written.0.insert(address, at);
         }
         self.record_offset(at);
     }
 
     /// Descends into `page`, unless it is shared and already written.
     fn descend(&mut self, page: Arc<Page>, is_shared: bool) {
-        match self.written.0.get(&place_of(&page)) {
+        match self.written.0.get(&address_of(&page)) {
             Some(at) if is_shared => self.record_offset(*at),
-            _ => self.way.push(Step { page, below: Vec::new(), is_shared }),
+            _ => self.path.push(Step { page, below: Vec::new(), is_shared }),
         }
     }
 
     fn record_offset(&mut self, at: u64) {
-        match self.way.last_mut() {
+        match self.path.last_mut() {
             Some(step) => step.below.push(at),
             None => self.roots.push(at),
         }
@@ -198,7 +198,7 @@ impl Inner {
 
 /// A page that was read, with the entry count and height of its subtree.
 #[derive(Clone, Debug, Hash)]
-struct Loose {
+struct Subtree {
     page: Arc<Page>,
     entries: u64,
     height: u32,
@@ -209,9 +209,9 @@ struct Loose {
 pub struct ImageReader {
     offset: u64,
     bytes: Vec<u8>,
-    loose: BTreeMap<u64, Loose>,
+    loose: BTreeMap<u64, Subtree>,
     /// Shared pages, which further parents may still reference.
-    shared: BTreeMap<u64, Loose>,
+    shared: BTreeMap<u64, Subtree>,
     image: Option<Image>,
 }
 
@@ -254,13 +254,13 @@ impl ImageReader {
     }
 
     fn take(&mut self, kind: u8, body: &[u8]) -> Result<(), ImageError> {
-        let loose = match kind & !SHARED {
+        let subtree = match kind & !SHARED {
             LEAF => match Leaf::parse(body) {
-                Some((leaf, entries)) => Loose { page: Arc::new(Page::Leaf(leaf)), entries, height: 0 },
+                Some((leaf, entries)) => Subtree { page: Arc::new(Page::Leaf(leaf)), entries, height: 0 },
                 None => return self.fail("a page is malformed"),
             },
             INNER => match self.inner(body) {
-                Some(loose) => loose,
+                Some(subtree) => subtree,
                 None => return self.fail("an inner page has invalid child references"),
             },
             _ => match self.end(body) {
@@ -272,19 +272,19 @@ impl ImageReader {
             },
         };
         if kind & SHARED != 0 {
-            self.shared.insert(self.offset, loose.clone());
+            self.shared.insert(self.offset, subtree.clone());
         }
-        self.loose.insert(self.offset, loose);
+        self.loose.insert(self.offset, subtree);
         Ok(())
     }
 
     /// Resolves a reference to the page at file offset `at`, and marks the page as referenced.
-    fn resolve_child(&mut self, at: u64) -> Option<Loose> {
-        let loose = self.loose.remove(&at);
-        loose.or_else(|| self.shared.get(&at).cloned())
+    fn resolve_child(&mut self, at: u64) -> Option<Subtree> {
+        let subtree = self.loose.remove(&at);
+        subtree.or_else(|| self.shared.get(&at).cloned())
     }
 
-    fn inner(&mut self, body: &[u8]) -> Option<Loose> {
+    fn inner(&mut self, body: &[u8]) -> Option<Subtree> {
         let (leaf, count) = Leaf::parse(body)?;
         let (mut inner, mut entries, mut height) = (Inner::default(), 0, None);
         let (mut at, mut key) = (0, Vec::new());
@@ -301,7 +301,7 @@ impl ImageReader {
             entries += below.entries;
             at = next;
         }
-        Some(Loose { page: Arc::new(Page::Inner(inner)), entries, height: height? + 1 })
+        Some(Subtree { page: Arc::new(Page::Inner(inner)), entries, height: height? + 1 })
     }
 
     fn end(&mut self, mut body: &[u8]) -> Option<Image> {

@@ -33,15 +33,14 @@ pub(super) struct Entry {
 }
 
 /// The position of a key, or where it would be inserted.
-pub(super) struct Place {
+pub(super) struct Position {
     pub(super) at: usize,
     /// The length of the prefix that the key shares with the previous entry.
     shared: usize,
     pub(super) found: Option<Entry>,
 }
 
-/// Returns the length of the common prefix.
-fn common(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_length(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
@@ -109,7 +108,7 @@ impl Leaf {
         Some((&self.bytes[entry.value.clone()], entry.value.end))
     }
 
-    pub(super) fn seek(&self, key: &[u8]) -> Place {
+    pub(super) fn seek(&self, key: &[u8]) -> Position {
         let (mut at, mut shared) = (0, 0);
         while let Some(entry) = self.entry(at) {
             match entry.shared.cmp(&shared) {
@@ -121,42 +120,41 @@ impl Leaf {
                 Ordering::Less => break,
                 Ordering::Equal => {
                     let (rest, wanted) = (&self.bytes[entry.rest.clone()], &key[shared..]);
-                    let same = common(rest, wanted);
+                    let same = common_prefix_length(rest, wanted);
                     match rest[same..].first().cmp(&wanted[same..].first()) {
                         Ordering::Less => shared += same,
-                        Ordering::Equal => return Place { at, shared, found: Some(entry) },
+                        Ordering::Equal => return Position { at, shared, found: Some(entry) },
                         Ordering::Greater => break,
                     }
                 }
             }
             at = entry.value.end;
         }
-        Place { at, shared, found: None }
+        Position { at, shared, found: None }
     }
 
-    /// Inserts or replaces the entry for `key` at `place`.
-    pub(super) fn put(&mut self, place: &Place, key: &[u8], value: &[u8]) {
+    /// Inserts or replaces the entry for `key` at `position`.
+    pub(super) fn put(&mut self, position: &Position, key: &[u8], value: &[u8]) {
         let mut new = Vec::with_capacity(key.len() + value.len() + 64);
-        let rest = &key[place.shared..];
-        put_head(&mut new, place.shared, rest.len(), value.len());
+        let rest = &key[position.shared..];
+        put_head(&mut new, position.shared, rest.len(), value.len());
         new.extend_from_slice(rest);
         new.extend_from_slice(value);
-        let end = match (&place.found, self.entry(place.at)) {
+        let end = match (&position.found, self.entry(position.at)) {
             (Some(old), _) => old.value.end,
             // The next entry may share a longer prefix with the new key than with its old predecessor.
-            (None, Some(next)) if next.shared == place.shared => {
+            (None, Some(next)) if next.shared == position.shared => {
                 let old = &self.bytes[next.rest.clone()];
-                let more = common(old, rest);
+                let more = common_prefix_length(old, rest);
                 put_head(&mut new, next.shared + more, old.len() - more, next.value.len());
                 new.extend_from_slice(&old[more..]);
                 next.rest.end
             }
-            (None, _) => place.at,
+            (None, _) => position.at,
         };
-        self.splice(place.at..end, &new);
+        self.splice(position.at..end, &new);
     }
 
-    /// Removes the entry at `at`.
     pub(super) fn remove(&mut self, at: usize, entry: &Entry) {
         let mut new = Vec::new();
         let mut end = entry.value.end;
@@ -224,7 +222,7 @@ impl Leaf {
             at = end;
         }
         let key = &next.bytes[first.rest.clone()];
-        let shared = common(&last, key);
+        let shared = common_prefix_length(&last, key);
         let mut new = Vec::with_capacity(next.len() + 8);
         put_head(&mut new, shared, key.len() - shared, first.value.len());
         new.extend_from_slice(&key[shared..]);

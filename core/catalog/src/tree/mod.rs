@@ -21,7 +21,7 @@ use core::hash::{Hash, Hasher};
 
 pub use self::cursor::Cursor;
 use self::leaf::Leaf;
-pub use self::shared_update::Changed;
+pub use self::shared_update::UpdatedPages;
 pub use self::walk::Walk;
 
 /// A leaf above this size is split, unless it has only one entry. Lookup within a leaf is linear: leaves four
@@ -77,7 +77,7 @@ impl Tree {
         let mut page = &*self.root;
         loop {
             match page {
-                Page::Inner(inner) => page = inner.children.get(inner.place(key))?,
+                Page::Inner(inner) => page = inner.children.get(inner.child_index(key))?,
                 Page::Leaf(leaf) => return leaf.seek(key).found.map(|entry| leaf.value(&entry)),
             }
         }
@@ -144,15 +144,15 @@ impl Page {
     fn insert(&mut self, key: &[u8], value: &[u8]) -> (bool, Split) {
         match self {
             Page::Leaf(leaf) => {
-                let place = leaf.seek(key);
+                let position = leaf.seek(key);
                 // Splitting before the last entry keeps pages full under sequential inserts.
-                let is_last = place.at == leaf.len();
-                leaf.put(&place, key, value);
+                let is_last = position.at == leaf.len();
+                leaf.put(&position, key, value);
                 let split = if leaf.len() > LEAF_BYTES { leaf.split(is_last) } else { None };
-                (place.found.is_none(), split.map(|(from, right)| (from, Page::Leaf(right))))
+                (position.found.is_none(), split.map(|(from, right)| (from, Page::Leaf(right))))
             }
             Page::Inner(inner) => {
-                let at = inner.place(key);
+                let at = inner.child_index(key);
                 let (is_new, split) = Arc::make_mut(&mut inner.children[at]).insert(key, value);
                 if let Some((from, right)) = split {
                     inner.keys.insert(at, from);
@@ -167,13 +167,13 @@ impl Page {
     fn remove(&mut self, key: &[u8]) {
         match self {
             Page::Leaf(leaf) => {
-                let place = leaf.seek(key);
-                if let Some(entry) = place.found {
-                    leaf.remove(place.at, &entry);
+                let position = leaf.seek(key);
+                if let Some(entry) = position.found {
+                    leaf.remove(position.at, &entry);
                 }
             }
             Page::Inner(inner) => {
-                let at = inner.place(key);
+                let at = inner.child_index(key);
                 Arc::make_mut(&mut inner.children[at]).remove(key);
                 inner.rebalance(at);
             }
@@ -183,7 +183,7 @@ impl Page {
     fn before(&self, end: &[u8]) -> Option<(Vec<u8>, &[u8])> {
         match self {
             Page::Inner(inner) => {
-                inner.children[..=inner.place(end)].iter().rev().find_map(|c| c.before(end))
+                inner.children[..=inner.child_index(end)].iter().rev().find_map(|child| child.before(end))
             }
             Page::Leaf(leaf) => {
                 let stop = leaf.seek(end).at;
@@ -215,7 +215,7 @@ impl Page {
 
 impl Inner {
     /// Returns the index of the child that covers `key`.
-    fn place(&self, key: &[u8]) -> usize {
+    fn child_index(&self, key: &[u8]) -> usize {
         self.keys.partition_point(|from| **from <= *key)
     }
 

@@ -9,7 +9,7 @@ use super::{Page, Tree};
 /// Maps the address of each visited page to its old and new version. It keeps the old pages alive, so that
 /// their addresses are not reused.
 #[derive(Debug, Default)]
-pub struct Changed(BTreeMap<usize, (Arc<Page>, Arc<Page>)>);
+pub struct UpdatedPages(BTreeMap<usize, (Arc<Page>, Arc<Page>)>);
 
 impl Tree {
     /// Replaces the value of each of the sorted `keys` for which `change` returns a new one. All trees that
@@ -18,7 +18,7 @@ impl Tree {
         &mut self,
         keys: &[Vec<u8>],
         change: &impl Fn(&[u8], &[u8]) -> Option<Vec<u8>>,
-        changed: &mut Changed,
+        changed: &mut UpdatedPages,
     ) {
         change_page(&mut self.root, keys, change, changed);
     }
@@ -28,13 +28,13 @@ fn change_page(
     page: &mut Arc<Page>,
     keys: &[Vec<u8>],
     change: &impl Fn(&[u8], &[u8]) -> Option<Vec<u8>>,
-    changed: &mut Changed,
+    changed: &mut UpdatedPages,
 ) {
     if keys.is_empty() {
         return;
     }
-    let place = Arc::as_ptr(page).addr();
-    if let Some((_, after)) = changed.0.get(&place) {
+    let address = Arc::as_ptr(page).addr();
+    if let Some((_, after)) = changed.0.get(&address) {
         *page = after.clone();
         return;
     }
@@ -57,13 +57,13 @@ fn change_page(
             let mut new = None;
             let mut rest = keys;
             while let Some(first) = rest.first() {
-                let at = inner.place(first);
+                let at = inner.child_index(first);
                 let end =
                     inner.keys.get(at).map_or(rest.len(), |from| rest.partition_point(|key| **key < **from));
-                let (here, later) = rest.split_at(end);
+                let (child_keys, later) = rest.split_at(end);
                 rest = later;
                 let mut child = inner.children[at].clone();
-                change_page(&mut child, here, change, changed);
+                change_page(&mut child, child_keys, change, changed);
                 if !Arc::ptr_eq(&child, &inner.children[at]) {
                     new.get_or_insert_with(|| inner.clone()).children[at] = child;
                 }
@@ -73,7 +73,7 @@ fn change_page(
             }
         }
     }
-    changed.0.insert(place, (before, page.clone()));
+    changed.0.insert(address, (before, page.clone()));
 }
 
 #[cfg(test)]
@@ -97,11 +97,11 @@ mod tests {
             between in proptest::collection::vec((any::<u8>(), any::<Option<u8>>()), 0..4),
             keys in proptest::collection::btree_set(any::<u8>(), 0..20),
         ) {
-            let mut one = Tree::default();
+            let mut original = Tree::default();
             for (key, value) in &first {
-                one.insert(&[*key], &[*value]);
+                original.insert(&[*key], &[*value]);
             }
-            let mut other = one.clone();
+            let mut other = original.clone();
             for (key, value) in between {
                 match value {
                     Some(value) => other.insert(&[key], &[value]),
@@ -110,7 +110,7 @@ mod tests {
             }
             let change = |_: &[u8], value: &[u8]| value[0].is_multiple_of(2).then(|| Vec::from([value[0], 1, 2]));
             let keys: Vec<Vec<u8>> = keys.into_iter().map(|key| Vec::from([key])).collect();
-            let alone = [one.clone(), other.clone()].map(|mut tree| {
+            let alone = [original.clone(), other.clone()].map(|mut tree| {
                 for key in &keys {
                     let new = tree.get(key).and_then(|value| change(key, value));
                     if let Some(value) = new {
@@ -119,14 +119,14 @@ mod tests {
                 }
                 entries(&tree, &[])
             });
-            let before = (pages(&[&one]), pages(&[&one, &other]));
-            let mut changed = Changed::default();
-            one.change_with(&keys, &change, &mut changed);
+            let before = (pages(&[&original]), pages(&[&original, &other]));
+            let mut changed = UpdatedPages::default();
+            original.change_with(&keys, &change, &mut changed);
             other.change_with(&keys, &change, &mut changed);
-            for (tree, expected) in [&one, &other].into_iter().zip(alone) {
+            for (tree, expected) in [&original, &other].into_iter().zip(alone) {
                 prop_assert_eq!(entries(tree, &[]), expected);
             }
-            prop_assert_eq!((pages(&[&one]), pages(&[&one, &other])), before, "the number of shared pages is unchanged");
+            prop_assert_eq!((pages(&[&original]), pages(&[&original, &other])), before, "the number of shared pages is unchanged");
         }
     }
 }

@@ -99,7 +99,7 @@ proptest! {
     #[test]
     fn image_captures_the_initial_state_and_detects_corruption(
         models in proptest::collection::vec(proptest::collection::btree_map(key(), value(), 0..200), 0..4),
-        enough in 1..5_000_usize,
+        min_bytes in 1..5_000_usize,
         piece in 1..5_000_usize,
         flipped_bit in any::<proptest::sample::Index>(),
         length in any::<proptest::sample::Index>(),
@@ -107,7 +107,7 @@ proptest! {
         let mut trees: Vec<Tree> = models.iter().map(tree).collect();
         let mut writer = ImageWriter::new(7, Image { trees: trees.clone(), shares: false, rest: Vec::from(*b"rest") });
         let mut file = Vec::new();
-        while let Some(piece) = writer.next_piece(enough) {
+        while let Some(piece) = writer.next_piece(min_bytes) {
             file.extend(piece);
             for tree in &mut trees {
                 tree.insert(&[b'a', file.len() as u8], b"later");

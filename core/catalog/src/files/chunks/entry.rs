@@ -94,9 +94,9 @@ impl Chunk {
 
     /// Limits `keeping` to what this chunk allows. A shard must stay on disk, because the other shards depend
     /// on it.
-    pub(crate) fn may_be(&self, keeping: Keeping) -> Keeping {
-        let must_last = self.group.is_some() && keeping.class == StorageClass::Scratch;
-        if must_last { Keeping { class: StorageClass::Standard, ..keeping } } else { keeping }
+    pub(crate) fn clamp_keeping(&self, keeping: Keeping) -> Keeping {
+        let must_stay_on_disk = self.group.is_some() && keeping.class == StorageClass::Scratch;
+        if must_stay_on_disk { Keeping { class: StorageClass::Standard, ..keeping } } else { keeping }
     }
 
     /// Returns the number of replicas that the chunk should have now.

@@ -1,6 +1,6 @@
 //! Creates, moves, changes and erases nodes, and keeps the totals of their ancestor directories up to date.
 
-use super::{Attributes, NOWHERE, Namespace, Place, entry_key, link_key};
+use super::{Attributes, EntrySlot, NOWHERE, Namespace, entry_key, link_key};
 use crate::files::file::{Contents, Extent, Extents, File};
 use crate::names::node::{Directory, Kind, Node, Weight};
 use crate::tree::number::{key, put};
@@ -16,31 +16,31 @@ pub(crate) const MAX_UNCOUNTED_LINKS: usize = 1_000;
 
 impl Namespace {
     /// Adds a hard link to a file. On the first call, the file's original name becomes a link too.
-    pub(crate) fn add_name(&mut self, file: FileId, to: Place, at: UnixMs) {
-        let mut node = self.known(file);
-        if self.names_of(file).next().is_none() {
-            let first = Place::vacant(node.parent, node.name.clone());
+    pub(crate) fn add_link(&mut self, file: FileId, to: EntrySlot, at: UnixMs) {
+        let mut node = self.existing_node(file);
+        if self.links_of(file).next().is_none() {
+            let first = EntrySlot::vacant(node.parent, node.name.clone());
             let directory = node.parent;
-            let Node { modified, changed, .. } = self.known(directory);
+            let Node { modified, changed, .. } = self.existing_node(directory);
             self.detach(file, at);
-            self.create_name(file, first, at);
+            self.create_link(file, first, at);
             if self.clock.has_posix_ctime {
-                self.put(directory, &Node { modified, changed, ..self.known(directory) });
+                self.put(directory, &Node { modified, changed, ..self.existing_node(directory) });
             }
             node.parent = NOWHERE;
         }
         node.changed = Some(self.clock.time(at));
-        if node.link_count.is_none() && self.names_of(file).nth(MAX_UNCOUNTED_LINKS - 1).is_some() {
-            let attached = self.names_of(file).filter(|name| self.known(*name).parent != NOWHERE);
+        if node.link_count.is_none() && self.links_of(file).nth(MAX_UNCOUNTED_LINKS - 1).is_some() {
+            let attached = self.links_of(file).filter(|name| self.existing_node(*name).parent != NOWHERE);
             node.link_count = Some(attached.count() as u32);
         }
         self.put(file, &node);
-        self.create_name(file, to, at);
+        self.create_link(file, to, at);
     }
 
     /// Updates the link count of a file when `name`, if it is a hard link, enters or leaves a directory.
     fn count_link(&mut self, name: &Node, change: i32) {
-        if let Kind::Name(file) = name.kind
+        if let Kind::HardLink(file) = name.kind
             && let Some(mut node) = self.node(file)
             && let Some(count) = &mut node.link_count
         {
@@ -51,26 +51,32 @@ impl Namespace {
 
     /// Sets a file's change time.
     pub(crate) fn touch(&mut self, file: FileId, at: UnixMs) {
-        let node = self.known(file);
+        let node = self.existing_node(file);
         self.put(file, &Node { changed: Some(self.clock.time(at)), ..node });
     }
 
-    pub(super) fn create_name(&mut self, file: FileId, place: Place, at: UnixMs) {
-        let Node { owner, group, mode, .. } = self.known(file);
+    pub(super) fn create_link(&mut self, file: FileId, slot: EntrySlot, at: UnixMs) {
+        let Node { owner, group, mode, .. } = self.existing_node(file);
         let attributes = Attributes { owner, group, mode, acls: Default::default() };
-        let name = self.create(place, attributes, Kind::Name(file), at);
+        let name = self.create(slot, attributes, Kind::HardLink(file), at);
         self.links.insert(&link_key(file, name), &[]);
     }
 
     /// Removes a hard link. Returns the file if that was its last name.
-    pub(crate) fn unname(&mut self, file: FileId, name: FileId) -> Option<FileId> {
+    pub(crate) fn remove_link(&mut self, file: FileId, name: FileId) -> Option<FileId> {
         self.links.remove(&link_key(file, name));
-        let was_last = self.names_of(file).next().is_none() && self.node(file).is_some();
+        let was_last = self.links_of(file).next().is_none() && self.node(file).is_some();
         was_last.then_some(file)
     }
 
     /// Creates a node under a free name.
-    pub(crate) fn create(&mut self, place: Place, attributes: Attributes, kind: Kind, at: UnixMs) -> FileId {
+    pub(crate) fn create(
+        &mut self,
+        slot: EntrySlot,
+        attributes: Attributes,
+        kind: Kind,
+        at: UnixMs,
+    ) -> FileId {
         let id = self.next;
         self.next = FileId(id.0 + 1);
         let Attributes { owner, group, mode, acls } = attributes;
@@ -88,26 +94,26 @@ impl Namespace {
             link_count: None,
         };
         self.put(id, &node);
-        self.attach(id, place.parent, place.name, at);
+        self.attach(id, slot.parent, slot.name, at);
         id
     }
 
     /// Creates a file from `extents` under a free name.
     pub(crate) fn create_file(
         &mut self,
-        place: &Place,
+        slot: &EntrySlot,
         attributes: Attributes,
         contents: Contents,
         at: UnixMs,
     ) -> FileId {
         let Contents { mut file, extents } = contents;
         extents.into_iter().for_each(|extent| self.extents.push(self.next, &mut file, extent));
-        self.create(place.clone(), attributes, Kind::File(file), at)
+        self.create(slot.clone(), attributes, Kind::File(file), at)
     }
 
     /// Attaches a detached node under a free name.
     pub(crate) fn attach(&mut self, id: FileId, parent: FileId, name: Arc<str>, at: UnixMs) {
-        let mut node = self.known(id);
+        let mut node = self.existing_node(id);
         let mut row = Vec::new();
         put(&mut row, id.0);
         let is_new = self.entries.insert(&entry_key(parent, &name), &row);
@@ -115,13 +121,13 @@ impl Namespace {
         (node.parent, node.name) = (parent, name);
         self.count_link(&node, 1);
         self.put(id, &node);
-        let (weight, mut reach) = (self.weight_of(id, &node), node.reach());
-        let mut above = self.known(parent);
+        let (weight, mut reach) = (self.weight_of(id, &node), node.path_bound());
+        let mut above = self.existing_node(parent);
         self.clock.on_entries_changed(&mut above, at);
         if let Kind::Directory(directory) = &mut above.kind {
             directory.entries += u64::from(is_new);
         }
-        self.each_from(parent, above, |name, directory| {
+        self.update_ancestors(parent, above, |name, directory| {
             directory.below.files += weight.files;
             directory.below.directories += weight.directories;
             directory.below.bytes += weight.bytes;
@@ -133,16 +139,16 @@ impl Namespace {
 
     /// Detaches a node and its subtree from its directory.
     pub(crate) fn detach(&mut self, id: FileId, at: UnixMs) {
-        let mut node = self.known(id);
+        let mut node = self.existing_node(id);
         let (parent, weight) = (node.parent, self.weight_of(id, &node));
-        let is_gone = self.entries.remove(&entry_key(parent, &node.name));
-        invariant!(is_gone, "{id} is not in its directory {parent}");
-        let mut above = self.known(parent);
+        let was_present = self.entries.remove(&entry_key(parent, &node.name));
+        invariant!(was_present, "{id} is not in its directory {parent}");
+        let mut above = self.existing_node(parent);
         self.clock.on_entries_changed(&mut above, at);
         if let Kind::Directory(directory) = &mut above.kind {
-            directory.entries -= u64::from(is_gone);
+            directory.entries -= u64::from(was_present);
         }
-        self.each_from(parent, above, |_, directory| {
+        self.update_ancestors(parent, above, |_, directory| {
             directory.below.files -= weight.files;
             directory.below.directories -= weight.directories;
             directory.below.bytes -= weight.bytes;
@@ -155,7 +161,7 @@ impl Namespace {
 
     /// Appends an extent to a file. Returns the disk space added.
     pub(crate) fn grow(&mut self, id: FileId, extent: Extent, crc: u32, at: UnixMs) -> u64 {
-        let node = self.known(id);
+        let node = self.existing_node(id);
         let before = node.weight().bytes;
         let at = node.modified.max(at.into());
         self.change(id, node, at, |extents, file| {
@@ -183,7 +189,7 @@ impl Namespace {
     }
 
     /// Sets a file's storage options without changing its timestamps.
-    pub(crate) fn adapt(&mut self, id: FileId, mut node: Node, to: StorageOptions) {
+    pub(crate) fn set_options(&mut self, id: FileId, mut node: Node, to: StorageOptions) {
         let before = self.weight_of(id, &node);
         if let Kind::File(file) = &mut node.kind {
             file.options = to;
@@ -195,19 +201,19 @@ impl Namespace {
     /// Updates the ancestors' totals after a file's weight has changed from `before`.
     pub(super) fn update_ancestor_bytes(&mut self, id: FileId, node: &Node, before: Weight) {
         let Weight { bytes, length, .. } = self.weight_of(id, node);
-        let more = length.wrapping_sub(before.length);
+        let growth = length.wrapping_sub(before.length);
         if let Some(above) = self.node(node.parent) {
-            self.each_from(node.parent, above, |_, directory| {
+            self.update_ancestors(node.parent, above, |_, directory| {
                 directory.below.bytes = directory.below.bytes - before.bytes + bytes;
-                directory.below.length = directory.below.length.wrapping_add(more);
+                directory.below.length = directory.below.length.wrapping_add(growth);
             });
-        } else if more != 0 {
-            self.add_length_above_links(id, node, more);
+        } else if growth != 0 {
+            self.add_length_above_links(id, node, growth);
         }
     }
 
     /// Gives a file a new content id, and removes its object metadata, which described the old content.
-    pub(crate) fn renew(&mut self, id: FileId, file: &mut File) {
+    pub(crate) fn assign_content_id(&mut self, id: FileId, file: &mut File) {
         if let Some(before) = file.content {
             self.contents.remove(&key(before.0));
         }
@@ -216,7 +222,7 @@ impl Namespace {
         let mut row = Vec::new();
         put(&mut row, id.0);
         self.contents.insert(&key(number.0), &row);
-        self.notes.remove(&key(id.0));
+        self.metadata.remove(&key(id.0));
         file.content = Some(number);
     }
 
@@ -247,7 +253,7 @@ impl Namespace {
 
     /// Applies `update` to a directory and each of its ancestors, and stores them. `update` also gets each
     /// directory's name.
-    pub(super) fn each_from(
+    pub(super) fn update_ancestors(
         &mut self,
         mut id: FileId,
         mut node: Node,
@@ -267,7 +273,7 @@ impl Namespace {
         let Some(node) = self.node(id) else { return NOWHERE };
         invariant!(node.directory().is_none_or(|directory| directory.entries == 0), "{id} is not empty");
         self.nodes.remove(&key(id.0));
-        self.notes.remove(&key(id.0));
+        self.metadata.remove(&key(id.0));
         if let Some(content) = node.file().and_then(|file| file.content) {
             self.contents.remove(&key(content.0));
         }

@@ -49,7 +49,7 @@ impl Namespace {
     pub(crate) fn weight_of(&self, id: FileId, node: &Node) -> Weight {
         let length = match &node.kind {
             Kind::File(file) if id < self.lengths.cursor => file.length,
-            Kind::Name(file) if *file < self.lengths.cursor => self.file_length(*file),
+            Kind::HardLink(file) if *file < self.lengths.cursor => self.file_length(*file),
             _ => return node.weight(),
         };
         Weight { length, ..node.weight() }
@@ -58,12 +58,12 @@ impl Namespace {
     /// Returns the total file length of an entry and its subtree. It walks the subtree if that was not counted.
     pub(crate) fn total_length(&self, entry: FileId) -> u64 {
         if self.is_counted() {
-            return self.weight_of(entry, &self.known(entry)).length;
+            return self.weight_of(entry, &self.existing_node(entry)).length;
         }
-        let (mut due, mut total) = (Vec::from([entry]), 0_u64);
-        while let Some(id) = due.pop() {
+        let (mut pending, mut total) = (Vec::from([entry]), 0_u64);
+        while let Some(id) = pending.pop() {
             total = total.saturating_add(self.file_length(self.file_at(id)));
-            due.extend(self.entries(id));
+            pending.extend(self.entries(id));
         }
         total
     }
@@ -80,9 +80,9 @@ impl Namespace {
         }
         let mut parents = BTreeMap::new();
         match node.parent {
-            NOWHERE => {
-                self.names_of(id).for_each(|name| *parents.entry(self.known(name).parent).or_default() += 1)
-            }
+            NOWHERE => self
+                .links_of(id)
+                .for_each(|name| *parents.entry(self.existing_node(name).parent).or_default() += 1),
             parent => drop(parents.insert(parent, 1)),
         }
         parents.remove(&NOWHERE);

@@ -27,12 +27,12 @@ impl Namespace {
             ..FileStatus::default()
         };
         status.set_times(node.modified, node.changed);
-        if let Some(notes) = self.notes.get(&key(id.0)) {
+        if let Some(notes) = self.metadata.get(&key(id.0)) {
             status.notes = String::from_utf8_lossy(notes).into_owned();
         }
         match &node.kind {
             Kind::Directory(directory) => status.length = directory.entries,
-            Kind::Name(_) => status.directory = false,
+            Kind::HardLink(_) => status.directory = false,
             Kind::Special(kind, target) => {
                 (status.directory, status.kind) = (false, *kind);
                 status.notes = (**target).into();
@@ -58,7 +58,7 @@ impl Namespace {
             return 1;
         }
         node.link_count.unwrap_or_else(|| {
-            self.names_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32
+            self.links_of(id).filter(|name| self.top_from(*name) == Some(ROOT)).count() as u32
         })
     }
 
@@ -72,11 +72,11 @@ impl Namespace {
         // Appending a NUL byte gives the smallest key after a name.
         let from = after.map_or_else(String::new, |after| alloc::format!("{after}\0"));
         let mut rest = self.named_entries(directory, &from);
-        let mut nodes = Walk { nodes: &self.nodes, cursor: self.nodes.from(&[]), next: 0 };
+        let mut nodes = NodeCursor { nodes: &self.nodes, cursor: self.nodes.from(&[]), next: 0 };
         let mut page = Vec::new();
         for (name, id) in rest.by_ref().take(limit) {
             page.extend(nodes.node(id).and_then(|node| match node.kind {
-                Kind::Name(file) => Some(self.status(file, &self.node(file)?, &name)),
+                Kind::HardLink(file) => Some(self.status(file, &self.node(file)?, &name)),
                 _ => Some(self.status(id, &node, &name)),
             }));
         }
@@ -86,14 +86,14 @@ impl Namespace {
 
 /// Looks up a sequence of nodes. Files that were created together have adjacent ids, and advancing a cursor
 /// by a few rows is cheaper than a search from the root.
-struct Walk<'a> {
+struct NodeCursor<'a> {
     nodes: &'a Tree,
     cursor: Cursor<'a>,
     /// The lowest id that the cursor can still return.
     next: u64,
 }
 
-impl Walk<'_> {
+impl NodeCursor<'_> {
     fn node(&mut self, id: FileId) -> Option<Node> {
         if !(self.next..self.next.saturating_add(8)).contains(&id.0) {
             self.cursor = self.nodes.from(&key(id.0));

@@ -12,10 +12,10 @@ const fn cold(replicas: u8) -> Keeping {
 
 /// Returns whether a file matches its class, the entries examined, and the targets that await a snapshot search.
 fn examine(fixture: &Fixture, file: FileId) -> (bool, usize, Vec<Keeping>) {
-    let (now, mut spare) = (UnixMs(fixture.now), Vec::new());
-    let (is_right, cost) =
-        fixture.catalog.matches_class(file, now, &mut BTreeMap::new(), |goal| spare.push(goal.keeping));
-    (is_right, cost, spare)
+    let (now, mut lowerable) = (UnixMs(fixture.now), Vec::new());
+    let (matches, cost) =
+        fixture.catalog.matches_class(file, now, &mut BTreeMap::new(), |goal| lowerable.push(goal.keeping));
+    (matches, cost, lowerable)
 }
 
 #[test]
@@ -60,25 +60,25 @@ fn classes_are_listed_until_they_are_removed_or_their_node_is_deleted() {
 
 #[test]
 fn a_class_overrides_the_options_of_new_files_and_grants() {
-    let asked = StorageOptions { quorum: 3, ..OPTIONS };
-    let with = |replication, quorum| StorageOptions { replication, quorum, ..asked };
+    let requested = StorageOptions { quorum: 3, ..OPTIONS };
+    let with = |replication, quorum| StorageOptions { replication, quorum, ..requested };
     for (class, stored, granted) in [
-        (standard(3), asked, asked),
+        (standard(3), requested, requested),
         (standard(6), with(6, 4), with(6, 4)),
-        (SCRATCH, asked, StorageOptions { durability: Durability::Async, ..with(1, 1) }),
+        (SCRATCH, requested, StorageOptions { durability: Durability::Async, ..with(1, 1) }),
     ] {
         let mut fixture = Fixture::with_directories(&["/d"]);
         fixture.ok(set_class("ann", "/d", Some(class)));
-        assert_eq!(fixture.catalog.options_at("/d/missing/f", asked), stored);
+        assert_eq!(fixture.catalog.options_at("/d/missing/f", requested), stored);
         assert_eq!(fixture.catalog.granted_at("/d/f", stored), (class.class, granted));
-        assert_eq!(fixture.catalog.granted_at("/f", asked), (StorageClass::Standard, asked));
+        assert_eq!(fixture.catalog.granted_at("/f", requested), (StorageClass::Standard, requested));
     }
 }
 
 #[test]
 fn a_snapshot_allows_erasure_coding_but_no_lower_target() {
     let hot = Keeping { class: StorageClass::Hot, replicas: 2 };
-    for (asked, current, expected) in [
+    for (requested, current, expected) in [
         (standard(2), standard(3), standard(3)),
         (standard(4), standard(3), standard(4)),
         (SCRATCH, standard(2), standard(2)),
@@ -86,7 +86,7 @@ fn a_snapshot_allows_erasure_coding_but_no_lower_target() {
         (cold(2), standard(4), standard(4)),
         (cold(2), hot, hot),
     ] {
-        assert_eq!(target_if_in_snapshot(asked, current), expected, "{asked:?} {current:?}");
+        assert_eq!(target_if_in_snapshot(requested, current), expected, "{requested:?} {current:?}");
     }
 }
 

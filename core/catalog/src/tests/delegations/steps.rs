@@ -142,7 +142,7 @@ fn steps_outside_the_holders_directories_are_rejected() {
     ] {
         let changed = send(&mut fixture, steps(1, holder, 0, vec![step(from, change.clone())]));
         assert!(
-            changed.refusal.is_some_and(|why| why.to_string().contains("outside the holder's")),
+            changed.refusal.is_some_and(|error| error.to_string().contains("outside the holder's")),
             "{change:?}"
         );
     }

@@ -55,9 +55,9 @@ fn copy_keeps_its_chunks_after_the_source_is_deleted() {
     assert_eq!(fixture.catalog.chunk_path(chunks[0]).unwrap(), "/g");
     assert_eq!(fixture.catalog.space(), Space { files: 30_000, ..Space::default() });
     fixture.ok(delete("ann", "/g", false));
-    let mut gone = fixture.empty_trash();
-    gone.sort();
-    assert_eq!(gone, chunks);
+    let mut removed = fixture.empty_trash();
+    removed.sort();
+    assert_eq!(removed, chunks);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn invalid_copies_are_rejected() {
     let mut fixture = Fixture::new();
     fixture.put("ann", "/f", 10, false);
     fixture.ok(mkdir("ann", "/d"));
-    for (change, said) in [
+    for (change, message) in [
         (concat("ann", &[], "/g", false), "no source file was given"),
         (concat("ann", &["/d"], "/g", false), "/d: is a directory"),
         (concat("ann", &["/x"], "/g", false), "/x: no such file"),
@@ -92,7 +92,7 @@ fn invalid_copies_are_rejected() {
         (concat("eve", &["/f"], "/d/g", false), "read permission"),
         (concat("ann", &["/f"; 1_001], "/g", false), "at most 1000"),
     ] {
-        fixture.refused_for(said, change);
+        fixture.refused_for(message, change);
     }
     let begin = begin_with("ann", "/two", false, StorageOptions { replication: 2, ..OPTIONS });
     let MasterReply::Upload { upload, .. } = fixture.ok(begin) else { panic!() };

@@ -26,7 +26,9 @@ impl Fixture {
                 Edit::Append { file, piece }
             };
             let edits = batch.iter().map(append).collect();
-            assert!(self.edit("ann", pack.file, edits).iter().all(|it| matches!(it, Edited::Done { .. })));
+            assert!(
+                self.edit("ann", pack.file, edits).iter().all(|result| matches!(result, Edited::Done { .. }))
+            );
         }
         self.seal_tail(chunk, at);
         self.ok(Change::EndPack { identity: caller("ann"), pack: pack.file });

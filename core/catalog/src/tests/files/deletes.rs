@@ -4,7 +4,7 @@ use super::*;
 use crate::command::MAX_DELETED;
 use cairn_core_types::message::{Deletion, FileToDelete};
 
-fn deleted(fixture: &mut Fixture, user: &str, files: &[(&str, Option<FileId>)]) -> Vec<Deletion> {
+fn delete_files(fixture: &mut Fixture, user: &str, files: &[(&str, Option<FileId>)]) -> Vec<Deletion> {
     let files = files.iter().map(|(path, only)| FileToDelete { path: (*path).into(), only: *only }).collect();
     match fixture.ok(Change::DeleteFiles { identity: caller(user), files, undelete_ms: DAY }) {
         MasterReply::Deleted { files } => files,
@@ -20,7 +20,7 @@ fn each_file_is_deleted_on_its_own_condition_and_can_be_restored() {
     }
     fixture.ok(mkdir("ann", "/d"));
     let [a, b] = ["/a", "/b"].map(|path| fixture.catalog.file_at(path).unwrap());
-    let answers = deleted(
+    let deletions = delete_files(
         &mut fixture,
         "ann",
         &[
@@ -36,12 +36,12 @@ fn each_file_is_deleted_on_its_own_condition_and_can_be_restored() {
     );
     let trashed = |entry| Deletion::Trashed(TrashId(entry));
     assert_eq!(
-        answers[..5],
+        deletions[..5],
         [trashed(1), Deletion::NotThere, Deletion::Changed, Deletion::NotThere, Deletion::NotThere]
     );
-    assert_eq!(answers[5], Deletion::Refused(MasterError::IsADirectory(String::new())));
-    assert!(matches!(&answers[6], Deletion::Refused(MasterError::InvalidPath { .. })));
-    assert_eq!(answers[7], trashed(2));
+    assert_eq!(deletions[5], Deletion::Refused(MasterError::IsADirectory(String::new())));
+    assert!(matches!(&deletions[6], Deletion::Refused(MasterError::InvalidPath { .. })));
+    assert_eq!(deletions[7], trashed(2));
     assert_eq!(fixture.names("/"), ["b", "d"]);
     assert_eq!(fixture.trash_of("ann"), ["trash-1 /a by ann", "trash-2 /c by ann"]);
     fixture.ok(restore("ann", Some(1), "", None));
@@ -54,9 +54,10 @@ fn batch_delete_needs_the_permissions_of_a_single_delete() {
     fixture.ok(mkdir("ann", "/hers"));
     fixture.put("ann", "/hers/f", 5, false);
     fixture.put("ann", "/sticky", 5, false);
-    let answers = deleted(&mut fixture, "eve", &[("/hers/f", None), ("/sticky", None), ("/hers/none", None)]);
-    for (answer, path) in answers.into_iter().zip(["/hers/f", "/sticky"]) {
-        let error = answer.at(path).unwrap_err();
+    let deletions =
+        delete_files(&mut fixture, "eve", &[("/hers/f", None), ("/sticky", None), ("/hers/none", None)]);
+    for (deletion, path) in deletions.into_iter().zip(["/hers/f", "/sticky"]) {
+        let error = deletion.at(path).unwrap_err();
         assert!(error.to_string().starts_with(&format!("{path}: permission denied")), "{error}");
     }
     assert_eq!(fixture.catalog.counts().trash, 0);

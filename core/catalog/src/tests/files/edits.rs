@@ -91,7 +91,7 @@ fn invalid_edits_are_rejected() {
     let directory = fixture.catalog.stat(&caller("ann"), "/d").unwrap().node;
     let chunk = fixture.open_tail("ann", pack);
     let append = |file, at, length| vec![Edit::Append { file, piece: checksummed_piece(at, length) }];
-    for (user, edits, said) in [
+    for (user, edits, message) in [
         ("ann", append(directory, 0, 1), "is a directory"),
         ("ann", append(FileId(999), 0, 1), "no such file"),
         ("ann", append(pack, 0, 1), "no such file"),
@@ -100,12 +100,13 @@ fn invalid_edits_are_rejected() {
         ("ann", vec![Edit::Write { file, offset: 1, piece: checksummed_piece(0, 1) }], "ends at 0"),
     ] {
         let done = fixture.edit(user, pack, edits);
-        assert!(refusal(&done[0]).contains(said), "{done:?}");
+        assert!(refusal(&done[0]).contains(message), "{done:?}");
     }
-    let theirs = Change::Edit { identity: caller("eve"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
-    assert!(fixture.refused(theirs).contains("began the pack"));
-    let (eves, _) = fixture.open_pack("eve");
-    assert!(refusal(&fixture.edit("eve", eves, append(file, 0, 1))[0]).contains("permission"));
+    let foreign_edit =
+        Change::Edit { identity: caller("eve"), pack, edits: append(file, 0, 1), undelete_ms: DAY };
+    assert!(fixture.refused(foreign_edit).contains("began the pack"));
+    let (eves_pack, _) = fixture.open_pack("eve");
+    assert!(refusal(&fixture.edit("eve", eves_pack, append(file, 0, 1))[0]).contains("permission"));
     // After one edit is rejected, the later edits of the same file are rejected too.
     let after =
         [vec![Edit::Write { file, offset: 1, piece: checksummed_piece(0, 1) }], append(file, 0, 1)].concat();
@@ -131,7 +132,7 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
         modified: Some(UnixMs(5)),
         piece,
     };
-    let made = fixture.edit(
+    let results = fixture.edit(
         "ann",
         pack,
         vec![
@@ -142,8 +143,10 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
             make("empty", false, None),
         ],
     );
-    assert!(matches!(&made[1], Edited::Made(status) if status.length == 20 && status.modified == UnixMs(5)));
-    assert!(refusal(&made[2]).contains("already exists"));
+    assert!(
+        matches!(&results[1], Edited::Made(status) if status.length == 20 && status.modified == UnixMs(5))
+    );
+    assert!(refusal(&results[2]).contains("already exists"));
     assert_eq!(fixture.catalog.stat(&caller("ann"), "/a").unwrap().crc, checksummed_piece(0, 5).crc);
     fixture.ok(Change::EndPack { identity: caller("ann"), pack });
     fixture.seal_tail(chunk, 40);
@@ -263,8 +266,8 @@ proptest! {
         let mut model: Vec<Vec<(ChunkId, u64)>> = vec![Vec::new(); 3];
         let (mut pack, mut chunk) = fixture.open_pack("ann");
         let (mut end, mut base) = (0, 0);
-        for (step, which, at, length) in steps {
-            let (file, bytes) = (files[which], &mut model[which]);
+        for (step, index, at, length) in steps {
+            let (file, bytes) = (files[index], &mut model[index]);
             if end - base + u64::from(length) > CAPACITY || step == 7 {
                 fixture.seal_tail(chunk, end - base);
                 if step == 7 {
@@ -304,7 +307,7 @@ proptest! {
             let done = fixture.edit("ann", pack, vec![edit]);
             let is_done = matches!(done[0], Edited::Done { length: now, .. } if now == length);
             prop_assert!(is_done, "{:?}", done);
-            prop_assert_eq!(fixture.bytes(file), model[which].clone());
+            prop_assert_eq!(fixture.bytes(file), model[index].clone());
             fixture.empty_trash();
             fixture.check_consistency();
         }

@@ -50,7 +50,7 @@ fn a_piece_must_lie_within_one_chunk_of_its_pack() {
     let (pack, sealed) = fixture.open_pack("ann");
     fixture.seal_tail(sealed, 100);
     let open = fixture.open_tail("ann", pack);
-    for (at, length, place) in [
+    for (at, length, location) in [
         (0, 100, Some((sealed, 0))),
         (99, 1, Some((sealed, 99))),
         (99, 2, None),
@@ -60,7 +60,7 @@ fn a_piece_must_lie_within_one_chunk_of_its_pack() {
         (110, 0, None),
     ] {
         let append = Edit::Append { file: FileId(0), piece: piece(at, length) };
-        assert_eq!(fixture.catalog.place_in_pack(pack, &append), place, "{length} bytes at {at}");
+        assert_eq!(fixture.catalog.place_in_pack(pack, &append), location, "{length} bytes at {at}");
     }
 }
 
@@ -156,8 +156,8 @@ fn data_with_too_few_replicas_is_rejected_unless_the_class_scan_can_raise_it() {
     let create = Change::CreateFile { identity: caller("ann"), path: "/f".into(), mode: 0o644, options };
     let (file, (pack, chunk)) = (fixture.status_of(create).node, fixture.open_pack("ann"));
     let append = Edit::Append { file, piece: piece(0, 10) };
-    let why = refusal(&mut fixture, pack, append.clone()).unwrap();
-    assert!(why.contains("has 4 replicas, but the new data has only 3"), "{why}");
+    let message = refusal(&mut fixture, pack, append.clone()).unwrap();
+    assert!(message.contains("has 4 replicas, but the new data has only 3"), "{message}");
     fixture.ok(set_class("ann", "/d", Some(standard(2))));
     assert_eq!(fixture.events(edit(pack, core::slice::from_ref(&append))), [retargeted(&[chunk])]);
     assert_eq!(fixture.target_of(chunk), standard(4));
@@ -178,9 +178,9 @@ fn oversized_holes_are_rejected_before_their_extents_are_built() {
         // The file starts with one extent, and its length allows one more.
         fixture.ok(edit(pack, &[Edit::Append { file, piece: piece(0, 4_096) }]));
         fixture.seal_tail(chunk, 4_096);
-        let why =
+        let message =
             refusal(&mut fixture, pack, Edit::Hole { file, offset: 0, length, piece: piece(0, 1) }).unwrap();
-        assert!(why.contains(reason), "{why}");
+        assert!(message.contains(reason), "{message}");
     }
 }
 

@@ -28,8 +28,8 @@ fn publish_sets_path_and_metadata_atomically_if_its_condition_holds() {
 
     // Publishing in place changes only the metadata, and needs write permission.
     assert!(status(publish("bob", "/f", "/f", Replaces::Anything, "bob's")).is_err());
-    let noted = status(publish("ann", "/f", "/f", Replaces::Anything, "three")).unwrap();
-    assert_eq!((noted.id, &*noted.notes), (second, "three"));
+    let updated = status(publish("ann", "/f", "/f", Replaces::Anything, "three")).unwrap();
+    assert_eq!((updated.id, &*updated.notes), (second, "three"));
     let long = "x".repeat(MAX_OBJECT_METADATA_BYTES + 1);
     assert!(status(publish("ann", "/f", "/f", Replaces::Anything, &long)).is_err());
 
@@ -37,12 +37,12 @@ fn publish_sets_path_and_metadata_atomically_if_its_condition_holds() {
     fixture.apply(rename("ann", "/f", "/moved", false)).reply.unwrap();
     let (entries, _) = fixture.catalog.list(&caller("ann"), "/", None, 10).unwrap();
     assert_eq!(entries.iter().map(|entry| &*entry.notes).collect::<alloc::vec::Vec<_>>(), ["three"]);
-    let before = fixture.catalog.namespace.notes.len();
+    let before = fixture.catalog.namespace.metadata.len();
     fixture.apply(delete("ann", "/moved", false)).reply.unwrap();
     while let Some(entry) = fixture.catalog.expired_trash(UnixMs(u64::MAX), u64::MAX, 1).pop() {
         fixture.apply(Change::ReclaimTrash { entry, budget: 100 });
     }
-    assert_eq!((before, fixture.catalog.namespace.notes.len()), (2, 0));
+    assert_eq!((before, fixture.catalog.namespace.metadata.len()), (2, 0));
 }
 
 #[test]

@@ -16,9 +16,9 @@ fn cold_files() -> (Fixture, [ChunkId; 3]) {
 
 /// Begins a stripe, and returns its parity chunks.
 fn begin_stripe(fixture: &mut Fixture, data: [ChunkId; 2]) -> [ChunkId; 2] {
-    let name = fixture.catalog.next_chunk();
+    let stripe_id = fixture.catalog.next_chunk();
     assert_eq!(fixture.events(Change::BeginGroup { data: data.to_vec(), parity: 2 }), []);
-    [name, ChunkId(name.0 + 1)]
+    [stripe_id, ChunkId(stripe_id.0 + 1)]
 }
 
 fn seal_stripe(group: ChunkId) -> Change {
@@ -81,12 +81,12 @@ fn a_stripe_needs_distinct_sealed_data_chunks_on_disk() {
         assert_changed(&mut fixture, begin([c, other], 2), other);
     }
     let d = fixture.one_chunk("/d", 10);
-    let [name, _] = begin_stripe(&mut fixture, [c, d]);
+    let [stripe_id, _] = begin_stripe(&mut fixture, [c, d]);
     fixture.ok(set_class("ann", "/d", Some(SCRATCH)));
     fixture.scan(&["/d"]);
-    assert_changed(&mut fixture, seal_stripe(name), d);
+    assert_changed(&mut fixture, seal_stripe(stripe_id), d);
     fixture.erase("/c/c");
-    assert_changed(&mut fixture, seal_stripe(name), c);
+    assert_changed(&mut fixture, seal_stripe(stripe_id), c);
 }
 
 #[test]
@@ -134,13 +134,13 @@ fn a_deleted_shard_stays_until_the_last_data_chunk_of_its_stripe_is_deleted() {
 #[test]
 fn a_stripe_remembers_when_its_first_shard_died() {
     let (mut fixture, data) = cold_files();
-    let name = fixture.catalog.next_chunk();
+    let stripe_id = fixture.catalog.next_chunk();
     fixture.ok(Change::BeginGroup { data: data.to_vec(), parity: 2 });
-    fixture.ok(seal_stripe(name));
+    fixture.ok(seal_stripe(stripe_id));
     fixture.erase("/c/a");
     let first = UnixMs(fixture.now);
     fixture.erase("/c/b");
-    assert_eq!(fixture.catalog.group(name).unwrap().dead_since, Some(first));
+    assert_eq!(fixture.catalog.group(stripe_id).unwrap().dead_since, Some(first));
 }
 
 #[test]

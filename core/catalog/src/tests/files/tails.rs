@@ -113,9 +113,9 @@ fn only_the_latest_exclusive_writer_may_append_or_release() {
 
 #[test]
 fn a_tail_on_several_servers_has_a_quorum_of_at_least_two() {
-    for (servers, asked, quorum) in [(1, 1, 1), (2, 1, 2), (3, 1, 2), (3, 3, 3)] {
+    for (servers, requested, quorum) in [(1, 1, 1), (2, 1, 2), (3, 1, 2), (3, 3, 3)] {
         let mut fixture = Fixture::raised();
-        let options = StorageOptions { quorum: asked, ..OPTIONS };
+        let options = StorageOptions { quorum: requested, ..OPTIONS };
         let create = Change::CreateFile { identity: caller("ann"), path: "/f".into(), mode: 0o644, options };
         let (file, members) = (fixture.status_of(create).node, (1..=servers).map(member).collect());
         let change =

@@ -13,8 +13,8 @@ fn a_file_is_written_found_replaced_deleted_restored_and_reclaimed() {
     assert_eq!(status.crc, crc32fast::hash(&bytes));
 
     let plan = fixture.catalog.plan(&caller("ann"), "/f", 4095, 2, 10).unwrap();
-    let places: Vec<_> = plan.extents.iter().map(|e| (e.index, e.file_offset, e.chunk.chunk)).collect();
-    assert_eq!(places, [(0, 0, first[0]), (1, 4096, first[1])]);
+    let extents: Vec<_> = plan.extents.iter().map(|e| (e.index, e.file_offset, e.chunk.chunk)).collect();
+    assert_eq!(extents, [(0, 0, first[0]), (1, 4096, first[1])]);
     assert!(fixture.catalog.plan(&caller("ann"), "/f", 10_000, 5, 10).unwrap().extents.is_empty());
     assert_eq!(fixture.catalog.plan(&caller("ann"), "/f", 0, u64::MAX, 2).unwrap().extents.len(), 2);
 
@@ -130,9 +130,9 @@ fn aborted_upload_releases_its_chunks() {
     fixture.seal(a, 5, 0);
     let abort = |user: &str| Change::AbortUpload { identity: caller(user), upload };
     assert!(fixture.refused(abort("eve")).contains("permission denied"));
-    let gone = fixture.apply(abort("ann"));
+    let applied = fixture.apply(abort("ann"));
     assert_eq!(
-        gone.events,
+        applied.events,
         [Event::ChunksRemoved { chunks: vec![a, b], at_once: false }, Event::UploadGone(upload)]
     );
     assert!(fixture.refused(Change::ExpireUpload { upload }).contains("gone"));
@@ -188,7 +188,7 @@ fn a_grant_needs_distinct_servers_a_reachable_quorum_and_a_valid_capacity() {
 #[test]
 fn unset_options_take_the_clusters_defaults() {
     // The requested replication and quorum, the default quorum, and the result.
-    for (asked, quorum, resolved) in [
+    for (requested, quorum, resolved) in [
         ((0, 0), 0, (5, 3)),
         ((4, 0), 0, (4, 3)),
         ((0, 0), 4, (5, 4)),
@@ -199,9 +199,10 @@ fn unset_options_take_the_clusters_defaults() {
         ((1, 0), 2, (1, 1)),
     ] {
         let config = MasterConfig { replication: 5, quorum, ..MasterConfig::default() };
-        let asked = StorageOptions { replication: asked.0, quorum: asked.1, chunk_bytes: 0, ..OPTIONS };
+        let requested =
+            StorageOptions { replication: requested.0, quorum: requested.1, chunk_bytes: 0, ..OPTIONS };
         let (replication, quorum) = resolved;
         let expected = StorageOptions { replication, quorum, chunk_bytes: config.chunk_bytes, ..OPTIONS };
-        assert_eq!(resolve_options(asked, &config), expected);
+        assert_eq!(resolve_options(requested, &config), expected);
     }
 }

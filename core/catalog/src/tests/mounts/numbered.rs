@@ -24,18 +24,20 @@ fn directory_id_survives_renames_until_deletion() {
     let top = fixture.directory_in(FileId(1), "top");
     let site = fixture.directory_in(top, "site");
     let file = fixture.status_of(make_node("ann", &at(site, "f"), 0o644, FileKind::Regular, "")).node;
-    fixture.ok(renamed("ann", "/top", "/aside", false));
+    fixture.ok(posix_rename("ann", "/top", "/aside", false));
     let other = fixture.directory_in(FileId(1), "top");
     fixture.directory_in(other, "site");
     fixture.ok(Change::Link { identity: caller("ann"), file, to: at(site, "g") });
-    fixture.ok(renamed("ann", &at(site, "f"), &at(top, "h"), false));
+    fixture.ok(posix_rename("ann", &at(site, "f"), &at(top, "h"), false));
     assert_eq!(fixture.names(&numbered(site)), ["g"]);
     assert_eq!(
         (fixture.names("/aside"), fixture.names("/top/site")),
         (vec!["h".into(), "site".into()], vec![])
     );
     assert!(
-        fixture.refused(renamed("ann", &at(FileId(1), "aside"), &at(site, "x"), false)).contains("itself")
+        fixture
+            .refused(posix_rename("ann", &at(FileId(1), "aside"), &at(site, "x"), false))
+            .contains("itself")
     );
     assert!(fixture.refused(make("ann", &at(file, "x"))).contains("not a directory"));
     assert!(fixture.refused(make("ann", &at(site, "../x"))).contains("not a valid path"));
@@ -100,7 +102,7 @@ fn classes_snapshots_and_path_limits_apply_to_relative_paths() {
     let deepest = (0..15).fold(first, |above, _| fixture.directory_in(above, &long));
     assert!(fixture.refused(make("ann", &at(deepest, &long))).contains("longer"));
     let room = fixture.directory_in(top, &long);
-    let deeper = renamed("ann", &at(FileId(1), &long), &at(room, &long), false);
+    let deeper = posix_rename("ann", &at(FileId(1), &long), &at(room, &long), false);
     assert!(
         fixture
             .catalog

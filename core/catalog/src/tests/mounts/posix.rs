@@ -82,18 +82,18 @@ fn the_clients_clock_sets_every_timestamp() {
 
 #[test]
 fn a_clients_time_is_logged_only_if_it_is_plausible_and_all_masters_can_read_it() {
-    let is_kept = |fixture: &Fixture, seconds| {
+    let is_logged = |fixture: &Fixture, seconds| {
         let time = Some(UnixNs { seconds, nanos: 1 });
         let mut command = Command { origin: None, at: UnixMs(9_000_000), time, change: Change::Start {} };
         fixture.catalog.drop_unusable_times(&mut command);
         command.time.is_some()
     };
     assert_eq!(
-        [5_000, 8_000, 12_000, 13_000].map(|seconds| is_kept(&Fixture::raised(), seconds)),
+        [5_000, 8_000, 12_000, 13_000].map(|seconds| is_logged(&Fixture::raised(), seconds)),
         [false, true, true, false]
     );
     let mut old = Fixture::at_level(levels::JOINED);
-    assert!(!is_kept(&old, 9_000));
+    assert!(!is_logged(&old, 9_000));
     old.ok(create("ann", "/f", 0o644));
     old.ok(move_replacing("/f", "/g"));
     assert_eq!(old.status_at("/g").changed, UnixMs(0), "released records keep their meaning");
@@ -138,10 +138,10 @@ fn a_held_file_outlives_its_tree_until_the_last_hold_ends() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     let (held, other) = (fixture.put("ann", "/d/f", 9, false), fixture.put("ann", "/d/g", 9, false));
     let file = fixture.status_at("/d/f").node;
-    let (anns, bobs) = (fixture.pack("ann"), fixture.pack("bob"));
+    let (anns_pack, bobs_pack) = (fixture.pack("ann"), fixture.pack("bob"));
     fixture.ok(Change::Chmod { identity: caller("ann"), path: "/d/f".into(), mode: 0o644 });
-    assert!(!fixture.hold("bob", bobs, file, true));
-    assert!(fixture.hold("bob", bobs, file, false) && fixture.hold("ann", anns, file, true));
+    assert!(!fixture.hold("bob", bobs_pack, file, true));
+    assert!(fixture.hold("bob", bobs_pack, file, false) && fixture.hold("ann", anns_pack, file, true));
     fixture.ok(Change::Chmod { identity: caller("ann"), path: "/d/f".into(), mode: 0 });
     fixture.ok(Change::Delete {
         identity: caller("ann"),
@@ -154,7 +154,7 @@ fn a_held_file_outlives_its_tree_until_the_last_hold_ends() {
     assert_eq!(["ann", "bob", "eve"].map(|user| fixture.may_read(user, file)), [true, true, false]);
     assert_eq!(fixture.catalog.stat_file(&caller("bob"), file).unwrap().names, 0);
     assert!(matches!(
-        fixture.edit("bob", bobs, vec![Edit::Cut { file, length: 1 }])[..],
+        fixture.edit("bob", bobs_pack, vec![Edit::Cut { file, length: 1 }])[..],
         [Edited::Refused(_)]
     ));
     fixture.refused(Change::Link { identity: caller("ann"), file, to: "/again".into() });
@@ -162,13 +162,13 @@ fn a_held_file_outlives_its_tree_until_the_last_hold_ends() {
 
     fixture.ok(Change::HoldFiles {
         identity: caller("ann"),
-        holder: anns,
+        holder: anns_pack,
         hold: Vec::new(),
         release: vec![file],
     });
     assert_eq!(fixture.empty_trash(), []);
     assert_eq!(["ann", "bob"].map(|user| fixture.may_read(user, file)), [false, true]);
-    fixture.ok(Change::EndPack { identity: caller("bob"), pack: bobs });
+    fixture.ok(Change::EndPack { identity: caller("bob"), pack: bobs_pack });
     assert_eq!(fixture.empty_trash(), held);
     assert_eq!(fixture.catalog.counts().trash, 0);
 }
@@ -205,9 +205,9 @@ fn an_unnamed_file_can_be_linked_by_its_owner() {
         options: OPTIONS,
     };
     fixture.refused(make("bob"));
-    let (kept, dropped) = (fixture.status_of(make("ann")), fixture.status_of(make("ann")));
-    assert_eq!((kept.names, fixture.status_at("/d")), (0, before));
-    let (file, pack) = (kept.node, fixture.pack("ann"));
+    let (linked, dropped) = (fixture.status_of(make("ann")), fixture.status_of(make("ann")));
+    assert_eq!((linked.names, fixture.status_at("/d")), (0, before));
+    let (file, pack) = (linked.node, fixture.pack("ann"));
     assert!(fixture.hold("ann", pack, file, true));
     fixture.empty_trash();
     assert!(fixture.catalog.stat_file(&caller("ann"), dropped.node).is_err());

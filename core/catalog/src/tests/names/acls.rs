@@ -150,7 +150,7 @@ fn an_inherited_acl_adds_at_most_four_bytes_to_a_file() {
     fixture.ok(set_default("ann", fixture.id_of("/d"), Some(shared())));
     let inheriting = fixture.status_of(create("ann", "/d/b", 0o660)).node;
     let [plain, inheriting] =
-        [plain, inheriting].map(|file| fixture.catalog.namespace.known(file).write().len());
+        [plain, inheriting].map(|file| fixture.catalog.namespace.existing_node(file).write().len());
     assert!((plain + 1..=plain + 4).contains(&inheriting), "{plain} and {inheriting}");
 }
 
@@ -228,8 +228,8 @@ fn a_snapshot_keeps_its_acls_and_a_restore_brings_them_back() {
     set_all(&mut fixture, for_user("eve"));
     fixture.catalog = fixture.checkpointed();
     assert!(fixture.may_locate("bob", "/d/.snapshot/s/f") && !fixture.may_locate("bob", "/d/f"));
-    assert_eq!(fixture.told("ann", "s", None).unwrap().len(), 2);
-    fixture.ok(back("ann", "/d", "s", "before"));
+    assert_eq!(fixture.diff_lines("ann", "s", None).unwrap().len(), 2);
+    fixture.ok(restore_snapshot("ann", "/d", "s", "before"));
     assert_eq!(fixture.status_at("/d/f").acls().access, shared());
     assert_eq!(fixture.status_at("/d/sub").acls().default, Some(shared()));
 }

@@ -115,7 +115,7 @@ fn a_chmod_under_a_delegation_reports_a_file_with_an_open_tail() {
     };
     let (mut catalog, mut events) = (Fixture::raised().catalog, Vec::new());
     // This skips the conflict check, which would recall the delegation before a tail is opened under it.
-    let mut apply = |change: Change| catalog.carry_out(&change, UnixMs(1), &mut events).unwrap();
+    let mut apply = |change: Change| catalog.execute(&change, UnixMs(1), &mut events).unwrap();
     let path = format!("{}/d/", cairn_core_types::path::numbered(FileId(1)));
     let borrow = DelegatedChange::Borrow { path, mode: 0o755, host: "host".into() };
     let MasterReply::Changed(changed) = apply(one_step(FileId(0), borrow)) else { panic!("no delegation") };

@@ -9,7 +9,7 @@ fn open_to_all(fixture: &mut Fixture, path: &str) -> FileId {
 }
 
 /// Returns the results for `user` of all requests that name a file by id.
-fn by_number(fixture: &Fixture, user: &str, file: FileId) -> Vec<Result<(), MasterError>> {
+fn requests_by_id(fixture: &Fixture, user: &str, file: FileId) -> Vec<Result<(), MasterError>> {
     let identity = caller(user);
     vec![
         fixture.catalog.plan_by_content_id(&identity, file, 0, 1, 1).map(drop),
@@ -25,21 +25,21 @@ fn by_number(fixture: &Fixture, user: &str, file: FileId) -> Vec<Result<(), Mast
 fn access_by_id_needs_search_permission_on_the_path() {
     let mut fixture = Fixture::with_directories(&["/private", "/private/below", "/public"]);
     let file = open_to_all(&mut fixture, "/private/below/f");
-    assert!(by_number(&fixture, "eve", file).into_iter().all(|told| told.is_ok()));
+    assert!(requests_by_id(&fixture, "eve", file).into_iter().all(|result| result.is_ok()));
     fixture.ok(chmod("ann", "/private", 0o700));
     let denied =
         || MasterError::PermissionDenied { path: file.to_string(), needs: "search permission".into() };
-    assert!(by_number(&fixture, "eve", file).into_iter().all(|told| told == Err(denied())));
+    assert!(requests_by_id(&fixture, "eve", file).into_iter().all(|result| result == Err(denied())));
     for user in ["ann", "root"] {
-        assert!(by_number(&fixture, user, file).into_iter().all(|told| told.is_ok()), "{user}");
+        assert!(requests_by_id(&fixture, user, file).into_iter().all(|result| result.is_ok()), "{user}");
     }
     // An open file stays usable after a move to an accessible directory, but not after a move to an
     // inaccessible one.
     fixture.ok(rename("ann", "/private/below/f", "/public/g", false));
-    assert!(by_number(&fixture, "eve", file).into_iter().all(|told| told.is_ok()));
+    assert!(requests_by_id(&fixture, "eve", file).into_iter().all(|result| result.is_ok()));
     fixture.ok(rename("ann", "/public", "/private/public", false));
-    assert!(by_number(&fixture, "eve", file).into_iter().all(|told| told == Err(denied())));
-    assert!(by_number(&fixture, "ann", file).into_iter().all(|told| told.is_ok()));
+    assert!(requests_by_id(&fixture, "eve", file).into_iter().all(|result| result == Err(denied())));
+    assert!(requests_by_id(&fixture, "ann", file).into_iter().all(|result| result.is_ok()));
 }
 
 #[test]
@@ -77,18 +77,19 @@ fn errors_reveal_no_names_that_the_caller_cannot_list() {
     let file = open_to_all(&mut fixture, "/d/name");
     fixture.ok(Change::TakeTail { identity: caller("ann"), file });
     fixture.ok(chmod("ann", "/d/name", 0o600));
-    let told = |fixture: &Fixture| {
+    let errors = |fixture: &Fixture| {
         let taken =
             fixture.catalog.appendable(&caller("ann"), file, ExclusiveWriter::NONE).unwrap_err().to_string();
-        let refused = by_number(fixture, "eve", file).into_iter().map(|told| told.unwrap_err().to_string());
+        let refused =
+            requests_by_id(fixture, "eve", file).into_iter().map(|result| result.unwrap_err().to_string());
         (taken, refused.collect::<Vec<_>>())
     };
-    let (taken, refused) = told(&fixture);
+    let (taken, refused) = errors(&fixture);
     assert!(taken.starts_with("/d/name is taken"), "{taken}");
     assert!(refused.iter().all(|text| text.starts_with("/d/name: permission denied")), "{refused:?}");
     // A directory that can be searched but not listed.
     fixture.ok(chmod("ann", "/d", 0o711));
-    let (taken, refused) = told(&fixture);
+    let (taken, refused) = errors(&fixture);
     assert!(taken.starts_with("/d/name is taken"), "{taken}");
     assert!(
         refused.iter().all(|text| text.starts_with(&format!("{file}: permission denied"))),
@@ -122,7 +123,7 @@ fn checksum_and_metadata_are_hidden_without_read_permission() {
     let mut fixture = Fixture::raised();
     fixture.put("ann", "/f", 10, false);
     fixture.ok(publish("ann", "/f", "/f", Replaces::Anything, "md5"));
-    let seen = |fixture: &Fixture, user: &str| {
+    let revealed = |fixture: &Fixture, user: &str| {
         let user = caller(user);
         let stat = fixture.catalog.stat(&user, "/f").unwrap();
         let (listed, _) = fixture.catalog.list(&user, "/", None, 9).unwrap();
@@ -135,10 +136,10 @@ fn checksum_and_metadata_are_hidden_without_read_permission() {
         assert!(all.iter().all(|status| status.length == 10 && status.owner == "ann"));
         all.map(|status| (status.crc != 0, status.notes == "md5"))
     };
-    assert_eq!(seen(&fixture, "ann"), [(true, true); 4]);
-    assert_eq!(seen(&fixture, "eve"), [(false, false); 4]);
+    assert_eq!(revealed(&fixture, "ann"), [(true, true); 4]);
+    assert_eq!(revealed(&fixture, "eve"), [(false, false); 4]);
     fixture.ok(chmod("ann", "/f", 0o644));
-    assert_eq!(seen(&fixture, "eve"), [(true, true); 4]);
+    assert_eq!(revealed(&fixture, "eve"), [(true, true); 4]);
 }
 
 #[test]

@@ -6,23 +6,23 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 impl Fixture {
-    fn seen(&self, user: &str, path: &str) -> Result<Vec<String>, String> {
+    fn listing(&self, user: &str, path: &str) -> Result<Vec<String>, String> {
         let found = self.catalog.list(&caller(user), path, None, 1_000);
         found.map(|(page, _)| page.into_iter().map(|s| s.path).collect()).map_err(|e| e.to_string())
     }
 
-    /// Returns a file's extents.
-    fn parts(&self, path: &str) -> Parts {
+    fn extents(&self, path: &str) -> Extents {
         let plan = self.catalog.plan(&caller("ann"), path, 0, u64::MAX, 1_000).ok()?;
-        let parts: Vec<_> = plan.extents.iter().map(|e| (e.chunk.chunk, e.chunk_offset, e.length)).collect();
-        assert_eq!(parts.iter().map(|(.., length)| length).sum::<u64>(), plan.length, "{path}");
+        let extents: Vec<_> =
+            plan.extents.iter().map(|e| (e.chunk.chunk, e.chunk_offset, e.length)).collect();
+        assert_eq!(extents.iter().map(|(.., length)| length).sum::<u64>(), plan.length, "{path}");
         assert_eq!(
             self.catalog
                 .plan_by_content_id(&caller("ann"), plan.file, 0, u64::MAX, 1_000)
                 .map(|plan| plan.extents.len()),
-            Ok(parts.len())
+            Ok(extents.len())
         );
-        Some(parts)
+        Some(extents)
     }
 }
 
@@ -40,20 +40,20 @@ fn snapshots_are_read_only_and_keep_their_permissions() {
 
     fixture.ok(delete("ann", "/d/sub", true));
     fixture.empty_trash();
-    assert_eq!(fixture.seen("ann", "/d"), Ok(vec![]));
-    assert_eq!(fixture.seen("eve", "/d/.snapshot"), Ok(vec!["now".into()]));
-    assert_eq!(fixture.seen("eve", "/d/.snapshot/now/sub"), Ok(vec!["f".into()]));
-    let was = fixture.catalog.stat(&caller("ann"), "/d/.snapshot/now/sub/f").unwrap();
-    assert_eq!((was.length, was.crc, was.node.of_present()), (old.length, old.crc, old.node));
-    assert_eq!(fixture.catalog.stat_file(&caller("ann"), was.node).unwrap().length, 5_000);
+    assert_eq!(fixture.listing("ann", "/d"), Ok(vec![]));
+    assert_eq!(fixture.listing("eve", "/d/.snapshot"), Ok(vec!["now".into()]));
+    assert_eq!(fixture.listing("eve", "/d/.snapshot/now/sub"), Ok(vec!["f".into()]));
+    let original = fixture.catalog.stat(&caller("ann"), "/d/.snapshot/now/sub/f").unwrap();
+    assert_eq!((original.length, original.crc, original.node.of_present()), (old.length, old.crc, old.node));
+    assert_eq!(fixture.catalog.stat_file(&caller("ann"), original.node).unwrap().length, 5_000);
     assert!(
         fixture.catalog.plan(&caller("eve"), "/d/.snapshot/now/sub/f", 0, 1, 1).is_err(),
         "the file keeps its old mode"
     );
     assert_eq!(fixture.catalog.space().snapshots, 15_000);
     fixture.ok(chmod("ann", "/d", 0o700));
-    assert!(fixture.seen("eve", "/d/.snapshot/now").unwrap_err().contains("permission"));
-    assert!(fixture.catalog.plan_by_content_id(&caller("eve"), was.id, 0, 1, 1).is_err());
+    assert!(fixture.listing("eve", "/d/.snapshot/now").unwrap_err().contains("permission"));
+    assert!(fixture.catalog.plan_by_content_id(&caller("eve"), original.id, 0, 1, 1).is_err());
 
     // A snapshot is read-only, and cannot be deleted by accident.
     assert!(fixture.refused(mkdir("ann", "/d/.snapshot")).contains("snapshots are read-only"));
@@ -62,11 +62,11 @@ fn snapshots_are_read_only_and_keep_their_permissions() {
     );
     assert!(fixture.refused(delete("ann", "/d", true)).contains("--snapshots"));
     fixture.ok(rename("ann", "/d", "/moved", false));
-    assert_eq!(fixture.seen("ann", "/moved/.snapshot/now"), Ok(vec!["sub".into()]));
+    assert_eq!(fixture.listing("ann", "/moved/.snapshot/now"), Ok(vec!["sub".into()]));
     fixture.ok(copy_of("/moved/.snapshot/now/sub/f", "/back"));
     assert_eq!(fixture.catalog.chunk_path(chunks[0]).unwrap(), "/back");
     fixture.ok(drop_snapshot("ann", "/moved", "now"));
-    assert!(fixture.seen("ann", "/moved/.snapshot").is_err());
+    assert!(fixture.listing("ann", "/moved/.snapshot").is_err());
     fixture.ok(delete("ann", "/moved", true));
     fixture.directories(&["/e", "/e/.snapshot"]);
     assert!(fixture.refused(snapshot("ann", "/e", "now")).contains("rename that first"));
@@ -78,16 +78,16 @@ enum Step {
     Write(usize, u64, u32),
     Cut(usize, u64),
     Copy(usize, usize),
-    Restore(usize, usize, usize),
+    CopyFromSnapshot(usize, usize, usize),
     Move(usize, usize),
     Delete(usize),
     EmptyTrash,
     Pack,
     Snapshot(usize),
     Drop(usize),
-    Back(usize, usize),
-    Search,
-    Clean(bool),
+    RestoreSnapshot(usize, usize),
+    CollectGarbage,
+    Compact(bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -97,16 +97,16 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (file(), 0..5_000_u64, 1..300_u32).prop_map(|(file, at, length)| Step::Write(file, at, length)),
         1 => (file(), 0..5_000_u64).prop_map(|(file, length)| Step::Cut(file, length)),
         1 => (file(), file()).prop_map(|(from, to)| Step::Copy(from, to)),
-        2 => (name(), file(), file()).prop_map(|(name, from, to)| Step::Restore(name, from, to)),
+        2 => (name(), file(), file()).prop_map(|(name, from, to)| Step::CopyFromSnapshot(name, from, to)),
         1 => (file(), file()).prop_map(|(from, to)| Step::Move(from, to)),
         3 => file().prop_map(Step::Delete),
         3 => Just(Step::EmptyTrash),
         1 => Just(Step::Pack),
         3 => name().prop_map(Step::Snapshot),
         2 => name().prop_map(Step::Drop),
-        3 => (name(), name()).prop_map(|(name, keep_as)| Step::Back(name, keep_as)),
-        6 => Just(Step::Search),
-        2 => any::<bool>().prop_map(Step::Clean),
+        3 => (name(), name()).prop_map(|(name, keep_as)| Step::RestoreSnapshot(name, keep_as)),
+        6 => Just(Step::CollectGarbage),
+        2 => any::<bool>().prop_map(Step::Compact),
     ]
 }
 
@@ -123,24 +123,24 @@ struct Packing {
 const NAMES: [&str; 4] = ["/d/a", "/d/b", "/d/sub/c", "/e"];
 
 /// A file's extents, as chunk, offset and length.
-type Parts = Option<Vec<(ChunkId, u64, u64)>>;
+type Extents = Option<Vec<(ChunkId, u64, u64)>>;
 
 /// For each snapshot, the locations at which the data of its files was first written.
-type Past = BTreeMap<String, Vec<Parts>>;
+type SnapshotContents = BTreeMap<String, Vec<Extents>>;
 
 /// The ranges that compaction has moved, keyed by new location, with their length and previous location.
 #[derive(Default)]
-struct Moved(BTreeMap<(ChunkId, u64), (u64, ChunkId, u64)>);
+struct MovedRanges(BTreeMap<(ChunkId, u64), (u64, ChunkId, u64)>);
 
-impl Moved {
+impl MovedRanges {
     /// Maps extents back to the locations at which their data was first written.
-    fn first(&self, parts: &Parts) -> Parts {
-        let mut due: Vec<_> = parts.as_ref()?.iter().rev().copied().collect();
+    fn first(&self, extents: &Extents) -> Extents {
+        let mut pending: Vec<_> = extents.as_ref()?.iter().rev().copied().collect();
         let mut first: Vec<(ChunkId, u64, u64)> = Vec::new();
-        while let Some((chunk, at, mut length)) = due.pop() {
+        while let Some((chunk, at, mut length)) = pending.pop() {
             // Contiguous extents are merged, even if only some of them were moved.
             if let Some((&(_, next), _)) = self.0.range((chunk, at + 1)..(chunk, at + length)).next() {
-                due.push((chunk, next, at + length - next));
+                pending.push((chunk, next, at + length - next));
                 length = next - at;
             }
             let moved = self.0.range(..=(chunk, at)).next_back();
@@ -148,9 +148,9 @@ impl Moved {
             if let Some(((_, begins), (moved, from, from_at))) = moved {
                 let here = length.min(begins + moved - at);
                 if here < length {
-                    due.push((chunk, at + here, length - here));
+                    pending.push((chunk, at + here, length - here));
                 }
-                due.push((*from, from_at + at - begins, here));
+                pending.push((*from, from_at + at - begins, here));
             } else if let Some(last) =
                 first.last_mut().filter(|last| (last.0, last.1 + last.2) == (chunk, at))
             {
@@ -162,15 +162,15 @@ impl Moved {
         Some(first)
     }
 
-    fn all(&self, parts: &[Parts]) -> Vec<Parts> {
-        parts.iter().map(|parts| self.first(parts)).collect()
+    fn all(&self, extents: &[Extents]) -> Vec<Extents> {
+        extents.iter().map(|extents| self.first(extents)).collect()
     }
 }
 
 impl Fixture {
-    fn past(&self, name: &str) -> Vec<Parts> {
+    fn snapshot_contents(&self, name: &str) -> Vec<Extents> {
         let at = |file: &&str| file.strip_prefix("/d").map(|rest| format!("/d/.snapshot/{name}{rest}"));
-        NAMES.iter().filter_map(at).map(|path| self.parts(&path)).collect()
+        NAMES.iter().filter_map(at).map(|path| self.extents(&path)).collect()
     }
 
     /// Begins a pack with an open chunk, so that files refer to the chunk before it is sealed.
@@ -184,18 +184,18 @@ impl Fixture {
         self.ok(Change::EndPack { identity: caller("ann"), pack });
     }
 
-    fn search(&mut self, search: &mut Option<GcPass>) {
-        let mut found = search.take().unwrap_or_else(|| GcPass::new(&self.catalog));
+    fn step_gc(&mut self, pass: &mut Option<GcPass>) {
+        let mut found = pass.take().unwrap_or_else(|| GcPass::new(&self.catalog));
         if found.step(&self.catalog, 2) {
             let (chunks, since) = (found.unneeded(&self.catalog), found.since);
             self.ok(Change::FreeKept { chunks, since });
         } else {
-            *search = Some(found);
+            *pass = Some(found);
         }
     }
 
     /// Runs a garbage collection pass, and asserts that it agrees with a byte-by-byte count over all files.
-    fn gc_pass(&self, past: &Past) -> Uses {
+    fn gc_pass(&self, expected: &SnapshotContents) -> Uses {
         let mut gc_pass = GcPass::new(&self.catalog);
         while !gc_pass.step(&self.catalog, 3) {}
         let uses = gc_pass.uses(&self.catalog);
@@ -207,7 +207,7 @@ impl Fixture {
             let extents = node.file().map(|file| self.catalog.namespace.extents.from(id, file, 0));
             extents.into_iter().flatten().for_each(|(.., e)| need(e.chunk, e.offset.into(), e.length.into()));
         }
-        let of_snapshots = past.keys().flat_map(|name| self.past(name)).flatten().flatten();
+        let of_snapshots = expected.keys().flat_map(|name| self.snapshot_contents(name)).flatten().flatten();
         of_snapshots.for_each(|(chunk, at, length)| need(chunk, at, length));
         for (chunk, bytes) in uses.needed() {
             assert_eq!(bytes, needed.get(&chunk).map_or(0, |bytes| bytes.len() as u64), "{chunk}");
@@ -216,8 +216,14 @@ impl Fixture {
     }
 
     /// Compacts all chunks that have any dead bytes.
-    fn clean(&mut self, packing: &mut Packing, past: &Past, keep: bool, moved: &mut Moved) {
-        let uses = self.gc_pass(past);
+    fn compact(
+        &mut self,
+        packing: &mut Packing,
+        expected: &SnapshotContents,
+        keep: bool,
+        moved: &mut MovedRanges,
+    ) {
+        let uses = self.gc_pass(expected);
         let mut finder = Finder::new(&self.catalog, self.catalog.mostly_dead(&uses, 1), 1_000);
         while !finder.step(3) {}
         for part in self.catalog.movable(finder, &Default::default()) {
@@ -228,7 +234,7 @@ impl Fixture {
                 let full = core::mem::replace(packing, self.begin_packing());
                 self.end_packing(full);
             }
-            let (names, id, _) = self.catalog.names_with(part.place.file).unwrap();
+            let (names, id, _) = self.catalog.namespace_of(part.place.file).unwrap();
             let crc = names.node(id).unwrap().file().unwrap().crc;
             let piece = Piece { at: packing.used, length: part.length, crc };
             let (file, offset, chunk, from) = (part.place.file, part.place.offset, part.chunk, part.at);
@@ -256,21 +262,21 @@ fn extent_overwritten_since_the_search_is_not_moved() {
         fixture.end_packing(packing);
     };
     files.into_iter().for_each(|file| write(&mut fixture, file, 10, 50));
-    let uses = fixture.gc_pass(&Past::new());
+    let uses = fixture.gc_pass(&SnapshotContents::new());
     let found = |fixture: &Fixture| {
         let mut finder = Finder::new(&fixture.catalog, fixture.catalog.mostly_dead(&uses, 1), 1_000);
         while !finder.step(3) {}
         finder
     };
-    let places = |fixture: &Fixture, finder| -> Vec<(FileId, u64)> {
-        let parts = fixture.catalog.movable(finder, &Default::default());
-        parts.iter().map(|part| (part.place.file, part.place.offset)).collect()
+    let positions = |fixture: &Fixture, finder| -> Vec<(FileId, u64)> {
+        let extents = fixture.catalog.movable(finder, &Default::default());
+        extents.iter().map(|part| (part.place.file, part.place.offset)).collect()
     };
-    let (before, finder) = (places(&fixture, found(&fixture)), found(&fixture));
+    let (before, finder) = (positions(&fixture, found(&fixture)), found(&fixture));
     assert!(files.iter().all(|file| before.contains(&(*file, 60))), "{before:?}");
     write(&mut fixture, files[0], 60, 40);
     let left: Vec<(FileId, u64)> = before.into_iter().filter(|place| *place != (files[0], 60)).collect();
-    assert_eq!(places(&fixture, finder), left);
+    assert_eq!(positions(&fixture, finder), left);
 }
 
 #[test]
@@ -306,12 +312,12 @@ fn chunk_written_after_a_snapshot_is_not_retained_for_it() {
 #[test]
 fn snapshot_directory_has_the_time_of_the_newest_snapshot() {
     let mut fixture = Fixture::with_directories(&["/d"]);
-    let mut made = |name| {
+    let mut snapshot_time = |name| {
         fixture.now += 1_000;
         fixture.ok(snapshot("ann", "/d", name));
         fixture.catalog.stat(&caller("ann"), "/d/.snapshot").unwrap().modified
     };
-    assert!(made("first") < made("second"));
+    assert!(snapshot_time("first") < snapshot_time("second"));
 }
 
 proptest! {
@@ -319,8 +325,8 @@ proptest! {
     #[test]
     fn snapshot_contents_survive_random_operations(steps in proptest::collection::vec(step(), 1..80)) {
         let mut fixture = Fixture::with_directories(&["/d", "/d/sub"]);
-        let (mut past, mut search, mut packing) = (Past::new(), None, fixture.begin_packing());
-        let mut moved = Moved::default();
+        let (mut expected, mut pass, mut packing) = (SnapshotContents::new(), None, fixture.begin_packing());
+        let mut moved = MovedRanges::default();
         for step in steps {
             let node = |fixture: &Fixture, file: usize| {
                 fixture.catalog.stat(&caller("ann"), NAMES[file]).map(|status| (status.node, status.length))
@@ -343,7 +349,7 @@ proptest! {
                     fixture.edit("ann", packing.pack, vec![Edit::Cut { file, length }]);
                 }
                 Step::Copy(from, to) => drop(fixture.apply(copy_of(NAMES[from], NAMES[to]))),
-                Step::Restore(name, from, to) => {
+                Step::CopyFromSnapshot(name, from, to) => {
                     let from = NAMES[from].replace("/d/", &format!("/d/.snapshot/{name}/"));
                     drop(fixture.apply(copy_of(&from, NAMES[to])));
                 }
@@ -358,52 +364,52 @@ proptest! {
                     let name = name.to_string();
                     if fixture.apply(snapshot("ann", "/d", &name)).reply.is_ok() {
                         let now: Vec<_> =
-                            NAMES.iter().filter(|f| f.starts_with("/d")).map(|f| fixture.parts(f)).collect();
-                        prop_assert_eq!(&fixture.past(&name), &now);
-                        past.insert(name, moved.all(&now));
+                            NAMES.iter().filter(|f| f.starts_with("/d")).map(|f| fixture.extents(f)).collect();
+                        prop_assert_eq!(&fixture.snapshot_contents(&name), &now);
+                        expected.insert(name, moved.all(&now));
                     }
                 }
                 Step::Drop(name) => {
                     let name = name.to_string();
-                    let is_there = past.remove(&name).is_some();
-                    prop_assert_eq!(fixture.apply(drop_snapshot("ann", "/d", &name)).reply.is_ok(), is_there);
+                    let existed = expected.remove(&name).is_some();
+                    prop_assert_eq!(fixture.apply(drop_snapshot("ann", "/d", &name)).reply.is_ok(), existed);
                 }
-                Step::Back(name, keep_as) => {
+                Step::RestoreSnapshot(name, keep_as) => {
                     let (name, keep_as) = (name.to_string(), keep_as.to_string());
-                    let now = |fixture: &Fixture| moved.all(&NAMES.map(|file| fixture.parts(file)));
+                    let now = |fixture: &Fixture| moved.all(&NAMES.map(|file| fixture.extents(file)));
                     let before = now(&fixture);
-                    let is_done = fixture.apply(back("ann", "/d", &name, &keep_as)).reply.is_ok();
-                    prop_assert_eq!(is_done, past.contains_key(&name) && !past.contains_key(&keep_as));
+                    let is_done = fixture.apply(restore_snapshot("ann", "/d", &name, &keep_as)).reply.is_ok();
+                    prop_assert_eq!(is_done, expected.contains_key(&name) && !expected.contains_key(&keep_as));
                     if is_done {
-                        prop_assert_eq!(now(&fixture), [&past[&name][..], &before[3..]].concat());
-                        past.insert(keep_as, before[..3].to_vec());
+                        prop_assert_eq!(now(&fixture), [&expected[&name][..], &before[3..]].concat());
+                        expected.insert(keep_as, before[..3].to_vec());
                     }
                 }
-                Step::Search => fixture.search(&mut search),
-                Step::Clean(keep) => {
-                    let now = |fixture: &Fixture| NAMES.map(|file| fixture.parts(file));
+                Step::CollectGarbage => fixture.step_gc(&mut pass),
+                Step::Compact(keep) => {
+                    let now = |fixture: &Fixture| NAMES.map(|file| fixture.extents(file));
                     let before = moved.all(&now(&fixture));
-                    fixture.clean(&mut packing, &past, keep, &mut moved);
+                    fixture.compact(&mut packing, &expected, keep, &mut moved);
                     prop_assert_eq!(moved.all(&now(&fixture)), before);
                 }
             }
-            for (name, was) in &past {
-                prop_assert_eq!(&moved.all(&fixture.past(name)), was, "snapshot {}", name);
+            for (name, original) in &expected {
+                prop_assert_eq!(&moved.all(&fixture.snapshot_contents(name)), original, "snapshot {}", name);
             }
         }
         let again = Fixture { catalog: fixture.checkpointed(), now: fixture.now };
-        for (name, was) in &past {
-            prop_assert_eq!(&moved.all(&again.past(name)), was, "snapshot {} after a checkpoint", name);
+        for (name, original) in &expected {
+            prop_assert_eq!(&moved.all(&again.snapshot_contents(name)), original, "snapshot {} after a checkpoint", name);
         }
         // Deleting the last snapshot frees all snapshot-only chunks.
-        for name in past.keys() {
+        for name in expected.keys() {
             fixture.ok(drop_snapshot("ann", "/d", name));
         }
         fixture.end_packing(packing);
         fixture.empty_trash();
-        search = None;
+        pass = None;
         while fixture.catalog.snapshot_only_chunks().next().is_some() {
-            fixture.search(&mut search);
+            fixture.step_gc(&mut pass);
         }
         prop_assert_eq!(fixture.catalog.space().snapshots, 0);
         fixture.check_consistency();

@@ -206,5 +206,5 @@ fn content_id_of_an_edited_file_is_forgotten_when_the_file_is_purged() {
     let [Edited::Done { content, .. }] = edited[..] else { panic!("{edited:?}") };
     assert!(content != file && fixture.catalog.file_of(content) == file);
     fixture.purge(&["/d/a"]);
-    assert_eq!(fixture.catalog.namespace.of_content(content), None);
+    assert_eq!(fixture.catalog.namespace.file_of_content(content), None);
 }

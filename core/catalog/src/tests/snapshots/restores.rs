@@ -4,17 +4,17 @@ use super::*;
 use cairn_core_types::message::FileToDelete;
 use proptest::prelude::*;
 
-fn delete_all(user: &str, path: &str, recursive: bool) -> Change {
+fn delete_with_snapshots(user: &str, path: &str, recursive: bool) -> Change {
     Change::DeleteWithSnapshots { identity: caller(user), path: path.into(), recursive, undelete_ms: DAY }
 }
 
 impl Fixture {
     /// Describes everything visible at and below `top`. Each file is listed with the first name found for it,
     /// which exposes hard links.
-    fn picture(&self, top: &str) -> Vec<String> {
-        let (root, mut due, mut first, mut lines) =
+    fn describe_tree(&self, top: &str) -> Vec<String> {
+        let (root, mut pending, mut first, mut lines) =
             (caller("root"), vec![String::new()], alloc::collections::BTreeMap::new(), Vec::new());
-        while let Some(below) = due.pop() {
+        while let Some(below) = pending.pop() {
             let path = format!("{top}{below}");
             let status = self.catalog.stat(&root, &path).unwrap();
             let name = first.entry(status.node).or_insert_with(|| below.clone());
@@ -38,7 +38,7 @@ impl Fixture {
             );
             lines.push(format!("{below} is {name}: {all:?}"));
             if status.directory {
-                due.extend(self.names(&path).into_iter().map(|name| format!("{below}/{name}")));
+                pending.extend(self.names(&path).into_iter().map(|name| format!("{below}/{name}")));
             }
         }
         lines
@@ -53,7 +53,7 @@ fn diff_reports_each_change_once() {
     }
     fixture.link_to("/d/linked", "/d/twin");
     fixture.ok(snapshot("ann", "/d", "s"));
-    assert_eq!(fixture.told("ann", "s", None), Ok(Vec::new()));
+    assert_eq!(fixture.diff_lines("ann", "s", None), Ok(Vec::new()));
     fixture.ok(mkdir("ann", "/d/new"));
     for (from, to) in [("b", "new/b"), ("d", "e"), ("e/y", "e/z"), ("log", "log.1")] {
         fixture.ok(rename("ann", &format!("/d/{from}"), &format!("/d/{to}"), false));
@@ -80,11 +80,11 @@ fn diff_reports_each_change_once() {
         "+ new",
         "+ same too",
     ];
-    assert_eq!(fixture.told("ann", "s", None).unwrap(), expected);
+    assert_eq!(fixture.diff_lines("ann", "s", None).unwrap(), expected);
     fixture.seal_tail(tail, 5);
     fixture.ok(snapshot("ann", "/d", "t"));
     fixture.ok(delete("ann", "/d/e", true));
-    assert_eq!(fixture.told("ann", "s", Some("t")).unwrap(), expected);
+    assert_eq!(fixture.diff_lines("ann", "s", Some("t")).unwrap(), expected);
 }
 
 #[test]
@@ -94,8 +94,8 @@ fn diff_reports_entries_missing_from_a_replaced_directory() {
     fixture.ok(snapshot("ann", "/d", "s"));
     fixture.ok(delete("ann", "/d/sub", true));
     fixture.directories(&["/d/sub"]);
-    let told = fixture.told("ann", "s", None).unwrap();
-    assert!(told.contains(&"- sub/lost".into()), "{told:?}");
+    let lines = fixture.diff_lines("ann", "s", None).unwrap();
+    assert!(lines.contains(&"- sub/lost".into()), "{lines:?}");
 }
 
 #[test]
@@ -105,11 +105,11 @@ fn diff_hides_names_that_the_caller_cannot_list() {
     fixture.ok(chmod("ann", "/d/private", 0o711));
     fixture.ok(snapshot("ann", "/d", "s"));
     fixture.put("ann", "/d/f", 1, false);
-    assert_eq!(fixture.told("eve", "s", None).unwrap(), ["+ f"]);
+    assert_eq!(fixture.diff_lines("eve", "s", None).unwrap(), ["+ f"]);
     fixture.put("ann", "/d/private/secret", 1, false);
-    let refusal = fixture.told("eve", "s", None).unwrap_err().to_string();
+    let refusal = fixture.diff_lines("eve", "s", None).unwrap_err().to_string();
     assert!(refusal.starts_with("/d/private: permission denied"), "{refusal}");
-    assert!(fixture.told("ann", "none", None).unwrap_err().to_string().contains("/d/.snapshot/none"));
+    assert!(fixture.diff_lines("ann", "none", None).unwrap_err().to_string().contains("/d/.snapshot/none"));
 }
 
 #[test]
@@ -122,14 +122,14 @@ fn restore_keeps_unchanged_files_and_needs_root_for_other_owners() {
     fixture.ok(delete("bob", "/d/bobs", false));
     fixture.ok(mkdir("ann", "/d/new"));
     fixture.ok(snapshot("ann", "/d/new", "own"));
-    assert!(fixture.refused(back("bob", "/d", "s", "t")).contains("ownership"));
-    assert!(fixture.refused(back("ann", "/d", "s", "s")).contains("already exists"));
-    assert!(fixture.refused(back("ann", "/d", "s", "t")).contains("needs root"));
-    assert!(fixture.refused(back("root", "/d", "s", "t")).contains("/d/new would be deleted"));
+    assert!(fixture.refused(restore_snapshot("bob", "/d", "s", "t")).contains("ownership"));
+    assert!(fixture.refused(restore_snapshot("ann", "/d", "s", "s")).contains("already exists"));
+    assert!(fixture.refused(restore_snapshot("ann", "/d", "s", "t")).contains("needs root"));
+    assert!(fixture.refused(restore_snapshot("root", "/d", "s", "t")).contains("/d/new would be deleted"));
     fixture.ok(rename("ann", "/d/new", "/new", false));
     let same = fixture.catalog.file_at("/d/same");
-    fixture.ok(back("root", "/d", "s", "t"));
-    assert_eq!(fixture.picture("/d"), fixture.picture("/d/.snapshot/s"));
+    fixture.ok(restore_snapshot("root", "/d", "s", "t"));
+    assert_eq!(fixture.describe_tree("/d"), fixture.describe_tree("/d/.snapshot/s"));
     assert_eq!(
         (fixture.catalog.file_at("/d/same"), fixture.names("/new/.snapshot")),
         (same, vec!["own".into()])
@@ -143,9 +143,9 @@ fn diff_is_empty_after_restoring_swapped_directories() {
     for (from, to) in [("/d/a", "/d/c"), ("/d/b", "/d/a"), ("/d/c", "/d/b")] {
         fixture.ok(rename("ann", from, to, false));
     }
-    assert_eq!(fixture.told("ann", "s", None).unwrap(), ["R a -> b", "R b -> a"]);
-    fixture.ok(back("ann", "/d", "s", "t"));
-    assert_eq!(fixture.told("ann", "s", None), Ok(Vec::new()));
+    assert_eq!(fixture.diff_lines("ann", "s", None).unwrap(), ["R a -> b", "R b -> a"]);
+    fixture.ok(restore_snapshot("ann", "/d", "s", "t"));
+    assert_eq!(fixture.diff_lines("ann", "s", None), Ok(Vec::new()));
 }
 
 #[test]
@@ -155,9 +155,9 @@ fn diff_is_empty_after_restoring_a_replaced_hard_link() {
     fixture.link_to("/d/c", "/d/b");
     fixture.ok(snapshot("ann", "/d", "s"));
     fixture.ok(rename("ann", "/d/b", "/d/c", true));
-    fixture.ok(back("ann", "/d", "s", "t"));
-    assert_eq!(fixture.picture("/d"), fixture.picture("/d/.snapshot/s"));
-    assert_eq!(fixture.told("ann", "s", None), Ok(Vec::new()));
+    fixture.ok(restore_snapshot("ann", "/d", "s", "t"));
+    assert_eq!(fixture.describe_tree("/d"), fixture.describe_tree("/d/.snapshot/s"));
+    assert_eq!(fixture.diff_lines("ann", "s", None), Ok(Vec::new()));
 }
 
 #[test]
@@ -166,14 +166,14 @@ fn deleting_a_directory_with_its_snapshots_is_atomic() {
     fixture.put("ann", "/d/f", 10, false);
     fixture.ok(snapshot("ann", "/d", "s"));
     fixture.ok(snapshot("ann", "/d/sub", "t"));
-    assert!(fixture.refused(delete_all("ann", "/d", false)).contains("not empty"));
+    assert!(fixture.refused(delete_with_snapshots("ann", "/d", false)).contains("not empty"));
     fixture.ok(chown("root", "/d/sub", Some("bob"), None));
-    assert!(fixture.refused(delete_all("ann", "/d", true)).contains("/d/sub: permission denied"));
+    assert!(fixture.refused(delete_with_snapshots("ann", "/d", true)).contains("/d/sub: permission denied"));
     let files = vec![FileToDelete { path: "/d/.snapshot/s/f".into(), only: None }];
-    let answer = fixture.ok(Change::DeleteFiles { identity: caller("ann"), files, undelete_ms: DAY });
-    assert!(format!("{answer:?}").contains("Refused"), "{answer:?}");
+    let reply = fixture.ok(Change::DeleteFiles { identity: caller("ann"), files, undelete_ms: DAY });
+    assert!(format!("{reply:?}").contains("Refused"), "{reply:?}");
     assert_eq!(fixture.catalog.snapshot_count(), 2);
-    fixture.ok(delete_all("root", "/d", true));
+    fixture.ok(delete_with_snapshots("root", "/d", true));
     assert_eq!((fixture.catalog.snapshot_count(), fixture.names("/")), (0, vec![]));
 }
 
@@ -200,19 +200,18 @@ fn ending_a_pack_deletes_its_temporary_snapshot_and_unfinished_copy() {
     }
 }
 
-const PLACES: [&str; 9] =
-    ["/d/a", "/d/b", "/d/c", "/d/a/a", "/d/a/b", "/d/b/a", "/d/a/a/a", "/out", "/out/a"];
+const PATHS: [&str; 9] = ["/d/a", "/d/b", "/d/c", "/d/a/a", "/d/a/b", "/d/b/a", "/d/a/a/a", "/out", "/out/a"];
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
     #[test]
     fn restore_reproduces_the_snapshot_after_any_changes(
-        steps in proptest::collection::vec((0_u8..16, 0..PLACES.len(), 0..PLACES.len()), 1..70),
+        steps in proptest::collection::vec((0_u8..16, 0..PATHS.len(), 0..PATHS.len()), 1..70),
     ) {
-        let (mut fixture, mut made) = (Fixture::with_directories(&["/d"]), 0);
+        let (mut fixture, mut snapshot_count) = (Fixture::with_directories(&["/d"]), 0);
         fixture.put("ann", "/form", 5_000, false);
-        for (step, one, other) in steps {
-            let (path, to) = (PLACES[one], PLACES[other]);
+        for (step, index, other) in steps {
+            let (path, to) = (PATHS[index], PATHS[other]);
             let (identity, file) = (caller("ann"), fixture.catalog.file_at(path).unwrap_or_default());
             let change = match step {
                 0..3 => mkdir("ann", path),
@@ -227,20 +226,20 @@ proptest! {
                     fixture.empty_trash();
                     continue;
                 }
-                _ if step == 13 || made == 0 => {
-                    made += 1;
-                    snapshot("ann", "/d", &made.to_string())
+                _ if step == 13 || snapshot_count == 0 => {
+                    snapshot_count += 1;
+                    snapshot("ann", "/d", &snapshot_count.to_string())
                 }
                 _ => {
-                    let name = (1 + one % made).to_string();
-                    let outside = |fixture: &Fixture| fixture.catalog.file_at("/out").map(|_| fixture.picture("/out"));
-                    let (before, others) = (fixture.picture("/d"), outside(&fixture));
-                    made += 1;
-                    fixture.ok(back("ann", "/d", &name, &made.to_string()));
-                    prop_assert_eq!(fixture.picture("/d"), fixture.picture(&format!("/d/.snapshot/{name}")));
-                    prop_assert_eq!(fixture.picture(&format!("/d/.snapshot/{made}")), before);
+                    let name = (1 + index % snapshot_count).to_string();
+                    let outside = |fixture: &Fixture| fixture.catalog.file_at("/out").map(|_| fixture.describe_tree("/out"));
+                    let (before, others) = (fixture.describe_tree("/d"), outside(&fixture));
+                    snapshot_count += 1;
+                    fixture.ok(restore_snapshot("ann", "/d", &name, &snapshot_count.to_string()));
+                    prop_assert_eq!(fixture.describe_tree("/d"), fixture.describe_tree(&format!("/d/.snapshot/{name}")));
+                    prop_assert_eq!(fixture.describe_tree(&format!("/d/.snapshot/{snapshot_count}")), before);
                     prop_assert_eq!(outside(&fixture), others);
-                    prop_assert_eq!(fixture.told("ann", &name, None), Ok(Vec::new()));
+                    prop_assert_eq!(fixture.diff_lines("ann", &name, None), Ok(Vec::new()));
                     continue;
                 }
             };

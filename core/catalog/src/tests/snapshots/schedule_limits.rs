@@ -6,7 +6,7 @@ use cairn_core_types::message::{Period, PeriodKind, Schedule};
 const HOUR: u64 = 3_600_000;
 const ONE_HOURLY: Schedule = Schedule { hourly: 1, daily: 0, weekly: 0 };
 
-fn keep(user: &str, path: &str, schedule: Schedule) -> Change {
+fn set_schedule(user: &str, path: &str, schedule: Schedule) -> Change {
     Change::KeepSnapshots { identity: caller(user), path: path.into(), schedule }
 }
 
@@ -14,7 +14,7 @@ fn keep(user: &str, path: &str, schedule: Schedule) -> Change {
 fn scheduled(level: u32, schedule: Schedule) -> Fixture {
     let mut fixture = Fixture::at_level(level);
     fixture.directories(&["/d"]);
-    fixture.ok(keep("ann", "/d", schedule));
+    fixture.ok(set_schedule("ann", "/d", schedule));
     fixture.now = 10 * HOUR;
     fixture
 }
@@ -35,12 +35,15 @@ fn drop_as_root(name: &str) -> Change {
 fn a_schedule_needs_an_own_directory_and_room_for_new_snapshots() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     fixture.empty_file("/f");
-    fixture.refused_for("not a directory", keep("ann", "/f", ONE_HOURLY));
-    fixture.refused_for("permission denied", keep("bob", "/d", ONE_HOURLY));
-    fixture.refused_for("at most 253", keep("ann", "/d", Schedule { hourly: 200, daily: 50, weekly: 4 }));
-    fixture.ok(keep("ann", "/d", Schedule { hourly: 200, daily: 50, weekly: 3 }));
+    fixture.refused_for("not a directory", set_schedule("ann", "/f", ONE_HOURLY));
+    fixture.refused_for("permission denied", set_schedule("bob", "/d", ONE_HOURLY));
+    fixture.refused_for(
+        "at most 253",
+        set_schedule("ann", "/d", Schedule { hourly: 200, daily: 50, weekly: 4 }),
+    );
+    fixture.ok(set_schedule("ann", "/d", Schedule { hourly: 200, daily: 50, weekly: 3 }));
     assert_eq!(due(&fixture).len(), 3);
-    fixture.ok(keep("ann", "/d", Schedule::default()));
+    fixture.ok(set_schedule("ann", "/d", Schedule::default()));
     assert!(fixture.catalog.snapshots.is_empty());
 }
 
@@ -66,7 +69,7 @@ fn a_late_or_repeated_record_creates_no_snapshot() {
     let obstacles = |directory| {
         [
             Change::ScheduledSnapshot { directory, period },
-            keep("ann", "/d", Schedule::default()),
+            set_schedule("ann", "/d", Schedule::default()),
             delete("ann", "/d", true),
         ]
     };
@@ -85,7 +88,7 @@ fn setting_the_same_schedule_again_does_not_recreate_a_deleted_snapshot() {
     let mut fixture = scheduled(levels::LATEST, ONE_HOURLY);
     apply_due(&mut fixture);
     fixture.ok(drop_as_root("hourly-1970-01-01T10Z"));
-    fixture.ok(keep("ann", "/d", ONE_HOURLY));
+    fixture.ok(set_schedule("ann", "/d", ONE_HOURLY));
     assert_eq!(due(&fixture), []);
 }
 

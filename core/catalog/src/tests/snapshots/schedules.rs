@@ -11,7 +11,7 @@ const KINDS: [(&str, u64, u64); 3] = [("hourly", 1, 0), ("daily", 24, 0), ("week
 
 impl Fixture {
     /// Applies the changes that the schedules require, until there are none.
-    fn keep_schedules(&mut self) {
+    fn run_schedules(&mut self) {
         for _ in 0..8 {
             let due = self.catalog.due_snapshots(UnixMs(self.now));
             if due.is_empty() {
@@ -32,7 +32,7 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
         let mut fixture = Fixture::with_directories(&["/d"]);
         let schedule = Schedule { hourly: keep[0], daily: keep[1], weekly: keep[2] };
         fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
-        let mut by_hand = Vec::new();
+        let mut manual = Vec::new();
         // The periods that began since the last clock error changed. The latest `keep` of them must have a
         // snapshot.
         let mut begun: [BTreeSet<u64>; 3] = Default::default();
@@ -41,8 +41,8 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
         let mut steady = 0;
         for step in 0..2 * 365 * 24 {
             // Occasionally no master runs for days.
-            let down = if rng.chance(1, 400) { rng.below(24 * 20) } else { 0 };
-            hours += 1 + down;
+            let downtime = if rng.chance(1, 400) { rng.below(24 * 20) } else { 0 };
+            hours += 1 + downtime;
             let was_ahead = ahead;
             ahead = match rng.below(200) {
                 0 => {
@@ -55,36 +55,39 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
                 begun = Default::default();
             }
             fixture.now = (hours as i64 + ahead) as u64 * HOUR;
-            let set = down as i64 + ahead - was_ahead;
-            steady = if set == 0 { steady + 1 } else { 0 };
-            fixture.ok(Change::StepClock { forward: set > 0, by_ms: set.unsigned_abs() * HOUR });
+            let adjustment = downtime as i64 + ahead - was_ahead;
+            steady = if adjustment == 0 { steady + 1 } else { 0 };
+            fixture
+                .ok(Change::StepClock { forward: adjustment > 0, by_ms: adjustment.unsigned_abs() * HOUR });
             if step % 3_000 == 1 {
                 let name = format!("hourly-{step}");
                 fixture.ok(snapshot("ann", "/d", &name));
-                by_hand.push(name);
+                manual.push(name);
             }
-            fixture.keep_schedules();
+            fixture.run_schedules();
 
             let (all, _) = fixture.catalog.list_snapshots(&caller("ann"), None, &BTreeMap::new()).unwrap();
-            let (made, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|snapshot| snapshot.by_schedule);
-            assert!(by_hand.iter().all(|name| others.iter().any(|other| other.name == *name)), "{others:?}");
-            for (kind, (name, lasts, shift)) in KINDS.into_iter().enumerate() {
-                let number = |at: UnixMs| (at.0 / HOUR + shift) / lasts;
-                let there: BTreeSet<u64> =
-                    made.iter().filter(|s| s.name.starts_with(name)).map(|s| number(s.at)).collect();
+            let (scheduled, others): (Vec<_>, Vec<_>) =
+                all.into_iter().partition(|snapshot| snapshot.by_schedule);
+            assert!(manual.iter().all(|name| others.iter().any(|other| other.name == *name)), "{others:?}");
+            for (kind, (name, period_hours, shift)) in KINDS.into_iter().enumerate() {
+                let number = |at: UnixMs| (at.0 / HOUR + shift) / period_hours;
+                let existing: BTreeSet<u64> =
+                    scheduled.iter().filter(|s| s.name.starts_with(name)).map(|s| number(s.at)).collect();
                 begun[kind].insert(number(UnixMs(fixture.now)));
                 while begun[kind].len() > usize::from(keep[kind]) {
                     begun[kind].pop_first();
                 }
                 // A snapshot from a clock that was ahead also counts, once its period has begun.
                 let now = number(UnixMs(fixture.now));
-                let newer = |than: u64| there.range(than + 1..=now).count();
-                let is_kept = |one: &u64| there.contains(one) || newer(*one) >= usize::from(keep[kind]);
+                let newer = |than: u64| existing.range(than + 1..=now).count();
+                let is_retained =
+                    |period: &u64| existing.contains(period) || newer(*period) >= usize::from(keep[kind]);
                 assert!(
-                    begun[kind].iter().all(is_kept)
-                        && (there.len() <= usize::from(keep[kind])
-                            || steady <= u64::from(keep[kind]) * lasts),
-                    "seed {seed}, hour {hours}, {ahead} ahead: {name} of {there:?}, and {:?} began",
+                    begun[kind].iter().all(is_retained)
+                        && (existing.len() <= usize::from(keep[kind])
+                            || steady <= u64::from(keep[kind]) * period_hours),
+                    "seed {seed}, hour {hours}, {ahead} ahead: {name} of {existing:?}, and {:?} began",
                     begun[kind]
                 );
             }
@@ -98,20 +101,20 @@ impl Fixture {
         fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
         // A Wednesday.
         fixture.now = 24 * 20_810 * HOUR;
-        fixture.keep_schedules();
+        fixture.run_schedules();
         fixture
     }
 
     fn set_clock(&mut self, by_hours: i64) {
         self.now = self.now.saturating_add_signed(by_hours * HOUR as i64);
         self.ok(Change::StepClock { forward: by_hours > 0, by_ms: by_hours.unsigned_abs() * HOUR });
-        self.keep_schedules();
+        self.run_schedules();
     }
 
     fn wait(&mut self, hours: u64) {
         for _ in 0..hours {
             self.now += HOUR;
-            self.keep_schedules();
+            self.run_schedules();
         }
     }
 }
@@ -121,9 +124,9 @@ fn snapshots_from_a_wrong_clock_evict_nothing_at_the_next_jump() {
     let mut fixture = Fixture::scheduled(Schedule { hourly: 2, daily: 0, weekly: 1 });
     [30, 330, -359].into_iter().for_each(|hours| fixture.set_clock(hours));
     let right = "hourly-2026-12-23T01Z".into();
-    assert!(fixture.made_names().contains(&right), "{:?}", fixture.made());
+    assert!(fixture.snapshot_names().contains(&right), "{:?}", fixture.snapshot_times());
     fixture.set_clock(24 * 365);
-    assert!(fixture.made_names().contains(&right), "{:?}", fixture.made());
+    assert!(fixture.snapshot_names().contains(&right), "{:?}", fixture.snapshot_times());
 }
 
 #[test]
@@ -131,13 +134,13 @@ fn clock_error_of_a_year_evicts_no_snapshot() {
     for year in [24 * 365, -24 * 365] {
         let mut fixture = Fixture::scheduled(Schedule { hourly: 2, daily: 1, weekly: 1 });
         fixture.wait(1);
-        let before = fixture.made();
+        let before = fixture.snapshot_times();
         [year, 1, 1, 1, -3 - year].into_iter().for_each(|hours| fixture.set_clock(hours));
-        assert_eq!(fixture.made()[..4], before, "{year}");
+        assert_eq!(fixture.snapshot_times()[..4], before, "{year}");
         // The snapshots from the wrong clock expire automatically.
         fixture.wait(24 * 7);
         assert_eq!(
-            fixture.made_names(),
+            fixture.snapshot_names(),
             ["weekly-2026-12-28", "hourly-2026-12-30T00Z", "daily-2026-12-30", "hourly-2026-12-30T01Z"]
         );
     }
@@ -148,7 +151,7 @@ fn snapshot_taken_too_early_does_not_count_for_its_period() {
     let mut fixture = Fixture::scheduled(Schedule { hourly: 5, ..Schedule::default() });
     [2, -2].into_iter().for_each(|hours| fixture.set_clock(hours));
     fixture.wait(2);
-    assert_eq!(fixture.made_names().last().unwrap(), "hourly-2026-12-23T02Z-2");
+    assert_eq!(fixture.snapshot_names().last().unwrap(), "hourly-2026-12-23T02Z-2");
 }
 
 #[test]
@@ -165,10 +168,10 @@ fn schedule_ignores_snapshots_that_a_user_deleted_or_renamed() {
     fixture.ok(drop_snapshot("ann", "/d", "daily-2026-12-23"));
     fixture.ok(renamed("hourly-2026-12-23T00Z", "hourly-2026-12-23T01Z"));
     fixture.catalog = Catalog::from_image(fixture.catalog.image(), fixture.catalog.image_version()).unwrap();
-    fixture.keep_schedules();
-    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T01Z"]);
+    fixture.run_schedules();
+    assert_eq!(fixture.snapshot_names(), ["hourly-2026-12-23T01Z"]);
     fixture.wait(2);
-    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T01Z", "hourly-2026-12-23T02Z"]);
+    assert_eq!(fixture.snapshot_names(), ["hourly-2026-12-23T01Z", "hourly-2026-12-23T02Z"]);
 }
 
 #[test]
@@ -177,8 +180,8 @@ fn reenabling_a_period_kind_recreates_its_snapshot() {
     for (daily, count) in [(0, 1), (1, 2)] {
         let schedule = Schedule { hourly: 1, daily, weekly: 0 };
         fixture.ok(Change::KeepSnapshots { identity: caller("ann"), path: "/d".into(), schedule });
-        fixture.keep_schedules();
-        assert_eq!(fixture.made().len(), count);
+        fixture.run_schedules();
+        assert_eq!(fixture.snapshot_times().len(), count);
     }
 }
 
@@ -193,9 +196,9 @@ fn scheduled_snapshots_of_an_earlier_level_count_after_the_upgrade() {
     assert_eq!(fixture.catalog.image_version(), 6);
     fixture.catalog = fixture.checkpointed();
     fixture.ok(raise(levels::LATEST));
-    fixture.keep_schedules();
+    fixture.run_schedules();
     fixture.wait(1);
-    assert_eq!(fixture.made_names(), ["hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
+    assert_eq!(fixture.snapshot_names(), ["hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
 }
 
 #[test]
@@ -212,5 +215,8 @@ fn schedule_retains_the_configured_number_of_snapshots() {
         }
         assert_eq!(fixture.catalog.due_snapshots(UnixMs(fixture.now)), []);
     }
-    assert_eq!(fixture.made_names(), ["daily-2026-12-23", "hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]);
+    assert_eq!(
+        fixture.snapshot_names(),
+        ["daily-2026-12-23", "hourly-2026-12-23T03Z", "hourly-2026-12-23T04Z"]
+    );
 }
