@@ -6,9 +6,9 @@ use cairn_core::time::{Span, Time};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clock {
     /// True time of the last rate change, in nanoseconds.
-    base_true: u64,
+    base_true_ns: u64,
     /// The clock's reading at that time.
-    base_machine: u64,
+    base_reading_ns: u64,
     /// Parts per million by which it runs fast (or slow, if negative).
     drift_ppm: i32,
 }
@@ -18,33 +18,33 @@ const MILLION: i128 = 1_000_000;
 impl Clock {
     /// Creates a clock that reads `offset_ms` at true time `now`.
     pub(crate) fn new(now: Time, offset_ms: u64, drift_ppm: i32) -> Clock {
-        Clock { base_true: now.0, base_machine: offset_ms * 1_000_000, drift_ppm }
+        Clock { base_true_ns: now.0, base_reading_ns: offset_ms * 1_000_000, drift_ppm }
     }
 
     /// Returns the reading at true time `now`.
     pub(crate) fn read(&self, now: Time) -> Time {
-        let passed = now.0.saturating_sub(self.base_true) as i64;
+        let elapsed = now.0.saturating_sub(self.base_true_ns) as i64;
         // Runs last a few hours at most, so 64 bits suffice for a drift of up to 10 %.
-        let gained = (passed * i64::from(self.drift_ppm)).div_euclid(MILLION as i64);
-        Time(self.base_machine + (passed + gained) as u64)
+        let drift = (elapsed * i64::from(self.drift_ppm)).div_euclid(MILLION as i64);
+        Time(self.base_reading_ns + (elapsed + drift) as u64)
     }
 
     /// Returns the first true time at which the clock reads at least `reading`, or `None` on overflow.
-    pub(crate) fn when(&self, reading: Time) -> Option<Time> {
-        let ahead = i128::from(reading.0.saturating_sub(self.base_machine));
+    pub(crate) fn true_time_of(&self, reading: Time) -> Option<Time> {
+        let ahead = i128::from(reading.0.saturating_sub(self.base_reading_ns));
         let rate = MILLION + i128::from(self.drift_ppm);
-        let passed = (ahead * MILLION + rate - 1) / rate;
-        u64::try_from(passed).ok()?.checked_add(self.base_true).map(Time)
+        let elapsed = (ahead * MILLION + rate - 1) / rate;
+        u64::try_from(elapsed).ok()?.checked_add(self.base_true_ns).map(Time)
     }
 
     /// Advances the clock by `ahead`.
     pub(crate) fn jump(&mut self, ahead: Span) {
-        self.base_machine += ahead.0;
+        self.base_reading_ns += ahead.0;
     }
 
     /// Changes the rate from `now` on, without a jump.
     pub(crate) fn set_drift(&mut self, now: Time, drift_ppm: i32) {
-        *self = Clock { base_true: now.0, base_machine: self.read(now).0, drift_ppm };
+        *self = Clock { base_true_ns: now.0, base_reading_ns: self.read(now).0, drift_ppm };
     }
 }
 
@@ -60,7 +60,7 @@ mod tests {
         ) {
             let clock = Clock::new(Time(start), offset, ppm);
             let target = Time(clock.read(Time(start)).0 + ahead);
-            let at = clock.when(target).unwrap();
+            let at = clock.true_time_of(target).unwrap();
             prop_assert!(clock.read(at) >= target);
             prop_assert!(at.0 == start || clock.read(Time(at.0 - 2)) < target);
         }

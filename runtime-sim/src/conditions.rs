@@ -4,34 +4,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::network::Network;
-use crate::node::{Node, NodeIx, NodeState};
+use crate::node::{Node, NodeIndex, NodeState};
 use crate::options::{DiskFaults, Link, Options};
 use crate::record::{Conditions, Part};
 
 /// Returns all current fault conditions.
 pub(crate) fn conditions(nodes: &[Node], network: &Network, options: &Options) -> Conditions {
-    let mut all = Conditions::new();
-    for (ix, node) in nodes.iter().enumerate() {
-        let ix = ix as NodeIx;
-        if let Some(text) = process(node) {
-            all.insert((ix, Part::Process), text);
+    let mut conditions = Conditions::new();
+    for (index, node) in nodes.iter().enumerate() {
+        let index = index as NodeIndex;
+        if let Some(text) = describe_process(node) {
+            conditions.insert((index, Part::Process), text);
         }
-        if let Some(text) = cut(nodes, network, ix) {
-            all.insert((ix, Part::Cut), text);
+        if let Some(text) = describe_partitions(nodes, network, index) {
+            conditions.insert((index, Part::Cut), text);
         }
-        if let Some(text) = links(nodes, network, ix, &options.link) {
-            all.insert((ix, Part::Link), text);
+        if let Some(text) = describe_links(nodes, network, index, &options.link) {
+            conditions.insert((index, Part::Link), text);
         }
         for (volume, disk) in node.volumes.iter().enumerate() {
-            if let Some(text) = disk_faults(&disk.faults, &options.disk) {
-                all.insert((ix, Part::Disk(volume as u16)), text);
+            if let Some(text) = describe_disk_faults(&disk.faults, &options.disk) {
+                conditions.insert((index, Part::Disk(volume as u16)), text);
             }
         }
     }
-    all
+    conditions
 }
 
-fn process(node: &Node) -> Option<String> {
+fn describe_process(node: &Node) -> Option<String> {
     match &node.state {
         NodeState::Up => None,
         NodeState::Paused => Some("paused".into()),
@@ -42,96 +42,108 @@ fn process(node: &Node) -> Option<String> {
     }
 }
 
-fn names(nodes: &[Node], of: impl IntoIterator<Item = NodeIx>) -> String {
-    of.into_iter().map(|ix| &*nodes[usize::from(ix)].name).collect::<Vec<_>>().join(", ")
+fn join_names(nodes: &[Node], peers: impl IntoIterator<Item = NodeIndex>) -> String {
+    peers.into_iter().map(|index| &*nodes[usize::from(index)].name).collect::<Vec<_>>().join(", ")
 }
 
-fn cut(nodes: &[Node], network: &Network, own: NodeIx) -> Option<String> {
-    let sends: BTreeSet<_> = network.cut.iter().filter(|(from, _)| *from == own).map(|(_, to)| *to).collect();
-    let gets: BTreeSet<_> = network.cut.iter().filter(|(_, to)| *to == own).map(|(from, _)| *from).collect();
-    let both: Vec<_> = sends.intersection(&gets).copied().collect();
-    let only = |of: &BTreeSet<NodeIx>| of.iter().filter(|ix| !both.contains(ix)).copied().collect::<Vec<_>>();
+fn describe_partitions(nodes: &[Node], network: &Network, node: NodeIndex) -> Option<String> {
+    let blocked_targets: BTreeSet<_> =
+        network.cut.iter().filter(|(from, _)| *from == node).map(|(_, to)| *to).collect();
+    let blocked_sources: BTreeSet<_> =
+        network.cut.iter().filter(|(_, to)| *to == node).map(|(from, _)| *from).collect();
+    let both_ways: Vec<_> = blocked_targets.intersection(&blocked_sources).copied().collect();
+    let one_way = |peers: &BTreeSet<NodeIndex>| {
+        peers.iter().filter(|index| !both_ways.contains(index)).copied().collect::<Vec<_>>()
+    };
     let parts = [
-        ("cut off from ", both.clone()),
-        ("can't send to ", only(&sends)),
-        ("hears nothing from ", only(&gets)),
+        ("cut off from ", both_ways.clone()),
+        ("can't send to ", one_way(&blocked_targets)),
+        ("hears nothing from ", one_way(&blocked_sources)),
     ];
-    let said: Vec<_> = (parts.into_iter())
-        .filter(|(_, of)| !of.is_empty())
-        .map(|(what, of)| what.to_owned() + &names(nodes, of))
-        .chain(network.blocked.contains(&own).then(|| "port blocked".to_owned()))
+    let mut phrases: Vec<_> = (parts.into_iter())
+        .filter(|(_, peers)| !peers.is_empty())
+        .map(|(label, peers)| label.to_owned() + &join_names(nodes, peers))
         .collect();
-    (!said.is_empty()).then(|| said.join("; "))
+    if network.blocked.contains(&node) {
+        phrases.push("port blocked".to_owned());
+    }
+    join_phrases(&phrases)
 }
 
-fn links(nodes: &[Node], network: &Network, own: NodeIx, normal: &Link) -> Option<String> {
-    let mut said: BTreeMap<String, Vec<NodeIx>> = BTreeMap::new();
+fn describe_links(nodes: &[Node], network: &Network, node: NodeIndex, normal: &Link) -> Option<String> {
+    let mut targets_by_fault: BTreeMap<String, Vec<NodeIndex>> = BTreeMap::new();
     for ((from, to), link) in &network.links {
         // Report each link once, at its sender.
-        if *from == own && link != normal {
-            said.entry(describe_link(link, normal)).or_default().push(*to);
+        if *from == node && link != normal {
+            targets_by_fault.entry(describe_link(link, normal)).or_default().push(*to);
         }
     }
-    let said: Vec<_> =
-        said.into_iter().map(|(words, to)| format!("{words} to {}", names(nodes, to))).collect();
-    (!said.is_empty()).then(|| said.join("; "))
+    let phrases: Vec<_> = targets_by_fault
+        .into_iter()
+        .map(|(fault, to)| format!("{fault} to {}", join_names(nodes, to)))
+        .collect();
+    join_phrases(&phrases)
+}
+
+fn join_phrases(phrases: &[String]) -> Option<String> {
+    if phrases.is_empty() { None } else { Some(phrases.join("; ")) }
 }
 
 fn describe_link(link: &Link, normal: &Link) -> String {
-    let mut words = Vec::new();
+    let mut phrases = Vec::new();
     if (link.latency_us, link.jitter_us) != (normal.latency_us, normal.jitter_us) {
-        words.push(format!("{} ms", link.latency_us as f64 / 1_000.0));
+        phrases.push(format!("{} ms", link.latency_us as f64 / 1_000.0));
     }
     if link.loss_per_million > 0 {
-        words.push(format!("{} % retransmitted", percent(link.loss_per_million)));
+        phrases.push(format!("{} % retransmitted", percent(link.loss_per_million)));
     }
     if link.corrupt_per_million > 0 {
-        words.push(format!("{} % of the frames corrupted", percent(link.corrupt_per_million)));
+        phrases.push(format!("{} % of the frames corrupted", percent(link.corrupt_per_million)));
     }
     if link.repeat_per_million > 0 {
-        words.push(format!("{} % of the records duplicated", percent(link.repeat_per_million)));
+        phrases.push(format!("{} % of the records duplicated", percent(link.repeat_per_million)));
     }
     if link.omit_per_million > 0 {
-        words.push(format!("{} % of the records omitted", percent(link.omit_per_million)));
+        phrases.push(format!("{} % of the records omitted", percent(link.omit_per_million)));
     }
-    if words.is_empty() { format!("{link:?}") } else { words.join(", ") }
+    if phrases.is_empty() { format!("{link:?}") } else { phrases.join(", ") }
 }
 
-fn disk_faults(now: &DiskFaults, normal: &DiskFaults) -> Option<String> {
-    if now == normal || *now == normal.without_errors() {
+fn describe_disk_faults(faults: &DiskFaults, normal: &DiskFaults) -> Option<String> {
+    if faults == normal || *faults == normal.without_errors() {
         return None;
     }
-    let mut words = Vec::new();
-    if now.slow_factor > normal.slow_factor {
-        words.push(format!("{} times slower", now.slow_factor / normal.slow_factor.max(1)));
+    let mut phrases = Vec::new();
+    if faults.slow_factor > normal.slow_factor {
+        phrases.push(format!("{} times slower", faults.slow_factor / normal.slow_factor.max(1)));
     }
-    if now.capacity_bytes < normal.capacity_bytes {
-        words.push("full".to_owned());
+    if faults.capacity_bytes < normal.capacity_bytes {
+        phrases.push("full".to_owned());
     }
-    for (what, rate) in [
-        ("reads", now.read_errors_per_million),
-        ("writes", now.write_errors_per_million),
-        ("syncs", now.sync_errors_per_million),
+    for (label, rate) in [
+        ("reads", faults.read_errors_per_million),
+        ("writes", faults.write_errors_per_million),
+        ("syncs", faults.sync_errors_per_million),
     ] {
         if rate > 0 {
-            words.push(format!("{} % of {what} fail", percent(rate)));
+            phrases.push(format!("{} % of {label} fail", percent(rate)));
         }
     }
-    words.extend(now.errors_below.map(|directory| format!("in {directory}/ only")));
-    for (what, is_stuck) in [
-        ("syncs", now.stuck_syncs),
-        ("syncs of directories", now.stuck_dir_syncs),
-        ("lists", now.stuck_lists),
+    phrases.extend(faults.errors_below.map(|directory| format!("in {directory}/ only")));
+    for (label, is_stuck) in [
+        ("syncs", faults.stuck_syncs),
+        ("syncs of directories", faults.stuck_dir_syncs),
+        ("lists", faults.stuck_lists),
     ] {
         if is_stuck {
-            words.push(format!("{what} hang"));
+            phrases.push(format!("{label} hang"));
         }
     }
-    words.extend(now.stuck_file.map(|name| format!("syncs of {name} hang")));
-    words.extend(
-        now.unsynced_suffix.map(|suffix| format!("the first sync of a name that ends in {suffix} fails")),
+    phrases.extend(faults.stuck_file.map(|name| format!("syncs of {name} hang")));
+    phrases.extend(
+        faults.unsynced_suffix.map(|suffix| format!("the first sync of a name that ends in {suffix} fails")),
     );
-    Some(if words.is_empty() { format!("{now:?}") } else { words.join(", ") })
+    Some(if phrases.is_empty() { format!("{faults:?}") } else { phrases.join(", ") })
 }
 
 fn percent(per_million: u32) -> f64 {

@@ -13,29 +13,36 @@ use cairn_core::time::Time;
 
 use crate::conditions::conditions;
 use crate::event::Event;
-use crate::node::{InFlightOp, Item, Node, NodeIx, fill};
+use crate::node::{InFlightOp, MailboxItem, Node, NodeIndex, complete_call};
 use crate::record::What;
 use crate::shared_machine::SharedMachine;
 use crate::trace::{self, Origin};
-use crate::world::{State, World, volume_of};
+use crate::world::{Arrival, State, World, volume_of};
 
 /// After this many consecutive inputs, a due timer takes priority.
-const FAIRNESS: u32 = 64;
+const MAX_INPUTS_BEFORE_TIMER: u32 = 64;
 
 /// One process of one node.
 pub(crate) struct SimEnvironment<M: Machine> {
     pub(crate) world: World,
-    pub(crate) node: NodeIx,
-    pub(crate) life: u64,
+    pub(crate) node: NodeIndex,
+    pub(crate) incarnation: u64,
     /// The origin of the input being handled.
     origin: Origin,
-    in_a_row: u32,
+    consecutive_inputs: u32,
     machine: PhantomData<fn() -> M>,
 }
 
 impl<M: Machine> SimEnvironment<M> {
-    pub(crate) fn new(world: World, node: NodeIx, life: u64) -> Self {
-        SimEnvironment { world, node, life, origin: Origin::default(), in_a_row: 0, machine: PhantomData }
+    pub(crate) fn new(world: World, node: NodeIndex, incarnation: u64) -> Self {
+        SimEnvironment {
+            world,
+            node,
+            incarnation,
+            origin: Origin::default(),
+            consecutive_inputs: 0,
+            machine: PhantomData,
+        }
     }
 
     fn poll(&mut self, wake: Option<Time>) -> Poll<Next<M::Request>>
@@ -45,43 +52,53 @@ impl<M: Machine> SimEnvironment<M> {
         let now = self.world.now();
         let mut state = self.world.lock();
         let node = &mut state.nodes[usize::from(self.node)];
-        if node.life != self.life {
+        if node.incarnation != self.incarnation {
             // The process was killed while it was running, and is not polled again.
             return Poll::Pending;
         }
         if now < node.busy_until {
             let until = node.busy_until;
-            if node.armed_at != Some(until.0) {
-                node.armed += 1;
-                node.armed_at = Some(until.0);
-                let event = Event::Wake { node: self.node, life: self.life, armed: node.armed };
+            if node.timer_at != Some(until.0) {
+                node.timer_number += 1;
+                node.timer_at = Some(until.0);
+                let event = Event::Wake {
+                    node: self.node,
+                    incarnation: self.incarnation,
+                    timer_number: node.timer_number,
+                };
                 state.events.at(until, event);
             }
             return Poll::Pending;
         }
         let at = match node.wake {
-            Some((asked, at)) if asked == wake => at,
-            _ => wake.and_then(|wake| node.clock.when(wake)),
+            Some((requested, at)) if requested == wake => at,
+            _ => wake.and_then(|wake| node.clock.true_time_of(wake)),
         };
         node.wake = Some((wake, at));
-        if at.is_some_and(|at| now >= at) && (self.in_a_row >= FAIRNESS || node.mailbox.is_empty()) {
-            self.in_a_row = 0;
+        if at.is_some_and(|at| now >= at)
+            && (self.consecutive_inputs >= MAX_INPUTS_BEFORE_TIMER || node.mailbox.is_empty())
+        {
+            self.consecutive_inputs = 0;
             self.origin = Origin::default();
             return Poll::Ready(Next::Due);
         }
         if let Some(item) = node.mailbox.pop_front() {
-            self.in_a_row += 1;
-            node.busy_until = now + node.slowness;
-            let (origin, input) = take::<M>(&mut state, self.node, item);
+            self.consecutive_inputs += 1;
+            node.busy_until = now + node.time_per_input;
+            let (origin, input) = to_input::<M>(&mut state, self.node, item);
             drop(state);
             self.origin = origin;
             return Poll::Ready(Next::Input(input));
         }
-        self.in_a_row = 0;
-        if node.armed_at != at.map(|at| at.0) {
-            node.armed += 1;
-            node.armed_at = at.map(|at| at.0);
-            let event = Event::Wake { node: self.node, life: self.life, armed: node.armed };
+        self.consecutive_inputs = 0;
+        if node.timer_at != at.map(|at| at.0) {
+            node.timer_number += 1;
+            node.timer_at = at.map(|at| at.0);
+            let event = Event::Wake {
+                node: self.node,
+                incarnation: self.incarnation,
+                timer_number: node.timer_number,
+            };
             if let Some(at) = at {
                 state.events.at(at, event);
             }
@@ -91,25 +108,25 @@ impl<M: Machine> SimEnvironment<M> {
 }
 
 /// Converts a mailbox item into an input and its origin.
-fn take<M: Machine>(state: &mut State, node: NodeIx, item: Item) -> (Origin, Input<M::Request>)
+fn to_input<M: Machine>(state: &mut State, node: NodeIndex, item: MailboxItem) -> (Origin, Input<M::Request>)
 where
     M::Request: 'static,
 {
     match item {
-        Item::Message { peer, sender, message, sent } => {
-            (Origin { node: Some(sender), cause: sent }, Input::Message { from: peer, message })
+        MailboxItem::Message { peer, sender, message, send_event } => {
+            (Origin { node: Some(sender), cause: send_event }, Input::Message { from: peer, message })
         }
-        Item::Proven { peer, sender, by } => {
+        MailboxItem::Proven { peer, sender, by } => {
             (Origin { node: Some(sender), cause: None }, Input::Proven { peer, by })
         }
-        Item::Disk { op, result, begun } => {
-            (Origin { node: None, cause: begun }, Input::DiskDone { op, result })
+        MailboxItem::Disk { op, result, start_event } => {
+            (Origin { node: None, cause: start_event }, Input::DiskDone { op, result })
         }
-        Item::Lost { peer, other, link } => {
-            state.on_loss_taken(node, &peer, link);
+        MailboxItem::Lost { peer, other, link } => {
+            state.on_loss_handled(node, &peer, link);
             (Origin { node: Some(other), cause: None }, Input::PeerLost { peer })
         }
-        Item::Call { call, request } => {
+        MailboxItem::Call { call, request } => {
             let request = request.downcast().expect("a call was made with another machine's request type");
             (Origin::default(), Input::Call { call, request: *request })
         }
@@ -141,25 +158,28 @@ where
             panic!("{text}");
         }
         let process = state.nodes[usize::from(self.node)].process;
-        let own = &state.nodes[usize::from(self.node)].name;
-        let other = self.origin.node.map(|ix| &state.nodes[usize::from(ix)].name);
+        let name = &state.nodes[usize::from(self.node)].name;
+        let other = self.origin.node.map(|index| &state.nodes[usize::from(index)].name);
         if state.trace.is_on() {
-            let line = trace::input(&mut state.trace, now, own, other.map(|name| &**name), input);
+            let line = trace::input(&mut state.trace, now, name, other.map(|name| &**name), input);
             if let Some(recorder) = &mut state.trace.recorder {
-                if recorder.wants_conditions() {
+                if recorder.has_stale_conditions() {
                     recorder.conditions(conditions(&state.nodes, &state.network, &state.options));
                 }
-                let why = || wake_reason::<M>(&state.nodes[usize::from(self.node)]);
-                let what = trace::event(self.origin, why, input);
+                let reason = || wake_reason::<M>(&state.nodes[usize::from(self.node)]);
+                let what = trace::event(self.origin, reason, input);
                 recorder.input(now, self.node, self.origin.cause, what, line);
             }
         }
-        if let (true, Input::Message { from: peer, message }, Some(from)) =
-            (state.watches_messages, input, other)
+        if state.watches_messages
+            && let Input::Message { from: peer, message } = input
+            && let Some(sender) = other
         {
-            let (own, from) = (own.clone(), from.clone());
+            let sender = sender.clone();
+            let receiver = name.clone();
             drop(guard);
-            self.world.show_message(now, &from, (&own, process, peer), message);
+            let arrival = Arrival { sender: &sender, receiver: &receiver, process, peer };
+            self.world.notify_message_observers(now, &arrival, message);
         }
     }
 
@@ -169,33 +189,34 @@ where
             let mut state = self.world.lock();
             if state.watches_effects {
                 let node = &state.nodes[usize::from(self.node)];
-                let (name, process) = (node.name.clone(), node.process);
+                let name = node.name.clone();
+                let process = node.process;
                 drop(state);
                 for effect in effects.as_slice() {
                     match effect {
                         Effect::Send { to, message } => {
-                            self.world.show_send(now, &name, process, to, message);
+                            self.world.notify_send_observers(now, &name, process, to, message);
                         }
-                        Effect::Disk { request, .. } => self.world.show_disk(now, &name, request),
+                        Effect::Disk { request, .. } => self.world.notify_disk_observers(now, &name, request),
                         _ => {}
                     }
                 }
                 state = self.world.lock();
             }
-            let alive = state.nodes[usize::from(self.node)].life == self.life;
+            let is_alive = state.nodes[usize::from(self.node)].incarnation == self.incarnation;
             for effect in effects.drain() {
-                if alive {
+                if is_alive {
                     state.perform(now, self.node, effect);
                 }
             }
         }
         if self.world.is_watched() {
-            self.world.show_machine(self.node, machine);
+            self.world.notify_machine_observers(self.node, machine);
         }
         if self.world.records()
             && let Some(recorder) = &mut self.world.lock().trace.recorder
         {
-            recorder.settle();
+            recorder.finish_input();
         }
     }
 }
@@ -208,44 +229,50 @@ fn wake_reason<M: Machine + Send + 'static>(node: &Node) -> &'static str {
 }
 
 impl State {
-    fn perform<R: Send + 'static>(&mut self, now: Time, ix: NodeIx, effect: Effect<R>) {
+    fn perform<R: Send + 'static>(&mut self, now: Time, index: NodeIndex, effect: Effect<R>) {
         match effect {
             Effect::Send { to, message } => {
-                self.trace.absorb(&(now.0, ix, &to, &message));
-                self.send(now, ix, to, &message);
+                self.trace.add_to_hash(&(now.0, index, &to, &message));
+                self.send(now, index, to, &message);
             }
             Effect::Close { peer } => {
-                self.trace.absorb(&(now.0, ix, &peer));
-                self.close(now, ix, &peer);
+                self.trace.add_to_hash(&(now.0, index, &peer));
+                self.close(now, index, &peer);
             }
             Effect::Disk { op, request } => {
-                self.trace.absorb(&(now.0, ix, op, &request));
-                let node = &mut self.nodes[usize::from(ix)];
+                self.trace.add_to_hash(&(now.0, index, op, &request));
+                let node = &mut self.nodes[usize::from(index)];
                 self.trace.disk_request(&node.name, op, &request);
                 let volume = usize::from(volume_of(&request));
                 let Some(disk) = node.volumes.get(volume) else {
                     panic!("{} has no volume {volume}", node.name);
                 };
-                let wait = crate::disk::latency(&request, &disk.faults, &mut node.disk_rng);
-                let number = node.next_op;
+                let latency = crate::disk::latency(&request, &disk.faults, &mut node.disk_rng);
+                let op_number = node.next_op;
                 node.next_op += 1;
-                let begun = self.trace.recorder.as_mut().map(|recorder| {
-                    recorder.effect(now, ix, What::DiskBegun { op, request: Box::new(request.clone()) })
+                let start_event = self.trace.recorder.as_mut().map(|recorder| {
+                    recorder.effect(now, index, What::DiskBegun { op, request: Box::new(request.clone()) })
                 });
-                node.in_flight.insert(number, InFlightOp { op, mark: disk.mark(), request, begun });
-                self.events.at(now + wait, Event::Disk { node: ix, life: node.life, op: number });
+                node.in_flight.insert(
+                    op_number,
+                    InFlightOp { op, sync_horizon: disk.sync_horizon(), request, start_event },
+                );
+                self.events.at(
+                    now + latency,
+                    Event::Disk { node: index, incarnation: node.incarnation, op: op_number },
+                );
             }
             Effect::Reply { call, response } => {
-                let node = &mut self.nodes[usize::from(ix)];
+                let node = &mut self.nodes[usize::from(index)];
                 if self.trace.is_on() {
-                    trace::reply(&mut self.trace, now, ix, &node.name, call, &response as &dyn Any);
+                    trace::reply(&mut self.trace, now, index, &node.name, call, &response as &dyn Any);
                 }
                 if let Some(slot) = node.calls.remove(&call) {
-                    fill(&slot, Some(Box::new(response)));
+                    complete_call(&slot, Some(Box::new(response)));
                 }
             }
             Effect::Note { level, text } => {
-                let name = self.nodes[usize::from(ix)].name.clone();
+                let name = self.nodes[usize::from(index)].name.clone();
                 self.trace.line(now, &name, format_args!("! {level:?}: {text}"));
             }
             Effect::Halt { .. } => unreachable!("the driver handles halts itself"),

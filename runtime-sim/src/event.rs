@@ -6,7 +6,7 @@ use std::task::Waker;
 
 use cairn_core::time::Time;
 
-use crate::node::NodeIx;
+use crate::node::NodeIndex;
 
 /// A connection id, never reused within a run.
 pub(crate) type LinkId = u64;
@@ -22,30 +22,30 @@ pub(crate) enum Event {
     /// One end learns that the connection is gone.
     Lost { link: LinkId, end: u8 },
     /// TCP times out, if the partition still exists.
-    GiveUp { link: LinkId },
+    Timeout { link: LinkId },
     /// A disk operation completes.
-    Disk { node: NodeIx, life: u64, op: u64 },
+    Disk { node: NodeIndex, incarnation: u64, op: u64 },
     /// A state machine's timer fires, unless it has been re-armed since.
-    Wake { node: NodeIx, life: u64, armed: u64 },
+    Wake { node: NodeIndex, incarnation: u64, timer_number: u64 },
     /// A test task's sleep ends.
     Sleeper { number: u64 },
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Due {
+struct Scheduled {
     at: u64,
     order: u64,
     event: Event,
 }
 
-impl Ord for Due {
-    fn cmp(&self, other: &Due) -> Ordering {
+impl Ord for Scheduled {
+    fn cmp(&self, other: &Scheduled) -> Ordering {
         (self.at, self.order).cmp(&(other.at, other.order))
     }
 }
 
-impl PartialOrd for Due {
-    fn partial_cmp(&self, other: &Due) -> Option<Ordering> {
+impl PartialOrd for Scheduled {
+    fn partial_cmp(&self, other: &Scheduled) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
@@ -53,16 +53,16 @@ impl PartialOrd for Due {
 /// The event heap, and the waker of the pump while it is idle.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
-    heap: BinaryHeap<Reverse<Due>>,
-    scheduled: u64,
+    heap: BinaryHeap<Reverse<Scheduled>>,
+    scheduled_count: u64,
     pub(crate) pump: Option<Waker>,
 }
 
 impl Events {
     /// Schedules an event.
     pub(crate) fn at(&mut self, at: Time, event: Event) {
-        self.scheduled += 1;
-        self.heap.push(Reverse(Due { at: at.0, order: self.scheduled, event }));
+        self.scheduled_count += 1;
+        self.heap.push(Reverse(Scheduled { at: at.0, order: self.scheduled_count, event }));
         self.wake_pump();
     }
 
@@ -74,7 +74,7 @@ impl Events {
     }
 
     /// Takes the next event that is due.
-    pub(crate) fn due(&mut self, now: Time) -> Option<Event> {
+    pub(crate) fn pop_due(&mut self, now: Time) -> Option<Event> {
         if self.heap.peek()?.0.at > now.0 {
             return None;
         }

@@ -19,7 +19,6 @@ mod conditions;
 pub mod disk;
 mod environment;
 mod event;
-mod fixture;
 pub mod network;
 mod node;
 mod options;
@@ -30,6 +29,7 @@ mod pump;
 pub mod record;
 mod run;
 mod shared_machine;
+mod test_task;
 mod trace;
 mod world;
 

@@ -22,10 +22,10 @@ use crate::record::TraceEventId;
 use crate::world::{World, volume_of};
 
 /// The wall clock at the start of every run.
-const WALL_START: u64 = 1_790_000_000_000;
+const WALL_START_MS: u64 = 1_790_000_000_000;
 
 /// A node's index, in order of first start.
-pub(crate) type NodeIx = u16;
+pub(crate) type NodeIndex = u16;
 
 /// The state of a node's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,30 +94,30 @@ impl ProcessParams {
 
 /// An item in a node's mailbox.
 #[derive(Debug)]
-pub(crate) enum Item {
+pub(crate) enum MailboxItem {
     Message {
         peer: Peer,
-        sender: NodeIx,
+        sender: NodeIndex,
         message: Message,
         /// The send event, if events are recorded.
-        sent: Option<TraceEventId>,
+        send_event: Option<TraceEventId>,
     },
     /// Precedes the first message of an authenticated connection.
     Proven {
         peer: Peer,
-        sender: NodeIx,
+        sender: NodeIndex,
         by: Proof,
     },
     Disk {
         op: OpId,
         result: DiskResult,
         /// The operation's start event, if events are recorded.
-        begun: Option<TraceEventId>,
+        start_event: Option<TraceEventId>,
     },
     /// The connection is forgotten once the state machine has dequeued this.
     Lost {
         peer: Peer,
-        other: NodeIx,
+        other: NodeIndex,
         link: LinkId,
     },
     Call {
@@ -128,19 +128,19 @@ pub(crate) enum Item {
 
 /// Receives the response to a call. `Some(None)` means that the process died.
 #[derive(Default)]
-pub(crate) struct Slot {
+pub(crate) struct ResponseSlot {
     pub(crate) value: Option<Option<Box<dyn Any + Send>>>,
     pub(crate) waker: Option<Waker>,
 }
 
-impl std::fmt::Debug for Slot {
+impl std::fmt::Debug for ResponseSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Slot(answered: {})", self.value.is_some())
     }
 }
 
 /// Stores a response and wakes the caller.
-pub(crate) fn fill(slot: &Mutex<Slot>, value: Option<Box<dyn Any + Send>>) {
+pub(crate) fn complete_call(slot: &Mutex<ResponseSlot>, value: Option<Box<dyn Any + Send>>) {
     let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
     slot.value = Some(value);
     if let Some(waker) = slot.waker.take() {
@@ -154,24 +154,25 @@ pub(crate) struct InFlightOp {
     pub(crate) op: OpId,
     pub(crate) request: DiskRequest,
     /// For syncs: the volume's completion count when it was issued.
-    pub(crate) mark: u64,
+    pub(crate) sync_horizon: u64,
     /// The operation's start event, if events are recorded.
-    pub(crate) begun: Option<TraceEventId>,
+    pub(crate) start_event: Option<TraceEventId>,
 }
 
 /// The future of a process. The pump polls it when it has work; it uses no waker.
-pub(crate) type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(crate) type ProcessFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Creates a node's process and its state machine.
-pub(crate) type Spawn =
-    Box<dyn FnMut(&World, NodeIx, u64, &ProcessParams) -> (Arc<dyn Any + Send + Sync>, Running) + Send>;
+pub(crate) type ProcessFactory = Box<
+    dyn FnMut(&World, NodeIndex, u64, &ProcessParams) -> (Arc<dyn Any + Send + Sync>, ProcessFuture) + Send,
+>;
 
-/// A crash point: the node dies after `left` more disk operations.
+/// A crash point: the node dies after `operations_left` more disk operations.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CrashPoint {
-    pub(crate) left: u64,
+    pub(crate) operations_left: u64,
     /// Count only operations that create a name.
-    pub(crate) naming: bool,
+    pub(crate) counts_only_creations: bool,
     /// Cut the power too.
     pub(crate) power: bool,
 }
@@ -182,11 +183,11 @@ pub(crate) struct Node {
     /// The power is off, so not even the kernel responds.
     pub(crate) is_powered_off: bool,
     /// The incarnation number of the process. Events for earlier incarnations are dropped.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     pub(crate) boot: BootId,
     pub(crate) process: ProcessId,
     pub(crate) clock: Clock,
-    pub(crate) mailbox: VecDeque<Item>,
+    pub(crate) mailbox: VecDeque<MailboxItem>,
     /// Whether the node is in the ready queue.
     pub(crate) is_ready: bool,
     /// Whether the next process starts with `--accept-backup`.
@@ -197,52 +198,50 @@ pub(crate) struct Node {
     pub(crate) joins: bool,
     /// The last requested wake-up, by the node's clock and in true time.
     pub(crate) wake: Option<(Option<Time>, Option<Time>)>,
-    /// The sequence number of the latest timer; `armed_at` is its time.
-    pub(crate) armed: u64,
-    pub(crate) armed_at: Option<u64>,
+    /// The sequence number of the latest timer; `timer_at` is its time.
+    pub(crate) timer_number: u64,
+    pub(crate) timer_at: Option<u64>,
     pub(crate) volumes: Vec<Volume>,
     pub(crate) in_flight: BTreeMap<u64, InFlightOp>,
     pub(crate) next_op: u64,
     /// Syncs that hang.
-    pub(crate) stuck: Vec<u64>,
+    pub(crate) stuck_ops: Vec<u64>,
     /// The withheld results of stuck listings, with their volumes.
-    pub(crate) stuck_lists: Vec<(u16, Item)>,
+    pub(crate) stuck_lists: Vec<(u16, MailboxItem)>,
     /// The processing time of each input.
-    pub(crate) slowness: Span,
+    pub(crate) time_per_input: Span,
     /// When it finishes processing the last input.
     pub(crate) busy_until: Time,
     /// The pending crash point, if any.
     pub(crate) crash_point: Option<CrashPoint>,
-    pub(crate) calls: BTreeMap<CallId, Arc<Mutex<Slot>>>,
-    pub(crate) dialled: BTreeMap<Address, LinkId>,
+    pub(crate) calls: BTreeMap<CallId, Arc<Mutex<ResponseSlot>>>,
+    pub(crate) outgoing_links: BTreeMap<Address, LinkId>,
     pub(crate) machine: Option<Arc<dyn Any + Send + Sync>>,
-    pub(crate) running: Option<Running>,
-    pub(crate) spawn: Option<Spawn>,
+    pub(crate) future: Option<ProcessFuture>,
+    pub(crate) spawn: Option<ProcessFactory>,
     pub(crate) rng: Rng,
     pub(crate) disk_rng: Rng,
 }
 
 impl Node {
     /// Returns whether a process exists, running or paused.
-    pub(crate) fn runs(&self) -> bool {
+    pub(crate) fn has_process(&self) -> bool {
         matches!(self.state, NodeState::Up | NodeState::Paused)
     }
 
     /// Returns the startup parameters of the current process as of `now`, with a zero seed.
-    pub(crate) fn birth(&self, now: Time) -> ProcessParams {
-        let wall_now = WALL_START + now.0 / 1_000_000;
+    pub(crate) fn process_params(&self, now: Time) -> ProcessParams {
+        let wall_now = WALL_START_MS + now.0 / 1_000_000;
         let at_zero = UnixMs(wall_now.saturating_sub(self.clock.read(now).0 / 1_000_000));
-        let (boot, process, address) = (self.boot, self.process, Address(self.name.clone()));
-        let (accepts_backup, joins) = (self.accepts_backup, self.joins);
         let media = self.volumes.iter().map(|volume| volume.medium).collect();
         ProcessParams {
             seed: 0,
-            boot,
-            process,
+            boot: self.boot,
+            process: self.process,
             wall: WallClock { at_zero },
-            address,
-            accepts_backup,
-            joins,
+            address: Address(self.name.clone()),
+            accepts_backup: self.accepts_backup,
+            joins: self.joins,
             media,
             rack: self.rack.clone(),
         }
@@ -265,20 +264,20 @@ impl Node {
 
     /// Discards the process with its memory and mailbox, and fails its pending calls.
     pub(crate) fn forget_process(&mut self) {
-        self.life += 1;
+        self.incarnation += 1;
         self.crash_point = None;
-        self.stuck.clear();
+        self.stuck_ops.clear();
         self.stuck_lists.clear();
         self.busy_until = Time(0);
         self.mailbox.clear();
         self.wake = None;
-        self.armed += 1;
-        self.armed_at = None;
+        self.timer_number += 1;
+        self.timer_at = None;
         self.machine = None;
-        self.running = None;
-        self.dialled.clear();
+        self.future = None;
+        self.outgoing_links.clear();
         for (_, slot) in std::mem::take(&mut self.calls) {
-            fill(&slot, None);
+            complete_call(&slot, None);
         }
     }
 }

@@ -23,7 +23,7 @@ impl WirePacket {
     ///
     /// # Panics
     /// If encoding fails: state machines must not produce messages that cannot be sent.
-    pub(crate) fn pack(message: &Message) -> WirePacket {
+    pub(crate) fn encode(message: &Message) -> WirePacket {
         match message {
             Message::Append(_) | Message::Read(_) => {
                 let (head, payload) =
@@ -38,10 +38,10 @@ impl WirePacket {
         }
     }
 
-    /// Flips one bit of a data frame. Returns false for other parcels.
-    pub(crate) fn corrupt(&mut self, draw: u64) -> bool {
+    /// Flips one bit of a data frame. Returns false for other packets.
+    pub(crate) fn corrupt(&mut self, random: u64) -> bool {
         let WirePacket::Frame { head, payload, corrupt } = self else { return false };
-        let bit = draw % ((head.len() + payload.len()) as u64 * 8);
+        let bit = random % ((head.len() + payload.len()) as u64 * 8);
         let (part, at) = match (bit / 8) as usize {
             at if at < head.len() => (head, at),
             at => {
@@ -60,7 +60,7 @@ impl WirePacket {
     ///
     /// # Panics
     /// If a corrupted frame decodes successfully, or an intact message fails to decode.
-    pub(crate) fn open(self) -> Option<Message> {
+    pub(crate) fn decode(self) -> Option<Message> {
         match self {
             WirePacket::Control(bytes) => Some(
                 decode_control(&bytes).unwrap_or_else(|error| panic!("{error}, decoding our own message")),

@@ -13,16 +13,16 @@ use madsim::time::{Instant, Sleep};
 
 use crate::disk::{ExecContext, IoError};
 use crate::event::Event;
-use crate::node::{Item, NodeIx, NodeState};
+use crate::node::{MailboxItem, NodeIndex, NodeState};
 use crate::world::{State, World};
 
 /// An upper bound on how far the executor's clock advances when it runs one task.
-const TURN: Duration = Duration::from_nanos(100);
+const MAX_TASK_TURN: Duration = Duration::from_nanos(100);
 
 /// Why the pump stopped advancing time.
 enum Pause {
     /// A test task is runnable.
-    Fixture,
+    TestRunnable,
     /// No event is pending, so only the test can cause one.
     Idle,
     /// The world is shutting down.
@@ -31,19 +31,19 @@ enum Pause {
 
 /// Runs until the world stops.
 pub(crate) async fn pump(world: World) {
-    let zero = Instant::now() - Duration::from_nanos(world.now().0);
+    let origin = Instant::now() - Duration::from_nanos(world.now().0);
     let mut sleep = Box::pin(madsim::time::sleep(Duration::ZERO));
     loop {
         // After the sleep, either a test task has run and set the flag again, or none was runnable.
-        while world.awake().take() {
-            let soon = Instant::now() + TURN;
-            Sleep::reset(sleep.as_mut(), soon.max(zero + Duration::from_nanos(world.now().0)));
+        while world.runnable().take() {
+            let soon = Instant::now() + MAX_TASK_TURN;
+            Sleep::reset(sleep.as_mut(), soon.max(origin + Duration::from_nanos(world.now().0)));
             sleep.as_mut().await;
         }
         match world.advance() {
-            Pause::Fixture => {}
+            Pause::TestRunnable => {}
             Pause::End => return,
-            Pause::Idle => world.until_something_is_due().await,
+            Pause::Idle => world.wait_for_work().await,
         }
     }
 }
@@ -56,11 +56,11 @@ impl World {
             if state.stopping {
                 return Pause::End;
             }
-            if self.awake().is() {
-                return Pause::Fixture;
+            if self.runnable().is_set() {
+                return Pause::TestRunnable;
             }
             let now = self.now();
-            if let Some(event) = state.events.due(now) {
+            if let Some(event) = state.events.pop_due(now) {
                 state.handle_event(now, event);
                 if !state.due_crashes.is_empty() {
                     drop(state);
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    async fn until_something_is_due(&self) {
+    async fn wait_for_work(&self) {
         poll_fn(|context| {
             let mut state = self.lock();
             if state.stopping || !state.ready.is_empty() || state.events.next_at().is_some() {
@@ -96,23 +96,23 @@ impl World {
     }
 
     /// Lets a process handle its pending inputs.
-    fn run_process(&self, ix: NodeIx) {
-        let (life, mut process) = {
+    fn run_process(&self, index: NodeIndex) {
+        let (incarnation, mut process) = {
             let mut state = self.lock();
-            let node = &mut state.nodes[usize::from(ix)];
+            let node = &mut state.nodes[usize::from(index)];
             node.is_ready = false;
             if node.state != NodeState::Up {
                 return;
             }
-            let Some(process) = node.running.take() else { return };
-            (node.life, process)
+            let Some(process) = node.future.take() else { return };
+            (node.incarnation, process)
         };
         // No waker is needed: new work puts the node into the ready queue.
-        let ended = Pin::as_mut(&mut process).poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        let has_ended = Pin::as_mut(&mut process).poll(&mut Context::from_waker(Waker::noop())).is_ready();
         let mut state = self.lock();
-        let node = &mut state.nodes[usize::from(ix)];
-        if !ended && node.life == life {
-            node.running = Some(process);
+        let node = &mut state.nodes[usize::from(index)];
+        if !has_ended && node.incarnation == incarnation {
+            node.future = Some(process);
         }
     }
 }
@@ -124,9 +124,9 @@ impl State {
             Event::Release { link, from } => self.on_release(now, link, from),
             Event::Connect { link } => self.on_connect(now, link),
             Event::Lost { link, end } => self.on_lost(link, end),
-            Event::GiveUp { link } => self.on_give_up(now, link),
-            Event::Disk { node, life, op } => self.on_disk(now, node, life, op),
-            Event::Wake { node, life, armed } => self.on_wake(node, life, armed),
+            Event::Timeout { link } => self.on_timeout(now, link),
+            Event::Disk { node, incarnation, op } => self.on_disk(now, node, incarnation, op),
+            Event::Wake { node, incarnation, timer_number } => self.on_wake(node, incarnation, timer_number),
             Event::Sleeper { number } => {
                 if let Some(waker) = self.sleepers.remove(&number) {
                     waker.wake();
@@ -135,14 +135,14 @@ impl State {
         }
     }
 
-    fn on_disk(&mut self, now: Time, ix: NodeIx, life: u64, op: u64) {
-        let node = &mut self.nodes[usize::from(ix)];
-        if node.life != life {
+    fn on_disk(&mut self, now: Time, index: NodeIndex, incarnation: u64, op: u64) {
+        let node = &mut self.nodes[usize::from(index)];
+        if node.incarnation != incarnation {
             return;
         }
-        let Some(waiting) = node.in_flight.get(&op) else { return };
-        if node.sync_hangs(&waiting.request) {
-            node.stuck.push(op);
+        let Some(pending) = node.in_flight.get(&op) else { return };
+        if node.sync_hangs(&pending.request) {
+            node.stuck_ops.push(op);
             self.faults.stuck_syncs += 1;
             return;
         }
@@ -152,58 +152,57 @@ impl State {
             panic!("{} has no volume {volume}", node.name);
         };
         let is_list = matches!(in_flight.request, DiskRequest::List(_));
-        let names = match &in_flight.request {
+        let creates_name = match &in_flight.request {
             DiskRequest::Write { create, .. } => *create,
             request => matches!(request, DiskRequest::MakeDir(_) | DiskRequest::Rename { .. }),
         };
-        let (rng, counts) = (&mut node.disk_rng, &mut self.faults);
-        let mut hands = ExecContext { rng, counts, sync_lost: false, failed: None };
-        let result = disk.execute(in_flight.request, in_flight.mark, &mut hands);
-        let sync_lost = hands.sync_lost;
-        if let Some(request) = hands.failed {
-            self.io_errors.push((ix, IoError { at: now, process: node.process, volume, request }));
+        let mut context = ExecContext::new(&mut node.disk_rng, &mut self.faults);
+        let result = disk.execute(in_flight.request, in_flight.sync_horizon, &mut context);
+        let sync_lost_writes = context.sync_lost_writes;
+        if let Some(request) = context.failed {
+            self.io_errors.push((index, IoError { at: now, process: node.process, volume, request }));
         }
-        if let Some(crash_point) =
-            node.crash_point.as_mut().filter(|crash_point| names || !crash_point.naming)
+        if let Some(crash_point) = &mut node.crash_point
+            && (creates_name || !crash_point.counts_only_creations)
         {
-            crash_point.left -= 1;
-            if crash_point.left == 0 {
-                self.due_crashes.push((ix, crash_point.power));
+            crash_point.operations_left -= 1;
+            if crash_point.operations_left == 0 {
+                self.due_crashes.push((index, crash_point.power));
                 node.crash_point = None;
             }
         }
-        let item = Item::Disk { op: in_flight.op, result, begun: in_flight.begun };
+        let item = MailboxItem::Disk { op: in_flight.op, result, start_event: in_flight.start_event };
         if is_list && node.lists_hang(volume) && node.disk_rng.chance(1, 2) {
             node.stuck_lists.push((volume, item));
             self.faults.stuck_lists += 1;
         } else {
-            self.deliver(ix, item);
+            self.deliver(index, item);
         }
-        if sync_lost {
-            self.record_sync_loss(now, ix, volume);
+        if sync_lost_writes {
+            self.record_sync_loss(now, index, volume);
         }
     }
 
-    fn on_wake(&mut self, ix: NodeIx, life: u64, armed: u64) {
-        let node = &mut self.nodes[usize::from(ix)];
-        if node.life == life && node.armed == armed {
-            node.armed_at = None;
-            self.make_ready(ix);
+    fn on_wake(&mut self, index: NodeIndex, incarnation: u64, timer_number: u64) {
+        let node = &mut self.nodes[usize::from(index)];
+        if node.incarnation == incarnation && node.timer_number == timer_number {
+            node.timer_at = None;
+            self.make_ready(index);
         }
     }
 
     /// Puts an item into a node's mailbox.
-    pub(crate) fn deliver(&mut self, ix: NodeIx, item: Item) {
-        self.nodes[usize::from(ix)].mailbox.push_back(item);
-        self.make_ready(ix);
+    pub(crate) fn deliver(&mut self, index: NodeIndex, item: MailboxItem) {
+        self.nodes[usize::from(index)].mailbox.push_back(item);
+        self.make_ready(index);
     }
 
     /// Queues a node's process to be polled.
-    pub(crate) fn make_ready(&mut self, ix: NodeIx) {
-        let node = &mut self.nodes[usize::from(ix)];
+    pub(crate) fn make_ready(&mut self, index: NodeIndex) {
+        let node = &mut self.nodes[usize::from(index)];
         if !node.is_ready {
             node.is_ready = true;
-            self.ready.push_back(ix);
+            self.ready.push_back(index);
             self.events.wake_pump();
         }
     }

@@ -138,9 +138,9 @@ pub(crate) struct Recorder {
     current: Option<TraceEventId>,
     calls: BTreeMap<CallId, TraceEventId>,
     /// The indexes in `record.conditions` of the conditions that are still active.
-    standing: BTreeMap<(NodeNumber, Part), usize>,
+    active: BTreeMap<(NodeNumber, Part), usize>,
     /// The world events since the conditions were last sampled.
-    unseen: Vec<TraceEventId>,
+    unsampled: Vec<TraceEventId>,
 }
 
 impl Recorder {
@@ -155,7 +155,7 @@ impl Recorder {
     }
 
     /// Marks the effects of the current input as complete.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn finish_input(&mut self) {
         self.current = None;
     }
 
@@ -209,14 +209,14 @@ impl Recorder {
     }
 
     /// Records a trace line of the world, or a node's log message.
-    pub(crate) fn line(&mut self, at: Time, caller: &str, text: String, line: Range<usize>) {
-        match self.record.nodes.iter().position(|name| name == caller) {
+    pub(crate) fn line(&mut self, at: Time, source: &str, text: String, line: Range<usize>) {
+        match self.record.nodes.iter().position(|name| name == source) {
             Some(node) => {
                 self.push(at, Some(node as NodeNumber), self.current, What::Noted { text }, line);
             }
             None => {
                 let id = self.push(at, None, None, What::World { text }, line);
-                self.unseen.push(id);
+                self.unsampled.push(id);
             }
         }
     }
@@ -227,40 +227,40 @@ impl Recorder {
     }
 
     /// Returns whether the world may have changed since the conditions were last sampled.
-    pub(crate) fn wants_conditions(&self) -> bool {
-        !self.unseen.is_empty()
+    pub(crate) fn has_stale_conditions(&self) -> bool {
+        !self.unsampled.is_empty()
     }
 
     /// Updates the active conditions, attributing changes to the latest world events.
-    pub(crate) fn conditions(&mut self, now: Conditions) {
-        let unseen = std::mem::take(&mut self.unseen);
-        let changed: Vec<_> = (self.standing.iter())
-            .filter(|(key, place)| now.get(*key) != Some(&self.record.conditions[**place].text))
-            .map(|(key, place)| (*key, *place))
+    pub(crate) fn conditions(&mut self, current: Conditions) {
+        let unsampled = std::mem::take(&mut self.unsampled);
+        let changed: Vec<_> = (self.active.iter())
+            .filter(|(key, index)| current.get(*key) != Some(&self.record.conditions[**index].text))
+            .map(|(key, index)| (*key, *index))
             .collect();
-        for (key, place) in changed {
-            self.standing.remove(&key);
-            let end = self.culprit(&unseen, key.0);
-            self.record.conditions[place].until = self.time_of(end);
+        for (key, index) in changed {
+            self.active.remove(&key);
+            let end = self.likely_cause(&unsampled, key.0);
+            self.record.conditions[index].until = self.time_of(end);
         }
-        for ((node, part), text) in now {
-            if !self.standing.contains_key(&(node, part)) {
-                let cause = self.culprit(&unseen, node);
+        for ((node, part), text) in current {
+            if !self.active.contains_key(&(node, part)) {
+                let cause = self.likely_cause(&unsampled, node);
                 let from = self.time_of(cause);
-                self.standing.insert((node, part), self.record.conditions.len());
+                self.active.insert((node, part), self.record.conditions.len());
                 self.record.conditions.push(Condition { node, part, text, from, until: from, cause });
             }
         }
     }
 
     /// Returns the latest event that mentions the node, or else the latest of all.
-    fn culprit(&self, unseen: &[TraceEventId], node: NodeNumber) -> Option<TraceEventId> {
+    fn likely_cause(&self, unsampled: &[TraceEventId], node: NodeNumber) -> Option<TraceEventId> {
         let name = &self.record.nodes[usize::from(node)];
-        let names = |id: &TraceEventId| match &self.record.trace_events[*id as usize].what {
+        let mentions_node = |id: &TraceEventId| match &self.record.trace_events[*id as usize].what {
             What::World { text } => text.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == name),
             _ => false,
         };
-        unseen.iter().rev().copied().find(names).or_else(|| unseen.last().copied())
+        unsampled.iter().rev().copied().find(mentions_node).or_else(|| unsampled.last().copied())
     }
 
     fn time_of(&self, id: Option<TraceEventId>) -> Time {
@@ -269,8 +269,8 @@ impl Recorder {
 
     /// Closes the active conditions and returns the record.
     pub(crate) fn finish(mut self, end: Time) -> Record {
-        for place in self.standing.into_values() {
-            self.record.conditions[place].until = end;
+        for index in self.active.into_values() {
+            self.record.conditions[index].until = end;
         }
         self.record
     }

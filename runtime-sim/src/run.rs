@@ -9,14 +9,14 @@ use std::time::Duration;
 use cairn_core::time::Span;
 use madsim::runtime::Runtime;
 
-use crate::fixture::tracked;
 use crate::options::Options;
 use crate::outcome::{Failure, Outcome};
 use crate::pump::pump;
+use crate::test_task::track_runnable;
 use crate::world::World;
 
 thread_local! {
-    static SIMULATES: Cell<bool> = const { Cell::new(false) };
+    static IS_SIMULATION_THREAD: Cell<bool> = const { Cell::new(false) };
     static PANIC: RefCell<Option<Failure>> = const { RefCell::new(None) };
 }
 
@@ -24,44 +24,44 @@ thread_local! {
 /// daemon.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Runs `fixture` in a new world created from `seed`, and waits for it. It uses a new thread, because madsim
+/// Runs `test` in a new world created from `seed`, and waits for it. It uses a new thread, because madsim
 /// seeds hash maps once per thread. A panic anywhere in the run ends it and is returned.
 ///
 /// # Panics
 /// If the thread cannot be started.
-pub fn run<T, F, Fut>(seed: u64, options: Options, fixture: F) -> Outcome<T>
+pub fn run<T, F, Fut>(seed: u64, options: Options, test: F) -> Outcome<T>
 where
     F: FnOnce(World) -> Fut + Send + 'static,
     Fut: Future<Output = T> + 'static,
     T: Send + 'static,
 {
-    keep_panics_quiet();
+    install_panic_hook();
     std::thread::Builder::new()
         .name(format!("seed-{seed}"))
         .stack_size(STACK_BYTES)
-        .spawn(move || run_here(seed, options, fixture))
+        .spawn(move || run_on_this_thread(seed, options, test))
         .expect("threads can be started")
         .join()
         .expect("run_here catches panics")
 }
 
-fn run_here<T, F, Fut>(seed: u64, options: Options, fixture: F) -> Outcome<T>
+fn run_on_this_thread<T, F, Fut>(seed: u64, options: Options, test: F) -> Outcome<T>
 where
     F: FnOnce(World) -> Fut,
     Fut: Future<Output = T> + 'static,
 {
-    SIMULATES.set(true);
+    IS_SIMULATION_THREAD.set(true);
     let cpu_before = cpu_time();
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     let world = runtime.block_on(async move { World::new(seed, options) });
-    let told = catch_unwind(AssertUnwindSafe(|| {
+    let caught = catch_unwind(AssertUnwindSafe(|| {
         let world = world.clone();
         runtime.block_on(async move {
             madsim::task::spawn(pump(world.clone()));
-            tracked(world.awake().clone(), fixture(world)).await
+            track_runnable(world.runnable().clone(), test(world)).await
         })
     }));
-    let result = told.map_err(|_| {
+    let result = caught.map_err(|_| {
         let unknown =
             || Failure { message: "unknown panic".into(), location: "unknown".into(), limit: false };
         let failure = PANIC.take().unwrap_or_else(unknown);
@@ -85,18 +85,18 @@ where
     drop(world);
     drop(runtime);
     outcome.cpu = cpu_time().saturating_sub(cpu_before);
-    SIMULATES.set(false);
+    IS_SIMULATION_THREAD.set(false);
     outcome
 }
 
 /// Captures panics on simulation threads for the outcome, instead of printing them.
-fn keep_panics_quiet() {
+fn install_panic_hook() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            if !SIMULATES.get() {
-                before(info);
+            if !IS_SIMULATION_THREAD.get() {
+                previous_hook(info);
                 return;
             }
             let payload = info.payload();
@@ -107,8 +107,8 @@ fn keep_panics_quiet() {
                 .unwrap_or_else(|| "panic without a message".into());
             let location =
                 info.location().map(|at| format!("{}:{}", at.file(), at.line())).unwrap_or_default();
-            PANIC.with_borrow_mut(|kept| {
-                kept.get_or_insert(Failure { message, location, limit: false });
+            PANIC.with_borrow_mut(|first_failure| {
+                first_failure.get_or_insert(Failure { message, location, limit: false });
             });
         }));
     });

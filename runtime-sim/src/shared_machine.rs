@@ -10,7 +10,7 @@ use cairn_core::time::Time;
 pub(crate) struct SharedMachine<M>(pub(crate) Arc<Mutex<M>>);
 
 impl<M> SharedMachine<M> {
-    pub(crate) fn look(&self) -> MutexGuard<'_, M> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, M> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -20,10 +20,10 @@ impl<M: Machine> Machine for SharedMachine<M> {
     type Response = M::Response;
 
     fn handle(&mut self, now: Time, input: Input<M::Request>, effects: &mut Effects<M::Response>) {
-        self.look().handle(now, input, effects);
+        self.lock().handle(now, input, effects);
     }
 
     fn next_wake(&self) -> Option<(Time, WakeReason)> {
-        self.look().next_wake()
+        self.lock().next_wake()
     }
 }

@@ -95,9 +95,9 @@ impl Trace {
     }
 
     /// Adds a value to the hash.
-    pub(crate) fn absorb(&mut self, what: &impl Hash) {
+    pub(crate) fn add_to_hash(&mut self, value: &impl Hash) {
         if self.is_on() {
-            what.hash(&mut self.sink);
+            value.hash(&mut self.sink);
         }
     }
 
@@ -118,12 +118,12 @@ impl Trace {
         self.recorder.take().map(|recorder| recorder.finish(end))
     }
 
-    /// Writes a line attributed to `caller`, which is the world or a node.
-    pub(crate) fn line(&mut self, now: Time, caller: &str, what: fmt::Arguments<'_>) {
-        let line = self.write(now, caller, what);
+    /// Writes a line attributed to `source`, which is the world or a node.
+    pub(crate) fn line(&mut self, now: Time, source: &str, text_args: fmt::Arguments<'_>) {
+        let line = self.write(now, source, text_args);
         if let Some(recorder) = &mut self.recorder {
-            let text = what.to_string();
-            recorder.line(now, caller, text.strip_prefix("! ").unwrap_or(&text).to_owned(), line);
+            let text = text_args.to_string();
+            recorder.line(now, source, text.strip_prefix("! ").unwrap_or(&text).to_owned(), line);
         }
     }
 
@@ -135,16 +135,16 @@ impl Trace {
     }
 
     /// Writes a line and returns its byte range.
-    fn write(&mut self, now: Time, caller: &str, what: fmt::Arguments<'_>) -> Range<usize> {
+    fn write(&mut self, now: Time, source: &str, text_args: fmt::Arguments<'_>) -> Range<usize> {
         let start = self.length();
         if self.is_on() {
             now.0.hash(&mut self.sink);
-            caller.hash(&mut self.sink);
+            source.hash(&mut self.sink);
         }
         if let Some(text) = &mut self.sink.text {
             let (seconds, micros) = (now.0 / 1_000_000_000, now.0 / 1_000 % 1_000_000);
             // Writing to a `String` cannot fail.
-            let _ = writeln!(text, "{seconds:>5}.{micros:06}s {caller:<8} {what}");
+            let _ = writeln!(text, "{seconds:>5}.{micros:06}s {source:<8} {text_args}");
         }
         start..self.length()
     }
@@ -159,19 +159,19 @@ impl Trace {
 pub(crate) fn input<Q: Hash + 'static>(
     trace: &mut Trace,
     now: Time,
-    own: &str,
+    name: &str,
     other: Option<&str>,
     input: &Input<Q>,
 ) -> Range<usize> {
-    trace.absorb(input);
+    trace.add_to_hash(input);
     let other = other.unwrap_or("?");
-    let mut write = |what: fmt::Arguments<'_>| trace.write(now, own, what);
+    let mut write = |text_args: fmt::Arguments<'_>| trace.write(now, name, text_args);
     match input {
         Input::Wake => write(format_args!("<- wake")),
         Input::Message { from, message } => write(format_args!("<- {other:<8} {from} {}", shown(message))),
         Input::DiskDone { op, result } => {
-            let request = trace.disk_requests.remove(&(own.to_owned(), *op)).unwrap_or_default();
-            trace.write(now, own, format_args!("<- disk     {op} {request}: {}", disk_result(result)))
+            let request = trace.disk_requests.remove(&(name.to_owned(), *op)).unwrap_or_default();
+            trace.write(now, name, format_args!("<- disk     {op} {request}: {}", disk_result(result)))
         }
         Input::Call { call, request } => match (request as &dyn Any).downcast_ref::<ClientRequest>() {
             Some(ClientRequest::Write { handle, data }) => {
@@ -197,14 +197,14 @@ pub fn disk_result(result: &DiskResult) -> String {
     }
 }
 
-/// Converts an input into an event. `why` supplies the reason for a wake-up.
+/// Converts an input into an event. `wake_reason` supplies the reason for a wake-up.
 pub(crate) fn event<Q: 'static>(
     origin: Origin,
-    why: impl FnOnce() -> &'static str,
+    wake_reason: impl FnOnce() -> &'static str,
     input: &Input<Q>,
 ) -> What {
     match input {
-        Input::Wake => What::Woken { reason: why() },
+        Input::Wake => What::Woken { reason: wake_reason() },
         Input::Message { message, .. } => {
             // A sent message is already stored in its send event.
             let message = origin.cause.is_none().then(|| Box::new(message.clone()));
@@ -225,20 +225,20 @@ pub(crate) fn reply(
     trace: &mut Trace,
     now: Time,
     node: NodeNumber,
-    own: &str,
+    name: &str,
     call: CallId,
     response: &dyn Any,
 ) {
     let result = response.downcast_ref::<ClientResult>();
-    trace.absorb(&result);
+    trace.add_to_hash(&result);
     let line = match result {
         Some(Ok(ClientResponse::Data(pieces))) => {
             let length: usize = pieces.iter().map(|piece| piece.len()).sum();
-            trace.write(now, own, format_args!("-> user     {call} Data len={length}"))
+            trace.write(now, name, format_args!("-> user     {call} Data len={length}"))
         }
-        Some(Ok(response)) => trace.write(now, own, format_args!("-> user     {call} {response:?}")),
-        Some(Err(error)) => trace.write(now, own, format_args!("-> user     {call} error: {error}")),
-        None => trace.write(now, own, format_args!("-> host     {call}")),
+        Some(Ok(response)) => trace.write(now, name, format_args!("-> user     {call} {response:?}")),
+        Some(Err(error)) => trace.write(now, name, format_args!("-> user     {call} error: {error}")),
+        None => trace.write(now, name, format_args!("-> host     {call}")),
     };
     if let Some(recorder) = &mut trace.recorder {
         recorder.reply(now, node, call, result.cloned().map(Box::new), line);

@@ -112,7 +112,7 @@ pub(crate) fn latency(request: &DiskRequest, faults: &DiskFaults, rng: &mut Rng)
         DiskRequest::Space { .. } => (5, 10, 0),
         _ => (20, 60, 0),
     };
-    let tail = if rng.chance(1, 100) { 10 } else { 1 };
-    let nanos = (base_us * 1_000 + rng.below(jitter_us * 1_000)) * tail + bytes / 2;
+    let tail_factor = if rng.chance(1, 100) { 10 } else { 1 };
+    let nanos = (base_us * 1_000 + rng.below(jitter_us * 1_000)) * tail_factor + bytes / 2;
     Span(nanos * u64::from(faults.slow_factor.max(1)))
 }

@@ -20,16 +20,16 @@ pub(crate) struct Pieces {
     pieces: Vec<(u64, Bytes)>,
     length: u64,
     /// The CRC32 of each block of [`BLOCK_BYTES`], computed lazily.
-    sums: Vec<OnceLock<u32>>,
+    block_crcs: Vec<OnceLock<u32>>,
     /// The whole content in one buffer, built when a read covers at least half of it.
     joined: OnceLock<Bytes>,
 }
 
 impl From<&[u8]> for Pieces {
     fn from(bytes: &[u8]) -> Pieces {
-        let mut made = Pieces::default();
-        made.write(0, &[Bytes::copy_from_slice(bytes)]);
-        made
+        let mut content = Pieces::default();
+        content.write(0, &[Bytes::copy_from_slice(bytes)]);
+        content
     }
 }
 
@@ -56,7 +56,7 @@ impl Pieces {
             self.pieces.splice(first..last, new);
             self.length = self.length.max(end);
         }
-        self.changed(offset);
+        self.invalidate_from(offset);
     }
 
     /// Truncates, or extends with zeros.
@@ -67,7 +67,7 @@ impl Pieces {
             self.length = length;
         }
         self.extend_to(length);
-        self.changed(length);
+        self.invalidate_from(length);
     }
 
     fn extend_to(&mut self, length: u64) {
@@ -78,7 +78,7 @@ impl Pieces {
             self.length += missing as u64;
         }
         if from < length {
-            self.changed(from);
+            self.invalidate_from(from);
         }
     }
 
@@ -105,31 +105,31 @@ impl Pieces {
         let Some((start, piece)) = next.checked_sub(1).map(|before| &mut self.pieces[before]) else {
             return 0;
         };
-        let kept = (at - *start) as usize;
-        if kept < piece.len() {
-            let rest = piece.split_off(kept);
+        let prefix_length = (at - *start) as usize;
+        if prefix_length < piece.len() {
+            let rest = piece.split_off(prefix_length);
             self.pieces.insert(next, (at, rest));
         }
         next
     }
 
     /// Invalidates the cached data from offset `from` on.
-    fn changed(&mut self, from: u64) {
+    fn invalidate_from(&mut self, from: u64) {
         self.joined.take();
-        self.sums.truncate((from / BLOCK_BYTES) as usize);
-        self.sums.resize_with(self.length.div_ceil(BLOCK_BYTES) as usize, OnceLock::new);
+        self.block_crcs.truncate((from / BLOCK_BYTES) as usize);
+        self.block_crcs.resize_with(self.length.div_ceil(BLOCK_BYTES) as usize, OnceLock::new);
     }
 
     /// Returns a range, which must lie within the file.
     pub(crate) fn read(&self, range: Range<u64>) -> Bytes {
         let length = range.end - range.start;
-        let first = self.parts(range.clone()).next().unwrap_or_default();
+        let first = self.slices(range.clone()).next().unwrap_or_default();
         if first.len() as u64 == length {
             return first;
         }
         let join = |range: Range<u64>| {
             let mut joined = Vec::with_capacity((range.end - range.start) as usize);
-            self.parts(range).for_each(|part| joined.extend_from_slice(&part));
+            self.slices(range).for_each(|slice| joined.extend_from_slice(&slice));
             Bytes::from(joined)
         };
         if length < self.length / 2 && self.joined.get().is_none() {
@@ -140,13 +140,14 @@ impl Pieces {
     }
 
     /// Yields a range piece by piece.
-    fn parts(&self, range: Range<u64>) -> impl Iterator<Item = Bytes> {
+    fn slices(&self, range: Range<u64>) -> impl Iterator<Item = Bytes> {
         let Range { start, end } = range;
         assert!(start <= end && end <= self.length, "{start}..{end} of {} bytes", self.length);
         let first = self.pieces.partition_point(|(at, _)| *at <= start).saturating_sub(1);
-        let within = self.pieces[first..].iter().take_while(move |(at, _)| *at < end);
-        within.map(move |(at, piece)| {
-            let (from, to) = (start.saturating_sub(*at), (end - at).min(piece.len() as u64));
+        let overlapping = self.pieces[first..].iter().take_while(move |(at, _)| *at < end);
+        overlapping.map(move |(at, piece)| {
+            let from = start.saturating_sub(*at);
+            let to = (end - at).min(piece.len() as u64);
             piece.slice(from as usize..to as usize)
         })
     }
@@ -164,32 +165,36 @@ impl Pieces {
 
     /// Returns a range with its checksums, as a disk read does.
     pub(crate) fn payload(&self, range: Range<u64>) -> Payload {
-        let (offset, bytes) = (range.start, self.read(range));
-        let sum = |(start, length): (u64, u64)| {
+        let offset = range.start;
+        let bytes = self.read(range);
+        let checksum = |(start, length): (u64, u64)| {
             let bytes = &bytes[start as usize..(start + length) as usize];
             let at = offset + start;
             let is_block =
                 at.is_multiple_of(BLOCK_BYTES) && (length == BLOCK_BYTES || at + length == self.length);
-            match self.sums.get((at / BLOCK_BYTES) as usize).filter(|_| is_block) {
-                Some(known) => *known.get_or_init(|| crc32fast::hash(bytes)),
-                None => crc32fast::hash(bytes),
+            match self.block_crcs.get((at / BLOCK_BYTES) as usize) {
+                Some(cached) if is_block => *cached.get_or_init(|| crc32fast::hash(bytes)),
+                _ => crc32fast::hash(bytes),
             }
         };
-        let crcs = pieces(offset, bytes.len() as u64).map(sum).collect();
+        let crcs = pieces(offset, bytes.len() as u64).map(checksum).collect();
         Payload { offset, bytes, crcs }
     }
 
     /// Returns the CRC32 of the first `length` bytes, which must exist.
     pub(crate) fn crc(&self, length: u64) -> u32 {
         pieces(0, length).fold(0, |crc, (start, size)| {
-            let sum = || {
+            let checksum = || {
                 let mut hasher = crc32fast::Hasher::new();
-                self.parts(start..start + size).for_each(|part| hasher.update(&part));
+                self.slices(start..start + size).for_each(|slice| hasher.update(&slice));
                 hasher.finalize()
             };
             let is_block = size == BLOCK_BYTES || start + size == self.length;
-            let known = self.sums.get((start / BLOCK_BYTES) as usize).filter(|_| is_block);
-            combine(crc, known.map_or_else(sum, |known| *known.get_or_init(sum)), size)
+            let piece_crc = match self.block_crcs.get((start / BLOCK_BYTES) as usize) {
+                Some(cached) if is_block => *cached.get_or_init(checksum),
+                _ => checksum(),
+            };
+            combine(crc, piece_crc, size)
         })
     }
 }
@@ -221,33 +226,33 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(200))]
         #[test]
         fn pieces_match_a_contiguous_buffer(changes in changes(), reads in proptest::collection::vec(any::<(u64, u64)>(), 4)) {
-            let (mut made, mut plain) = (Pieces::default(), Vec::<u8>::new());
+            let (mut content, mut expected) = (Pieces::default(), Vec::<u8>::new());
             for change in changes {
                 match change {
                     Change::Write(at, data) => {
-                        let at = if at == u64::MAX { plain.len() } else { at as usize };
-                        let all = data.concat();
-                        plain.resize(plain.len().max(at + all.len()).max(at), 0);
-                        plain[at..at + all.len()].copy_from_slice(&all);
-                        made.write(at as u64, &data.into_iter().map(Bytes::from).collect::<Vec<_>>());
+                        let at = if at == u64::MAX { expected.len() } else { at as usize };
+                        let written = data.concat();
+                        expected.resize(expected.len().max(at + written.len()).max(at), 0);
+                        expected[at..at + written.len()].copy_from_slice(&written);
+                        content.write(at as u64, &data.into_iter().map(Bytes::from).collect::<Vec<_>>());
                     }
                     Change::Resize(length) => {
-                        let length = if length == u64::MAX { plain.len() as u64 / 2 } else { length };
-                        plain.resize(length as usize, 0);
-                        made.resize(length);
+                        let length = if length == u64::MAX { expected.len() as u64 / 2 } else { length };
+                        expected.resize(length as usize, 0);
+                        content.resize(length);
                     }
                 }
-                prop_assert_eq!(made.len(), plain.len() as u64);
+                prop_assert_eq!(content.len(), expected.len() as u64);
                 for (from, to) in &reads {
-                    let to = (to % (made.len() + 1)) as usize;
+                    let to = (to % (content.len() + 1)) as usize;
                     let from = (*from % (to as u64 + 1)) as usize;
-                    let wanted = Payload::new(from as u64, Bytes::copy_from_slice(&plain[from..to]));
-                    prop_assert_eq!(made.payload(from as u64..to as u64), wanted);
-                    prop_assert_eq!(made.crc(to as u64), crc32fast::hash(&plain[..to]));
+                    let wanted = Payload::new(from as u64, Bytes::copy_from_slice(&expected[from..to]));
+                    prop_assert_eq!(content.payload(from as u64..to as u64), wanted);
+                    prop_assert_eq!(content.crc(to as u64), crc32fast::hash(&expected[..to]));
                 }
-                prop_assert_eq!(made.whole(), &plain);
-                if let Some(last) = plain.last() {
-                    prop_assert_eq!(made.byte(made.len() - 1), *last);
+                prop_assert_eq!(content.whole(), &expected);
+                if let Some(last) = expected.last() {
+                    prop_assert_eq!(content.byte(content.len() - 1), *last);
                 }
             }
         }
@@ -255,11 +260,11 @@ mod tests {
 
     #[test]
     fn many_small_writes_leave_few_pieces() {
-        let mut made = Pieces::default();
+        let mut content = Pieces::default();
         for at in 0..10_000 {
-            made.write(at * 10, &[Bytes::from_static(b"0123456789")]);
+            content.write(at * 10, &[Bytes::from_static(b"0123456789")]);
         }
-        assert_eq!(made.len(), 100_000);
-        assert!(made.pieces.len() < 100, "{} pieces", made.pieces.len());
+        assert_eq!(content.len(), 100_000);
+        assert!(content.pieces.len() < 100, "{} pieces", content.pieces.len());
     }
 }

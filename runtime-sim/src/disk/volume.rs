@@ -1,9 +1,9 @@
 //! One simulated volume: its cached and durable names, and the operations of `cairn_core::disk`.
 
+mod external;
 mod files;
 mod fork;
 mod names;
-mod outside;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,14 +29,14 @@ pub(crate) struct Volume {
     unsynced: VecDeque<NameChange>,
     /// A superset of the directories with unsynced name changes. It lets most directory syncs return
     /// immediately.
-    changed: BTreeSet<Arc<str>>,
+    dirty_directories: BTreeSet<Arc<str>>,
     /// The value of `completed` at the last change in each directory.
     stamps: ByPath<u64>,
     /// The number of completed changes. A sync covers those that had completed when it was issued.
     completed: u64,
-    used: u64,
+    used_bytes: u64,
     /// The last name change for which a sync failure was injected.
-    refused: u64,
+    last_failed_rename: u64,
     /// Whether the pending errors of earlier volume syncs are suppressed.
     ignores_pending_errors: bool,
     /// Whether any file was ever damaged. It may have been removed or repaired since.
@@ -45,7 +45,7 @@ pub(crate) struct Volume {
     pub(crate) medium: Option<Medium>,
 }
 
-fn io(text: &str) -> DiskError {
+fn io_error(text: &str) -> DiskError {
     DiskError::Io(text.into())
 }
 
@@ -54,9 +54,15 @@ pub(crate) struct ExecContext<'a> {
     pub(crate) rng: &'a mut Rng,
     pub(crate) counts: &'a mut FaultCounts,
     /// Set if a failed sync may have lost writes permanently.
-    pub(crate) sync_lost: bool,
+    pub(crate) sync_lost_writes: bool,
     /// The operation, if it failed by injection.
     pub(crate) failed: Option<DiskRequest>,
+}
+
+impl<'a> ExecContext<'a> {
+    pub(crate) fn new(rng: &'a mut Rng, counts: &'a mut FaultCounts) -> Self {
+        ExecContext { rng, counts, sync_lost_writes: false, failed: None }
+    }
 }
 
 impl Volume {
@@ -66,18 +72,18 @@ impl Volume {
     }
 
     /// Returns the mark up to which a sync issued now covers changes.
-    pub(crate) fn mark(&self) -> u64 {
+    pub(crate) fn sync_horizon(&self) -> u64 {
         self.completed
     }
 
-    /// Executes an operation. `mark` was taken when it was issued.
+    /// Executes an operation. `sync_horizon` was taken when it was issued.
     pub(crate) fn execute(
         &mut self,
         request: DiskRequest,
-        mark: u64,
+        sync_horizon: u64,
         context: &mut ExecContext<'_>,
     ) -> DiskResult {
-        if let Some(error) = self.draw_error(&request, mark, context) {
+        if let Some(error) = self.draw_error(&request, sync_horizon, context) {
             context.counts.io_errors += 1;
             context.failed = Some(request);
             return Err(error);
@@ -93,22 +99,22 @@ impl Volume {
                 if self.files.get(file).has_pending_error {
                     self.files.get_mut(file).has_pending_error = false;
                     if !self.ignores_pending_errors {
-                        return Err(io("a sync of the volume could not write it"));
+                        return Err(io_error("a sync of the volume could not write it"));
                     }
                 }
                 if self.files.get(file).is_unsynced() {
-                    self.files.get_mut(file).sync(mark);
+                    self.files.get_mut(file).sync(sync_horizon);
                 }
                 Ok(DiskOk::Done)
             }
             DiskRequest::Truncate { path, length } => self.truncate(&path.name, length),
             DiskRequest::Rename { from, to } => self.rename(&from.name, &to.name),
             DiskRequest::Remove(path) => self.remove(&path.name),
-            DiskRequest::SyncDir(path) => self.sync_dir(&path.name, mark),
-            DiskRequest::SyncAll { .. } => self.sync_all(mark),
+            DiskRequest::SyncDir(path) => self.sync_dir(&path.name, sync_horizon),
+            DiskRequest::SyncAll { .. } => self.sync_all(sync_horizon),
             DiskRequest::Space { .. } => Ok(DiskOk::Space {
                 total: self.faults.capacity_bytes,
-                free: self.faults.capacity_bytes.saturating_sub(self.used),
+                free: self.faults.capacity_bytes.saturating_sub(self.used_bytes),
                 files: u64::MAX,
             }),
         }
@@ -117,18 +123,18 @@ impl Volume {
     fn draw_error(
         &mut self,
         request: &DiskRequest,
-        mark: u64,
+        sync_horizon: u64,
         context: &mut ExecContext<'_>,
     ) -> Option<DiskError> {
         if let (DiskRequest::SyncDir(_), Some(suffix)) = (request, self.faults.unsynced_suffix) {
-            let named = self.unsynced.iter().filter(|change| change.what.renames_to(suffix));
-            let last = named.map(|change| change.order).max().unwrap_or(0);
-            if last > self.refused {
-                self.refused = last;
-                return Some(io("injected"));
+            let renames = self.unsynced.iter().filter(|change| change.op.renames_to(suffix));
+            let last = renames.map(|change| change.order).max().unwrap_or(0);
+            if last > self.last_failed_rename {
+                self.last_failed_rename = last;
+                return Some(io_error("injected"));
             }
         }
-        let chance = match request {
+        let errors_per_million = match request {
             DiskRequest::Read { .. } | DiskRequest::List(_) | DiskRequest::Stamp(_) => {
                 self.faults.read_errors_per_million
             }
@@ -142,24 +148,25 @@ impl Volume {
             let rest = request.path().and_then(|path| path.name.strip_prefix(directory));
             rest.is_some_and(|rest| rest.starts_with('/'))
         };
-        let fails_whole = self.faults.failing_volume_syncs && matches!(request, DiskRequest::SyncAll { .. });
-        let is_fault_injected = fails_whole
-            || chance > 0
+        let fails_volume_sync =
+            self.faults.failing_volume_syncs && matches!(request, DiskRequest::SyncAll { .. });
+        let is_fault_injected = fails_volume_sync
+            || errors_per_million > 0
                 && self.faults.errors_below.is_none_or(is_below)
-                && context.rng.chance(u64::from(chance), 1_000_000);
+                && context.rng.chance(u64::from(errors_per_million), 1_000_000);
         if !is_fault_injected {
             return None;
         }
         if let DiskRequest::Sync(path) = request
             && let Ok(file) = self.file(&path.name)
         {
-            context.sync_lost |= self.files.get_mut(file).fail_sync(mark, context.rng);
+            context.sync_lost_writes |= self.files.get_mut(file).fail_sync(sync_horizon, context.rng);
         }
         if matches!(request, DiskRequest::SyncAll { .. }) {
             for (_, file) in self.unsynced_files() {
                 let file = self.files.get_mut(file);
-                file.has_pending_error |= file.fail_sync(mark, context.rng);
-                context.sync_lost |= file.has_pending_error;
+                file.has_pending_error |= file.fail_sync(sync_horizon, context.rng);
+                context.sync_lost_writes |= file.has_pending_error;
             }
         }
         // With delayed allocation, a sync can be the first to run out of space. Names need space too.
@@ -168,13 +175,13 @@ impl Volume {
         if may_need_room && context.rng.chance(1, 4) {
             return Some(DiskError::NoSpace);
         }
-        Some(io("injected"))
+        Some(io_error("injected"))
     }
 
     fn file(&self, name: &str) -> Result<FileId, DiskError> {
         match self.names.get(name) {
             Some(Node::File(file)) => Ok(file),
-            Some(Node::Directory) => Err(io("is a directory")),
+            Some(Node::Directory) => Err(io_error("is a directory")),
             None => Err(DiskError::NotFound),
         }
     }
@@ -190,7 +197,7 @@ impl Volume {
     /// Adds a file that has no name yet.
     fn add(&mut self, inode: Inode) -> FileId {
         let named = self.names.nodes().chain(self.durable.nodes());
-        let unsynced = self.unsynced.iter().map(|change| change.what.node());
+        let unsynced = self.unsynced.iter().map(|change| change.op.node());
         self.files.add(inode, named.chain(unsynced).filter_map(Node::file))
     }
 
@@ -199,16 +206,16 @@ impl Volume {
     }
 
     /// Changes the cached names.
-    fn change(&mut self, what: NameOp) {
+    fn change(&mut self, op: NameOp) {
         self.completed += 1;
-        what.apply(Arc::make_mut(&mut self.names));
-        what.touched().for_each(|directory| self.update_stamp(directory));
-        for directory in what.touched() {
-            if !self.changed.contains(directory) {
-                self.changed.insert(Arc::from(directory));
+        op.apply(Arc::make_mut(&mut self.names));
+        op.touched_directories().for_each(|directory| self.update_stamp(directory));
+        for directory in op.touched_directories() {
+            if !self.dirty_directories.contains(directory) {
+                self.dirty_directories.insert(Arc::from(directory));
             }
         }
-        self.unsynced.push_back(NameChange::new(self.completed, what));
+        self.unsynced.push_back(NameChange::new(self.completed, op));
     }
 
     fn make_dir(&mut self, name: &str) -> DiskResult {
@@ -217,7 +224,7 @@ impl Volume {
             let part = &name[..end];
             match self.names.get(part) {
                 Some(Node::Directory) => {}
-                Some(Node::File(_)) => return Err(io("not a directory")),
+                Some(Node::File(_)) => return Err(io_error("not a directory")),
                 None => self.change(NameOp::Make { name: Arc::from(part), node: Node::Directory }),
             }
         }
@@ -249,8 +256,8 @@ impl Volume {
 
     /// Returns the entries of a directory, in order.
     fn children(&self, directory: &str) -> Vec<Entry> {
-        let entry = |(own, node): (&str, Node)| Entry {
-            name: own.into(),
+        let entry = |(name, node): (&str, Node)| Entry {
+            name: name.into(),
             length: node.file().map_or(0, |file| self.length(file)),
             directory: node == Node::Directory,
         };
@@ -263,7 +270,7 @@ impl Volume {
         let start = offset.min(end);
         let stop = offset.saturating_add(u64::from(length)).min(end);
         if file.is_unreadable(start, stop - start) {
-            return Err(io("bad sector"));
+            return Err(io_error("bad sector"));
         }
         let mut data = file.cached.payload(start..stop);
         // Report the requested offset, even for an empty read beyond the end.
@@ -280,7 +287,7 @@ impl Volume {
         let old = file.map_or(0, |file| self.length(file));
         let end = offset + data.iter().map(|piece| piece.len() as u64).sum::<u64>();
         let growth = end.saturating_sub(old);
-        if growth > 0 && self.used + growth > self.faults.capacity_bytes {
+        if growth > 0 && self.used_bytes + growth > self.faults.capacity_bytes {
             return Err(DiskError::NoSpace);
         }
         let file = file.unwrap_or_else(|| {
@@ -289,7 +296,7 @@ impl Volume {
             file
         });
         self.completed += 1;
-        self.used += growth;
+        self.used_bytes += growth;
         self.files.get_mut(file).write(self.completed, offset, data);
         Ok(DiskOk::Done)
     }
@@ -297,22 +304,22 @@ impl Volume {
     fn truncate(&mut self, name: &str, length: u64) -> DiskResult {
         let file = self.file(name)?;
         let old = self.length(file);
-        let used = self.used - old + length;
-        if length > old && used > self.faults.capacity_bytes {
+        let used_bytes = self.used_bytes - old + length;
+        if length > old && used_bytes > self.faults.capacity_bytes {
             return Err(DiskError::NoSpace);
         }
-        self.used = used;
+        self.used_bytes = used_bytes;
         self.completed += 1;
-        self.files.get_mut(file).cut(self.completed, length);
+        self.files.get_mut(file).resize(self.completed, length);
         Ok(DiskOk::Done)
     }
 
     fn rename(&mut self, from: &str, to: &str) -> DiskResult {
         let node = Node::File(self.file(from)?);
         match self.names.get(to) {
-            Some(Node::Directory) => return Err(io("is a directory")),
+            Some(Node::Directory) => return Err(io_error("is a directory")),
             Some(Node::File(_)) if from == to => return Ok(DiskOk::Done),
-            Some(Node::File(file)) => self.used -= self.length(file),
+            Some(Node::File(file)) => self.used_bytes -= self.length(file),
             None if self.is_dir(parent(to)) => {}
             None => return Err(DiskError::NotFound),
         }
@@ -322,38 +329,40 @@ impl Volume {
 
     fn remove(&mut self, name: &str) -> DiskResult {
         let file = self.file(name)?;
-        self.used -= self.length(file);
+        self.used_bytes -= self.length(file);
         self.change(NameOp::Remove { name: Arc::from(name), node: Node::File(file) });
         Ok(DiskOk::Done)
     }
 
     fn unsynced_files(&self) -> Vec<(String, FileId)> {
-        self.names.choose(|file| self.files.get(file).is_unsynced().then_some(file))
+        self.names.filter_map_files(|file| self.files.get(file).is_unsynced().then_some(file))
     }
 
-    fn sync_all(&mut self, mark: u64) -> DiskResult {
+    fn sync_all(&mut self, sync_horizon: u64) -> DiskResult {
         for (_, file) in self.unsynced_files() {
-            self.files.get_mut(file).sync(mark);
+            self.files.get_mut(file).sync(sync_horizon);
         }
-        for directory in self.changed.clone() {
+        for directory in self.dirty_directories.clone() {
             // A removed directory has nothing to sync.
-            let _ = self.sync_dir(&directory, mark);
+            let _ = self.sync_dir(&directory, sync_horizon);
         }
         Ok(DiskOk::Done)
     }
 
-    fn sync_dir(&mut self, name: &str, mark: u64) -> DiskResult {
+    fn sync_dir(&mut self, name: &str, sync_horizon: u64) -> DiskResult {
         if !self.is_dir(name) {
             return Err(DiskError::NotFound);
         }
-        if !self.changed.contains(name) {
+        if !self.dirty_directories.contains(name) {
             return Ok(DiskOk::Done);
         }
-        let bit = names::bit(name);
+        let filter_bit = names::filter_bit(name);
         let mut covered = Vec::new();
         self.unsynced.retain(|change| {
-            let is_covered = change.order <= mark && change.touches(name, bit);
-            covered.extend(is_covered.then(|| change.clone()));
+            let is_covered = change.order <= sync_horizon && change.touches(name, filter_bit);
+            if is_covered {
+                covered.push(change.clone());
+            }
             !is_covered
         });
         let durable = Arc::make_mut(&mut self.durable);
@@ -361,23 +370,26 @@ impl Volume {
             // Earlier changes that gave one of its names to any file may still be unsynced. Neutralize them, so
             // that a later sync does not bring such a file back.
             for earlier in self.unsynced.iter_mut().take_while(|earlier| earlier.order < change.order) {
-                let is_superseded = |given: &&Arc<str>| change.what.concerns(given);
-                if let Some(given) = earlier.what.given().filter(is_superseded) {
+                let is_superseded = |added_name: &&Arc<str>| change.op.involves(added_name);
+                if let Some(added_name) = earlier.op.added_name().filter(is_superseded) {
                     // The earlier change replaced whatever durably has that name.
-                    durable.remove(given);
-                    earlier.what.give_nothing();
+                    durable.remove(added_name);
+                    earlier.op.cancel_addition();
                 }
             }
             // Likewise, an earlier change must not take away the name that this one gives.
             self.unsynced.retain_mut(|earlier| {
                 let is_superseded = earlier.order < change.order
-                    && earlier.what.taken().is_some_and(|taken| change.what.given() == Some(taken));
-                !is_superseded || earlier.what.take_nothing()
+                    && earlier
+                        .op
+                        .removed_name()
+                        .is_some_and(|removed_name| change.op.added_name() == Some(removed_name));
+                !is_superseded || earlier.op.cancel_removal()
             });
-            change.what.apply(durable);
+            change.op.apply(durable);
         }
-        if !self.unsynced.iter().any(|change| change.touches(name, bit)) {
-            self.changed.remove(name);
+        if !self.unsynced.iter().any(|change| change.touches(name, filter_bit)) {
+            self.dirty_directories.remove(name);
         }
         Ok(DiskOk::Done)
     }
@@ -389,18 +401,18 @@ impl Volume {
             return;
         }
         let in_order = rng.chance(1, 2);
-        let keep = rng.below(self.unsynced.len() as u64 + 1);
+        let surviving_count = rng.below(self.unsynced.len() as u64 + 1);
         let mut lost_directory = false;
         for (at, change) in std::mem::take(&mut self.unsynced).into_iter().enumerate() {
-            let kept = if in_order { (at as u64) < keep } else { rng.chance(1, 2) };
-            if kept {
-                change.what.apply(Arc::make_mut(&mut self.durable));
+            let survives = if in_order { (at as u64) < surviving_count } else { rng.chance(1, 2) };
+            if survives {
+                change.op.apply(Arc::make_mut(&mut self.durable));
             } else {
                 counts.names_lost += 1;
-                lost_directory |= matches!(change.what, NameOp::Make { node: Node::Directory, .. });
+                lost_directory |= matches!(change.op, NameOp::Make { node: Node::Directory, .. });
             }
         }
-        self.changed.clear();
+        self.dirty_directories.clear();
         if lost_directory {
             Arc::make_mut(&mut self.durable).drop_unreachable();
         }
@@ -408,10 +420,10 @@ impl Volume {
         for (_, file) in self.unsynced_files() {
             self.files.get_mut(file).cut_power(rng, counts);
         }
-        self.used = self.recount();
+        self.used_bytes = self.count_used_bytes();
     }
 
-    fn recount(&self) -> u64 {
+    fn count_used_bytes(&self) -> u64 {
         self.names.nodes().filter_map(Node::file).map(|file| self.length(file)).sum()
     }
 

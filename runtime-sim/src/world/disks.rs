@@ -10,8 +10,17 @@ use cairn_core::time::Time;
 use super::{State, World};
 use crate::disk::{Damage, DamageKind, IoError, Volume};
 use crate::event::Event;
-use crate::node::NodeIx;
+use crate::node::NodeIndex;
 use crate::options::DiskFaults;
+
+/// The first byte that an injection damages.
+#[derive(Clone, Copy)]
+struct Location<'a> {
+    node: &'a str,
+    volume: u16,
+    path: &'a str,
+    offset: u64,
+}
 
 impl State {
     fn volume(&mut self, name: &str, volume: u16) -> &mut Volume {
@@ -20,68 +29,61 @@ impl State {
     }
 
     /// Completes the stuck syncs and listings whose fault has ended.
-    fn complete_stuck_operations(&mut self, now: Time, ix: NodeIx) {
-        let node = &mut self.nodes[usize::from(ix)];
-        for op in std::mem::take(&mut node.stuck) {
-            self.events.at(now, Event::Disk { node: ix, life: node.life, op });
+    fn complete_stuck_operations(&mut self, now: Time, index: NodeIndex) {
+        let node = &mut self.nodes[usize::from(index)];
+        for op in std::mem::take(&mut node.stuck_ops) {
+            self.events.at(now, Event::Disk { node: index, incarnation: node.incarnation, op });
         }
         for (volume, item) in std::mem::take(&mut node.stuck_lists) {
-            let node = &mut self.nodes[usize::from(ix)];
+            let node = &mut self.nodes[usize::from(index)];
             if node.lists_hang(volume) {
                 node.stuck_lists.push((volume, item));
             } else {
-                self.deliver(ix, item);
+                self.deliver(index, item);
             }
         }
     }
 
     /// Records that a failed sync may have lost writes permanently.
-    pub(crate) fn record_sync_loss(&mut self, now: Time, node: NodeIx, volume: u16) {
-        let (node, kind) = (self.nodes[usize::from(node)].name.to_string(), DamageKind::SyncFailed);
+    pub(crate) fn record_sync_loss(&mut self, now: Time, node: NodeIndex, volume: u16) {
+        let node = self.nodes[usize::from(node)].name.to_string();
+        let kind = DamageKind::SyncFailed;
         let damage = Damage { at: now, node, volume, path: String::new(), offset: 0, kind };
         Arc::make_mut(&mut self.damage).push(damage);
     }
 
-    fn record(
-        &mut self,
-        now: Time,
-        name: &str,
-        volume: u16,
-        path: &str,
-        offset: u64,
-        kind: DamageKind,
-    ) -> Damage {
-        let damage = Damage { at: now, node: name.into(), volume, path: path.into(), offset, kind };
-        self.trace.line(now, "world", format_args!("! {kind:?} on {name} {volume}:{path} at byte {offset}"));
+    fn record_damage(&mut self, now: Time, location: Location<'_>, kind: DamageKind) -> Damage {
+        let Location { node, volume, path, offset } = location;
+        let damage = Damage { at: now, node: node.into(), volume, path: path.into(), offset, kind };
+        self.trace.line(now, "world", format_args!("! {kind:?} on {node} {volume}:{path} at byte {offset}"));
         Arc::make_mut(&mut self.damage).push(damage.clone());
         damage
     }
 }
 
 impl World {
-    /// Applies `how` to a volume, and records the damage if it returns true.
-    fn harm(
+    /// Applies `inject` to a volume, and records the damage if it returns true.
+    fn inject_damage(
         &self,
-        (name, volume, path): (&str, u16, &str),
-        offset: u64,
+        location: Location<'_>,
         kind: DamageKind,
-        how: impl FnOnce(&mut Volume) -> bool,
+        inject: impl FnOnce(&mut Volume) -> bool,
     ) -> bool {
         let mut state = self.lock();
-        let done = how(state.volume(name, volume));
-        if done {
+        let is_injected = inject(state.volume(location.node, location.volume));
+        if is_injected {
             state.faults.bit_flips += u64::from(kind != DamageKind::HandEdit);
-            state.record(self.now(), name, volume, path, offset, kind);
+            state.record_damage(self.now(), location, kind);
         }
-        done
+        is_injected
     }
 
     /// Sets the faults of a volume.
     pub fn set_disk_faults(&self, name: &str, volume: u16, faults: DiskFaults) {
-        let mut state = self.noted(format_args!("disk {name} {volume}: {faults:?}"));
+        let mut state = self.lock_and_trace(format_args!("disk {name} {volume}: {faults:?}"));
         state.volume(name, volume).faults = faults;
-        let ix = state.ix(name);
-        state.complete_stuck_operations(self.now(), ix);
+        let index = state.index_of(name);
+        state.complete_stuck_operations(self.now(), index);
     }
 
     /// Returns the faults of a volume.
@@ -91,7 +93,7 @@ impl World {
 
     /// Resets all volumes to their initial configuration, without errors or hangs.
     pub fn clear_disk_faults(&self) {
-        let mut state = self.noted("heal all disks");
+        let mut state = self.lock_and_trace("heal all disks");
         let faults = DiskFaults {
             stuck_syncs: false,
             stuck_dir_syncs: false,
@@ -103,8 +105,8 @@ impl World {
         for volume in state.nodes.iter_mut().flat_map(|node| &mut node.volumes) {
             volume.faults = faults;
         }
-        for ix in 0..state.nodes.len() {
-            state.complete_stuck_operations(self.now(), ix as NodeIx);
+        for index in 0..state.nodes.len() {
+            state.complete_stuck_operations(self.now(), index as NodeIndex);
         }
     }
 
@@ -115,11 +117,12 @@ impl World {
     pub fn wipe_volume(&self, name: &str, volume: u16) {
         let now = self.now();
         let mut state = self.lock();
-        assert!(!state.node(name).runs(), "{name} is running: stop it before wiping its volume");
+        assert!(!state.node(name).has_process(), "{name} is running: stop it before wiping its volume");
         let Volume { faults, medium, .. } = *state.volume(name, volume);
         *state.volume(name, volume) = Volume::new(faults, medium);
         state.faults.wipes += 1;
-        state.record(now, name, volume, "", 0, DamageKind::Wipe);
+        let location = Location { node: name, volume, path: "", offset: 0 };
+        state.record_damage(now, location, DamageKind::Wipe);
     }
 
     /// Returns the paths and lengths of all files as processes see them, in order.
@@ -127,9 +130,9 @@ impl World {
         self.lock().volume(name, volume).list_all()
     }
 
-    /// Like `files`, for the paths that `choose` accepts. `choose` must not use the world.
-    pub fn files_where(&self, name: &str, volume: u16, choose: impl Fn(&str) -> bool) -> Vec<(String, u64)> {
-        self.lock().volume(name, volume).list_where(&choose)
+    /// Like `files`, for the paths that `filter` accepts. `filter` must not use the world.
+    pub fn files_where(&self, name: &str, volume: u16, filter: impl Fn(&str) -> bool) -> Vec<(String, u64)> {
+        self.lock().volume(name, volume).list_where(&filter)
     }
 
     /// Like `files`, for one directory without its subdirectories. The root is the empty string.
@@ -142,15 +145,15 @@ impl World {
         self.with_file(name, volume, path, <[u8]>::to_vec)
     }
 
-    /// Calls `look` with a file's bytes as processes see them. `look` must not use the world.
+    /// Calls `inspect` with a file's bytes as processes see them. `inspect` must not use the world.
     pub fn with_file<R>(
         &self,
         name: &str,
         volume: u16,
         path: &str,
-        look: impl FnOnce(&[u8]) -> R,
+        inspect: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
-        self.lock().volume(name, volume).with_cached(path, look)
+        self.lock().volume(name, volume).with_cached(path, inspect)
     }
 
     /// Returns what a worst-case power cut would now leave of a file.
@@ -158,16 +161,16 @@ impl World {
         self.with_durable(name, volume, path, <[u8]>::to_vec)
     }
 
-    /// Calls `look` with what a worst-case power cut would now leave of a file. `look` must not use the
+    /// Calls `inspect` with what a worst-case power cut would now leave of a file. `inspect` must not use the
     /// world.
     pub fn with_durable<R>(
         &self,
         name: &str,
         volume: u16,
         path: &str,
-        look: impl FnOnce(&[u8]) -> R,
+        inspect: impl FnOnce(&[u8]) -> R,
     ) -> Option<R> {
-        self.lock().volume(name, volume).durable(path).map(|bytes| look(&bytes))
+        self.lock().volume(name, volume).durable(path).map(|bytes| inspect(&bytes))
     }
 
     /// Returns a range of a file as processes see it, clipped to the file's length.
@@ -196,32 +199,36 @@ impl World {
         let now = self.now();
         let mut state = self.lock();
         state.volume(name, volume).put_durable_file(path, bytes);
-        state.record(now, name, volume, path, 0, DamageKind::HandEdit);
+        let location = Location { node: name, volume, path, offset: 0 };
+        state.record_damage(now, location, DamageKind::HandEdit);
     }
 
     /// Removes a file externally. Returns false if it does not exist.
     pub fn remove_file(&self, name: &str, volume: u16, path: &str) -> bool {
-        self.harm((name, volume, path), 0, DamageKind::HandEdit, |disk| disk.remove_by_hand(path))
+        let location = Location { node: name, volume, path, offset: 0 };
+        self.inject_damage(location, DamageKind::HandEdit, |disk| disk.remove_externally(path))
     }
 
     /// Truncates or extends a file externally. Returns false if it does not exist.
     pub fn truncate_file(&self, name: &str, volume: u16, path: &str, length: u64) -> bool {
-        self.harm((name, volume, path), length, DamageKind::HandEdit, |disk| disk.cut_by_hand(path, length))
+        let location = Location { node: name, volume, path, offset: length };
+        self.inject_damage(location, DamageKind::HandEdit, |disk| disk.resize_externally(path, length))
     }
 
     /// Flips bit number `bit` of a file, on disk and in the cache. Returns false if that byte does not exist
     /// or is not yet durable.
     pub fn flip_bit(&self, name: &str, volume: u16, path: &str, bit: u64) -> bool {
-        self.harm((name, volume, path), bit / 8, DamageKind::BitFlip, |disk| disk.flip(path, bit))
+        let location = Location { node: name, volume, path, offset: bit / 8 };
+        self.inject_damage(location, DamageKind::BitFlip, |disk| disk.flip(path, bit))
     }
 
-    /// Flips a random bit of a random file whose path `choose` accepts. Returns `None` if it finds no byte at
+    /// Flips a random bit of a random file whose path `filter` accepts. Returns `None` if it finds no byte at
     /// rest.
     pub fn flip_random_bit(
         &self,
         name: &str,
         rng: &mut Rng,
-        choose: impl Fn(&str) -> bool,
+        filter: impl Fn(&str) -> bool,
     ) -> Option<Damage> {
         let now = self.now();
         let mut state = self.lock();
@@ -229,7 +236,7 @@ impl World {
         let mut candidates: Vec<(u16, String, u64)> = Vec::new();
         for volume in 0..volumes {
             let mut files = state.volume(name, volume).list_all();
-            files.retain(|(path, length)| *length > 0 && choose(path));
+            files.retain(|(path, length)| *length > 0 && filter(path));
             candidates.extend(files.into_iter().map(|(path, length)| (volume, path, length)));
         }
         for _ in 0..8 {
@@ -237,7 +244,8 @@ impl World {
             let bit = rng.below(length * 8);
             if state.volume(name, *volume).flip(path, bit) {
                 state.faults.bit_flips += 1;
-                return Some(state.record(now, name, *volume, path, bit / 8, DamageKind::BitFlip));
+                let location = Location { node: name, volume: *volume, path, offset: bit / 8 };
+                return Some(state.record_damage(now, location, DamageKind::BitFlip));
             }
         }
         None
@@ -253,13 +261,13 @@ impl World {
         self.lock().volume(name, volume).synced_end(path)
     }
 
-    /// Simulates a misdirected write among the files whose path `choose` accepts: a random sector at rest is
+    /// Simulates a misdirected write among the files whose path `filter` accepts: a random sector at rest is
     /// zeroed, and its bytes overwrite another one. Returns `None` if it finds no suitable sectors.
     pub fn misdirect_write(
         &self,
         name: &str,
         rng: &mut Rng,
-        choose: impl Fn(&str) -> bool,
+        filter: impl Fn(&str) -> bool,
     ) -> Option<Damage> {
         let now = self.now();
         let mut state = self.lock();
@@ -267,15 +275,17 @@ impl World {
         for _ in 0..8 {
             let volume = rng.below(u64::from(volumes)) as u16;
             let mut files = state.volume(name, volume).list_all();
-            files.retain(|(path, length)| *length >= 512 && choose(path));
-            let (meant, length) = rng.pick(&files)?.clone();
+            files.retain(|(path, length)| *length >= 512 && filter(path));
+            let (intended, length) = rng.pick(&files)?.clone();
             let from = rng.below(length / 512) * 512;
-            let (struck, length) = rng.pick(&files)?.clone();
+            let (victim, length) = rng.pick(&files)?.clone();
             let to = rng.below(length / 512) * 512;
-            if state.volume(name, volume).misdirect((&meant, from), (&struck, to)) {
+            if state.volume(name, volume).misdirect((&intended, from), (&victim, to)) {
                 state.faults.misdirected_writes += 1;
-                state.record(now, name, volume, &meant, from, DamageKind::Misdirected);
-                return Some(state.record(now, name, volume, &struck, to, DamageKind::Misdirected));
+                let location = Location { node: name, volume, path: &intended, offset: from };
+                state.record_damage(now, location, DamageKind::Misdirected);
+                let location = Location { node: name, volume, path: &victim, offset: to };
+                return Some(state.record_damage(now, location, DamageKind::Misdirected));
             }
         }
         None
@@ -283,7 +293,7 @@ impl World {
 
     /// Restores all flipped and misdirected bytes of a node's files, as if from a backup.
     pub fn repair_files(&self, name: &str) {
-        let mut state = self.noted(format_args!("the files of {name} are restored"));
+        let mut state = self.lock_and_trace(format_args!("the files of {name} are restored"));
         for volume in &mut state.node(name).volumes {
             volume.repair();
         }
@@ -292,9 +302,8 @@ impl World {
     /// Makes the sector that holds byte `offset` unreadable until it is rewritten. Returns false if it does
     /// not exist.
     pub fn bad_sector(&self, name: &str, volume: u16, path: &str, offset: u64) -> bool {
-        self.harm((name, volume, path), offset, DamageKind::BadSector, |disk| {
-            disk.make_unreadable(path, offset)
-        })
+        let location = Location { node: name, volume, path, offset };
+        self.inject_damage(location, DamageKind::BadSector, |disk| disk.make_unreadable(path, offset))
     }
 
     /// Returns all damage ever injected, so that a checker can detect a false alarm.
@@ -302,11 +311,11 @@ impl World {
         self.lock().damage.clone()
     }
 
-    /// Returns whether `is` holds for any injected error of a node. `is` must not use the world.
-    pub fn any_failed(&self, name: &str, is: impl Fn(&IoError) -> bool) -> bool {
+    /// Returns whether `predicate` holds for any injected error of a node. `predicate` must not use the world.
+    pub fn any_failed(&self, name: &str, predicate: impl Fn(&IoError) -> bool) -> bool {
         let state = self.lock();
-        let ix = state.ix(name);
-        state.io_errors.iter().any(|(node, error)| *node == ix && is(error))
+        let index = state.index_of(name);
+        state.io_errors.iter().any(|(node, error)| *node == index && predicate(error))
     }
 
     /// Returns the corruption and bad sectors that have not been overwritten or removed.
@@ -318,13 +327,13 @@ impl World {
     pub fn remaining_damage_at(&self, name: &str) -> Vec<Damage> {
         let at = self.now();
         let mut state = self.lock();
-        let mut all = Vec::new();
+        let mut damage = Vec::new();
         for (volume, disk) in (0..).zip(&state.node(name).volumes) {
-            all.extend(disk.harm().into_iter().map(|(path, offset, flipped)| {
+            damage.extend(disk.remaining_damage().into_iter().map(|(path, offset, flipped)| {
                 let kind = if flipped { DamageKind::BitFlip } else { DamageKind::BadSector };
                 Damage { at, node: name.to_owned(), volume, path, offset, kind }
             }));
         }
-        all
+        damage
     }
 }

@@ -19,13 +19,13 @@ use cairn_core::message::Identity;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 
-use super::recovery_check::interrupt;
+use super::recovery_check::interrupt_operations;
 use super::{State, World};
 use crate::client::ClientHandle;
 use crate::clock::Clock;
 use crate::disk::Volume;
 use crate::environment::SimEnvironment;
-use crate::node::{Node, NodeIx, NodeState, ProcessParams, Spawn};
+use crate::node::{Node, NodeIndex, NodeState, ProcessFactory, ProcessParams};
 use crate::shared_machine::SharedMachine;
 
 impl World {
@@ -60,20 +60,21 @@ impl World {
         joins: bool,
         masters: Vec<Address>,
     ) -> impl Fn(&ProcessParams) -> Master + Send + use<> {
-        let (members, max_level) = (self.lock().options.members, self.inner.max_level.clone());
-        move |birth| {
+        let members = self.lock().options.members;
+        let max_level = self.inner.max_level.clone();
+        move |params| {
             let max_level = config.max_level.min(max_level.load(Ordering::Relaxed));
             let mut secret = Secret([0; 32]);
-            let mut rng = Rng::stream(birth.seed, "secret of chunk tokens");
+            let mut rng = Rng::stream(params.seed, "secret of chunk tokens");
             secret.0.as_chunks_mut().0.iter_mut().for_each(|part| *part = rng.u64().to_le_bytes());
             Master::new(MasterSetup {
                 config: MasterConfig { max_level, ..config.clone() },
-                seed: birth.seed,
-                wall: birth.wall,
-                adopt: birth.accepts_backup,
-                group: Box::new(Member::new(birth.seed)),
-                address: birth.address.clone(),
-                joins: joins || birth.joins,
+                seed: params.seed,
+                wall: params.wall,
+                adopt: params.accepts_backup,
+                group: Box::new(Member::new(params.seed)),
+                address: params.address.clone(),
+                joins: joins || params.joins,
                 masters: masters.clone(),
                 // Simulated clients do not authenticate to the master.
                 access: members.map(|members| Access { closed: false, private: members.private, secret }),
@@ -93,9 +94,8 @@ impl World {
         let masters = addresses(masters);
         let rack = rack.to_string();
         let closed = self.lock().options.members.is_some();
-        self.start_machine(name, volumes, move |birth| {
-            let (config, masters) = (config.clone(), masters.clone());
-            let setup = birth.chunkserver(&rack, volumes, config, masters);
+        self.start_machine(name, volumes, move |params| {
+            let setup = params.chunkserver(&rack, volumes, config.clone(), masters.clone());
             Chunkserver::new(ChunkserverSetup { closed, ..setup })
         });
     }
@@ -108,10 +108,10 @@ impl World {
         masters: &[impl AsRef<str>],
     ) -> ClientHandle {
         let masters = addresses(masters);
-        self.start_machine(name, 0, move |birth| {
+        self.start_machine(name, 0, move |params| {
             Client::new(ClientSetup {
                 config: config.clone(),
-                seed: birth.seed,
+                seed: params.seed,
                 identity: identity.clone(),
                 masters: masters.clone(),
             })
@@ -119,36 +119,36 @@ impl World {
         ClientHandle { world: self.clone(), name: name.to_string() }
     }
 
-    /// Starts any state machine, with blank volumes. `make` is called again at each restart.
+    /// Starts any state machine, with blank volumes. `create` is called again at each restart.
     pub fn start_machine<M>(
         &self,
         name: &str,
         volumes: u16,
-        mut make: impl FnMut(&ProcessParams) -> M + Send + 'static,
+        mut create: impl FnMut(&ProcessParams) -> M + Send + 'static,
     ) where
         M: Machine + Send + 'static,
         M::Request: Hash + Send + 'static,
         M::Response: Send + 'static,
     {
-        let spawn: Spawn = Box::new(move |world, ix, life, birth| {
-            let machine = Arc::new(Mutex::new(make(birth)));
-            let held = SharedMachine(machine.clone());
-            let env = SimEnvironment::<M>::new(world.clone(), ix, life);
-            (machine as Arc<dyn Any + Send + Sync>, Box::pin(process_main(held, env)))
+        let spawn: ProcessFactory = Box::new(move |world, index, incarnation, params| {
+            let machine = Arc::new(Mutex::new(create(params)));
+            let shared = SharedMachine(machine.clone());
+            let env = SimEnvironment::<M>::new(world.clone(), index, incarnation);
+            (machine as Arc<dyn Any + Send + Sync>, Box::pin(process_main(shared, env)))
         });
         let name: Arc<str> = Arc::from(name);
         let now = self.now();
-        let ix = {
+        let index = {
             let mut state = self.lock();
             assert!(!state.by_name.contains_key(&name), "a node is called {name:?} already");
-            let ix = state.nodes.len() as NodeIx;
+            let index = state.nodes.len() as NodeIndex;
             let mut rng = Rng::stream(self.seed(), &format!("node {name}"));
             let disk = state.options.disk;
             let medium = |volume| state.options.media.get(&(name.to_string(), volume)).copied();
             let node = Node {
                 state: NodeState::Down,
                 is_powered_off: false,
-                life: 0,
+                incarnation: 0,
                 boot: BootId(rng.u64()),
                 process: ProcessId::default(),
                 clock: boot_clock(&state, now, &mut rng),
@@ -158,20 +158,20 @@ impl World {
                 joins: false,
                 is_ready: false,
                 wake: None,
-                armed: 0,
-                armed_at: None,
+                timer_number: 0,
+                timer_at: None,
                 volumes: (0..volumes).map(|volume| Volume::new(disk, medium(volume))).collect(),
                 in_flight: BTreeMap::new(),
                 next_op: 0,
                 crash_point: None,
-                stuck: Vec::new(),
+                stuck_ops: Vec::new(),
                 stuck_lists: Vec::new(),
-                slowness: Span(0),
+                time_per_input: Span(0),
                 busy_until: Time(0),
                 calls: BTreeMap::new(),
-                dialled: BTreeMap::new(),
+                outgoing_links: BTreeMap::new(),
                 machine: None,
-                running: None,
+                future: None,
                 spawn: Some(spawn),
                 rng,
                 disk_rng: Rng::stream(self.seed(), &format!("disk {name}")),
@@ -181,36 +181,39 @@ impl World {
             if let Some(recorder) = &mut state.trace.recorder {
                 recorder.node(&name);
             }
-            state.by_name.insert(name, ix);
-            ix
+            state.by_name.insert(name, index);
+            index
         };
-        self.start_process(ix);
+        self.start_process(index);
     }
 
-    fn start_process(&self, ix: NodeIx) {
+    fn start_process(&self, index: NodeIndex) {
         let now = self.now();
-        let (mut spawn, life, birth) = {
+        let (mut spawn, incarnation, params) = {
             let mut state = self.lock();
-            let node = &mut state.nodes[usize::from(ix)];
+            let node = &mut state.nodes[usize::from(index)];
             node.state = NodeState::Up;
             node.is_powered_off = false;
-            let birth =
-                ProcessParams { seed: node.rng.u64(), process: ProcessId(node.rng.u64()), ..node.birth(now) };
-            node.process = birth.process;
+            let params = ProcessParams {
+                seed: node.rng.u64(),
+                process: ProcessId(node.rng.u64()),
+                ..node.process_params(now)
+            };
+            node.process = params.process;
             node.accepts_backup = false;
-            let (spawn, life) =
-                (node.spawn.take().expect("the spawn function is kept between starts"), node.life);
+            let spawn = node.spawn.take().expect("the spawn function is kept between starts");
+            let incarnation = node.incarnation;
             let name = node.name.clone();
-            state.trace.line(now, "world", format_args!("! {name} starts under {}", birth.boot));
-            (spawn, life, birth)
+            state.trace.line(now, "world", format_args!("! {name} starts under {}", params.boot));
+            (spawn, incarnation, params)
         };
-        let (machine, running) = spawn(self, ix, life, &birth);
+        let (machine, future) = spawn(self, index, incarnation, &params);
         let mut state = self.lock();
-        let node = &mut state.nodes[usize::from(ix)];
+        let node = &mut state.nodes[usize::from(index)];
         node.spawn = Some(spawn);
         node.machine = Some(machine);
-        node.running = Some(running);
-        state.make_ready(ix);
+        node.future = Some(future);
+        state.make_ready(index);
     }
 
     /// Returns the names of all nodes, in order of first start.
@@ -263,24 +266,28 @@ impl World {
     }
 
     /// Sets a crash point: the process dies, or its machine loses power, after its `operation`-th next disk
-    /// operation (1, 2, …) has executed but before it sees the result. With `naming`, only operations that
-    /// create a name count. The crash point is cancelled if the process ends first.
-    pub fn crash_at_operation(&self, name: &str, operation: u64, naming: bool, power: bool) {
+    /// operation (1, 2, …) has executed but before it sees the result. With `counts_only_creations`, only
+    /// operations that create a name count. The crash point is cancelled if the process ends first.
+    pub fn crash_at_operation(&self, name: &str, operation: u64, counts_only_creations: bool, power: bool) {
         let mut state = self.lock();
         let node = state.node(name);
-        if node.runs() {
-            node.crash_point = Some(crate::node::CrashPoint { left: operation.max(1), naming, power });
+        if node.has_process() {
+            node.crash_point = Some(crate::node::CrashPoint {
+                operations_left: operation.max(1),
+                counts_only_creations,
+                power,
+            });
         }
     }
 
     /// Crashes the nodes that have reached their crash points.
     pub(crate) fn run_due_crashes(&self) {
         let due_crashes = std::mem::take(&mut self.lock().due_crashes);
-        for (ix, power) in due_crashes {
+        for (index, power) in due_crashes {
             let name = {
                 let mut state = self.lock();
                 state.faults.crash_points += 1;
-                state.nodes[usize::from(ix)].name.clone()
+                state.nodes[usize::from(index)].name.clone()
             };
             self.stop(&name, power);
         }
@@ -288,40 +295,40 @@ impl World {
 
     fn stop(&self, name: &str, power: bool) {
         let now = self.now();
-        let ix = self.lock().ix(name);
-        self.show_end(ix);
+        let index = self.lock().index_of(name);
+        self.notify_end_observers(index);
         let mut guard = self.lock();
         let state = &mut *guard;
-        let runs = state.nodes[usize::from(ix)].runs();
-        if !runs && !power {
+        let has_process = state.nodes[usize::from(index)].has_process();
+        if !has_process && !power {
             return;
         }
-        let what = if power { "loses power" } else { "is killed" };
-        state.trace.line(now, "world", format_args!("! {name} {what}"));
+        let verb = if power { "loses power" } else { "is killed" };
+        state.trace.line(now, "world", format_args!("! {name} {verb}"));
         if power {
             state.faults.power_cuts += 1;
         } else {
             state.faults.kills += 1;
         }
-        state.end_process(now, ix, NodeState::Down, power);
+        state.end_process(now, index, NodeState::Down, power);
         if power {
-            state.lose_power(now, ix);
+            state.lose_power(now, index);
         }
     }
 
     /// Starts a node that is down or halted. Does nothing if it is running.
     pub fn restart(&self, name: &str) {
-        let ix = {
+        let index = {
             let mut state = self.lock();
-            let ix = state.ix(name);
-            state.nodes[usize::from(ix)].crash_point = None;
-            if state.nodes[usize::from(ix)].runs() {
+            let index = state.index_of(name);
+            state.nodes[usize::from(index)].crash_point = None;
+            if state.nodes[usize::from(index)].has_process() {
                 return;
             }
             state.faults.restarts += 1;
-            ix
+            index
         };
-        self.start_process(ix);
+        self.start_process(index);
     }
 
     /// Changes the rack in a chunkserver's settings. It takes effect at the next start.
@@ -363,8 +370,8 @@ impl World {
         }
         state.trace.line(now, "world", format_args!("! {name} goes on"));
         state.node(name).state = NodeState::Up;
-        let ix = state.ix(name);
-        state.make_ready(ix);
+        let index = state.index_of(name);
+        state.make_ready(index);
     }
 
     /// Makes a node's clock run at another rate from now on, without a jump.
@@ -378,7 +385,8 @@ impl World {
 
     /// Makes a node's clock jump ahead, as after a suspension. It never goes back.
     pub fn jump_clock(&self, name: &str, ahead: Span) {
-        let mut state = self.noted(format_args!("the clock of {name} jumps ahead by {} ms", ahead.as_ms()));
+        let mut state =
+            self.lock_and_trace(format_args!("the clock of {name} jumps ahead by {} ms", ahead.as_ms()));
         state.faults.clock_jumps += 1;
         let node = state.node(name);
         node.clock.jump(ahead);
@@ -386,12 +394,13 @@ impl World {
     }
 
     /// Sets the time that a node takes for each input. Other inputs queue meanwhile.
-    pub fn set_slowness(&self, name: &str, each: Span) {
-        let mut state = self.noted(format_args!("each input of {name} takes {} us", each.0 / 1_000));
-        if each.0 > 0 {
+    pub fn set_slowness(&self, name: &str, time_per_input: Span) {
+        let mut state =
+            self.lock_and_trace(format_args!("each input of {name} takes {} us", time_per_input.0 / 1_000));
+        if time_per_input.0 > 0 {
             state.faults.slowdowns += 1;
         }
-        state.node(name).slowness = each;
+        state.node(name).time_per_input = time_per_input;
     }
 
     /// Returns the reading of a node's clock.
@@ -402,7 +411,7 @@ impl World {
 
     /// Returns the true time at which a node's clock will show `reading`, at its current rate.
     pub fn clock_shows(&self, name: &str, reading: Time) -> Option<Time> {
-        self.lock().node(name).clock.when(reading)
+        self.lock().node(name).clock.true_time_of(reading)
     }
 
     /// Returns the node and the reason of each failure halt so far.
@@ -411,21 +420,21 @@ impl World {
     }
 
     /// Ends the process of a state machine that has halted.
-    fn on_halt(&self, ix: NodeIx, life: u64, reason: String, failed: bool) {
+    fn on_halt(&self, index: NodeIndex, incarnation: u64, reason: String, failed: bool) {
         let now = self.now();
-        if self.lock().nodes[usize::from(ix)].life != life {
+        if self.lock().nodes[usize::from(index)].incarnation != incarnation {
             return;
         }
-        self.show_end(ix);
+        self.notify_end_observers(index);
         let mut guard = self.lock();
         let state = &mut *guard;
-        let name = state.nodes[usize::from(ix)].name.clone();
-        let how = if failed { "fails" } else { "ends" };
-        state.trace.line(now, &name, format_args!("! {how}: {reason}"));
+        let name = state.nodes[usize::from(index)].name.clone();
+        let verb = if failed { "fails" } else { "ends" };
+        state.trace.line(now, &name, format_args!("! {verb}: {reason}"));
         if failed {
-            state.failures.push((name.to_string(), state.nodes[usize::from(ix)].process, reason.clone()));
+            state.failures.push((name.to_string(), state.nodes[usize::from(index)].process, reason.clone()));
         }
-        state.end_process(now, ix, NodeState::Halted { reason, failed }, false);
+        state.end_process(now, index, NodeState::Halted { reason, failed }, false);
     }
 }
 
@@ -437,7 +446,7 @@ where
     M::Response: Send + 'static,
 {
     if let Some((reason, failed)) = drive(&mut machine, &mut env).await {
-        env.world.on_halt(env.node, env.life, reason, failed);
+        env.world.on_halt(env.node, env.incarnation, reason, failed);
     }
 }
 
@@ -445,24 +454,26 @@ impl State {
     /// Makes a process re-arm its timer after its clock has changed.
     fn rearm_timer(&mut self, name: &str) {
         let node = self.node(name);
-        (node.wake, node.armed_at) = (None, None);
-        let ix = self.ix(name);
-        self.make_ready(ix);
+        node.wake = None;
+        node.timer_at = None;
+        let index = self.index_of(name);
+        self.make_ready(index);
     }
 
-    fn end_process(&mut self, now: Time, ix: NodeIx, state: NodeState, silent: bool) {
-        self.drop_connections_of(now, ix, silent);
-        let node = &mut self.nodes[usize::from(ix)];
+    fn end_process(&mut self, now: Time, index: NodeIndex, state: NodeState, is_silent: bool) {
+        self.drop_connections_of(now, index, is_silent);
+        let node = &mut self.nodes[usize::from(index)];
         node.state = state;
         node.forget_process();
-        let in_flight = std::mem::take(&mut node.in_flight).into_values().map(|op| (op.request, op.mark));
-        interrupt(&mut node.volumes, in_flight.collect(), &mut node.disk_rng, &mut self.faults);
+        let in_flight =
+            std::mem::take(&mut node.in_flight).into_values().map(|op| (op.request, op.sync_horizon));
+        interrupt_operations(&mut node.volumes, in_flight.collect(), &mut node.disk_rng, &mut self.faults);
     }
 
-    fn lose_power(&mut self, now: Time, ix: NodeIx) {
-        let mut rng = self.nodes[usize::from(ix)].rng.clone();
+    fn lose_power(&mut self, now: Time, index: NodeIndex) {
+        let mut rng = self.nodes[usize::from(index)].rng.clone();
         let clock = boot_clock(self, now, &mut rng);
-        let node = &mut self.nodes[usize::from(ix)];
+        let node = &mut self.nodes[usize::from(index)];
         node.boot = BootId(rng.u64());
         node.rng = rng;
         node.clock = clock;

@@ -3,8 +3,8 @@
 mod disks;
 mod lifecycle;
 mod links;
+mod observers;
 mod recovery_check;
-mod watch;
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,14 +24,15 @@ use madsim::runtime::{Handle, NodeHandle};
 
 use crate::disk::Damage;
 use crate::event::{Event, Events};
-use crate::fixture::{Awake, tracked};
 use crate::network::Network;
-use crate::node::{Item, Node, NodeIx, Slot};
+use crate::node::{MailboxItem, Node, NodeIndex, ResponseSlot};
 use crate::options::{Options, TraceMode};
 use crate::outcome::FaultCounts;
+use crate::test_task::{RunnableFlag, track_runnable};
 use crate::trace::Trace;
-use watch::Observers;
+use observers::Observers;
 
+pub(crate) use observers::Arrival;
 pub use recovery_check::{Again, Crash, RecoveryCheck};
 
 /// A simulated world. Clones are handles to the same one.
@@ -46,7 +47,7 @@ struct Inner {
     seed: u64,
     /// True time since the run began, in nanoseconds.
     now: AtomicU64,
-    awake: Awake,
+    runnable: RunnableFlag,
     handle: Handle,
     /// The madsim node on which test tasks run.
     tasks: NodeHandle,
@@ -68,10 +69,10 @@ impl std::fmt::Debug for World {
 pub(crate) struct State {
     pub(crate) options: Options,
     pub(crate) nodes: Vec<Node>,
-    pub(crate) by_name: BTreeMap<Arc<str>, NodeIx>,
+    pub(crate) by_name: BTreeMap<Arc<str>, NodeIndex>,
     pub(crate) events: Events,
     /// Nodes whose processes have something to do.
-    pub(crate) ready: VecDeque<NodeIx>,
+    pub(crate) ready: VecDeque<NodeIndex>,
     /// The wakers of sleeping test tasks.
     pub(crate) sleepers: BTreeMap<u64, Waker>,
     pub(crate) network: Network,
@@ -80,12 +81,12 @@ pub(crate) struct State {
     pub(crate) damage: Arc<Vec<Damage>>,
     /// The node and the reason of each failure halt.
     failures: Vec<(String, cairn_core::id::ProcessId, String)>,
-    pub(crate) io_errors: Vec<(NodeIx, crate::IoError)>,
+    pub(crate) io_errors: Vec<(NodeIndex, crate::IoError)>,
     pub(crate) watches_messages: bool,
     pub(crate) watches_effects: bool,
     pub(crate) stopping: bool,
     /// Nodes that have reached their crash points, and whether they lose power.
-    pub(crate) due_crashes: Vec<(NodeIx, bool)>,
+    pub(crate) due_crashes: Vec<(NodeIndex, bool)>,
     /// The number of inputs that all state machines have handled.
     pub(crate) inputs: u64,
     /// Whether the run is ending because it exceeded a limit.
@@ -108,12 +109,12 @@ pub(crate) fn volume_of(request: &DiskRequest) -> u16 {
 impl State {
     /// Describes the limit that the run has exceeded, if any.
     pub(crate) fn exceeded_limit(&self) -> Option<String> {
-        let (options, trace) = (&self.options, self.trace.length());
+        let options = &self.options;
         if self.inputs > options.inputs_limit {
             Some(format!("the run did not finish within {} inputs", options.inputs_limit))
         } else if self.events.len() > options.events_limit {
             Some(format!("more than {} messages, operations and timers are pending", options.events_limit))
-        } else if trace > options.trace_limit {
+        } else if self.trace.length() > options.trace_limit {
             Some(format!("the trace is longer than {} bytes", options.trace_limit))
         } else {
             None
@@ -126,30 +127,36 @@ impl State {
         &mut self,
         name: &str,
         request: Box<dyn Any + Send>,
-        slot: Option<Arc<Mutex<Slot>>>,
+        slot: Option<Arc<Mutex<ResponseSlot>>>,
     ) -> Option<()> {
         self.next_call += 1;
-        let (call, ix) = (CallId(self.next_call), self.ix(name));
-        let node = Some(&mut self.nodes[usize::from(ix)]).filter(|node| node.runs())?;
-        node.calls.extend(slot.map(|slot| (call, slot)));
-        self.deliver(ix, Item::Call { call, request });
+        let call = CallId(self.next_call);
+        let index = self.index_of(name);
+        let node = &mut self.nodes[usize::from(index)];
+        if !node.has_process() {
+            return None;
+        }
+        if let Some(slot) = slot {
+            node.calls.insert(call, slot);
+        }
+        self.deliver(index, MailboxItem::Call { call, request });
         Some(())
     }
 
-    pub(crate) fn ix(&self, name: &str) -> NodeIx {
+    pub(crate) fn index_of(&self, name: &str) -> NodeIndex {
         *self.by_name.get(name).unwrap_or_else(|| panic!("no node is called {name:?}"))
     }
 
     pub(crate) fn node(&mut self, name: &str) -> &mut Node {
-        let ix = self.ix(name);
-        &mut self.nodes[usize::from(ix)]
+        let index = self.index_of(name);
+        &mut self.nodes[usize::from(index)]
     }
 }
 
 impl World {
     pub(crate) fn new(seed: u64, options: Options) -> World {
         let handle = Handle::current();
-        let tasks = handle.create_node().name("story").build();
+        let tasks = handle.create_node().name("tests").build();
         let records = options.trace == TraceMode::Events;
         let state = State {
             network: Network::new(seed, options.link),
@@ -177,7 +184,7 @@ impl World {
             inner: Arc::new(Inner {
                 seed,
                 now: AtomicU64::new(0),
-                awake: Awake::default(),
+                runnable: RunnableFlag::default(),
                 handle,
                 tasks,
                 state: Mutex::new(state),
@@ -227,8 +234,8 @@ impl World {
     }
 
     /// Returns the flag that says whether a test task is runnable.
-    pub(crate) fn awake(&self) -> &Awake {
-        &self.inner.awake
+    pub(crate) fn runnable(&self) -> &RunnableFlag {
+        &self.inner.runnable
     }
 
     /// Returns a random stream for `purpose`, independent of all others in this run.
@@ -244,13 +251,13 @@ impl World {
     /// Waits in true time, to the nanosecond.
     pub async fn sleep_exactly(&self, span: Span) {
         let until = self.now() + span;
-        let mut own = None;
+        let mut sleeper = None;
         poll_fn(|context| {
             if self.now() >= until {
                 return Poll::Ready(());
             }
             let mut state = self.lock();
-            let number = *own.get_or_insert_with(|| {
+            let number = *sleeper.get_or_insert_with(|| {
                 state.next_sleeper += 1;
                 let number = state.next_sleeper;
                 state.events.at(until, Event::Sleeper { number });
@@ -262,12 +269,13 @@ impl World {
         .await;
     }
 
-    /// Waits for `what`, and returns `None` if it takes longer than `span`.
-    pub async fn within<F: Future>(&self, span: Span, what: F) -> Option<F::Output> {
-        let (mut what, mut over) = (pin!(what), pin!(self.sleep_exactly(span)));
-        poll_fn(|context| match what.as_mut().poll(context) {
-            Poll::Ready(told) => Poll::Ready(Some(told)),
-            Poll::Pending => over.as_mut().poll(context).map(|()| None),
+    /// Waits for `future`, and returns `None` if it takes longer than `span`.
+    pub async fn within<F: Future>(&self, span: Span, future: F) -> Option<F::Output> {
+        let mut future = pin!(future);
+        let mut timeout = pin!(self.sleep_exactly(span));
+        poll_fn(|context| match future.as_mut().poll(context) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending => timeout.as_mut().poll(context).map(|()| None),
         })
         .await
     }
@@ -292,17 +300,17 @@ impl World {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        self.inner.awake.note();
-        self.inner.tasks.spawn(tracked(self.inner.awake.clone(), task))
+        self.inner.runnable.set();
+        self.inner.tasks.spawn(track_runnable(self.inner.runnable.clone(), task))
     }
 
     /// Writes a line into the trace.
     pub fn note(&self, text: impl Display) {
-        drop(self.noted(text));
+        drop(self.lock_and_trace(text));
     }
 
     /// Writes a line into the trace, and returns the locked state for the change that it describes.
-    fn noted(&self, text: impl Display) -> MutexGuard<'_, State> {
+    fn lock_and_trace(&self, text: impl Display) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         state.trace.line(self.now(), "world", format_args!("! {text}"));
         state
@@ -323,12 +331,12 @@ impl World {
     /// `None` if the process is not running or dies. `Q` and `R` are the state machine's request and response
     /// types.
     pub async fn call<Q: Send + 'static, R: Send + 'static>(&self, name: &str, request: Q) -> Option<R> {
-        let slot = Arc::new(Mutex::new(Slot::default()));
+        let slot = Arc::new(Mutex::new(ResponseSlot::default()));
         self.lock().call(name, Box::new(request), Some(slot.clone()))?;
-        let answer: Option<Box<dyn Any + Send>> = poll_fn(|context| {
+        let response: Option<Box<dyn Any + Send>> = poll_fn(|context| {
             let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
             match slot.value.take() {
-                Some(answer) => Poll::Ready(answer),
+                Some(response) => Poll::Ready(response),
                 None => {
                     slot.waker = Some(context.waker().clone());
                     Poll::Pending
@@ -336,13 +344,14 @@ impl World {
             }
         })
         .await;
-        answer.map(|answer| *answer.downcast().expect("a call expected another machine's response type"))
+        response
+            .map(|response| *response.downcast().expect("a call expected another machine's response type"))
     }
 
     /// Returns the current mapping from a node's time to wall-clock time.
     pub fn wall_clock(&self, name: &str) -> WallClock {
         let now = self.now();
-        self.lock().node(name).birth(now).wall
+        self.lock().node(name).process_params(now).wall
     }
 
     /// Like `call`, but does not wait for a response. Does nothing if the process is not running.

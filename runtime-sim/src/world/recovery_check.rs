@@ -61,9 +61,9 @@ impl<M> RecoveryCheck<M> {
         self.at_risk.contains(&DiskPath::new(volume, path))
     }
 
-    /// Calls `look` with a file's bytes, as the recovered process sees them.
-    pub fn with_file<R>(&self, volume: u16, path: &str, look: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        self.volumes.get(usize::from(volume))?.with_cached(path, look)
+    /// Calls `inspect` with a file's bytes, as the recovered process sees them.
+    pub fn with_file<R>(&self, volume: u16, path: &str, inspect: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        self.volumes.get(usize::from(volume))?.with_cached(path, inspect)
     }
 
     /// Returns the length and CRC32 of a file, as the recovered process sees it.
@@ -73,41 +73,41 @@ impl<M> RecoveryCheck<M> {
 }
 
 impl World {
-    /// Crashes and recovers a fork of a node, without affecting the run. `make` creates its state machines.
+    /// Crashes and recovers a fork of a node, without affecting the run. `create` creates its state machines.
     pub fn recovery_check<M: Machine>(
         &self,
         name: &str,
         crash: Crash,
         rng: &mut Rng,
-        make: impl Fn(&ProcessParams) -> M,
+        create: impl Fn(&ProcessParams) -> M,
     ) -> RecoveryCheck<M> {
-        let (mut after, birth, now) = self.fork_node(name);
-        let at_risk = after.at_risk();
-        let mut boot = birth.boot;
-        let mut next = |power: bool, rng: &mut Rng| {
+        let (mut fork, params, now) = self.fork_node(name);
+        let at_risk = fork.at_risk();
+        let mut boot = params.boot;
+        let mut next_params = |power: bool, rng: &mut Rng| {
             if power {
                 boot = BootId(rng.u64());
             }
-            ProcessParams { seed: rng.u64(), process: ProcessId(rng.u64()), boot, ..birth.clone() }
+            ProcessParams { seed: rng.u64(), process: ProcessId(rng.u64()), boot, ..params.clone() }
         };
-        after.go_down(crash.power, rng);
-        let mut last = next(crash.power, rng);
+        fork.crash(crash.power, rng);
+        let mut latest_params = next_params(crash.power, rng);
         if let Some(again) = crash.again {
-            after.recover(&mut make(&last), now, rng, Some(&again));
-            after.go_down(again.power, rng);
-            last = next(again.power, rng);
+            fork.recover(&mut create(&latest_params), now, rng, Some(&again));
+            fork.crash(again.power, rng);
+            latest_params = next_params(again.power, rng);
         }
-        let mut machine = make(&last);
-        after.alarms.clear();
-        after.unwritten.clear();
-        let halted = after.recover(&mut machine, now, rng, None);
+        let mut machine = create(&latest_params);
+        fork.alarms.clear();
+        fork.unwritten.clear();
+        let halted = fork.recover(&mut machine, now, rng, None);
         RecoveryCheck {
             machine,
             halted,
-            alarms: after.alarms,
-            unwritten: after.unwritten,
-            damaged: after.damaged,
-            volumes: after.volumes,
+            alarms: fork.alarms,
+            unwritten: fork.unwritten,
+            damaged: fork.damaged,
+            volumes: fork.volumes,
             at_risk,
         }
     }
@@ -116,10 +116,11 @@ impl World {
         let now = self.now();
         let mut state = self.lock();
         let node = state.node(name);
-        let in_flight = node.in_flight.values().map(|op| (op.op, op.request.clone(), op.mark)).collect();
-        let birth = node.birth(now);
+        let in_flight =
+            node.in_flight.values().map(|op| (op.op, op.request.clone(), op.sync_horizon)).collect();
+        let params = node.process_params(now);
         let volumes = node.volumes.iter().map(Volume::fork).collect();
-        (ForkedNode { volumes, in_flight, ..ForkedNode::default() }, birth, node.clock.read(now))
+        (ForkedNode { volumes, in_flight, ..ForkedNode::default() }, params, node.clock.read(now))
     }
 }
 
@@ -142,14 +143,16 @@ impl ForkedNode {
         unsynced.chain(in_flight).collect()
     }
 
-    fn go_down(&mut self, power: bool, rng: &mut Rng) {
+    fn crash(&mut self, power: bool, rng: &mut Rng) {
         let counts = &mut FaultCounts::default();
-        let in_flight = self.in_flight.drain(..).map(|(_, request, mark)| (request, mark)).collect();
-        interrupt(&mut self.volumes, in_flight, rng, counts);
+        let in_flight =
+            self.in_flight.drain(..).map(|(_, request, sync_horizon)| (request, sync_horizon)).collect();
+        interrupt_operations(&mut self.volumes, in_flight, rng, counts);
         if power {
             for (index, volume) in (0..).zip(&mut self.volumes) {
                 volume.cut_power(rng, counts);
-                self.damaged.extend(volume.harm().iter().map(|(path, ..)| DiskPath::new(index, path)));
+                self.damaged
+                    .extend(volume.remaining_damage().iter().map(|(path, ..)| DiskPath::new(index, path)));
             }
         }
     }
@@ -163,8 +166,8 @@ impl ForkedNode {
         rng: &mut Rng,
         again: Option<&Again>,
     ) -> Option<String> {
-        let mut left = again.map(|again| again.after);
-        let mut from_change = again.is_some_and(|again| again.changing);
+        let mut operations_left = again.map(|again| again.after);
+        let mut awaits_first_change = again.is_some_and(|again| again.changing);
         let unreadable = again.and_then(|again| again.unreadable.as_ref());
         let mut effects = Effects::default();
         machine.handle(now, Input::Wake, &mut effects);
@@ -172,61 +175,63 @@ impl ForkedNode {
             for effect in effects.drain() {
                 match effect {
                     Effect::Disk { op, request } => {
-                        let mark = self.volumes[usize::from(volume_of(&request))].mark();
-                        self.in_flight.push((op, request, mark));
+                        let sync_horizon = self.volumes[usize::from(volume_of(&request))].sync_horizon();
+                        self.in_flight.push((op, request, sync_horizon));
                     }
                     Effect::Halt { reason, .. } => return Some(reason),
                     Effect::Note { level: Level::Alarm, text } => self.alarms.push(text),
                     _ => {}
                 }
             }
-            if self.in_flight.is_empty() || (left == Some(0) && !from_change) {
+            if self.in_flight.is_empty() || (operations_left == Some(0) && !awaits_first_change) {
                 return None;
             }
             let next = rng.below(self.in_flight.len() as u64) as usize;
-            let (op, request, mark) = self.in_flight.swap_remove(next);
-            if from_change {
-                from_change = !changes(&request);
+            let (op, request, sync_horizon) = self.in_flight.swap_remove(next);
+            if awaits_first_change {
+                awaits_first_change = !is_order_sensitive(&request);
             } else {
-                left = left.map(|left| left - 1);
+                operations_left = operations_left.map(|operations_left| operations_left - 1);
             }
             let counts = &mut FaultCounts::default();
-            let mut context = ExecContext { rng, counts, sync_lost: false, failed: None };
+            let mut context = ExecContext::new(rng, counts);
             let is_read = matches!(request, DiskRequest::Read { .. });
             let path = request.path().cloned();
             let result = if is_read && unreadable.is_some() && path.as_ref() == unreadable {
                 Err(DiskError::Io("a passing error".into()))
             } else {
-                self.volumes[usize::from(volume_of(&request))].execute(request, mark, &mut context)
+                self.volumes[usize::from(volume_of(&request))].execute(request, sync_horizon, &mut context)
             };
-            self.unwritten.extend(path.filter(|_| matches!(result, Err(DiskError::NoSpace))));
+            if matches!(result, Err(DiskError::NoSpace)) {
+                self.unwritten.extend(path);
+            }
             machine.handle(now, Input::DiskDone { op, result }, &mut effects);
         }
     }
 }
 
 /// Returns whether an operation is one whose order matters for crash recovery.
-fn changes(request: &DiskRequest) -> bool {
+fn is_order_sensitive(request: &DiskRequest) -> bool {
     matches!(request, DiskRequest::Rename { .. } | DiskRequest::Remove(_) | DiskRequest::Truncate { .. })
 }
 
 /// Applies the operations that were in flight when a process died. Each may or may not take effect, and a
 /// write may be partial.
-pub(super) fn interrupt(
+pub(super) fn interrupt_operations(
     volumes: &mut [Volume],
     mut in_flight: Vec<(DiskRequest, u64)>,
     rng: &mut Rng,
     counts: &mut FaultCounts,
 ) {
     rng.shuffle(&mut in_flight);
-    for (request, mark) in in_flight {
+    for (request, sync_horizon) in in_flight {
         let volume = &mut volumes[usize::from(volume_of(&request))];
-        let mut context = ExecContext { rng, counts, sync_lost: false, failed: None };
+        let mut context = ExecContext::new(rng, counts);
         match context.rng.below(3) {
             0 => {}
             1 => {
                 // The process is dead, so the result is discarded.
-                let _ = volume.execute(request, mark, &mut context);
+                let _ = volume.execute(request, sync_horizon, &mut context);
             }
             _ => volume.apply_torn_write(request, context.rng),
         }

@@ -5,24 +5,24 @@ fn reboot(world: &World) {
     world.restart("a");
 }
 
-async fn ok(world: &World, request: DiskRequest) {
+async fn execute_ok(world: &World, request: DiskRequest) {
     assert_eq!(disk(world, "a", request).await, Ok(DiskOk::Done));
 }
 
-async fn durable(world: &World, name: &str, bytes: &[u8]) {
-    ok(world, write(name, 0, bytes)).await;
-    ok(world, DiskRequest::Sync(path(name))).await;
-    ok(world, DiskRequest::SyncDir(path(""))).await;
+async fn write_durably(world: &World, name: &str, bytes: &[u8]) {
+    execute_ok(world, write(name, 0, bytes)).await;
+    execute_ok(world, DiskRequest::Sync(path(name))).await;
+    execute_ok(world, DiskRequest::SyncDir(path(""))).await;
 }
 
 #[test]
 fn power_cut_loses_only_unsynced_data() {
-    let (mut whole, mut gone, mut torn) = (0, 0, 0);
+    let (mut whole, mut lost, mut torn) = (0, 0, 0);
     for seed in 0..60 {
-        let (after, _) = alone(seed, async move |world| {
-            durable(&world, "safe", &[1; 5_000]).await;
-            durable(&world, "grown", &[2; 4_096]).await;
-            ok(&world, write("grown", 4_096, &[3; 4_096])).await;
+        let (after, _) = with_one_toy(seed, async move |world| {
+            write_durably(&world, "safe", &[1; 5_000]).await;
+            write_durably(&world, "grown", &[2; 4_096]).await;
+            execute_ok(&world, write("grown", 4_096, &[3; 4_096])).await;
             reboot(&world);
             assert_eq!(read(&world, "a", "safe").await.unwrap(), [1; 5_000]);
             let grown = read(&world, "a", "grown").await.unwrap();
@@ -33,19 +33,19 @@ fn power_cut_loses_only_unsynced_data() {
             assert!(sector.iter().all(|byte| *byte == sector[0]), "a sector is written wholly or not at all");
         }
         match after.iter().filter(|byte| **byte == 3).count() {
-            0 => gone += 1,
+            0 => lost += 1,
             4_096 => whole += 1,
             _ => torn += 1,
         }
     }
-    assert!(whole > 5 && gone > 5 && torn > 5, "{whole} whole, {gone} gone, {torn} torn");
+    assert!(whole > 5 && lost > 5 && torn > 5, "{whole} whole, {lost} gone, {torn} torn");
 }
 
 #[test]
 fn kill_preserves_completed_writes() {
     for seed in 0..10 {
-        alone(seed, async move |world| {
-            ok(&world, write("file", 0, &[7; 9_000])).await;
+        with_one_toy(seed, async move |world| {
+            execute_ok(&world, write("file", 0, &[7; 9_000])).await;
             world.kill_and_restart("a");
             assert_eq!(read(&world, "a", "file").await.unwrap(), [7; 9_000]);
         });
@@ -56,8 +56,8 @@ fn kill_preserves_completed_writes() {
 fn write_in_flight_at_a_kill_is_complete_partial_or_lost() {
     let mut lengths = BTreeSet::new();
     for seed in 0..40 {
-        let (length, _) = alone(seed, async move |world| {
-            tell(&world, "a", Order::Begin(write("file", 0, &[7; 4_096]))).await;
+        let (length, _) = with_one_toy(seed, async move |world| {
+            execute(&world, "a", Command::StartDisk(write("file", 0, &[7; 4_096]))).await;
             world.kill_and_restart("a");
             read(&world, "a", "file").await.map_or(0, |bytes| bytes.len())
         });
@@ -70,14 +70,14 @@ fn write_in_flight_at_a_kill_is_complete_partial_or_lost() {
 fn a_synced_file_whose_name_was_not_synced_may_vanish() {
     let mut found = 0;
     for seed in 0..40 {
-        let (there, faults) = alone(seed, async move |world| {
-            ok(&world, write("file", 0, &[7; 100])).await;
-            ok(&world, DiskRequest::Sync(path("file"))).await;
+        let (result, faults) = with_one_toy(seed, async move |world| {
+            execute_ok(&world, write("file", 0, &[7; 100])).await;
+            execute_ok(&world, DiskRequest::Sync(path("file"))).await;
             assert_eq!(world.durable_file("a", 0, "file"), None);
             reboot(&world);
             read(&world, "a", "file").await
         });
-        match there {
+        match result {
             Ok(bytes) => {
                 assert_eq!(bytes, [7; 100]);
                 found += 1;
@@ -94,10 +94,10 @@ fn a_synced_file_whose_name_was_not_synced_may_vanish() {
 fn a_rename_is_atomic_under_power_cuts() {
     let mut new = 0;
     for seed in 0..40 {
-        let (bytes, _) = alone(seed, async move |world| {
-            durable(&world, "file", &[1; 1_000]).await;
-            durable(&world, "next", &[2; 2_000]).await;
-            ok(&world, DiskRequest::Rename { from: path("next"), to: path("file") }).await;
+        let (bytes, _) = with_one_toy(seed, async move |world| {
+            write_durably(&world, "file", &[1; 1_000]).await;
+            write_durably(&world, "next", &[2; 2_000]).await;
+            execute_ok(&world, DiskRequest::Rename { from: path("next"), to: path("file") }).await;
             assert_eq!(read(&world, "a", "next").await, Err(DiskError::NotFound));
             reboot(&world);
             read(&world, "a", "file").await.unwrap()
@@ -112,17 +112,17 @@ fn a_rename_is_atomic_under_power_cuts() {
 fn losing_a_directory_loses_its_files() {
     let mut lost = 0;
     for seed in 0..40 {
-        let (there, _) = alone(seed, async move |world| {
-            ok(&world, DiskRequest::MakeDir(path("x/y"))).await;
-            ok(&world, write("x/y/file", 0, &[1; 10])).await;
-            ok(&world, DiskRequest::Sync(path("x/y/file"))).await;
-            ok(&world, DiskRequest::SyncDir(path("x/y"))).await;
-            ok(&world, DiskRequest::SyncDir(path("x"))).await;
+        let (exists, _) = with_one_toy(seed, async move |world| {
+            execute_ok(&world, DiskRequest::MakeDir(path("x/y"))).await;
+            execute_ok(&world, write("x/y/file", 0, &[1; 10])).await;
+            execute_ok(&world, DiskRequest::Sync(path("x/y/file"))).await;
+            execute_ok(&world, DiskRequest::SyncDir(path("x/y"))).await;
+            execute_ok(&world, DiskRequest::SyncDir(path("x"))).await;
             assert_eq!(world.durable_file("a", 0, "x/y/file"), None, "the root was not synced");
             reboot(&world);
             read(&world, "a", "x/y/file").await.is_ok()
         });
-        lost += usize::from(!there);
+        lost += usize::from(!exists);
     }
     assert!((5..35).contains(&lost), "{lost} of 40 were lost");
 }
@@ -130,27 +130,27 @@ fn losing_a_directory_loses_its_files() {
 #[test]
 fn sync_covers_only_writes_completed_before_it_was_issued() {
     for seed in 0..40 {
-        let (safe, _) = alone(seed, async move |world| {
-            durable(&world, "file", &[1; 512]).await;
-            tell(&world, "a", Order::Begin(DiskRequest::Sync(path("file")))).await;
-            tell(&world, "a", Order::Begin(write("file", 512, &[2; 512]))).await;
+        let (durable_length, _) = with_one_toy(seed, async move |world| {
+            write_durably(&world, "file", &[1; 512]).await;
+            execute(&world, "a", Command::StartDisk(DiskRequest::Sync(path("file")))).await;
+            execute(&world, "a", Command::StartDisk(write("file", 512, &[2; 512]))).await;
             world.sleep(Span::from_ms(100)).await;
             world.durable_file("a", 0, "file").unwrap().len()
         });
-        assert_eq!(safe, 512);
+        assert_eq!(durable_length, 512);
     }
 }
 
 #[test]
 fn a_flipped_bit_is_read_until_it_is_overwritten() {
-    alone(1, async move |world| {
-        durable(&world, "file", &[0; 1_000]).await;
+    with_one_toy(1, async move |world| {
+        write_durably(&world, "file", &[0; 1_000]).await;
         assert!(world.flip_bit("a", 0, "file", 8 * 600 + 3));
         assert_eq!(read(&world, "a", "file").await.unwrap()[600], 8);
         assert_eq!(world.durable_file("a", 0, "file").unwrap()[600], 8);
-        let standing = world.remaining_damage();
-        assert_eq!((standing.len(), standing[0].offset, standing[0].kind), (1, 600, DamageKind::BitFlip));
-        ok(&world, write("file", 512, &[5; 200])).await;
+        let damage = world.remaining_damage();
+        assert_eq!((damage.len(), damage[0].offset, damage[0].kind), (1, 600, DamageKind::BitFlip));
+        execute_ok(&world, write("file", 512, &[5; 200])).await;
         assert!(world.remaining_damage().is_empty());
         assert_eq!(world.damage_injected().len(), 1);
         assert!(!world.flip_bit("a", 0, "file", 8 * 600), "not durable, so not at rest");
@@ -164,29 +164,29 @@ fn a_flipped_bit_is_read_until_it_is_overwritten() {
 
 #[test]
 fn a_bad_sector_fails_reads_until_it_is_written() {
-    alone(2, async move |world| {
-        durable(&world, "file", &[0; 2_000]).await;
+    with_one_toy(2, async move |world| {
+        write_durably(&world, "file", &[0; 2_000]).await;
         assert!(world.bad_sector("a", 0, "file", 700));
         assert!(matches!(read(&world, "a", "file").await, Err(DiskError::Io(_))));
         let before = DiskRequest::Read { path: path("file"), offset: 0, length: 512 };
         assert!(disk(&world, "a", before).await.is_ok());
-        ok(&world, write("file", 512, &[1; 512])).await;
+        execute_ok(&world, write("file", 512, &[1; 512])).await;
         assert_eq!(read(&world, "a", "file").await.unwrap().len(), 2_000);
     });
 }
 
 #[test]
 fn full_disk_rejects_growth_until_a_file_is_removed() {
-    alone(3, async move |world| {
+    with_one_toy(3, async move |world| {
         world.set_disk_faults("a", 0, DiskFaults { capacity_bytes: 10_000, ..DiskFaults::default() });
-        ok(&world, write("one", 0, &[1; 6_000])).await;
+        execute_ok(&world, write("one", 0, &[1; 6_000])).await;
         assert_eq!(disk(&world, "a", write("two", 0, &[1; 6_000])).await, Err(DiskError::NoSpace));
         assert_eq!(read(&world, "a", "two").await, Err(DiskError::NotFound));
-        ok(&world, write("one", 0, &[2; 6_000])).await;
+        execute_ok(&world, write("one", 0, &[2; 6_000])).await;
         let space = disk(&world, "a", DiskRequest::Space { volume: 0 }).await;
         assert_eq!(space, Ok(DiskOk::Space { total: 10_000, free: 4_000, files: u64::MAX }));
-        ok(&world, DiskRequest::Remove(path("one"))).await;
-        ok(&world, write("two", 0, &[1; 6_000])).await;
+        execute_ok(&world, DiskRequest::Remove(path("one"))).await;
+        execute_ok(&world, write("two", 0, &[1; 6_000])).await;
     });
 }
 
@@ -194,15 +194,15 @@ fn full_disk_rejects_growth_until_a_file_is_removed() {
 fn failed_sync_may_lose_writes_permanently() {
     let mut lost = 0;
     for seed in 0..30 {
-        let (after, faults) = alone(seed, async move |world| {
-            durable(&world, "file", &[1; 512]).await;
-            ok(&world, write("file", 0, &[2; 512])).await;
+        let (after, faults) = with_one_toy(seed, async move |world| {
+            write_durably(&world, "file", &[1; 512]).await;
+            execute_ok(&world, write("file", 0, &[2; 512])).await;
             let failing = DiskFaults { sync_errors_per_million: 1_000_000, ..DiskFaults::default() };
             world.set_disk_faults("a", 0, failing);
             let failed = disk(&world, "a", DiskRequest::Sync(path("file"))).await;
             assert!(matches!(failed, Err(DiskError::Io(_) | DiskError::NoSpace)));
             world.clear_disk_faults();
-            ok(&world, DiskRequest::Sync(path("file"))).await;
+            execute_ok(&world, DiskRequest::Sync(path("file"))).await;
             assert_eq!(read(&world, "a", "file").await.unwrap(), [2; 512]);
             world.durable_file("a", 0, "file").unwrap()[0]
         });
@@ -214,10 +214,10 @@ fn failed_sync_may_lose_writes_permanently() {
 
 #[test]
 fn errors_below_a_directory_spare_the_rest_of_the_disk() {
-    let ((), faults) = alone(5, async move |world| {
-        ok(&world, DiskRequest::MakeDir(path("d"))).await;
+    let ((), faults) = with_one_toy(5, async move |world| {
+        execute_ok(&world, DiskRequest::MakeDir(path("d"))).await;
         for name in ["d/one", "dune"] {
-            durable(&world, name, &[1; 512]).await;
+            write_durably(&world, name, &[1; 512]).await;
         }
         let per_million = 1_000_000;
         let faults = DiskFaults {
@@ -231,7 +231,7 @@ fn errors_below_a_directory_spare_the_rest_of_the_disk() {
         for request in
             [write("dune", 0, &[2; 512]), DiskRequest::Sync(path("dune")), DiskRequest::SyncDir(path("d"))]
         {
-            ok(&world, request).await;
+            execute_ok(&world, request).await;
         }
         for request in [write("d/one", 0, &[2; 512]), DiskRequest::Sync(path("d/one"))] {
             assert!(disk(&world, "a", request).await.is_err());
@@ -245,10 +245,10 @@ fn errors_below_a_directory_spare_the_rest_of_the_disk() {
 
 #[test]
 fn directories_list_their_own_entries() {
-    alone(4, async move |world| {
-        ok(&world, DiskRequest::MakeDir(path("d/sub"))).await;
-        ok(&world, write("d/one", 0, &[1; 3])).await;
-        ok(&world, write("d/sub/two", 0, &[1; 3])).await;
+    with_one_toy(4, async move |world| {
+        execute_ok(&world, DiskRequest::MakeDir(path("d/sub"))).await;
+        execute_ok(&world, write("d/one", 0, &[1; 3])).await;
+        execute_ok(&world, write("d/sub/two", 0, &[1; 3])).await;
         let Ok(DiskOk::Entries(mut entries)) = disk(&world, "a", DiskRequest::List(path("d"))).await else {
             panic!("the directory must exist")
         };
@@ -266,23 +266,24 @@ fn directories_list_their_own_entries() {
 
 #[test]
 fn stuck_sync_persists_nothing_until_the_fault_ends() {
-    let ((), faults) = alone(21, async move |world| {
-        durable(&world, "f", &[1; 512]).await;
-        ok(&world, write("f", 0, &[2; 512])).await;
+    let ((), faults) = with_one_toy(21, async move |world| {
+        write_durably(&world, "f", &[1; 512]).await;
+        execute_ok(&world, write("f", 0, &[2; 512])).await;
         world.set_disk_faults("a", 0, DiskFaults { stuck_syncs: true, ..DiskFaults::default() });
-        let (told, asked) = (Arc::new(Mutex::new(None)), world.clone());
-        let answer = told.clone();
+        let results = Arc::new(Mutex::new(None));
+        let world_handle = world.clone();
+        let task_results = results.clone();
         world.spawn(async move {
-            let result = disk(&asked, "a", DiskRequest::Sync(path("f"))).await;
-            *answer.lock().unwrap() = Some(result);
+            let result = disk(&world_handle, "a", DiskRequest::Sync(path("f"))).await;
+            *task_results.lock().unwrap() = Some(result);
         });
         world.sleep(Span::from_ms(60_000)).await;
-        assert_eq!(*told.lock().unwrap(), None);
+        assert_eq!(*results.lock().unwrap(), None);
         assert_eq!(world.durable_file("a", 0, "f").unwrap(), [1; 512]);
         assert_eq!(read(&world, "a", "f").await.unwrap(), [2; 512], "reads and writes still work");
         world.clear_disk_faults();
         world.sleep(Span::from_ms(10)).await;
-        assert_eq!(*told.lock().unwrap(), Some(Ok(DiskOk::Done)));
+        assert_eq!(*results.lock().unwrap(), Some(Ok(DiskOk::Done)));
         assert_eq!(world.durable_file("a", 0, "f").unwrap(), [2; 512]);
     });
     assert_eq!(faults.stuck_syncs, 1);
@@ -291,23 +292,23 @@ fn stuck_sync_persists_nothing_until_the_fault_ends() {
 #[test]
 fn stuck_listing_returns_stale_entries_late() {
     const LISTS: usize = 20;
-    let ((), faults) = alone(23, async move |world| {
+    let ((), faults) = with_one_toy(23, async move |world| {
         world.set_disk_faults("a", 0, DiskFaults { stuck_lists: true, ..DiskFaults::default() });
-        let told = Arc::new(Mutex::new(Vec::new()));
+        let results = Arc::new(Mutex::new(Vec::new()));
         for _ in 0..LISTS {
-            let (answers, asked) = (told.clone(), world.clone());
+            let (task_results, world_handle) = (results.clone(), world.clone());
             world.spawn(async move {
-                let result = disk(&asked, "a", DiskRequest::List(path(""))).await;
-                answers.lock().unwrap().push(result);
+                let result = disk(&world_handle, "a", DiskRequest::List(path(""))).await;
+                task_results.lock().unwrap().push(result);
             });
         }
         world.sleep(Span::from_ms(60_000)).await;
-        durable(&world, "f", &[1; 512]).await;
-        assert!((1..LISTS).contains(&told.lock().unwrap().len()), "some listings return immediately");
+        write_durably(&world, "f", &[1; 512]).await;
+        assert!((1..LISTS).contains(&results.lock().unwrap().len()), "some listings return immediately");
         world.clear_disk_faults();
         world.sleep(Span::from_ms(10)).await;
         assert_eq!(
-            *told.lock().unwrap(),
+            *results.lock().unwrap(),
             vec![Ok(DiskOk::Entries(vec![])); LISTS],
             "f was created after the listings"
         );
@@ -317,12 +318,12 @@ fn stuck_listing_returns_stale_entries_late() {
 
 #[test]
 fn misdirected_write_corrupts_two_sectors_until_repaired() {
-    let ((), faults) = alone(22, async move |world| {
-        durable(&world, "x", &[1; 1_024]).await;
-        durable(&world, "y", &[2; 1_024]).await;
+    let ((), faults) = with_one_toy(22, async move |world| {
+        write_durably(&world, "x", &[1; 1_024]).await;
+        write_durably(&world, "y", &[2; 1_024]).await;
         let mut rng = world.rng("test");
-        let struck = world.misdirect_write("a", &mut rng, |_| true).expect("both are at rest");
-        assert_eq!(struck.kind, DamageKind::Misdirected);
+        let damage = world.misdirect_write("a", &mut rng, |_| true).expect("both are at rest");
+        assert_eq!(damage.kind, DamageKind::Misdirected);
         let both = [read(&world, "a", "x").await.unwrap(), read(&world, "a", "y").await.unwrap()].concat();
         assert_eq!(both.iter().filter(|byte| **byte == 0).count(), 512, "a sector was never written");
         assert_eq!(both.len(), 2_048);

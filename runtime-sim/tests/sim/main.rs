@@ -2,7 +2,7 @@
 #![allow(missing_docs, unreachable_pub)]
 
 mod disk;
-mod hostile;
+mod late_messages;
 mod masters;
 mod network;
 mod record;

@@ -1,11 +1,11 @@
 //! Tests of replicated masters: the cluster stays available when any one of them dies or loses its disk.
 
 use super::*;
-use crate::smoke::passes;
+use crate::smoke::run_passing;
 
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 
-async fn ask(client: &ClientHandle, request: MasterRequest) -> MasterReply {
+async fn call_master(client: &ClientHandle, request: MasterRequest) -> MasterReply {
     let text = format!("{request:?}");
     match client.call(ClientRequest::Master(request)).await {
         Ok(ClientResponse::Master(reply)) => reply,
@@ -14,11 +14,11 @@ async fn ask(client: &ClientHandle, request: MasterRequest) -> MasterReply {
 }
 
 async fn mkdir(client: &ClientHandle, path: &str) {
-    ask(client, MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 }).await;
+    call_master(client, MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 }).await;
 }
 
 async fn masters(client: &ClientHandle) -> Vec<MasterStatus> {
-    match ask(client, MasterRequest::ClusterStatus).await {
+    match call_master(client, MasterRequest::ClusterStatus).await {
         MasterReply::Cluster(status) => status.masters,
         other => panic!("{other:?}"),
     }
@@ -29,9 +29,9 @@ async fn wait_for_all_voters(world: &World, client: &ClientHandle) {
     for _ in 0..600 {
         let masters = masters(client).await;
         let newest = masters.iter().map(|master| master.log_index).max();
-        let is_sound =
+        let is_current_voter =
             |master: &MasterStatus| master.votes && master.live && Some(master.log_index) == newest;
-        if masters.len() == MASTERS.len() && masters.iter().all(is_sound) {
+        if masters.len() == MASTERS.len() && masters.iter().all(is_current_voter) {
             return;
         }
         world.sleep(Span::from_ms(100)).await;
@@ -54,18 +54,18 @@ async fn start(world: &World, config: MasterConfig) -> ClientHandle {
     let client = world.start_client("c", ClientConfig::default(), root, &MASTERS);
     mkdir(&client, "/founded").await;
     for name in &MASTERS[1..] {
-        ask(&client, MasterRequest::AddMaster { address: Address::new(name), votes: true }).await;
+        call_master(&client, MasterRequest::AddMaster { address: Address::new(name), votes: true }).await;
     }
     wait_for_all_voters(world, &client).await;
     client
 }
 
 fn leader(world: &World) -> Option<&'static str> {
-    let leads = |name: &&str| world.inspect(name, |master: &Master| master.is_ready()) == Some(true);
-    MASTERS.into_iter().find(leads)
+    let is_leader = |name: &&str| world.inspect(name, |master: &Master| master.is_ready()) == Some(true);
+    MASTERS.into_iter().find(is_leader)
 }
 
-fn assert_same(world: &World) {
+fn assert_catalogs_equal(world: &World) {
     let state = |name| world.inspect(name, |m: &Master| (m.applied_index(), m.catalog().digest()));
     let states = MASTERS.map(state);
     assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
@@ -74,20 +74,20 @@ fn assert_same(world: &World) {
 #[test]
 fn clients_continue_after_leader_failure() {
     for seed in 0..10 {
-        passes(seed, async move |world| {
+        run_passing(seed, async move |world| {
             let client = start(&world, MasterConfig::default()).await;
             for round in 0..6 {
                 mkdir(&client, &format!("/before-{round}")).await;
-                let lost = leader(&world).expect("there is a leader");
-                let died = world.now();
-                world.kill(lost);
+                let failed_leader = leader(&world).expect("there is a leader");
+                let killed_at = world.now();
+                world.kill(failed_leader);
                 mkdir(&client, &format!("/after-{round}")).await;
-                let gap = world.now().since(died);
+                let gap = world.now().since(killed_at);
                 assert!(gap <= Span::from_ms(3_000), "writes were unavailable for {} ms", gap.as_ms());
-                world.restart(lost);
+                world.restart(failed_leader);
                 wait_for_all_voters(&world, &client).await;
             }
-            assert_same(&world);
+            assert_catalogs_equal(&world);
         });
     }
 }
@@ -95,7 +95,7 @@ fn clients_continue_after_leader_failure() {
 #[test]
 fn master_recovers_lost_log_vote_or_disk_from_peers() {
     for seed in 0..8 {
-        passes(seed, async move |world| {
+        run_passing(seed, async move |world| {
             // Checkpoint often, so that the earlier log is frequently gone.
             let config =
                 MasterConfig { checkpoint_bytes: 2_000, log_segment_bytes: 1_000, ..MasterConfig::default() };
@@ -128,25 +128,28 @@ fn master_recovers_lost_log_vote_or_disk_from_peers() {
                 world.sleep(Span::from_ms(2_000)).await;
                 wait_for_all_voters(&world, &client).await;
             }
-            assert_same(&world);
+            assert_catalogs_equal(&world);
         });
     }
 }
 
 #[test]
 fn removed_leader_exits_and_can_be_added_again() {
-    passes(1, async move |world| {
+    run_passing(1, async move |world| {
         let client = start(&world, MasterConfig::default()).await;
         for _ in 0..3 {
             let first = Address::new(leader(&world).expect("there is a leader"));
-            ask(&client, MasterRequest::RemoveMaster { address: first.clone() }).await;
-            let left = masters(&client).await;
-            assert!(left.len() == 2 && left.iter().all(|master| master.address != first), "{left:?}");
+            call_master(&client, MasterRequest::RemoveMaster { address: first.clone() }).await;
+            let remaining = masters(&client).await;
+            assert!(
+                remaining.len() == 2 && remaining.iter().all(|master| master.address != first),
+                "{remaining:?}"
+            );
             world.sleep(Span::from_ms(3_000)).await;
             assert!(!world.is_up(&first.0), "a removed master is still running");
             world.wipe_volume(&first.0, 0);
             world.restart(&first.0);
-            ask(&client, MasterRequest::AddMaster { address: first, votes: true }).await;
+            call_master(&client, MasterRequest::AddMaster { address: first, votes: true }).await;
             wait_for_all_voters(&world, &client).await;
         }
     });

@@ -33,43 +33,50 @@ impl Machine for Counter {
     }
 }
 
-fn toy(world: &World, power: bool, seed: u64) -> RecoveryCheck<Toy> {
+fn crash_toy(world: &World, power: bool, seed: u64) -> RecoveryCheck<Toy> {
     let crash = Crash { power, again: None };
     world.recovery_check("a", crash, &mut Rng::new(seed), |_| Toy::default())
 }
 
 #[test]
 fn recovery_check_shows_crash_outcomes_without_changing_the_run() {
-    let fixture = |asks: bool| {
+    let test = |runs_checks: bool| {
         run(5, options(), move |world| async move {
             start(&world, "a", false);
             disk(&world, "a", write("safe", 0, b"safe")).await.unwrap();
             disk(&world, "a", DiskRequest::Sync(path("safe"))).await.unwrap();
             disk(&world, "a", DiskRequest::SyncDir(path(""))).await.unwrap();
             disk(&world, "a", write("risk", 0, b"risk")).await.unwrap();
-            tell(&world, "a", Order::Begin(write("late", 0, b"late"))).await;
-            let (mut risks, mut lates) = (0, 0);
-            for seed in (0..40).filter(|_| asks) {
-                let has = |back: &RecoveryCheck<Toy>, name| back.with_file(0, name, |bytes| bytes.to_vec());
-                let killed = toy(&world, false, seed);
-                assert_eq!(has(&killed, "risk"), Some(b"risk".to_vec()));
-                lates += u32::from(has(&killed, "late").is_some());
-                let cut = toy(&world, true, seed);
-                assert_eq!(has(&cut, "safe"), Some(b"safe".to_vec()));
-                risks += u32::from(has(&cut, "risk").is_some());
+            execute(&world, "a", Command::StartDisk(write("late", 0, b"late"))).await;
+            let (mut unsynced_survivals, mut in_flight_survivals) = (0, 0);
+            let checks = if runs_checks { 40 } else { 0 };
+            for seed in 0..checks {
+                let contents = |recovered: &RecoveryCheck<Toy>, name| {
+                    recovered.with_file(0, name, |bytes| bytes.to_vec())
+                };
+                let killed = crash_toy(&world, false, seed);
+                assert_eq!(contents(&killed, "risk"), Some(b"risk".to_vec()));
+                in_flight_survivals += u32::from(contents(&killed, "late").is_some());
+                let cut = crash_toy(&world, true, seed);
+                assert_eq!(contents(&cut, "safe"), Some(b"safe".to_vec()));
+                unsynced_survivals += u32::from(contents(&cut, "risk").is_some());
             }
-            assert!(!asks || (1..40).contains(&risks) && (1..40).contains(&lates), "{risks} {lates}");
+            assert!(
+                !runs_checks
+                    || (1..40).contains(&unsynced_survivals) && (1..40).contains(&in_flight_survivals),
+                "{unsynced_survivals} {in_flight_survivals}"
+            );
             assert_eq!(read(&world, "a", "risk").await.unwrap(), b"risk");
         })
     };
-    let (asked, alone) = (fixture(true), fixture(false));
-    assert!(asked.result.is_ok(), "{:?}", asked.result);
-    assert_eq!((asked.trace_hash, asked.faults), (alone.trace_hash, alone.faults));
+    let (checked, unchecked) = (test(true), test(false));
+    assert!(checked.result.is_ok(), "{:?}", checked.result);
+    assert_eq!((checked.trace_hash, checked.faults), (unchecked.trace_hash, unchecked.faults));
 }
 
 #[test]
 fn power_loss_can_bring_back_a_damaged_file_that_was_removed() {
-    alone(5, async |world| {
+    with_one_toy(5, async |world| {
         disk(&world, "a", write("file", 0, b"data")).await.unwrap();
         disk(&world, "a", DiskRequest::Sync(path("file"))).await.unwrap();
         disk(&world, "a", DiskRequest::SyncDir(path(""))).await.unwrap();
@@ -78,10 +85,10 @@ fn power_loss_can_bring_back_a_damaged_file_that_was_removed() {
         assert!(world.remaining_damage().is_empty());
         let mut returns = 0;
         for seed in 0..40 {
-            let back = toy(&world, true, seed);
-            let is_back = back.with_file(0, "file", |_| ()).is_some();
-            assert_eq!(back.damaged.contains(&path("file")), is_back);
-            returns += u32::from(is_back);
+            let recovered = crash_toy(&world, true, seed);
+            let has_returned = recovered.with_file(0, "file", |_| ()).is_some();
+            assert_eq!(recovered.damaged.contains(&path("file")), has_returned);
+            returns += u32::from(has_returned);
         }
         assert!((1..40).contains(&returns), "{returns}");
     });
@@ -89,17 +96,17 @@ fn power_loss_can_bring_back_a_damaged_file_that_was_removed() {
 
 #[test]
 fn recovery_can_be_interrupted_by_a_second_crash() {
-    alone(5, async |world| {
-        let end = |after: Option<u64>, power| {
+    with_one_toy(5, async |world| {
+        let halt_reason = |after: Option<u64>, power| {
             let crash = Crash {
                 power,
                 again: after.map(|after| Again { after, changing: false, power, unreadable: None }),
             };
             world.recovery_check("a", crash, &mut Rng::new(1), |_| Counter::default()).halted
         };
-        assert_eq!(end(None, true).as_deref(), Some("1 bytes"));
+        assert_eq!(halt_reason(None, true).as_deref(), Some("1 bytes"));
         // The second process finds what the first wrote, unless a power cut lost it.
-        assert_eq!(end(Some(2), false).as_deref(), Some("2 bytes"));
-        assert_eq!(end(Some(0), true).as_deref(), Some("1 bytes"));
+        assert_eq!(halt_reason(Some(2), false).as_deref(), Some("2 bytes"));
+        assert_eq!(halt_reason(Some(0), true).as_deref(), Some("1 bytes"));
     });
 }

@@ -18,9 +18,13 @@ pub fn chaos(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
                 4 => world.pause(x),
                 5 => world.heal_all(),
                 _ if x != y && world.is_up(x) => {
-                    send(&world, x, dial(y), ask(n)).await;
-                    tell(&world, x, Order::Begin(write(&format!("f{}", n % 9), n * 10, &[n as u8; 700])))
-                        .await;
+                    send(&world, x, dial(y), read_request(n)).await;
+                    execute(
+                        &world,
+                        x,
+                        Command::StartDisk(write(&format!("f{}", n % 9), n * 10, &[n as u8; 700])),
+                    )
+                    .await;
                 }
                 _ => {}
             }
@@ -57,10 +61,10 @@ fn same_seed_produces_an_identical_trace() {
 fn a_panic_in_a_machine_is_the_outcome() {
     let outcome = run(1, options(), |world| async move {
         start(&world, "a", false);
-        tell(&world, "a", Order::Panic).await;
+        execute(&world, "a", Command::Panic).await;
     });
     let failure = outcome.result.unwrap_err();
-    assert_eq!(failure.message, "told to panic");
+    assert_eq!(failure.message, "commanded to panic");
     assert!(failure.location.contains("toy.rs:"), "{failure}");
     assert!(outcome.trace.contains("a starts"));
 }
@@ -70,13 +74,13 @@ fn a_halted_machine_is_gone_until_it_is_restarted() {
     let outcome = run(1, options(), |world| async move {
         start(&world, "a", true);
         start(&world, "b", true);
-        send(&world, "b", dial("a"), ask(1)).await;
+        send(&world, "b", dial("a"), read_request(1)).await;
         world.sleep(Span::from_ms(100)).await;
-        tell(&world, "a", Order::Halt).await;
-        assert_eq!(world.state("a"), NodeState::Halted { reason: "told to".into(), failed: true });
-        assert!(tell(&world, "a", Order::Halt).await.is_none());
+        execute(&world, "a", Command::Halt).await;
+        assert_eq!(world.state("a"), NodeState::Halted { reason: "commanded to".into(), failed: true });
+        assert!(execute(&world, "a", Command::Halt).await.is_none());
         world.sleep(Span::from_ms(100)).await;
-        assert_eq!(log(&world, "b"), ["told 1", "lost a"]);
+        assert_eq!(log(&world, "b"), ["reply 1", "lost a"]);
         world.restart("a");
         assert!(world.is_up("a"));
         assert_eq!(disk(&world, "a", write("f", 0, &[1])).await, Ok(DiskOk::Done));
@@ -86,14 +90,15 @@ fn a_halted_machine_is_gone_until_it_is_restarted() {
 
 #[test]
 fn pending_calls_fail_when_their_process_dies() {
-    alone(1, async |world| {
-        let own = world.clone();
-        let asked = world
-            .spawn(async move { tell(&own, "a", Order::Disk(DiskRequest::Sync(path("f")))).await.is_none() });
+    with_one_toy(1, async |world| {
+        let world_handle = world.clone();
+        let call_failed = world.spawn(async move {
+            execute(&world_handle, "a", Command::Disk(DiskRequest::Sync(path("f")))).await.is_none()
+        });
         world.pause("a");
         world.sleep(Span::from_ms(10)).await;
         world.kill("a");
-        assert!(asked.await.unwrap());
+        assert!(call_failed.await.unwrap());
     });
 }
 
@@ -103,53 +108,53 @@ fn wakes_come_by_the_nodes_own_clock_and_never_early() {
         let options = Options { clock_drift_ppm_max: 100_000, ..options() };
         let outcome = run(seed, options, |world| async move {
             start(&world, "a", false);
-            let (own, truth) = (world.clock("a"), world.now());
-            tell(&world, "a", Order::WakeIn(Span::from_ms(10_000))).await;
+            let (node_time, true_time) = (world.clock("a"), world.now());
+            execute(&world, "a", Command::WakeIn(Span::from_ms(10_000))).await;
             assert!(world.eventually(Span::from_ms(12_000), || count(&world, "a", "wake") == 1).await);
             assert_eq!(world.inspect("a", |toy: &Toy| toy.woken_early), Some(false));
-            let passed = world.clock("a").since(own);
-            assert!(passed >= Span::from_ms(10_000) && passed < Span::from_ms(10_030), "{passed:?}");
-            (passed.0, world.now().since(truth).0)
+            let elapsed = world.clock("a").since(node_time);
+            assert!(elapsed >= Span::from_ms(10_000) && elapsed < Span::from_ms(10_030), "{elapsed:?}");
+            (elapsed.0, world.now().since(true_time).0)
         });
-        let (own, truth) = outcome.result.unwrap();
-        assert_ne!(own / 1_000_000, truth / 1_000_000, "the clock drifts");
+        let (node_time, true_time) = outcome.result.unwrap();
+        assert_ne!(node_time / 1_000_000, true_time / 1_000_000, "the clock drifts");
     }
 }
 
 #[test]
 fn paused_process_receives_queued_messages_on_resume() {
-    pair(1, options(), async |world| {
+    with_two_toys(1, options(), async |world| {
         world.pause("b");
-        send(&world, "a", dial("b"), ask(1)).await;
+        send(&world, "a", dial("b"), read_request(1)).await;
         world.sleep(Span::from_ms(5_000)).await;
         assert!(log(&world, "a").is_empty());
         world.resume("b");
         world.sleep(Span::from_ms(10)).await;
-        assert_eq!(log(&world, "a"), ["told 1"]);
+        assert_eq!(log(&world, "a"), ["reply 1"]);
     });
 }
 
 #[test]
 fn observers_see_every_input_and_message() {
     let outcome = run(1, options(), |world| async move {
-        let seen = Arc::new(Mutex::new((0, Vec::new(), Time::ZERO)));
-        let (machines, messages) = (seen.clone(), seen.clone());
+        let observed = Arc::new(Mutex::new((0, Vec::new(), Time::ZERO)));
+        let (machines, messages) = (observed.clone(), observed.clone());
         world.observe(move |now, _, _: &Toy| {
-            let mut seen = machines.lock().unwrap();
-            seen.0 += 1;
-            seen.2 = now;
+            let mut observed = machines.lock().unwrap();
+            observed.0 += 1;
+            observed.2 = now;
         });
         world.observe_messages(move |_, from, to, message| {
             messages.lock().unwrap().1.push(format!("{from} {to} {}", message.to_string().len() > 4));
         });
         start(&world, "a", false);
         start(&world, "b", true);
-        send(&world, "a", dial("b"), ask(1)).await;
+        send(&world, "a", dial("b"), read_request(1)).await;
         world.sleep(Span::from_ms(100)).await;
-        let seen = seen.lock().unwrap();
-        assert_eq!(seen.1, ["a b true", "b a true"]);
-        assert!(seen.2 > Time::ZERO);
-        seen.0
+        let observed = observed.lock().unwrap();
+        assert_eq!(observed.1, ["a b true", "b a true"]);
+        assert!(observed.2 > Time::ZERO);
+        observed.0
     });
     assert_eq!(outcome.result.unwrap(), outcome.inputs);
 }
@@ -171,20 +176,21 @@ fn endless_test_fails_at_the_time_limit() {
 /// All tasks that are woken at one instant finish before time advances, whatever woke them.
 #[test]
 fn time_does_not_advance_while_a_test_task_is_runnable() {
-    alone(4, async |world| {
+    with_one_toy(4, async |world| {
         let tasks: Vec<_> = (0..50_u64)
             .map(|n| {
-                let own = world.clone();
+                let world_handle = world.clone();
                 world.spawn(async move {
-                    own.sleep(Span::from_ms(10)).await;
+                    world_handle.sleep(Span::from_ms(10)).await;
                     for _ in 0..n {
                         // Each awaits another task, which awaits a machine.
-                        let other = own.clone();
-                        own.spawn(async move { tell(&other, "a", Order::WakeIn(Span(1))).await })
+                        let inner_handle = world_handle.clone();
+                        world_handle
+                            .spawn(async move { execute(&inner_handle, "a", Command::WakeIn(Span(1))).await })
                             .await
                             .unwrap();
                     }
-                    own.now()
+                    world_handle.now()
                 })
             })
             .collect();
@@ -216,8 +222,8 @@ fn memory_stays_flat_over_runs() {
 
 #[test]
 fn clock_jump_fires_timers_earlier() {
-    let ((), faults) = alone(31, async |world| {
-        tell(&world, "a", Order::WakeIn(Span::from_ms(60_000))).await;
+    let ((), faults) = with_one_toy(31, async |world| {
+        execute(&world, "a", Command::WakeIn(Span::from_ms(60_000))).await;
         world.sleep(Span::from_ms(1_000)).await;
         let before = world.clock("a");
         world.jump_clock("a", Span::from_ms(59_500));
@@ -231,14 +237,14 @@ fn clock_jump_fires_timers_earlier() {
 
 #[test]
 fn slow_node_delays_inputs_without_losing_them() {
-    let faults = pair(32, options(), async |world| {
+    let faults = with_two_toys(32, options(), async |world| {
         world.set_slowness("b", Span::from_ms(100));
         for n in 0..10 {
-            send(&world, "a", dial("b"), ask(n)).await;
+            send(&world, "a", dial("b"), read_request(n)).await;
         }
         world.sleep(Span::from_ms(550)).await;
-        let some = log(&world, "b").len();
-        assert!((4..=6).contains(&some), "{some} of 10 in half the time");
+        let handled = log(&world, "b").len();
+        assert!((4..=6).contains(&handled), "{handled} of 10 in half the time");
         world.sleep(Span::from_ms(1_000)).await;
         assert_eq!(log(&world, "b").len(), 10);
         world.set_slowness("b", Span(0));

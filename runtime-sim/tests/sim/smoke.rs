@@ -1,10 +1,10 @@
 use super::*;
 
-const CHUNK: u64 = 256 * 1024;
+const CHUNK_BYTES: u64 = 256 * 1024;
 
 fn start(world: &World) -> ClientHandle {
     let master = MasterConfig {
-        chunk_bytes: CHUNK,
+        chunk_bytes: CHUNK_BYTES,
         startup_grace_ms: 2_000,
         min_free_bytes: 1 << 20,
         ..MasterConfig::default()
@@ -68,44 +68,48 @@ async fn get(client: &ClientHandle, path: &str) -> Vec<u8> {
 }
 
 /// Runs a whole-cluster test, which must pass.
-pub(crate) fn passes(seed: u64, fixture: impl AsyncFnOnce(World) + Send + 'static) {
-    toy::passes(seed, Options { simulated_limit: Span::from_ms(600_000), ..toy::options() }, fixture);
+pub(crate) fn run_passing(seed: u64, test: impl AsyncFnOnce(World) + Send + 'static) {
+    toy::run_passing(seed, Options { simulated_limit: Span::from_ms(600_000), ..toy::options() }, test);
 }
 
 /// Runs a test with five seeds, each on a cluster that has had time to start.
-fn with_cluster(fixture: impl AsyncFnOnce(World, ClientHandle) + Clone + Send + 'static) {
+fn with_cluster(test: impl AsyncFnOnce(World, ClientHandle) + Clone + Send + 'static) {
     for seed in 0..5 {
-        let fixture = fixture.clone();
-        passes(seed, async move |world| {
+        let test = test.clone();
+        run_passing(seed, async move |world| {
             let client = start(&world);
             world.sleep(Span::from_ms(5_000)).await;
-            fixture(world, client).await;
+            test(world, client).await;
         });
     }
 }
 
 #[test]
 fn a_run_that_grows_without_bound_ends() {
-    let fixture = |world: World| async move {
+    let test = |world: World| async move {
         let client = start(&world);
         world.sleep(Span::from_ms(5_000)).await;
-        put(&client, "/a", &content(CHUNK as usize)).await;
+        put(&client, "/a", &content(CHUNK_BYTES as usize)).await;
     };
-    let limited = |options: Options| run(1, options, fixture);
-    let free = limited(Options::default());
-    assert_eq!(free.result, Ok(()));
+    let limited = |options: Options| run(1, options, test);
+    let unlimited = limited(Options::default());
+    assert_eq!(unlimited.result, Ok(()));
     let cases = [
-        (Options { inputs_limit: free.inputs, ..Options::default() }, None),
-        (Options { inputs_limit: free.inputs / 2, ..Options::default() }, Some("inputs")),
+        (Options { inputs_limit: unlimited.inputs, ..Options::default() }, None),
+        (Options { inputs_limit: unlimited.inputs / 2, ..Options::default() }, Some("inputs")),
         (Options { events_limit: 3, ..Options::default() }, Some("are pending")),
         (Options { trace: TraceMode::Full, trace_limit: 10_000, ..Options::default() }, Some("trace")),
     ];
-    for (options, which) in cases {
-        let found = limited(options).result.err();
-        assert!(found.as_ref().is_none_or(|failure| failure.limit), "{found:?}");
-        match (&found, which) {
-            (Some(failure), Some(which)) => assert!(failure.message.contains(which), "{failure}"),
-            (found, which) => assert!(found.is_none() && which.is_none(), "{found:?}, not {which:?}"),
+    for (options, expected_text) in cases {
+        let failure = limited(options).result.err();
+        assert!(failure.as_ref().is_none_or(|failure| failure.limit), "{failure:?}");
+        match (&failure, expected_text) {
+            (Some(failure), Some(expected_text)) => {
+                assert!(failure.message.contains(expected_text), "{failure}")
+            }
+            (failure, expected_text) => {
+                assert!(failure.is_none() && expected_text.is_none(), "{failure:?}, not {expected_text:?}")
+            }
         }
     }
 }
@@ -113,7 +117,7 @@ fn a_run_that_grows_without_bound_ends() {
 #[test]
 fn written_files_can_be_read_back() {
     with_cluster(async move |_, client| {
-        let bytes = content(3 * CHUNK as usize + 12_345);
+        let bytes = content(3 * CHUNK_BYTES as usize + 12_345);
         put(&client, "/a", &bytes).await;
         put(&client, "/empty", &[]).await;
         assert!(get(&client, "/a").await == bytes, "the read returned different bytes");
@@ -124,7 +128,7 @@ fn written_files_can_be_read_back() {
 #[test]
 fn a_file_survives_power_cuts_of_all_machines() {
     with_cluster(async move |world, client| {
-        let bytes = content(2 * CHUNK as usize + 77);
+        let bytes = content(2 * CHUNK_BYTES as usize + 77);
         put(&client, "/a", &bytes).await;
         for name in ["m", "cs1", "cs2", "cs3"] {
             world.power_cut(name);
@@ -141,7 +145,7 @@ fn a_file_survives_power_cuts_of_all_machines() {
 #[test]
 fn writer_continues_after_chunkserver_failure() {
     with_cluster(async move |world, client| {
-        let bytes = content(4 * CHUNK as usize);
+        let bytes = content(4 * CHUNK_BYTES as usize);
         let handle = create(&client, "/a").await;
         for (n, piece) in bytes.chunks(64 * 1024).enumerate() {
             if n == 5 {

@@ -6,19 +6,19 @@ pub const SECOND: Span = Span::from_ms(1_000);
 
 /// A command for a toy.
 #[derive(Hash)]
-pub enum Order {
+pub enum Command {
     Send(Peer, Message),
     Close(Peer),
     Disk(DiskRequest),
     /// Starts a disk operation without waiting for its result.
-    Begin(DiskRequest),
+    StartDisk(DiskRequest),
     WakeIn(Span),
     Halt,
     Panic,
 }
 
 /// A toy's response to a command.
-pub enum Answer {
+pub enum ToyResponse {
     Done,
     Disk(DiskResult),
 }
@@ -30,39 +30,44 @@ pub struct Toy {
     pub log: Vec<String>,
     pub conns: Vec<ConnId>,
     next_op: u64,
-    waiting: BTreeMap<OpId, Option<CallId>>,
+    waiter: BTreeMap<OpId, Option<CallId>>,
     wake: Option<Time>,
     pub woken_early: bool,
 }
 
 impl Toy {
-    fn begin(&mut self, request: DiskRequest, waiting: Option<CallId>, effects: &mut Effects<Answer>) {
+    fn start_disk_op(
+        &mut self,
+        request: DiskRequest,
+        waiter: Option<CallId>,
+        effects: &mut Effects<ToyResponse>,
+    ) {
         self.next_op += 1;
-        self.waiting.insert(OpId(self.next_op), waiting);
+        self.waiter.insert(OpId(self.next_op), waiter);
         effects.disk(OpId(self.next_op), request);
     }
 
-    fn order(&mut self, now: Time, call: CallId, order: Order, effects: &mut Effects<Answer>) {
-        match order {
-            Order::Send(to, message) => effects.send(to, message),
-            Order::Close(peer) => effects.push(Effect::Close { peer }),
-            Order::Disk(request) => return self.begin(request, Some(call), effects),
-            Order::Begin(request) => self.begin(request, None, effects),
-            Order::WakeIn(span) => self.wake = Some(now + span),
-            Order::Halt => {
-                effects.push(Effect::Halt { reason: "told to".into(), failed: true });
+    fn command(&mut self, now: Time, call: CallId, command: Command, effects: &mut Effects<ToyResponse>) {
+        match command {
+            Command::Send(to, message) => effects.send(to, message),
+            Command::Close(peer) => effects.push(Effect::Close { peer }),
+            Command::Disk(request) => return self.start_disk_op(request, Some(call), effects),
+            Command::StartDisk(request) => self.start_disk_op(request, None, effects),
+            Command::WakeIn(span) => self.wake = Some(now + span),
+            Command::Halt => {
+                effects.push(Effect::Halt { reason: "commanded to".into(), failed: true });
             }
-            Order::Panic => panic!("told to panic"),
+            Command::Panic => panic!("commanded to panic"),
         }
-        effects.reply(call, Answer::Done);
+        effects.reply(call, ToyResponse::Done);
     }
 }
 
 impl Machine for Toy {
-    type Request = Order;
-    type Response = Answer;
+    type Request = Command;
+    type Response = ToyResponse;
 
-    fn handle(&mut self, now: Time, input: Input<Order>, effects: &mut Effects<Answer>) {
+    fn handle(&mut self, now: Time, input: Input<Command>, effects: &mut Effects<ToyResponse>) {
         match input {
             Input::Wake => {
                 if let Some(at) = self.wake.take() {
@@ -78,12 +83,12 @@ impl Machine for Toy {
                 }
                 match &message {
                     Message::Read(ReadMessage::Request { read, length, .. }) => {
-                        self.log.push(format!("asked {read}"));
+                        self.log.push(format!("request {read}"));
                         if self.echoes {
                             effects.send(from, reply(*read, *length as usize));
                         }
                     }
-                    Message::Read(ReadMessage::Reply { read, .. }) => self.log.push(format!("told {read}")),
+                    Message::Read(ReadMessage::Reply { read, .. }) => self.log.push(format!("reply {read}")),
                     Message::MasterReply { request, result } => {
                         self.log.push(format!("master {} {}", request.0, result.is_ok()));
                     }
@@ -91,11 +96,11 @@ impl Machine for Toy {
                 }
             }
             Input::DiskDone { op, result } => {
-                if let Some(call) = self.waiting.remove(&op).expect("every completion matches a request") {
-                    effects.reply(call, Answer::Disk(result));
+                if let Some(call) = self.waiter.remove(&op).expect("every completion matches a request") {
+                    effects.reply(call, ToyResponse::Disk(result));
                 }
             }
-            Input::Call { call, request } => self.order(now, call, request, effects),
+            Input::Call { call, request } => self.command(now, call, request, effects),
             Input::Proven { .. } => {}
             Input::PeerLost { peer } => self.log.push(match peer {
                 Peer::Dial(address) => format!("lost {address}"),
@@ -114,43 +119,47 @@ pub fn options() -> Options {
 }
 
 /// Runs a test, which must pass.
-pub fn passes<T: Send + 'static>(
+pub fn run_passing<T: Send + 'static>(
     seed: u64,
     options: Options,
-    fixture: impl AsyncFnOnce(World) -> T + Send + 'static,
+    test: impl AsyncFnOnce(World) -> T + Send + 'static,
 ) -> (T, FaultCounts) {
-    let outcome = run(seed, options, move |world| async move { fixture(world).await });
-    let told = outcome.result.unwrap_or_else(|failure| {
+    let outcome = run(seed, options, move |world| async move { test(world).await });
+    let output = outcome.result.unwrap_or_else(|failure| {
         let lines: Vec<&str> = outcome.trace.lines().collect();
         panic!("seed {seed}: {failure}\n{}", lines[lines.len().saturating_sub(150)..].join("\n"))
     });
-    (told, outcome.faults)
+    (output, outcome.faults)
 }
 
-/// Like `passes`, with one toy, `a`.
-pub fn alone<T: Send + 'static>(
+/// Like `run_passing`, with one toy, `a`.
+pub fn with_one_toy<T: Send + 'static>(
     seed: u64,
-    fixture: impl AsyncFnOnce(World) -> T + Send + 'static,
+    test: impl AsyncFnOnce(World) -> T + Send + 'static,
 ) -> (T, FaultCounts) {
-    passes(seed, options(), async move |world| {
+    run_passing(seed, options(), async move |world| {
         start(&world, "a", false);
-        fixture(world).await
+        test(world).await
     })
 }
 
-/// Like `passes`, with a toy `a` and an echoing toy `b`.
-pub fn pair(seed: u64, options: Options, fixture: impl AsyncFnOnce(World) + Send + 'static) -> FaultCounts {
-    let ((), faults) = passes(seed, options, async move |world| {
+/// Like `run_passing`, with a toy `a` and an echoing toy `b`.
+pub fn with_two_toys(
+    seed: u64,
+    options: Options,
+    test: impl AsyncFnOnce(World) + Send + 'static,
+) -> FaultCounts {
+    let ((), faults) = run_passing(seed, options, async move |world| {
         start(&world, "a", false);
         start(&world, "b", true);
-        fixture(world).await;
+        test(world).await;
     });
     faults
 }
 
 /// Sends a request from `a` to `b`, and waits one second.
 pub async fn exchange(world: &World, read: u64) {
-    send(world, "a", dial("b"), ask(read)).await;
+    send(world, "a", dial("b"), read_request(read)).await;
     world.sleep(SECOND).await;
 }
 
@@ -162,7 +171,7 @@ pub fn dial(name: &str) -> Peer {
     Peer::Dial(Address::new(name))
 }
 
-pub fn ask(read: u64) -> Message {
+pub fn read_request(read: u64) -> Message {
     let (chunk, version) = (ChunkId(1), ChunkVersion(1));
     Message::Read(ReadMessage::Request { read, chunk, version, offset: 0, length: 3_000, token: None })
 }
@@ -185,12 +194,12 @@ pub fn request(number: u64, body: MasterRequest) -> Message {
     }
 }
 
-pub async fn tell(world: &World, name: &str, order: Order) -> Option<Answer> {
-    world.call(name, order).await
+pub async fn execute(world: &World, name: &str, command: Command) -> Option<ToyResponse> {
+    world.call(name, command).await
 }
 
 pub async fn send(world: &World, from: &str, to: Peer, message: Message) {
-    tell(world, from, Order::Send(to, message)).await;
+    execute(world, from, Command::Send(to, message)).await;
 }
 
 /// Returns the log of a running toy.
@@ -199,12 +208,12 @@ pub fn log(world: &World, name: &str) -> Vec<String> {
 }
 
 pub fn count(world: &World, name: &str, line: &str) -> usize {
-    log(world, name).iter().filter(|have| *have == line).count()
+    log(world, name).iter().filter(|logged| *logged == line).count()
 }
 
 pub async fn disk(world: &World, name: &str, request: DiskRequest) -> DiskResult {
-    match tell(world, name, Order::Disk(request)).await {
-        Some(Answer::Disk(result)) => result,
+    match execute(world, name, Command::Disk(request)).await {
+        Some(ToyResponse::Disk(result)) => result,
         _ => panic!("the toy died"),
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Files {
 }
 
 /// Additional files allowed before the next collection.
-const SLACK: usize = 32;
+const SWEEP_SLACK: usize = 32;
 
 impl Files {
     pub(super) fn get(&self, file: FileId) -> &Inode {
@@ -34,11 +34,11 @@ impl Files {
         self.inodes.len() - self.free.len()
     }
 
-    /// Adds a file. If the table has grown enough, first frees the files that are not in `used`.
-    pub(super) fn add(&mut self, inode: Inode, used: impl Iterator<Item = FileId>) -> FileId {
+    /// Adds a file. If the table has grown enough, first frees the files that are not in `referenced`.
+    pub(super) fn add(&mut self, inode: Inode, referenced: impl Iterator<Item = FileId>) -> FileId {
         if self.count() >= self.sweep_at {
-            self.keep(used);
-            self.sweep_at = self.count() + self.count() / 4 + SLACK;
+            self.free_unused(referenced);
+            self.sweep_at = self.count() + self.count() / 4 + SWEEP_SLACK;
         }
         if let Some(file) = self.free.pop() {
             self.inodes[file.0 as usize] = Some(Arc::new(inode));
@@ -49,10 +49,10 @@ impl Files {
         file
     }
 
-    /// Frees all files that are not in `used`.
-    fn keep(&mut self, used: impl Iterator<Item = FileId>) {
+    /// Frees all files that are not in `referenced`.
+    fn free_unused(&mut self, referenced: impl Iterator<Item = FileId>) {
         let mut is_used = vec![false; self.inodes.len()];
-        used.for_each(|file| is_used[file.0 as usize] = true);
+        referenced.for_each(|file| is_used[file.0 as usize] = true);
         for (number, (inode, is_used)) in (0..).zip(self.inodes.iter_mut().zip(is_used)) {
             if !is_used && inode.take().is_some() {
                 self.free.push(FileId(number));

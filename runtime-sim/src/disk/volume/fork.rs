@@ -21,7 +21,7 @@ mod tests {
     use super::*;
     use crate::outcome::FaultCounts;
 
-    fn with_rest() -> Volume {
+    fn volume_with_durable_file() -> Volume {
         let mut volume = Volume::new(DiskFaults::default(), None);
         volume.put_durable_file("a", b"rest");
         volume
@@ -29,32 +29,32 @@ mod tests {
 
     #[test]
     fn changes_to_a_fork_do_not_affect_the_original() {
-        let (mut volume, mut rng) = (with_rest(), Rng::new(1));
+        let (mut volume, mut rng) = (volume_with_durable_file(), Rng::new(1));
         let path = |name: &str| DiskPath::new(0, name);
         perform(&mut volume, &mut rng, write("a", b"late")).unwrap();
-        let mut double = volume.fork();
-        perform(&mut double, &mut rng, write("a", b"fork")).unwrap();
-        perform(&mut double, &mut rng, DiskRequest::Rename { from: path("a"), to: path("b") }).unwrap();
-        let seen = |volume: &Volume, name| volume.with_cached(name, |bytes| bytes.to_vec());
-        assert_eq!((seen(&double, "a"), seen(&double, "b")), (None, Some(b"fork".to_vec())));
-        assert_eq!(seen(&volume, "a"), Some(b"late".to_vec()));
+        let mut forked = volume.fork();
+        perform(&mut forked, &mut rng, write("a", b"fork")).unwrap();
+        perform(&mut forked, &mut rng, DiskRequest::Rename { from: path("a"), to: path("b") }).unwrap();
+        let cached = |volume: &Volume, name| volume.with_cached(name, |bytes| bytes.to_vec());
+        assert_eq!((cached(&forked, "a"), cached(&forked, "b")), (None, Some(b"fork".to_vec())));
+        assert_eq!(cached(&volume, "a"), Some(b"late".to_vec()));
         assert_eq!(volume.durable("a").as_deref(), Some(&b"rest"[..]));
         // A power cut of the fork can lose its copy of the unsynced write.
         let mut lost = 0;
         for seed in 0..20 {
-            let mut cut = volume.fork();
-            cut.cut_power(&mut Rng::new(seed), &mut FaultCounts::default());
-            lost += u32::from(seen(&cut, "a") == Some(b"rest".to_vec()));
+            let mut crashed = volume.fork();
+            crashed.cut_power(&mut Rng::new(seed), &mut FaultCounts::default());
+            lost += u32::from(cached(&crashed, "a") == Some(b"rest".to_vec()));
         }
         assert!((1..20).contains(&lost), "{lost} of 20 power cuts lost an unsynced write");
     }
 
     #[test]
     fn write_dropped_by_a_failed_sync_stays_unsynced() {
-        let mut forgotten = 0;
+        let mut dropped = 0;
         let sync = || DiskRequest::Sync(DiskPath::new(0, "a"));
         for seed in 0..20 {
-            let (mut volume, mut rng) = (with_rest(), Rng::new(seed));
+            let (mut volume, mut rng) = (volume_with_durable_file(), Rng::new(seed));
             perform(&mut volume, &mut rng, write("a", b"late")).unwrap();
             volume.faults.sync_errors_per_million = 1_000_000;
             perform(&mut volume, &mut rng, sync()).unwrap_err();
@@ -62,8 +62,8 @@ mod tests {
             perform(&mut volume, &mut rng, sync()).unwrap();
             let is_lost = volume.durable("a").as_deref() == Some(b"rest");
             assert_eq!(volume.unsynced_names().contains("a"), is_lost, "seed {seed}");
-            forgotten += u32::from(is_lost);
+            dropped += u32::from(is_lost);
         }
-        assert!((1..20).contains(&forgotten), "{forgotten} of 20 failed syncs forgot a write");
+        assert!((1..20).contains(&dropped), "{dropped} of 20 failed syncs forgot a write");
     }
 }

@@ -83,28 +83,28 @@ impl Names {
         self.directories.values().flat_map(|entries| entries.values().copied())
     }
 
-    /// Returns the path and the result of `choose` for each file that it accepts, sorted by path.
-    pub(super) fn choose<T>(&self, choose: impl Fn(FileId) -> Option<T>) -> Vec<(String, T)> {
-        self.choose_by_path(|_, file| choose(file))
+    /// Returns the path and the result of `select` for each file that it accepts, sorted by path.
+    pub(super) fn filter_map_files<T>(&self, select: impl Fn(FileId) -> Option<T>) -> Vec<(String, T)> {
+        self.filter_map_paths(|_, file| select(file))
     }
 
-    /// Like `choose`, but also passes each file's path.
-    pub(super) fn choose_by_path<T>(&self, choose: impl Fn(&str, FileId) -> Option<T>) -> Vec<(String, T)> {
-        let mut chosen = Vec::new();
+    /// Like `filter_map_files`, but also passes each file's path.
+    pub(super) fn filter_map_paths<T>(&self, select: impl Fn(&str, FileId) -> Option<T>) -> Vec<(String, T)> {
+        let mut selected = Vec::new();
         for entries in self.directories.values() {
             for (path, node) in entries.iter() {
-                if let Some(it) = node.file().and_then(|file| choose(path, file)) {
-                    chosen.push((String::from(&**path), it));
+                if let Some(value) = node.file().and_then(|file| select(path, file)) {
+                    selected.push((String::from(&**path), value));
                 }
             }
         }
         // The paths form a few sorted runs, which the stable sort merges in linear time.
-        chosen.sort_by(|(one, _), (other, _)| one.cmp(other));
-        chosen
+        selected.sort_by(|(one, _), (other, _)| one.cmp(other));
+        selected
     }
 
     /// Removes all names of a file.
-    pub(super) fn forget(&mut self, file: FileId) {
+    pub(super) fn remove_names_of(&mut self, file: FileId) {
         self.paths.retain(|_, node| node.file() != Some(file));
         for entries in self.directories.values_mut() {
             if entries.values().any(|node| node.file() == Some(file)) {
@@ -132,25 +132,29 @@ impl Names {
 #[derive(Clone, Debug)]
 pub(super) struct NameChange {
     pub(super) order: u64,
-    pub(super) what: NameOp,
+    pub(super) op: NameOp,
     /// A one-word Bloom filter of the directories that it touches.
-    bits: u64,
+    directory_filter: u64,
 }
 
 impl NameChange {
-    pub(super) fn new(order: u64, what: NameOp) -> NameChange {
-        let bits = what.touched().map(bit).fold(0, |bits, bit| bits | bit);
-        NameChange { order, what, bits }
+    pub(super) fn new(order: u64, op: NameOp) -> NameChange {
+        let directory_filter = op
+            .touched_directories()
+            .map(filter_bit)
+            .fold(0, |directory_filter, filter_bit| directory_filter | filter_bit);
+        NameChange { order, op, directory_filter }
     }
 
-    /// Returns whether the change touches `directory`, whose filter bit is `bit`.
-    pub(super) fn touches(&self, directory: &str, bit: u64) -> bool {
-        self.bits & bit != 0 && self.what.touched().any(|touched| touched == directory)
+    /// Returns whether the change touches `directory`, whose filter bit is `filter_bit`.
+    pub(super) fn touches(&self, directory: &str, filter_bit: u64) -> bool {
+        self.directory_filter & filter_bit != 0
+            && self.op.touched_directories().any(|touched_directories| touched_directories == directory)
     }
 }
 
 /// Hashes a directory to one filter bit, which avoids most string comparisons.
-pub(super) fn bit(directory: &str) -> u64 {
+pub(super) fn filter_bit(directory: &str) -> u64 {
     1 << (directory.bytes().fold(0_u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into())) % 64)
 }
 
@@ -177,7 +181,7 @@ impl NameOp {
     }
 
     /// Returns the name that the change removes, if any.
-    pub(super) fn taken(&self) -> Option<&Arc<str>> {
+    pub(super) fn removed_name(&self) -> Option<&Arc<str>> {
         match self {
             NameOp::Make { .. } => None,
             NameOp::Rename { from: name, .. } | NameOp::Remove { name, .. } => Some(name),
@@ -190,21 +194,24 @@ impl NameOp {
     }
 
     /// Returns the directories in which the change creates or removes a name.
-    pub(super) fn touched(&self) -> impl Iterator<Item = &str> {
-        self.taken().into_iter().chain([self.name()]).map(|name| parent(name))
+    pub(super) fn touched_directories(&self) -> impl Iterator<Item = &str> {
+        self.removed_name().into_iter().chain([self.name()]).map(|name| parent(name))
     }
 
     /// Returns the name that the change creates, if any.
-    pub(super) fn given(&self) -> Option<&Arc<str>> {
-        (!matches!(self, NameOp::Remove { .. })).then(|| self.name())
+    pub(super) fn added_name(&self) -> Option<&Arc<str>> {
+        match self {
+            NameOp::Make { name, .. } | NameOp::Rename { to: name, .. } => Some(name),
+            NameOp::Remove { .. } => None,
+        }
     }
 
     /// Returns whether the change creates or removes `name`.
-    pub(super) fn concerns(&self, name: &Arc<str>) -> bool {
-        self.name() == name || self.taken() == Some(name)
+    pub(super) fn involves(&self, name: &Arc<str>) -> bool {
+        self.name() == name || self.removed_name() == Some(name)
     }
 
-    pub(super) fn give_nothing(&mut self) {
+    pub(super) fn cancel_addition(&mut self) {
         let (NameOp::Make { name, node } | NameOp::Rename { from: name, node, .. }) = self else {
             return;
         };
@@ -212,11 +219,11 @@ impl NameOp {
     }
 
     /// Drops the removal of a name from the change. Returns whether anything is left of the change.
-    pub(super) fn take_nothing(&mut self) -> bool {
+    pub(super) fn cancel_removal(&mut self) -> bool {
         if let NameOp::Rename { to, node, .. } = self {
             *self = NameOp::Make { name: to.clone(), node: *node };
         }
-        self.given().is_some()
+        self.added_name().is_some()
     }
 
     pub(super) fn apply(&self, names: &mut Names) {

@@ -30,8 +30,8 @@ proptest! {
                 names.iter().filter(|name| parent(name) == directory).cloned().collect();
             prop_assert_eq!(listed, wanted);
             for name in &names {
-                let what = NameOp::Make { name: Arc::from(name.as_str()), node: Node::Directory };
-                let touches = NameChange::new(1, what).touches(directory, names::bit(directory));
+                let op = NameOp::Make { name: Arc::from(name.as_str()), node: Node::Directory };
+                let touches = NameChange::new(1, op).touches(directory, names::filter_bit(directory));
                 prop_assert_eq!(touches, parent(name) == directory, "{} in {}", name, directory);
             }
         }
@@ -49,10 +49,10 @@ pub(super) fn write(name: &str, bytes: &'static [u8]) -> DiskRequest {
 
 /// Executes a request immediately.
 pub(super) fn perform(volume: &mut Volume, rng: &mut Rng, request: DiskRequest) -> DiskResult {
-    let mut context =
-        ExecContext { rng, counts: &mut FaultCounts::default(), sync_lost: false, failed: None };
-    let mark = volume.mark();
-    volume.execute(request, mark, &mut context)
+    let mut counts = FaultCounts::default();
+    let mut context = ExecContext::new(rng, &mut counts);
+    let sync_horizon = volume.sync_horizon();
+    volume.execute(request, sync_horizon, &mut context)
 }
 
 /// An external removal also works on a file whose name is not yet durable.
@@ -72,7 +72,7 @@ fn externally_removed_file_stays_removed_after_sync_and_power_cut() {
         }
         let rename = DiskRequest::Rename { from: path("staged"), to: path("named") };
         perform(&mut volume, &mut rng, rename).unwrap();
-        assert!(volume.remove_by_hand("named"));
+        assert!(volume.remove_externally("named"));
         if seed % 4 < 2 {
             sync_names(&mut volume, &mut rng);
         }
@@ -143,19 +143,19 @@ fn power_cut_changes_no_name_once_every_directory_is_synced() {
 fn a_sync_of_a_directory_covers_what_was_completed_when_it_was_issued() {
     let mut rng = Rng::new(1);
     let mut volume = Volume::new(DiskFaults::default(), None);
-    let mut context =
-        ExecContext { rng: &mut rng, counts: &mut FaultCounts::default(), sync_lost: false, failed: None };
-    let sync = |volume: &mut Volume, mark, context: &mut ExecContext<'_>| {
-        volume.execute(DiskRequest::SyncDir(path("")), mark, context).unwrap();
+    let mut counts = FaultCounts::default();
+    let mut context = ExecContext::new(&mut rng, &mut counts);
+    let sync = |volume: &mut Volume, sync_horizon, context: &mut ExecContext<'_>| {
+        volume.execute(DiskRequest::SyncDir(path("")), sync_horizon, context).unwrap();
     };
     let is_durable = |volume: &Volume| ["early", "late"].map(|name| volume.durable(name).is_some());
     volume.execute(write("early", b"1"), 0, &mut context).unwrap();
-    let mark = volume.mark();
+    let sync_horizon = volume.sync_horizon();
     volume.execute(write("late", b"2"), 0, &mut context).unwrap();
-    sync(&mut volume, mark, &mut context);
+    sync(&mut volume, sync_horizon, &mut context);
     assert_eq!(is_durable(&volume), [true, false]);
-    let mark = volume.mark();
-    sync(&mut volume, mark, &mut context);
+    let sync_horizon = volume.sync_horizon();
+    sync(&mut volume, sync_horizon, &mut context);
     assert_eq!(is_durable(&volume), [true, true]);
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Inode, Node, Pieces, SECTOR, Volume, parent};
 
-fn part(bytes: &Pieces, Range { start, end }: Range<u64>) -> Bytes {
+fn clipped_range(bytes: &Pieces, Range { start, end }: Range<u64>) -> Bytes {
     let end = end.min(bytes.len());
     bytes.read(start.min(end)..end)
 }
@@ -19,9 +19,9 @@ impl Volume {
         self.list_where(&|_| true)
     }
 
-    /// Like `list_all`, for the paths that `choose` accepts.
-    pub(crate) fn list_where(&self, choose: &dyn Fn(&str) -> bool) -> Vec<(String, u64)> {
-        self.names.choose_by_path(|path, file| choose(path).then(|| self.length(file)))
+    /// Like `list_all`, for the paths that `filter` accepts.
+    pub(crate) fn list_where(&self, filter: &dyn Fn(&str) -> bool) -> Vec<(String, u64)> {
+        self.names.filter_map_paths(|path, file| filter(path).then(|| self.length(file)))
     }
 
     /// Like `list_all`, for the files directly in `directory`.
@@ -30,19 +30,19 @@ impl Volume {
         self.names.paths_in(directory).filter_map(file).collect()
     }
 
-    /// Calls `look` with a file's bytes, as processes see them.
-    pub(crate) fn with_cached<R>(&self, name: &str, look: impl FnOnce(&[u8]) -> R) -> Option<R> {
-        self.inode(name).ok().map(|file| look(&file.cached.whole()))
+    /// Calls `inspect` with a file's bytes, as processes see them.
+    pub(crate) fn with_cached<R>(&self, name: &str, inspect: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        self.inode(name).ok().map(|file| inspect(&file.cached.whole()))
     }
 
     /// Returns the file at `name` if its whole path is durable.
     fn durable_inode(&self, name: &str) -> Option<&Inode> {
-        let mut above = parent(name);
-        while !above.is_empty() {
-            if !matches!(self.durable.get(above), Some(Node::Directory)) {
+        let mut ancestor = parent(name);
+        while !ancestor.is_empty() {
+            if !matches!(self.durable.get(ancestor), Some(Node::Directory)) {
                 return None;
             }
-            above = parent(above);
+            ancestor = parent(ancestor);
         }
         Some(self.files.get(self.durable.get(name)?.file()?))
     }
@@ -64,12 +64,12 @@ impl Volume {
 
     /// Returns a range of a file as processes see it, clipped to the file's length.
     pub(crate) fn cached_range(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
-        self.inode(name).ok().map(|file| part(&file.cached, range))
+        self.inode(name).ok().map(|file| clipped_range(&file.cached, range))
     }
 
     /// Like `cached_range`, for the durable bytes.
     pub(crate) fn durable_range(&self, name: &str, range: Range<u64>) -> Option<Bytes> {
-        self.durable_inode(name).map(|file| part(&file.durable, range))
+        self.durable_inode(name).map(|file| clipped_range(&file.durable, range))
     }
 
     /// Returns the length and CRC32 of a file as processes see it.
@@ -87,55 +87,56 @@ impl Volume {
 
     /// Returns the paths whose name or content a power cut may change.
     pub(crate) fn unsynced_names(&self) -> BTreeSet<Arc<str>> {
-        let risky = self.names.choose(|file| self.files.get(file).is_unsynced().then_some(()));
-        let risky = risky.into_iter().map(|(name, ())| Arc::from(name));
-        risky.chain(self.unsynced.iter().map(|change| change.what.name().clone())).collect()
+        let unsynced = self.names.filter_map_files(|file| self.files.get(file).is_unsynced().then_some(()));
+        let unsynced = unsynced.into_iter().map(|(name, ())| Arc::from(name));
+        unsynced.chain(self.unsynced.iter().map(|change| change.op.name().clone())).collect()
     }
 
     /// Creates a file that is immediately durable.
     pub(crate) fn put_durable_file(&mut self, name: &str, bytes: &[u8]) {
         let mut inode = Inode::default();
         inode.cached = Pieces::from(bytes);
-        inode.settle();
+        inode.make_durable();
         let file = Node::File(self.add(inode));
-        let (names, durable) = (Arc::make_mut(&mut self.names), Arc::make_mut(&mut self.durable));
-        let mut above = parent(name);
+        let names = Arc::make_mut(&mut self.names);
+        let durable = Arc::make_mut(&mut self.durable);
+        let mut ancestor = parent(name);
         let mut insert = |name: &str, node| {
             let name = Arc::from(name);
             names.insert(&name, node);
             durable.insert(&name, node);
         };
-        while !above.is_empty() {
-            insert(above, Node::Directory);
-            above = parent(above);
+        while !ancestor.is_empty() {
+            insert(ancestor, Node::Directory);
+            ancestor = parent(ancestor);
         }
         insert(name, file);
         self.completed += 1;
         self.update_stamp(parent(name));
-        self.used = self.recount();
+        self.used_bytes = self.count_used_bytes();
     }
 
     /// Removes a file durably, and cancels its unsynced name changes.
-    pub(crate) fn remove_by_hand(&mut self, name: &str) -> bool {
-        let Ok(gone) = self.file(name) else { return false };
+    pub(crate) fn remove_externally(&mut self, name: &str) -> bool {
+        let Ok(file) = self.file(name) else { return false };
         Arc::make_mut(&mut self.names).remove(name);
         self.completed += 1;
         self.update_stamp(parent(name));
         let durable = Arc::make_mut(&mut self.durable);
         durable.remove(name);
-        durable.forget(gone);
-        self.unsynced.retain(|change| change.what.node() != Node::File(gone));
-        self.used = self.recount();
+        durable.remove_names_of(file);
+        self.unsynced.retain(|change| change.op.node() != Node::File(file));
+        self.used_bytes = self.count_used_bytes();
         true
     }
 
     /// Truncates or extends a file durably.
-    pub(crate) fn cut_by_hand(&mut self, name: &str, length: u64) -> bool {
+    pub(crate) fn resize_externally(&mut self, name: &str, length: u64) -> bool {
         let Ok(file) = self.file(name) else { return false };
         let file = self.files.get_mut(file);
-        file.cut(self.completed, length);
-        file.settle();
-        self.used = self.recount();
+        file.resize(self.completed, length);
+        file.make_durable();
+        self.used_bytes = self.count_used_bytes();
         true
     }
 
@@ -145,18 +146,18 @@ impl Volume {
         self.file(name).is_ok_and(|file| self.files.get_mut(file).flip(bit))
     }
 
-    /// Simulates a write of the sector `meant` that landed on the sector `struck`. Returns false if either is
+    /// Simulates a write of the sector `intended` that landed on the sector `victim`. Returns false if either is
     /// not at rest.
-    pub(crate) fn misdirect(&mut self, meant: (&str, u64), struck: (&str, u64)) -> bool {
-        let (Ok(from), Ok(to)) = (self.file(meant.0), self.file(struck.0)) else { return false };
-        let Some(bytes) = self.files.get(from).sector_at_rest(meant.1) else { return false };
-        let same = meant == struck || bytes.iter().all(|byte| *byte == 0);
-        if same || self.files.get(to).sector_at_rest(struck.1).is_none() {
+    pub(crate) fn misdirect(&mut self, intended: (&str, u64), victim: (&str, u64)) -> bool {
+        let (Ok(from), Ok(to)) = (self.file(intended.0), self.file(victim.0)) else { return false };
+        let Some(bytes) = self.files.get(from).sector_at_rest(intended.1) else { return false };
+        let changes_nothing = intended == victim || bytes.iter().all(|byte| *byte == 0);
+        if changes_nothing || self.files.get(to).sector_at_rest(victim.1).is_none() {
             return false;
         }
         self.was_damaged = true;
-        self.files.get_mut(to).corrupt_sector(struck.1, &bytes);
-        self.files.get_mut(from).corrupt_sector(meant.1, &[0; SECTOR as usize]);
+        self.files.get_mut(to).corrupt_sector(victim.1, &bytes);
+        self.files.get_mut(from).corrupt_sector(intended.1, &[0; SECTOR as usize]);
         true
     }
 
@@ -174,17 +175,18 @@ impl Volume {
     }
 
     /// Returns the remaining damage as (path, offset, whether it is corruption rather than a bad sector).
-    pub(crate) fn harm(&self) -> Vec<(String, u64, bool)> {
+    pub(crate) fn remaining_damage(&self) -> Vec<(String, u64, bool)> {
         if !self.was_damaged {
             return Vec::new();
         }
-        let harmed = self.names.choose(|file| Some(self.files.get(file)).filter(|file| file.is_damaged()));
-        let each = harmed.into_iter().flat_map(|(name, file)| {
-            let flipped = file.flipped().map(|at| (at, true));
-            flipped
+        let damaged =
+            self.names.filter_map_files(|file| Some(self.files.get(file)).filter(|file| file.is_damaged()));
+        let locations = damaged.into_iter().flat_map(|(name, file)| {
+            let corrupted = file.corrupted().map(|at| (at, true));
+            corrupted
                 .chain(file.unreadable().map(|at| (at, false)))
                 .map(move |(at, is_flipped)| (name.clone(), at, is_flipped))
         });
-        each.collect()
+        locations.collect()
     }
 }

@@ -36,31 +36,31 @@ fn data(chunk: u64, record: u64) -> Message {
 }
 
 /// Starts a disk operation on `a`, and waits one second.
-async fn begin(world: &World, request: DiskRequest) {
-    tell(world, "a", Order::Begin(request)).await;
+async fn start_disk_op(world: &World, request: DiskRequest) {
+    execute(world, "a", Command::StartDisk(request)).await;
     world.sleep(SECOND).await;
 }
 
 /// Counts the lines of a node's log that contain `text`.
-fn heard(world: &World, node: &str, text: &str) -> usize {
+fn count_containing(world: &World, node: &str, text: &str) -> usize {
     log(world, node).iter().filter(|line| line.contains(text)).count()
 }
 
 #[test]
 fn stalled_connection_holds_messages_while_a_new_one_works() {
-    let faults = pair(1, options(), async move |world| {
+    let faults = with_two_toys(1, options(), async move |world| {
         exchange(&world, 1).await;
         world.stall("a", "b");
         exchange(&world, 2).await;
         world.abandon_connections("a", "b");
         world.sleep(SECOND).await;
         exchange(&world, 3).await;
-        assert_eq!(log(&world, "a"), ["told 1", "lost b", "told 3"]);
-        assert_eq!(log(&world, "b"), ["asked 1", "asked 3"]);
+        assert_eq!(log(&world, "a"), ["reply 1", "lost b", "reply 3"]);
+        assert_eq!(log(&world, "b"), ["request 1", "request 3"]);
         world.end_stall("a", "b");
         world.sleep(SECOND).await;
-        assert_eq!(log(&world, "b"), ["asked 1", "asked 3", "asked 2", "lost caller"]);
-        assert_eq!(count(&world, "a", "told 2"), 0, "responses on an abandoned connection are dropped");
+        assert_eq!(log(&world, "b"), ["request 1", "request 3", "request 2", "lost caller"]);
+        assert_eq!(count(&world, "a", "reply 2"), 0, "responses on an abandoned connection are dropped");
     });
     assert_eq!((faults.stalls, faults.zombies, faults.held_messages), (1, 1, 2));
 }
@@ -69,13 +69,13 @@ fn stalled_connection_holds_messages_while_a_new_one_works() {
 fn killed_process_messages_may_arrive_after_its_successors() {
     let late = (0..20)
         .filter(|seed| {
-            let faults = pair(*seed, options(), async move |world| {
+            let faults = with_two_toys(*seed, options(), async move |world| {
                 exchange(&world, 1).await;
                 world.stall("a", "b");
-                send(&world, "a", dial("b"), ask(2)).await;
+                send(&world, "a", dial("b"), read_request(2)).await;
                 world.kill_and_restart("a");
                 exchange(&world, 3).await;
-                assert_eq!(count(&world, "b", "asked 2"), 0);
+                assert_eq!(count(&world, "b", "request 2"), 0);
                 world.heal_all();
                 world.sleep(SECOND).await;
                 assert_eq!(count(&world, "b", "lost caller"), 1);
@@ -88,20 +88,20 @@ fn killed_process_messages_may_arrive_after_its_successors() {
 
 #[test]
 fn power_cut_drops_in_flight_messages() {
-    pair(3, options(), async move |world| {
+    with_two_toys(3, options(), async move |world| {
         exchange(&world, 1).await;
         world.stall("a", "b");
-        send(&world, "a", dial("b"), ask(2)).await;
+        send(&world, "a", dial("b"), read_request(2)).await;
         world.power_cut("a");
         world.heal_all();
         world.sleep(Span::from_ms(20_000)).await;
-        assert_eq!(log(&world, "b"), ["asked 1", "lost caller"]);
+        assert_eq!(log(&world, "b"), ["request 1", "lost caller"]);
     });
 }
 
 #[test]
 fn replayed_stream_reaches_the_current_process_in_order() {
-    let faults = pair(4, options(), async move |world| {
+    let faults = with_two_toys(4, options(), async move |world| {
         for message in [open(7), data(7, 1), open(8), data(7, 2), data(8, 1)] {
             send(&world, "a", dial("b"), message).await;
         }
@@ -110,12 +110,15 @@ fn replayed_stream_reaches_the_current_process_in_order() {
         assert!(world.replay_writer("b", Some(ChunkId(7)), 0, 2, SECOND));
         world.sleep(Span::from_ms(100)).await;
         assert_eq!(log(&world, "b").len(), 3, "{:?}", log(&world, "b"));
-        assert_eq!((heard(&world, "b", "chunk=7"), heard(&world, "b", "lost caller")), (3, 0));
+        assert_eq!(
+            (count_containing(&world, "b", "chunk=7"), count_containing(&world, "b", "lost caller")),
+            (3, 0)
+        );
         world.sleep(SECOND).await;
-        assert_eq!(heard(&world, "b", "lost caller"), 1);
+        assert_eq!(count_containing(&world, "b", "lost caller"), 1);
         assert!(world.replay_writer("b", None, 0, 0, SECOND), "the latest stream is replayed");
         world.sleep(Span::from_ms(100)).await;
-        assert_eq!(heard(&world, "b", "chunk=8"), 1);
+        assert_eq!(count_containing(&world, "b", "chunk=8"), 1);
         assert!(!world.replay_writer("a", None, 0, 0, SECOND), "a received nothing that could be replayed");
     });
     assert_eq!(faults.replays, 2);
@@ -123,7 +126,7 @@ fn replayed_stream_reaches_the_current_process_in_order() {
 
 #[test]
 fn replayed_request_arrives_and_its_response_is_dropped() {
-    let faults = pair(5, options(), async move |world| {
+    let faults = with_two_toys(5, options(), async move |world| {
         let body = MasterRequest::Mkdir { path: "/a".into(), parents: false, mode: 0 };
         send(&world, "a", dial("b"), request(9, body)).await;
         world.sleep(SECOND).await;
@@ -138,19 +141,19 @@ fn replayed_request_arrives_and_its_response_is_dropped() {
 
 #[test]
 fn repeat_fault_duplicates_records() {
-    let faults = pair(6, options(), async move |world| {
+    let faults = with_two_toys(6, options(), async move |world| {
         world.set_link("a", "b", Link { repeat_per_million: 1_000_000, ..Link::default() });
         send(&world, "a", dial("b"), open(7)).await;
         send(&world, "a", dial("b"), data(7, 1)).await;
         world.sleep(SECOND).await;
-        assert_eq!(heard(&world, "b", "chunk=7"), 3, "{:?}", log(&world, "b"));
+        assert_eq!(count_containing(&world, "b", "chunk=7"), 3, "{:?}", log(&world, "b"));
     });
     assert_eq!(faults.repeats, 1);
 }
 
 #[test]
 fn omit_fault_drops_records_but_not_opens() {
-    let faults = pair(6, options(), async move |world| {
+    let faults = with_two_toys(6, options(), async move |world| {
         send(&world, "a", dial("b"), open(7)).await;
         world.set_link("a", "b", Link { omit_per_million: 1_000_000, ..Link::default() });
         send(&world, "a", dial("b"), data(7, 1)).await;
@@ -158,23 +161,26 @@ fn omit_fault_drops_records_but_not_opens() {
         world.set_link("a", "b", Link::default());
         send(&world, "a", dial("b"), data(7, 2)).await;
         world.sleep(SECOND).await;
-        assert_eq!((heard(&world, "b", "chunk=7"), heard(&world, "b", "chunk=8")), (2, 1));
+        assert_eq!(
+            (count_containing(&world, "b", "chunk=7"), count_containing(&world, "b", "chunk=8")),
+            (2, 1)
+        );
     });
     assert_eq!(faults.omissions, 1);
 }
 
 #[test]
 fn a_process_dies_at_the_counted_disk_operation() {
-    let faults = pair(7, options(), async move |world| {
+    let faults = with_two_toys(7, options(), async move |world| {
         world.crash_at_operation("a", 2, false, false);
         for name in ["one", "two", "three"] {
-            begin(&world, write(name, 0, b"x")).await;
+            start_disk_op(&world, write(name, 0, b"x")).await;
         }
         assert!(!world.is_up("a"));
         let files: Vec<String> = world.files("a", 0).into_iter().map(|(name, _)| name).collect();
         assert_eq!(files, ["one", "two"], "the second write took effect, and the third never started");
         world.restart("a");
-        begin(&world, write("four", 0, b"x")).await;
+        start_disk_op(&world, write("four", 0, b"x")).await;
         assert!(world.is_up("a"));
     });
     assert_eq!((faults.kills, faults.crash_points), (1, 1));
@@ -182,12 +188,12 @@ fn a_process_dies_at_the_counted_disk_operation() {
 
 #[test]
 fn naming_crash_point_counts_only_name_creations() {
-    let faults = pair(8, options(), async move |world| {
-        begin(&world, write("one", 0, b"x")).await;
+    let faults = with_two_toys(8, options(), async move |world| {
+        start_disk_op(&world, write("one", 0, b"x")).await;
         world.crash_at_operation("a", 1, true, false);
-        begin(&world, DiskRequest::Sync(path("one"))).await;
+        start_disk_op(&world, DiskRequest::Sync(path("one"))).await;
         assert!(world.is_up("a"), "a sync creates no name");
-        begin(&world, write("two", 0, b"x")).await;
+        start_disk_op(&world, write("two", 0, b"x")).await;
         assert!(!world.is_up("a"));
         assert_eq!(world.files("a", 0).len(), 2);
     });

@@ -8,15 +8,15 @@ use std::task::{Context, Wake, Waker};
 
 /// A flag that is set when a test task may be runnable.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Awake(Arc<AtomicBool>);
+pub(crate) struct RunnableFlag(Arc<AtomicBool>);
 
-impl Awake {
-    pub(crate) fn is(&self) -> bool {
+impl RunnableFlag {
+    pub(crate) fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
     /// Sets the flag.
-    pub(crate) fn note(&self) {
+    pub(crate) fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
@@ -28,7 +28,7 @@ impl Awake {
 
 /// A waker that sets the flag before it wakes its task.
 struct FlagWaker {
-    awake: Awake,
+    runnable: RunnableFlag,
     task: Waker,
 }
 
@@ -38,36 +38,36 @@ impl Wake for FlagWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.awake.note();
+        self.runnable.set();
         self.task.wake_by_ref();
     }
 }
 
 /// Sets the flag when dropped.
-struct SetOnDrop(Awake);
+struct SetOnDrop(RunnableFlag);
 
 impl Drop for SetOnDrop {
     fn drop(&mut self) {
-        self.0.note();
+        self.0.set();
     }
 }
 
 /// Runs a test task so that every poll, wake-up and abort sets the flag.
-pub(crate) async fn tracked<F: Future>(awake: Awake, fixture: F) -> F::Output {
-    let _parting = SetOnDrop(awake.clone());
-    let mut fixture = pin!(fixture);
-    let mut known: Option<(Waker, Waker)> = None;
+pub(crate) async fn track_runnable<F: Future>(runnable: RunnableFlag, future: F) -> F::Output {
+    let _set_on_exit = SetOnDrop(runnable.clone());
+    let mut future = pin!(future);
+    let mut cached_wakers: Option<(Waker, Waker)> = None;
     std::future::poll_fn(|context| {
-        awake.note();
+        runnable.set();
         let task = context.waker();
-        let (_, waker) = match &mut known {
-            Some(known) if known.0.will_wake(task) => known,
-            known => {
-                let caller = FlagWaker { awake: awake.clone(), task: task.clone() };
-                known.insert((task.clone(), Waker::from(Arc::new(caller))))
+        let (_, waker) = match &mut cached_wakers {
+            Some(cached_wakers) if cached_wakers.0.will_wake(task) => cached_wakers,
+            cached_wakers => {
+                let flag_waker = FlagWaker { runnable: runnable.clone(), task: task.clone() };
+                cached_wakers.insert((task.clone(), Waker::from(Arc::new(flag_waker))))
             }
         };
-        fixture.as_mut().poll(&mut Context::from_waker(waker))
+        future.as_mut().poll(&mut Context::from_waker(waker))
     })
     .await
 }

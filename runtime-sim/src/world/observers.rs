@@ -14,7 +14,7 @@ use cairn_core::time::Time;
 
 use super::World;
 use crate::conditions::conditions;
-use crate::node::NodeIx;
+use crate::node::NodeIndex;
 use crate::shared_machine::SharedMachine;
 
 type MachineWatch = Box<dyn FnMut(Time, &str, &dyn Any) + Send>;
@@ -23,6 +23,16 @@ type SendWatch = Box<dyn FnMut(Time, &str, ProcessId, &Peer, &Message) + Send>;
 type DiskWatch = Box<dyn FnMut(Time, &str, &DiskRequest) + Send>;
 type MessageWatch = Box<dyn FnMut(Time, &str, &str, &Message) + Send>;
 type ArrivalWatch = Box<dyn FnMut(&str, ProcessId, &Peer, &Message) + Send>;
+
+/// The endpoints of a message that is about to be handled.
+pub(crate) struct Arrival<'a> {
+    pub(crate) sender: &'a str,
+    pub(crate) receiver: &'a str,
+    /// The receiver's process.
+    pub(crate) process: ProcessId,
+    /// The connection, as the receiver knows it.
+    pub(crate) peer: &'a Peer,
+}
 
 /// All observers. They may use the world, but must not call [`World::inspect`] on the state machine that they
 /// are given.
@@ -99,31 +109,36 @@ impl World {
     /// Returns the current fault conditions as (node, description).
     pub fn troubles(&self) -> Vec<(String, String)> {
         let state = self.lock();
-        let all = conditions(&state.nodes, &state.network, &state.options);
-        all.into_iter()
-            .map(|((node, _), what)| (state.nodes[usize::from(node)].name.to_string(), what))
+        let active = conditions(&state.nodes, &state.network, &state.options);
+        active
+            .into_iter()
+            .map(|((node, _), description)| (state.nodes[usize::from(node)].name.to_string(), description))
             .collect()
     }
 
     /// Inspects a state machine between inputs. Returns `None` if it is not running or is not an `M`.
-    pub fn inspect<M: Send + 'static, R>(&self, name: &str, look: impl FnOnce(&M) -> R) -> Option<R> {
+    pub fn inspect<M: Send + 'static, R>(&self, name: &str, inspect: impl FnOnce(&M) -> R) -> Option<R> {
         let machine: Arc<dyn Any + Send + Sync> = self.lock().node(name).machine.clone()?;
         let machine = machine.downcast::<Mutex<M>>().ok()?;
         let machine = machine.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(look(&machine))
+        Some(inspect(&machine))
     }
 
-    pub(crate) fn show_machine<M: Send + 'static>(&self, node: NodeIx, machine: &SharedMachine<M>) {
+    pub(crate) fn notify_machine_observers<M: Send + 'static>(
+        &self,
+        node: NodeIndex,
+        machine: &SharedMachine<M>,
+    ) {
         let now = self.now();
         let name = self.lock().nodes[usize::from(node)].name.clone();
-        let machine = machine.look();
+        let machine = machine.lock();
         let mut observers = self.observers();
         for (_, watch) in observers.machines.iter_mut().filter(|(kind, _)| *kind == TypeId::of::<M>()) {
             watch(now, &name, &*machine as &dyn Any);
         }
     }
 
-    pub(crate) fn show_end(&self, node: NodeIx) {
+    pub(crate) fn notify_end_observers(&self, node: NodeIndex) {
         let (name, machine) = {
             let state = self.lock();
             let node = &state.nodes[usize::from(node)];
@@ -136,27 +151,28 @@ impl World {
         }
     }
 
-    pub(crate) fn show_message(
-        &self,
-        now: Time,
-        from: &str,
-        (to, process, peer): (&str, ProcessId, &Peer),
-        message: &Message,
-    ) {
+    pub(crate) fn notify_message_observers(&self, now: Time, arrival: &Arrival<'_>, message: &Message) {
         let mut observers = self.observers();
         for watch in &mut observers.messages {
-            watch(now, from, to, message);
+            watch(now, arrival.sender, arrival.receiver, message);
         }
         for watch in &mut observers.arrivals {
-            watch(to, process, peer, message);
+            watch(arrival.receiver, arrival.process, arrival.peer, message);
         }
     }
 
-    pub(crate) fn show_disk(&self, now: Time, node: &str, request: &DiskRequest) {
+    pub(crate) fn notify_disk_observers(&self, now: Time, node: &str, request: &DiskRequest) {
         self.observers().disks.iter_mut().for_each(|watch| watch(now, node, request));
     }
 
-    pub(crate) fn show_send(&self, now: Time, from: &str, process: ProcessId, to: &Peer, message: &Message) {
+    pub(crate) fn notify_send_observers(
+        &self,
+        now: Time,
+        from: &str,
+        process: ProcessId,
+        to: &Peer,
+        message: &Message,
+    ) {
         self.observers().sends.iter_mut().for_each(|watch| watch(now, from, process, to, message));
     }
 }
