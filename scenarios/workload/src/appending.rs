@@ -30,14 +30,14 @@ pub fn is_log(operation: &Operation) -> bool {
 pub fn steps(rng: &mut Rng, habits: &Habits, writer: usize) -> Vec<Step> {
     let files = 1 + rng.below(2);
     let storage = rng.pick(&habits.storages).copied().unwrap_or_default();
-    let longest = storage.chunk_bytes.clamp(9, 100_000) as u32;
+    let max_length = storage.chunk_bytes.clamp(9, 100_000) as u32;
     let mut next = (writer as u32 + 1) << 20;
     let mut session = |rng: &mut Rng| {
         let path = format!("{PREFIX}{}", rng.below(files));
         if rng.chance(1, 5) {
             return Operation::ReadLog { path };
         }
-        let max = if rng.chance(1, 6) { longest } else { 300.min(longest) };
+        let max = if rng.chance(1, 6) { max_length } else { 300.min(max_length) };
         let count = if rng.chance(1, 2) { 1 + rng.below(3) } else { 1 + rng.below(20) };
         let lengths: Vec<u32> = (0..count).map(|_| 8 + rng.below(u64::from(max) - 7) as u32).collect();
         let first = next;
@@ -56,15 +56,21 @@ pub fn steps(rng: &mut Rng, habits: &Habits, writer: usize) -> Vec<Step> {
         .collect()
 }
 
+/// The arguments of an [`Operation::Append`].
+#[derive(Clone, Copy)]
+pub(crate) struct AppendSession<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) first_record: u32,
+    pub(crate) lengths: &'a [u32],
+    pub(crate) storage: Storage,
+    pub(crate) is_pipelined: bool,
+    pub(crate) is_exclusive: bool,
+}
+
 /// Opens a file, appends records, and closes it.
-pub(crate) async fn append(
-    client: &impl Caller,
-    path: &str,
-    (first, lengths): (u32, &[u32]),
-    storage: Storage,
-    (at_once, alone): (bool, bool),
-) -> Outcome {
-    let mode = AppendMode { create: Some((0o644, storage.options())), exclusive: alone };
+pub(crate) async fn append(client: &impl Caller, session: AppendSession<'_>) -> Outcome {
+    let AppendSession { path, first_record, lengths, storage, is_pipelined, is_exclusive } = session;
+    let mode = AppendMode { create: Some((0o644, storage.options())), exclusive: is_exclusive };
     let (handle, start) = match client.call(ClientRequest::OpenAppend { path: path.to_owned(), mode }).await {
         Ok(ClientResponse::Appending { handle, length, .. }) => (handle, length),
         Ok(other) => {
@@ -72,33 +78,33 @@ pub(crate) async fn append(
         }
         Err(error) => return Outcome::Failed(error),
     };
-    let offsets = if !at_once && first % 3 == 0 {
-        append_at_end(client, (path, handle), (first, lengths), start).await
+    let offsets = if !is_pipelined && first_record % 3 == 0 {
+        append_at_end(client, session, handle, start).await
     } else {
-        let calls = records(first, lengths).map(|record| {
+        let calls = records(first_record, lengths).map(|record| {
             let record = record.bytes(0, u64::from(record.length));
             client.call(ClientRequest::Append { handle, record, expected: None })
         });
-        let mut answers = Vec::new();
-        if at_once {
-            answers = all(calls).await;
+        let mut responses = Vec::new();
+        if is_pipelined {
+            responses = join_all(calls).await;
         } else {
             for call in calls {
-                answers.push(call.await);
+                responses.push(call.await);
             }
         }
-        let place = |answer| match answer {
+        let offset_of = |response| match response {
             Ok(ClientResponse::Appended { offset }) => Some(offset),
             _ => None,
         };
-        Ok(answers.into_iter().map(place).collect())
+        Ok(responses.into_iter().map(offset_of).collect())
     };
     // The outcome of each record is already known.
     let _ = client.call(ClientRequest::Close { handle }).await;
     match offsets {
-        Ok(offsets) if alone => Outcome::AppendedExclusively(start, offsets),
+        Ok(offsets) if is_exclusive => Outcome::AppendedExclusively(start, offsets),
         Ok(offsets) => Outcome::Appended(offsets),
-        Err(what) => Outcome::Broken(what),
+        Err(violation) => Outcome::Broken(violation),
     }
 }
 
@@ -106,23 +112,24 @@ pub(crate) async fn append(
 /// end.
 async fn append_at_end(
     client: &impl Caller,
-    (path, handle): (&str, HandleId),
-    (first, lengths): (u32, &[u32]),
+    session: AppendSession<'_>,
+    handle: HandleId,
     mut end: u64,
 ) -> Result<Vec<Option<u64>>, String> {
+    let AppendSession { path, first_record, lengths, .. } = session;
     let mut offsets = Vec::new();
-    for record in records(first, lengths) {
-        let mut place = None;
+    for record in records(first_record, lengths) {
+        let mut placed_at = None;
         for attempt in 0..MAX_ATTEMPTS {
             let data = record.bytes(0, u64::from(record.length));
-            let expected = Some(end).filter(|_| attempt + 1 < MAX_ATTEMPTS);
+            let expected = if attempt + 1 < MAX_ATTEMPTS { Some(end) } else { None };
             match client.call(ClientRequest::Append { handle, record: data, expected }).await {
                 Ok(ClientResponse::Appended { offset }) if expected.is_some_and(|end| end != offset) => {
                     return Err(format!("{path}: a record for {end} was placed at {offset}"));
                 }
                 Ok(ClientResponse::Appended { offset }) => {
                     end = offset + u64::from(record.length);
-                    place = Some(offset);
+                    placed_at = Some(offset);
                     break;
                 }
                 // The record was not appended, so the retry must store it exactly once.
@@ -130,28 +137,28 @@ async fn append_at_end(
                 _ => break,
             }
         }
-        offsets.push(place);
+        offsets.push(placed_at);
     }
     Ok(offsets)
 }
 
 /// Runs the calls concurrently, starting them in order, and returns all results.
-pub(crate) async fn all<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
+pub(crate) async fn join_all<T>(calls: impl Iterator<Item = impl Future<Output = T>>) -> Vec<T> {
     let mut calls: Vec<(Option<T>, Pin<Box<_>>)> = calls.map(|call| (None, Box::pin(call))).collect();
     std::future::poll_fn(|cx| {
-        let mut left = 0;
-        for (answer, call) in &mut calls {
-            if answer.is_none() {
+        let mut pending_count = 0;
+        for (response, call) in &mut calls {
+            if response.is_none() {
                 match call.as_mut().poll(cx) {
-                    Poll::Ready(told) => *answer = Some(told),
-                    Poll::Pending => left += 1,
+                    Poll::Ready(output) => *response = Some(output),
+                    Poll::Pending => pending_count += 1,
                 }
             }
         }
-        if left == 0 { Poll::Ready(()) } else { Poll::Pending }
+        if pending_count == 0 { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
-    calls.into_iter().filter_map(|(answer, _)| answer).collect()
+    calls.into_iter().filter_map(|(response, _)| response).collect()
 }
 
 /// Returns a file's length from `stat`, and then its bytes.
@@ -163,7 +170,8 @@ pub async fn read_log(client: &impl Caller, path: &str) -> Answer<(u64, Vec<u8>)
 /// Follows a file from its start for as long as the client lives, and records the progress in the ledger.
 pub async fn follow(client: &impl Caller, path: &str, ledger: &Ledger) -> Answer<()> {
     let (handle, _) = open(client, path).await?;
-    let (mut offset, mut hasher) = (0, crc32fast::Hasher::new());
+    let mut offset = 0;
+    let mut hasher = crc32fast::Hasher::new();
     loop {
         let parts = match client.call(ClientRequest::Follow { handle, offset, length: 1 << 20 }).await? {
             ClientResponse::Data(parts) => parts,

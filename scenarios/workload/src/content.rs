@@ -43,31 +43,31 @@ impl Content {
         if self.length <= MAX_CACHED_LENGTH {
             return self.whole().0.slice(offset as usize..end as usize);
         }
-        self.make(offset, end)
+        self.generate(offset, end)
     }
 
     /// Returns all bytes and their CRC32.
     fn whole(self) -> (Bytes, u32) {
-        CACHE.with_borrow_mut(|made| {
-            if let Some(known) = made.contents.get(&self) {
-                return known.clone();
+        CACHE.with_borrow_mut(|cache| {
+            if let Some(entry) = cache.contents.get(&self) {
+                return entry.clone();
             }
-            if made.bytes > MAX_CACHE_BYTES {
-                *made = Cache { contents: BTreeMap::new(), bytes: 0 };
+            if cache.bytes > MAX_CACHE_BYTES {
+                *cache = Cache { contents: BTreeMap::new(), bytes: 0 };
             }
-            let bytes = self.make(0, self.length.into());
-            let known = (bytes.clone(), crc32fast::hash(&bytes));
-            made.bytes += bytes.len();
-            made.contents.insert(self, known.clone());
-            known
+            let bytes = self.generate(0, self.length.into());
+            let entry = (bytes.clone(), crc32fast::hash(&bytes));
+            cache.bytes += bytes.len();
+            cache.contents.insert(self, entry.clone());
+            entry
         })
     }
 
-    fn make(self, offset: u64, end: u64) -> Bytes {
+    fn generate(self, offset: u64, end: u64) -> Bytes {
         let first = offset / 8;
         let mut out = vec![0; (end.div_ceil(8) - first) as usize * 8];
-        for (index, place) in (first..).zip(out.chunks_exact_mut(8)) {
-            place.copy_from_slice(&self.word(index).to_le_bytes());
+        for (index, word_bytes) in (first..).zip(out.chunks_exact_mut(8)) {
+            word_bytes.copy_from_slice(&self.word(index).to_le_bytes());
         }
         let skip = (offset - first * 8) as usize;
         Bytes::from(out).slice(skip..skip + (end - offset) as usize)
@@ -84,8 +84,8 @@ impl Content {
     }
 
     /// Parses the content that a file's first eight bytes identify.
-    pub fn announced(beginning: &[u8]) -> Option<Content> {
-        let word = u64::from_le_bytes(beginning.get(..8)?.try_into().ok()?);
+    pub fn from_header(header: &[u8]) -> Option<Content> {
+        let word = u64::from_le_bytes(header.get(..8)?.try_into().ok()?);
         Some(Content { number: (word >> 32) as u32, length: word as u32 })
     }
 
@@ -138,7 +138,7 @@ mod tests {
             let end = (offset.saturating_add(wanted) as usize).min(whole.len());
             prop_assert_eq!(&content.bytes(offset, wanted)[..], &whole[start..end.max(start)]);
             prop_assert_eq!(content.crc(), crc32fast::hash(&whole));
-            prop_assert_eq!(content.make(0, length.into()), whole);
+            prop_assert_eq!(content.generate(0, length.into()), whole);
         }
 
         #[test]
@@ -156,8 +156,8 @@ mod tests {
     #[test]
     fn header_identifies_the_content() {
         let content = Content { number: 3, length: 100 };
-        assert_eq!(Content::announced(&content.bytes(0, 8)), Some(content));
-        assert_eq!(Content::announced(&[1, 2, 3]), None);
+        assert_eq!(Content::from_header(&content.bytes(0, 8)), Some(content));
+        assert_eq!(Content::from_header(&[1, 2, 3]), None);
     }
 
     #[test]

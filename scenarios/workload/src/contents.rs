@@ -46,9 +46,9 @@ pub struct Contents {
     /// Never empty. It has one element if the content is known.
     possible: Vec<Vec<u8>>,
     /// One possible content from before the last changes, for diagnosing stale reads.
-    before: Vec<u8>,
+    previous: Vec<u8>,
     /// Requested changes whose outcome is still pending, in order.
-    asked: Vec<Change>,
+    pending: Vec<Change>,
 }
 
 impl Contents {
@@ -59,31 +59,31 @@ impl Contents {
 
     /// Returns the model of a file with these bytes.
     pub fn of(bytes: Vec<u8>) -> Contents {
-        Contents { possible: vec![bytes], before: Vec::new(), asked: Vec::new() }
+        Contents { possible: vec![bytes], previous: Vec::new(), pending: Vec::new() }
     }
 
     /// Returns the content, if it is certain.
     pub fn known(&self) -> Option<&[u8]> {
         match &self.possible[..] {
-            [one] if self.asked.is_empty() => Some(one),
+            [one] if self.pending.is_empty() => Some(one),
             _ => None,
         }
     }
 
     /// Records a requested change.
     pub fn ask(&mut self, change: Change) {
-        self.asked.push(change);
+        self.pending.push(change);
     }
 
     /// Returns the number of pending changes.
     pub fn asked(&self) -> usize {
-        self.asked.len()
+        self.pending.len()
     }
 
     /// Returns the maximum length of the file after all pending changes.
     pub fn longest(&self) -> u64 {
         let longest = self.possible.iter().map(Vec::len).max().unwrap_or_default() as u64;
-        self.asked.iter().fold(longest, |length, change| change.length_after(length))
+        self.pending.iter().fold(longest, |length, change| change.length_after(length))
     }
 
     /// Returns the minimum length of the file, ignoring pending changes.
@@ -93,52 +93,52 @@ impl Contents {
 
     /// Applies all pending changes, and returns their number.
     pub fn done(&mut self) -> u64 {
-        if !self.asked.is_empty() {
-            self.before = self.possible[0].clone();
+        if !self.pending.is_empty() {
+            self.previous = self.possible[0].clone();
         }
-        for change in &self.asked {
+        for change in &self.pending {
             self.possible.iter_mut().for_each(|content| change.apply(content));
         }
-        self.settle()
+        self.finish_pending()
     }
 
     /// Records that any prefix of the pending changes may have been applied, each one atomically. Returns
     /// their number.
     pub fn doubt(&mut self) -> u64 {
         let mut next = self.possible.clone();
-        for change in &self.asked {
+        for change in &self.pending {
             next.iter_mut().for_each(|content| change.apply(content));
             self.possible.extend_from_slice(&next);
         }
-        self.settle()
+        self.finish_pending()
     }
 
     /// Records that either all of the pending changes were applied, or none.
     pub fn mark_atomic_outcome_unknown(&mut self) {
-        let before = self.possible.clone();
+        let previous = self.possible.clone();
         self.done();
-        self.possible.extend(before);
-        self.settle();
+        self.possible.extend(previous);
+        self.finish_pending();
     }
 
     /// Discards the pending changes, which were never sent.
     pub fn forget(&mut self) {
-        self.asked.clear();
+        self.pending.clear();
     }
 
-    fn settle(&mut self) -> u64 {
+    fn finish_pending(&mut self) -> u64 {
         self.possible.sort_unstable();
         self.possible.dedup();
-        std::mem::take(&mut self.asked).len() as u64
+        std::mem::take(&mut self.pending).len() as u64
     }
 
     /// Records that the last change appended `length` bytes at `offset`, which reveals the file's length.
     pub fn added_at(&mut self, offset: u64, length: u64) -> Result<(), String> {
-        let ends: Vec<usize> = self.possible.iter().map(Vec::len).collect();
+        let lengths: Vec<usize> = self.possible.iter().map(Vec::len).collect();
         self.possible.retain(|content| content.len() as u64 == offset + length);
         if self.possible.is_empty() {
             return Err(format!(
-                "{length} bytes were appended at {offset}, but the possible lengths are now {ends:?}"
+                "{length} bytes were appended at {offset}, but the possible lengths are now {lengths:?}"
             ));
         }
         Ok(())
@@ -146,9 +146,9 @@ impl Contents {
 
     /// Checks the result of reading the whole file, which becomes the only possible content.
     pub fn see(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let judged = self.check(bytes);
+        let result = self.check(bytes);
         self.possible = vec![bytes.to_vec()];
-        judged
+        result
     }
 
     /// Checks that the file may have this content, and describes the difference if not.
@@ -158,15 +158,16 @@ impl Contents {
         }
         let common =
             |content: &Vec<u8>| content.iter().zip(bytes).take_while(|(one, other)| one == other).count();
-        let Some(nearest) = self.possible.iter().max_by_key(|content| common(content)) else { return Ok(()) };
-        let from = common(nearest);
-        let some = &bytes[from..bytes.len().min(from + MATCH_BYTES)];
-        let is_old = !some.is_empty() && self.before.get(from..).is_some_and(|old| old.starts_with(some));
+        let Some(closest) = self.possible.iter().max_by_key(|content| common(content)) else { return Ok(()) };
+        let from = common(closest);
+        let sample = &bytes[from..bytes.len().min(from + MATCH_BYTES)];
+        let is_old =
+            !sample.is_empty() && self.previous.get(from..).is_some_and(|old| old.starts_with(sample));
         Err(format!(
             "it has {} bytes, and from byte {from} on they are {}not the expected content of {} bytes",
             bytes.len(),
             if is_old { "the data from before the last change, " } else { "" },
-            nearest.len()
+            closest.len()
         ))
     }
 }
@@ -181,7 +182,7 @@ mod tests {
 
     /// Returns a file with `abcdef` and pending changes that make it `abXYef`, `abXYef\0\0Z`, `abXY` and
     /// `abXY!`.
-    fn asked() -> Contents {
+    fn with_pending_changes() -> Contents {
         let mut contents = Contents::blank();
         contents.ask(Change::Add(Bytes::from_static(b"abcdef")));
         assert_eq!(contents.done(), 1);
@@ -193,24 +194,24 @@ mod tests {
 
     #[test]
     fn acknowledged_changes_leave_one_possible_content() {
-        assert_eq!(asked().longest(), 5);
-        let mut contents = asked();
+        assert_eq!(with_pending_changes().longest(), 5);
+        let mut contents = with_pending_changes();
         assert_eq!(contents.done(), 4);
         assert_eq!((contents.possible.len(), contents.asked()), (1, 0));
         assert_eq!(contents.clone().see(b"abXY!"), Ok(()));
         for wrong in [&b"abXY"[..], b"abXY!!", b"abcY!", b""] {
             assert!(contents.clone().see(wrong).is_err(), "{wrong:?}");
         }
-        let said = contents.see(b"abcY!").unwrap_err();
-        assert!(said.starts_with("it has 5 bytes, and from byte 2 on"), "{said}");
-        let mut contents = asked();
+        let message = contents.see(b"abcY!").unwrap_err();
+        assert!(message.starts_with("it has 5 bytes, and from byte 2 on"), "{message}");
+        let mut contents = with_pending_changes();
         contents.forget();
         assert_eq!(contents.see(b"abcdef"), Ok(()), "unsent changes never apply");
     }
 
     #[test]
     fn unknown_outcome_allows_any_prefix_until_a_read() {
-        let mut contents = asked();
+        let mut contents = with_pending_changes();
         assert_eq!(contents.doubt(), 4);
         assert_eq!(contents.possible.len(), 5);
         for possible in [&b"abcdef"[..], b"abXYef", b"abXYef\0\0Z", b"abXY", b"abXY!"] {
@@ -226,7 +227,7 @@ mod tests {
 
     #[test]
     fn append_offset_narrows_the_possible_contents() {
-        let mut contents = asked();
+        let mut contents = with_pending_changes();
         contents.doubt();
         contents.ask(Change::Add(Bytes::from_static(b"++")));
         contents.done();

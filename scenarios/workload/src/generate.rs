@@ -55,22 +55,30 @@ pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, users: usize) -> Vec<S
 
 /// Like [`steps`], with a choice of file lengths.
 pub fn steps_with(rng: &mut Rng, habits: &Habits, lengths: Lengths, user: usize, users: usize) -> Vec<Step> {
-    let (intended, deleted) = (Tree::default(), Vec::new());
-    let mut author = Generator { rng, habits, lengths, user, users, intended, contents: 0, deleted };
+    let mut generator = Generator {
+        rng,
+        habits,
+        lengths,
+        user,
+        users,
+        expected_tree: Tree::default(),
+        content_count: 0,
+        deleted: Vec::new(),
+    };
     let mut operations = vec![
         Operation::Mkdir { path: home(user), parents: true },
         Operation::Mkdir { path: format!("{}/d0", home(user)), parents: false },
     ];
     for operation in &operations {
         // The generator's tree only guides its choices, and assumes that every operation succeeds.
-        let _ = author.intended.apply(operation);
+        let _ = generator.expected_tree.apply(operation);
     }
     for _ in 0..habits.operations {
-        let operation = author.operation();
-        let _ = author.intended.apply(&operation);
+        let operation = generator.operation();
+        let _ = generator.expected_tree.apply(&operation);
         operations.push(operation);
     }
-    let pauses = &mut *author.rng;
+    let pauses = &mut *generator.rng;
     operations
         .into_iter()
         .map(|operation| Step { pause_ms: pauses.below(habits.pause_ms + 1), operation })
@@ -83,8 +91,8 @@ struct Generator<'a> {
     lengths: Lengths,
     user: usize,
     users: usize,
-    intended: Tree,
-    contents: u32,
+    expected_tree: Tree,
+    content_count: u32,
     /// The paths that were deleted, most recent last.
     deleted: Vec<String>,
 }
@@ -126,7 +134,7 @@ impl Generator<'_> {
         let offset = self.rng.below(u64::from(self.habits.file_bytes));
         let length = 1 + self.rng.below(100_000) as u32;
         let path = self.likely_file();
-        let offset = match self.intended.files().find(|(file, _)| *file == path) {
+        let offset = match self.expected_tree.files().find(|(file, _)| *file == path) {
             // Most offsets would be beyond the end of a small file.
             Some((_, content)) if self.lengths == Lengths::RarelyLarge => {
                 offset % (u64::from(content.length) * 5 / 4 + 1)
@@ -142,15 +150,17 @@ impl Generator<'_> {
     }
 
     fn rename(&mut self) -> Operation {
-        let trees = self.rng.chance(1, 5);
-        let (from, to) =
-            if trees { (self.directory(), self.directory()) } else { (self.likely_file(), self.new_file()) };
+        let renames_directory = self.rng.chance(1, 5);
+        let (from, to) = if renames_directory {
+            (self.directory(), self.directory())
+        } else {
+            (self.likely_file(), self.new_file())
+        };
         Operation::Rename { from, to, replace: self.rng.chance(1, 2) }
     }
 
     fn copy(&mut self) -> Operation {
-        let (from, to) = (self.likely_file(), self.new_file());
-        Operation::Copy { from, to, replace: self.rng.chance(1, 2) }
+        Operation::Copy { from: self.likely_file(), to: self.new_file(), replace: self.rng.chance(1, 2) }
     }
 
     fn delete(&mut self) -> Operation {
@@ -170,7 +180,7 @@ impl Generator<'_> {
 
     /// Returns a path that is usually an existing file.
     fn likely_file(&mut self) -> String {
-        let files: Vec<String> = self.intended.files().map(|(path, _)| path.to_owned()).collect();
+        let files: Vec<String> = self.expected_tree.files().map(|(path, _)| path.to_owned()).collect();
         match self.rng.pick(&files) {
             Some(path) if self.rng.chance(9, 10) => path.clone(),
             _ => self.file_of(self.user),
@@ -180,7 +190,7 @@ impl Generator<'_> {
     /// Returns a path at which a file can usually be created.
     fn new_file(&mut self) -> String {
         let directories: Vec<String> = self
-            .intended
+            .expected_tree
             .nodes()
             .filter(|(_, node)| *node == Node::Directory)
             .map(|(path, _)| path.to_owned())
@@ -210,8 +220,8 @@ impl Generator<'_> {
     }
 
     fn content(&mut self) -> Content {
-        self.contents += 1;
-        let number = (self.user as u32 + 1) << 20 | self.contents;
+        self.content_count += 1;
+        let number = (self.user as u32 + 1) << 20 | self.content_count;
         // Use lengths of every scale, including empty files and block boundaries.
         let max = u64::from(self.habits.file_bytes);
         let length = match (self.rng.below(12), self.lengths) {

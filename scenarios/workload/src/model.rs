@@ -5,14 +5,14 @@ use cairn_core::error::MasterError;
 
 use crate::content::Content;
 use crate::operation::{Operation, Outcome};
-use crate::tree::{Node, Refusal, Tree};
+use crate::tree::{ErrorClass, Node, Tree};
 
 /// Maximum number of changes with an unknown outcome per user. At the limit, the user only reads.
 pub const MAX_PENDING_CHANGES: usize = 3;
 
 /// One possible state: the tree, and the changes with lost responses that may still take effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct World {
+struct PossibleState {
     tree: Tree,
     pending: Vec<Operation>,
 }
@@ -20,30 +20,30 @@ struct World {
 /// All possible states of one user's part of the namespace. The user's operations are sequential.
 #[derive(Clone, Debug)]
 pub struct Model {
-    worlds: Vec<World>,
+    states: Vec<PossibleState>,
 }
 
 impl Default for Model {
     fn default() -> Self {
-        Model { worlds: vec![World::default()] }
+        Model { states: vec![PossibleState::default()] }
     }
 }
 
 impl Model {
     /// Returns whether the user has reached `MAX_PENDING_CHANGES` and should only read.
     pub fn is_at_pending_limit(&self) -> bool {
-        self.worlds.iter().any(|w| w.pending.len() >= MAX_PENDING_CHANGES)
+        self.states.iter().any(|state| state.pending.len() >= MAX_PENDING_CHANGES)
     }
 
     /// Returns the files that exist with the same content in every possible state.
     pub fn certain_files(&self) -> Vec<(String, Content)> {
-        let mut expanded = self.expanded();
-        let Some(first) = expanded.pop() else { return Vec::new() };
+        let mut reachable_states = self.reachable_states();
+        let Some(first) = reachable_states.pop() else { return Vec::new() };
         first
             .tree
             .files()
             .filter(|(path, content)| {
-                expanded.iter().all(|w| w.tree.node(path) == Some(Node::File(*content)))
+                reachable_states.iter().all(|state| state.tree.node(path) == Some(Node::File(*content)))
             })
             .map(|(path, content)| (path.to_owned(), content))
             .collect()
@@ -52,82 +52,89 @@ impl Model {
     /// Records the outcome of an operation. Fails if it is impossible in every state.
     pub fn learn(&mut self, operation: &Operation, outcome: &Outcome) -> Result<(), String> {
         match outcome {
-            Outcome::Broken(what) => return Err(what.clone()),
+            Outcome::Broken(violation) => return Err(violation.clone()),
             Outcome::Failed(_) => return Ok(()),
             _ if matches!(operation, Operation::SetQuota { .. }) => return Ok(()),
             Outcome::Unknown(_) => {
                 if operation.is_change() {
-                    for world in &mut self.worlds {
-                        world.pending.push(operation.clone());
+                    for state in &mut self.states {
+                        state.pending.push(operation.clone());
                     }
                 }
                 return Ok(());
             }
             _ => {}
         }
-        let before = self.expanded();
-        let possible: Vec<World> = before
+        let before = self.reachable_states();
+        let possible: Vec<PossibleState> = before
             .iter()
-            .filter_map(|world| {
-                let tree = after(&world.tree, operation, outcome)?;
-                Some(World { tree, pending: world.pending.clone() })
+            .filter_map(|state| {
+                let tree = tree_after(&state.tree, operation, outcome)?;
+                Some(PossibleState { tree, pending: state.pending.clone() })
             })
             .collect();
         if possible.is_empty() {
-            return Err(impossible(&before, operation, outcome));
+            return Err(describe_impossible(&before, operation, outcome));
         }
-        self.set(possible);
+        self.set_states(possible);
         Ok(())
     }
 
     /// Keeps the states that match the tree that was `found` with no operation in flight. Fails if there is
     /// none.
     pub fn settle(&mut self, found: &[(String, Node)]) -> Result<(), String> {
-        let expanded = self.expanded();
-        let found: Vec<(String, Node)> = found.iter().map(|(p, n)| (p.clone(), recognisable(*n))).collect();
+        let reachable_states = self.reachable_states();
+        let found: Vec<(String, Node)> =
+            found.iter().map(|(path, node)| (path.clone(), as_seen_by_reader(*node))).collect();
         let found = found.as_slice();
-        let same = |world: &World| {
-            world.tree.nodes().map(|(p, n)| (p.to_owned(), recognisable(n))).eq(found.iter().cloned())
+        let same = |state: &PossibleState| {
+            state
+                .tree
+                .nodes()
+                .map(|(path, node)| (path.to_owned(), as_seen_by_reader(node)))
+                .eq(found.iter().cloned())
         };
-        let matching: Vec<World> = expanded.iter().filter(|w| same(w)).cloned().collect();
+        let matching: Vec<PossibleState> =
+            reachable_states.iter().filter(|state| same(state)).cloned().collect();
         if matching.is_empty() {
-            let expected: Vec<_> = expanded.iter().map(|w| differences(&w.tree, found)).collect();
+            let expected: Vec<_> =
+                reachable_states.iter().map(|state| differences(&state.tree, found)).collect();
             return Err(format!(
                 "the tree matches none of {} possible states: {}",
-                expanded.len(),
+                reachable_states.len(),
                 expected.join(" | ")
             ));
         }
-        self.set(matching);
+        self.set_states(matching);
         Ok(())
     }
 
     /// Discards the pending changes, which can no longer take effect. Call this after [`Model::settle`].
     pub fn discard_pending(&mut self) {
-        let mut worlds = std::mem::take(&mut self.worlds);
-        worlds.iter_mut().for_each(|world| world.pending.clear());
-        self.set(worlds);
+        let mut states = std::mem::take(&mut self.states);
+        states.iter_mut().for_each(|state| state.pending.clear());
+        self.set_states(states);
     }
 
-    fn set(&mut self, mut worlds: Vec<World>) {
-        worlds.sort();
-        worlds.dedup();
-        self.worlds = worlds;
+    fn set_states(&mut self, mut states: Vec<PossibleState>) {
+        states.sort();
+        states.dedup();
+        self.states = states;
     }
 
     /// Returns every state that any subset of the pending changes, in any order, may have produced.
-    fn expanded(&self) -> Vec<World> {
-        let mut all: Vec<World> = Vec::new();
-        let mut open = self.worlds.clone();
-        while let Some(world) = open.pop() {
-            for i in 0..world.pending.len() {
-                let mut next = world.clone();
+    fn reachable_states(&self) -> Vec<PossibleState> {
+        let mut all: Vec<PossibleState> = Vec::new();
+        let mut stack = self.states.clone();
+        while let Some(state) = stack.pop() {
+            for i in 0..state.pending.len() {
+                let mut next = state.clone();
                 let operation = next.pending.remove(i);
                 if next.tree.apply(&operation).is_ok() {
-                    open.push(next);
+                    stack.push(next);
                 }
             }
-            all.push(world);
+            all.push(state);
         }
         all.sort();
         all.dedup();
@@ -136,111 +143,120 @@ impl Model {
 }
 
 /// Returns the state after `operation` ended with `outcome`, or `None` if that is impossible in `tree`.
-pub(crate) fn after(tree: &Tree, operation: &Operation, outcome: &Outcome) -> Option<Tree> {
+pub(crate) fn tree_after(tree: &Tree, operation: &Operation, outcome: &Outcome) -> Option<Tree> {
     if let Outcome::Refused(error) = outcome {
-        return refused(tree, operation, error).then(|| tree.clone());
+        return is_valid_rejection(tree, operation, error).then(|| tree.clone());
+    }
+    if !is_valid_success(tree, operation, outcome) {
+        return None;
     }
     let mut next = tree.clone();
-    match (operation, outcome) {
-        (Operation::Put { content, .. }, Outcome::Stored { length, crc }) => {
-            (*length == u64::from(content.length) && *crc == content.crc()).then_some(())?;
-            next.apply(operation).ok()?;
-        }
-        (Operation::DeleteSeen { path }, Outcome::DeletedIfMatched { length, crc }) => {
-            let Ok(Node::File(seen)) = tree.look_up(path) else { return None };
-            (*length == u64::from(seen.length) && *crc == seen.crc()).then_some(())?;
-            next.apply(operation).ok()?;
-        }
-        (Operation::Get { path }, Outcome::Read { length, content, crc }) => {
-            let Ok(Node::File(expected)) = tree.look_up(path) else { return None };
-            (*length == u64::from(expected.length) && *crc == expected.crc()).then_some(())?;
-            content.is_none_or(|c| c == expected).then_some(())?;
-        }
-        (Operation::GetRange { path, offset, length: wanted }, Outcome::Range { length, bytes }) => {
-            let Ok(Node::File(expected)) = tree.look_up(path) else { return None };
-            (*length == u64::from(expected.length)).then_some(())?;
-            (expected.bytes(*offset, u64::from(*wanted)) == bytes[..]).then_some(())?;
-        }
-        (Operation::Stat { path }, Outcome::Attributes { directory, length, crc }) => {
-            let fits = match tree.look_up(path).ok()? {
-                Node::Directory => *directory && *length == tree.count(path),
-                Node::File(c) => !directory && *length == u64::from(c.length) && *crc == c.crc(),
-            };
-            fits.then_some(())?;
-        }
-        (Operation::List { path }, Outcome::Names(names)) => {
-            (tree.look_up(path) == Ok(Node::Directory)).then_some(())?;
-            (tree.list(path) == *names).then_some(())?;
-        }
-        (Operation::Peek { .. }, Outcome::Read { .. }) | (Operation::Abandon { .. }, Outcome::Done) => {}
-        (Operation::DeleteSeen { .. }, _) => return None,
-        (_, Outcome::Done) if operation.is_change() => next.apply(operation).ok()?,
-        _ => return None,
-    }
+    next.apply(operation).ok()?;
     Some(next)
 }
 
+/// Returns whether `outcome` reports the right values for `operation` in this state.
+fn is_valid_success(tree: &Tree, operation: &Operation, outcome: &Outcome) -> bool {
+    let matches =
+        |content: Content, length: u64, crc: u32| length == u64::from(content.length) && crc == content.crc();
+    let file_at = |path: &str| match tree.look_up(path) {
+        Ok(Node::File(content)) => Some(content),
+        _ => None,
+    };
+    match (operation, outcome) {
+        (Operation::Put { content, .. }, Outcome::Stored { length, crc }) => matches(*content, *length, *crc),
+        (Operation::DeleteSeen { path }, Outcome::DeletedIfMatched { length, crc }) => {
+            file_at(path).is_some_and(|expected| matches(expected, *length, *crc))
+        }
+        (Operation::Get { path }, Outcome::Read { length, content, crc }) => {
+            let Some(expected) = file_at(path) else { return false };
+            matches(expected, *length, *crc) && content.is_none_or(|content| content == expected)
+        }
+        (Operation::GetRange { path, offset, length: wanted }, Outcome::Range { length, bytes }) => {
+            let Some(expected) = file_at(path) else { return false };
+            *length == u64::from(expected.length) && expected.bytes(*offset, u64::from(*wanted)) == bytes[..]
+        }
+        (Operation::Stat { path }, Outcome::Attributes { directory, length, crc }) => {
+            match tree.look_up(path) {
+                Ok(Node::Directory) => *directory && *length == tree.count(path),
+                Ok(Node::File(expected)) => !directory && matches(expected, *length, *crc),
+                Err(_) => false,
+            }
+        }
+        (Operation::List { path }, Outcome::Names(names)) => {
+            tree.look_up(path) == Ok(Node::Directory) && tree.list(path) == *names
+        }
+        (Operation::Peek { .. }, Outcome::Read { .. }) | (Operation::Abandon { .. }, Outcome::Done) => true,
+        (Operation::DeleteSeen { .. }, _) => false,
+        (_, Outcome::Done) => operation.is_change(),
+        _ => false,
+    }
+}
+
 /// Returns whether `error` is a correct response in this state.
-fn refused(tree: &Tree, operation: &Operation, error: &MasterError) -> bool {
-    let Some(class) = Refusal::of(error) else { return false };
-    let needed = match operation {
+fn is_valid_rejection(tree: &Tree, operation: &Operation, error: &MasterError) -> bool {
+    let Some(class) = ErrorClass::of(error) else { return false };
+    let acceptable = match operation {
         // Nothing is known about other users' files. An abandoned upload is rejected like any other.
-        Operation::Peek { .. } => vec![Refusal::NotFound, Refusal::NotADirectory],
+        Operation::Peek { .. } => vec![ErrorClass::NotFound, ErrorClass::NotADirectory],
         Operation::Abandon { path, .. }
         | Operation::Get { path }
         | Operation::GetRange { path, .. }
         | Operation::Stat { path }
         | Operation::List { path } => match (operation, tree.look_up(path)) {
             (_, Err(classes)) => classes,
-            (Operation::Abandon { .. }, Ok(Node::Directory)) => vec![Refusal::IsADirectory, Refusal::Exists],
-            (Operation::Get { .. } | Operation::GetRange { .. }, Ok(Node::Directory)) => {
-                vec![Refusal::IsADirectory]
+            (Operation::Abandon { .. }, Ok(Node::Directory)) => {
+                vec![ErrorClass::IsADirectory, ErrorClass::Exists]
             }
-            (Operation::List { .. }, Ok(Node::File(_))) => vec![Refusal::NotADirectory],
+            (Operation::Get { .. } | Operation::GetRange { .. }, Ok(Node::Directory)) => {
+                vec![ErrorClass::IsADirectory]
+            }
+            (Operation::List { .. }, Ok(Node::File(_))) => vec![ErrorClass::NotADirectory],
             _ => Vec::new(),
         },
         change => tree.clone().apply(change).err().unwrap_or_default(),
     };
-    needed.contains(&class)
+    acceptable.contains(&class)
 }
 
 /// Returns a node as a reader sees it: files too short for a header have no number.
-fn recognisable(node: Node) -> Node {
+fn as_seen_by_reader(node: Node) -> Node {
     match node {
         Node::File(Content { length, .. }) if length < 8 => Node::File(Content { number: 0, length }),
         node => node,
     }
 }
 
-fn impossible(worlds: &[World], operation: &Operation, outcome: &Outcome) -> String {
-    let states: Vec<String> = worlds
+fn describe_impossible(states: &[PossibleState], operation: &Operation, outcome: &Outcome) -> String {
+    let descriptions: Vec<String> = states
         .iter()
         .take(4)
-        .map(|w| {
-            let nodes: Vec<String> = w
+        .map(|state| {
+            let nodes: Vec<String> = state
                 .tree
                 .nodes()
-                .map(|(p, n)| match n {
-                    Node::Directory => format!("{p}/"),
-                    Node::File(c) => format!("{p}=#{}({})", c.number, c.length),
+                .map(|(path, node)| match node {
+                    Node::Directory => format!("{path}/"),
+                    Node::File(content) => format!("{path}={}", content.brief()),
                 })
                 .collect();
-            format!("{{{}; pending {:?}}}", nodes.join(" "), w.pending)
+            format!("{{{}; pending {:?}}}", nodes.join(" "), state.pending)
         })
         .collect();
     let mut outcome = format!("{outcome:?}");
     outcome.truncate(outcome.floor_char_boundary(600));
     format!(
         "{operation:?} ended with {outcome}, which is possible in none of {} states: {}",
-        worlds.len(),
-        states.join(" | ")
+        states.len(),
+        descriptions.join(" | ")
     )
 }
 
 fn differences(tree: &Tree, found: &[(String, Node)]) -> String {
-    let expected: Vec<(String, Node)> = tree.nodes().map(|(p, n)| (p.to_owned(), recognisable(n))).collect();
-    let missing: Vec<_> = expected.iter().filter(|n| !found.contains(n)).take(5).collect();
-    let extra: Vec<_> = found.iter().filter(|n| !expected.contains(n)).take(5).collect();
+    let expected: Vec<(String, Node)> =
+        tree.nodes().map(|(path, node)| (path.to_owned(), as_seen_by_reader(node))).collect();
+    let missing: Vec<_> = expected.iter().filter(|node| !found.contains(node)).take(5).collect();
+    let extra: Vec<_> = found.iter().filter(|node| !expected.contains(node)).take(5).collect();
     format!("missing {missing:?}, unexpected {extra:?}")
 }
 

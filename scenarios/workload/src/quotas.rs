@@ -8,7 +8,7 @@ use cairn_core::rng::Rng;
 
 use crate::generate::Step;
 use crate::operation::{Operation, Outcome};
-use crate::perform::{Acting, Caller, changing, master};
+use crate::perform::{Acting, Caller, failed_change, master};
 
 /// Generates `count` changes of the limits of these directories, spread over `for_ms`.
 pub fn steps(rng: &mut Rng, directories: &[&str], count: u64, for_ms: u64) -> Vec<Step> {
@@ -37,7 +37,7 @@ pub(crate) async fn set(
     ] {
         if let Err(error) = master(&Acting::root(client), request).await {
             // The models of the other workloads do not depend on limits, so nothing is in doubt for them.
-            return match changing(error.clone()) {
+            return match failed_change(error.clone()) {
                 broken @ Outcome::Broken(_) => broken,
                 _ => Outcome::Failed(error),
             };

@@ -51,14 +51,18 @@ impl Sharing {
 
 /// Returns all shared names that the steps may create.
 pub fn names<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {
-    let made = steps.filter_map(|step| match &step.operation {
+    let created = steps.filter_map(|step| match &step.operation {
         Operation::Put { path, .. }
         | Operation::Mkdir { path, .. }
         | Operation::Rename { to: path, .. }
-        | Operation::Copy { to: path, .. } => Some(path).filter(|_| is_shared(&step.operation)),
+        | Operation::Copy { to: path, .. }
+            if is_shared(&step.operation) =>
+        {
+            Some(path)
+        }
         _ => None,
     });
-    made.cloned().collect::<BTreeSet<_>>().into_iter().collect()
+    created.cloned().collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns the reads that check the final state, after all changes have ended.
@@ -77,15 +81,15 @@ fn name(pair: u64, side: u64) -> String {
 
 /// Generates the steps of user number `user`. Content numbers are unique across users.
 pub fn steps(rng: &mut Rng, sharing: &Sharing, habits: &Habits, user: usize) -> Vec<Step> {
-    let mut author = Generator { rng, sharing, habits, user, contents: 0 };
+    let mut generator = Generator { rng, sharing, habits, user, content_count: 0 };
     (0..sharing.operations)
         .map(|_| {
-            let pause_ms = if author.rng.chance(2, 3) {
-                author.rng.below(5)
+            let pause_ms = if generator.rng.chance(2, 3) {
+                generator.rng.below(5)
             } else {
-                author.rng.below(sharing.pause_ms + 1)
+                generator.rng.below(sharing.pause_ms + 1)
             };
-            Step { pause_ms, operation: author.operation() }
+            Step { pause_ms, operation: generator.operation() }
         })
         .collect()
 }
@@ -95,7 +99,7 @@ struct Generator<'a> {
     sharing: &'a Sharing,
     habits: &'a Habits,
     user: usize,
-    contents: u32,
+    content_count: u32,
 }
 
 impl Generator<'_> {
@@ -135,8 +139,8 @@ impl Generator<'_> {
     /// Returns mostly short contents, whose operations overlap more. Their lengths distinguish them in
     /// listings.
     fn content(&mut self) -> Content {
-        self.contents += 1;
-        let number = (self.user as u32 + 1) << 20 | self.contents;
+        self.content_count += 1;
+        let number = (self.user as u32 + 1) << 20 | self.content_count;
         let longest = if self.rng.chance(1, 4) { self.sharing.file_bytes } else { 2_000 };
         let length = 8 + self.rng.below(u64::from(longest.max(9)) - 8) as u32;
         Content { number, length: if self.rng.chance(1, 20) { 0 } else { length } }

@@ -16,7 +16,7 @@ pub enum Node {
 
 /// Error classes, for comparing rejections without their messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Refusal {
+pub enum ErrorClass {
     /// A path does not exist.
     NotFound,
     /// A path already exists.
@@ -31,16 +31,16 @@ pub enum Refusal {
     Invalid,
 }
 
-impl Refusal {
+impl ErrorClass {
     /// Returns the class of a master's error, or `None` for errors that the model does not predict.
-    pub fn of(error: &MasterError) -> Option<Refusal> {
+    pub fn of(error: &MasterError) -> Option<ErrorClass> {
         Some(match error {
-            MasterError::NotFound(_) => Refusal::NotFound,
-            MasterError::AlreadyExists(_) => Refusal::Exists,
-            MasterError::NotADirectory(_) => Refusal::NotADirectory,
-            MasterError::IsADirectory(_) => Refusal::IsADirectory,
-            MasterError::NotEmpty(_) => Refusal::NotEmpty,
-            MasterError::InvalidArgument(_) | MasterError::InvalidPath { .. } => Refusal::Invalid,
+            MasterError::NotFound(_) => ErrorClass::NotFound,
+            MasterError::AlreadyExists(_) => ErrorClass::Exists,
+            MasterError::NotADirectory(_) => ErrorClass::NotADirectory,
+            MasterError::IsADirectory(_) => ErrorClass::IsADirectory,
+            MasterError::NotEmpty(_) => ErrorClass::NotEmpty,
+            MasterError::InvalidArgument(_) | MasterError::InvalidPath { .. } => ErrorClass::Invalid,
             _ => return None,
         })
     }
@@ -97,7 +97,7 @@ impl Tree {
     }
 
     /// Applies a change, or returns the acceptable error classes. A rejected operation changes nothing.
-    pub fn apply(&mut self, operation: &Operation) -> Result<(), Vec<Refusal>> {
+    pub fn apply(&mut self, operation: &Operation) -> Result<(), Vec<ErrorClass>> {
         match operation {
             Operation::Put { path, content, replace, .. } => self.put(path, *content, *replace),
             Operation::Mkdir { path, parents } => self.mkdir(path, *parents),
@@ -105,7 +105,7 @@ impl Tree {
             Operation::Copy { from, to, replace } => self.copy(from, to, *replace),
             Operation::Delete { path, recursive } => self.delete(path, *recursive),
             Operation::DeleteSeen { path } => match self.look_up(path)? {
-                Node::Directory => Err(vec![Refusal::IsADirectory]),
+                Node::Directory => Err(vec![ErrorClass::IsADirectory]),
                 Node::File(_) => self.delete(path, false),
             },
             Operation::Restore { path } => self.restore(path),
@@ -114,34 +114,33 @@ impl Tree {
     }
 
     /// Returns the acceptable errors caused by the ancestors of `path`, or none if they are all directories.
-    fn blocked(&self, path: &str) -> Vec<Refusal> {
+    fn ancestor_errors(&self, path: &str) -> Vec<ErrorClass> {
         for parent in parents(path) {
             match self.node(parent) {
-                None => return vec![Refusal::NotFound],
-                Some(Node::File(_)) => return vec![Refusal::NotADirectory, Refusal::NotFound],
+                None => return vec![ErrorClass::NotFound],
+                Some(Node::File(_)) => return vec![ErrorClass::NotADirectory, ErrorClass::NotFound],
                 Some(Node::Directory) => {}
             }
         }
         Vec::new()
     }
 
-    /// [`Tree::blocked`] as a result.
-    fn reachable(&self, path: &str) -> Result<(), Vec<Refusal>> {
-        let blocked = self.blocked(path);
-        if blocked.is_empty() { Ok(()) } else { Err(blocked) }
+    fn check_ancestors(&self, path: &str) -> Result<(), Vec<ErrorClass>> {
+        let ancestor_errors = self.ancestor_errors(path);
+        if ancestor_errors.is_empty() { Ok(()) } else { Err(ancestor_errors) }
     }
 
     /// Looks a path up for reading.
-    pub fn look_up(&self, path: &str) -> Result<Node, Vec<Refusal>> {
-        self.reachable(path)?;
-        self.node(path).ok_or_else(|| vec![Refusal::NotFound])
+    pub fn look_up(&self, path: &str) -> Result<Node, Vec<ErrorClass>> {
+        self.check_ancestors(path)?;
+        self.node(path).ok_or_else(|| vec![ErrorClass::NotFound])
     }
 
-    fn put(&mut self, path: &str, content: Content, replace: bool) -> Result<(), Vec<Refusal>> {
-        self.reachable(path)?;
+    fn put(&mut self, path: &str, content: Content, replace: bool) -> Result<(), Vec<ErrorClass>> {
+        self.check_ancestors(path)?;
         match self.node(path) {
-            Some(Node::Directory) => return Err(vec![Refusal::IsADirectory, Refusal::Exists]),
-            Some(Node::File(_)) if !replace => return Err(vec![Refusal::Exists]),
+            Some(Node::Directory) => return Err(vec![ErrorClass::IsADirectory, ErrorClass::Exists]),
+            Some(Node::File(_)) if !replace => return Err(vec![ErrorClass::Exists]),
             Some(Node::File(_)) => self.move_to_trash(path),
             None => {}
         }
@@ -149,32 +148,32 @@ impl Tree {
         Ok(())
     }
 
-    fn copy(&mut self, from: &str, to: &str, replace: bool) -> Result<(), Vec<Refusal>> {
+    fn copy(&mut self, from: &str, to: &str, replace: bool) -> Result<(), Vec<ErrorClass>> {
         // If both paths are wrong, either error is acceptable.
-        let (content, mut wrong) = match self.look_up(from) {
+        let (content, mut errors) = match self.look_up(from) {
             Ok(Node::File(content)) => (content, Vec::new()),
-            Ok(Node::Directory) => (Content { number: 0, length: 0 }, vec![Refusal::IsADirectory]),
+            Ok(Node::Directory) => (Content { number: 0, length: 0 }, vec![ErrorClass::IsADirectory]),
             Err(classes) => (Content { number: 0, length: 0 }, classes),
         };
-        if wrong.is_empty() {
+        if errors.is_empty() {
             return self.put(to, content, replace);
         }
-        wrong.extend(self.clone().put(to, content, replace).err().unwrap_or_default());
-        Err(wrong)
+        errors.extend(self.clone().put(to, content, replace).err().unwrap_or_default());
+        Err(errors)
     }
 
-    fn mkdir(&mut self, path: &str, with_parents: bool) -> Result<(), Vec<Refusal>> {
+    fn mkdir(&mut self, path: &str, with_parents: bool) -> Result<(), Vec<ErrorClass>> {
         if !with_parents {
-            self.reachable(path)?;
+            self.check_ancestors(path)?;
             if self.node(path).is_some() {
-                return Err(vec![Refusal::Exists]);
+                return Err(vec![ErrorClass::Exists]);
             }
             self.nodes.insert(path.to_owned(), Node::Directory);
             return Ok(());
         }
         let all = || parents(path).chain(std::iter::once(path));
         if all().any(|p| matches!(self.node(p), Some(Node::File(_)))) {
-            return Err(vec![Refusal::NotADirectory, Refusal::Exists]);
+            return Err(vec![ErrorClass::NotADirectory, ErrorClass::Exists]);
         }
         for p in all().filter(|p| *p != "/").map(str::to_owned).collect::<Vec<_>>() {
             self.nodes.insert(p, Node::Directory);
@@ -182,14 +181,14 @@ impl Tree {
         Ok(())
     }
 
-    fn rename(&mut self, from: &str, to: &str, replace: bool) -> Result<(), Vec<Refusal>> {
-        let mut wrong = self.look_up(from).err().unwrap_or_default();
+    fn rename(&mut self, from: &str, to: &str, replace: bool) -> Result<(), Vec<ErrorClass>> {
+        let mut errors = self.look_up(from).err().unwrap_or_default();
         if to.starts_with(&format!("{from}/")) {
-            wrong.push(Refusal::Invalid);
+            errors.push(ErrorClass::Invalid);
         }
-        wrong.extend(self.blocked(to));
-        if !wrong.is_empty() {
-            return Err(wrong);
+        errors.extend(self.ancestor_errors(to));
+        if !errors.is_empty() {
+            return Err(errors);
         }
         if from == to {
             return Ok(());
@@ -198,37 +197,38 @@ impl Tree {
             (_, None) => {}
             (Some(Node::File(_)), Some(Node::File(_))) if replace => self.move_to_trash(to),
             (_, Some(Node::Directory)) => {
-                return Err(vec![Refusal::Exists, Refusal::IsADirectory, Refusal::NotEmpty]);
+                return Err(vec![ErrorClass::Exists, ErrorClass::IsADirectory, ErrorClass::NotEmpty]);
             }
-            (_, Some(Node::File(_))) => return Err(vec![Refusal::Exists, Refusal::NotADirectory]),
+            (_, Some(Node::File(_))) => return Err(vec![ErrorClass::Exists, ErrorClass::NotADirectory]),
         }
-        for (below, node) in self.cut(from) {
+        for (below, node) in self.remove_subtree(from) {
             self.nodes.insert(format!("{to}{below}"), node);
         }
         Ok(())
     }
 
-    fn delete(&mut self, path: &str, recursive: bool) -> Result<(), Vec<Refusal>> {
+    fn delete(&mut self, path: &str, recursive: bool) -> Result<(), Vec<ErrorClass>> {
         let node = self.look_up(path)?;
         if node == Node::Directory && !recursive && self.count(path) > 0 {
-            return Err(vec![Refusal::NotEmpty]);
+            return Err(vec![ErrorClass::NotEmpty]);
         }
         self.move_to_trash(path);
         Ok(())
     }
 
-    fn restore(&mut self, path: &str) -> Result<(), Vec<Refusal>> {
-        let mut wrong = Vec::new();
-        let entry = self.trash.iter().rposition(|(was, _)| was == path);
+    fn restore(&mut self, path: &str) -> Result<(), Vec<ErrorClass>> {
+        let mut errors = Vec::new();
+        let entry = self.trash.iter().rposition(|(deleted_path, _)| deleted_path == path);
         if entry.is_none() {
-            wrong.push(Refusal::NotFound);
+            errors.push(ErrorClass::NotFound);
         }
-        wrong.extend(self.blocked(path));
+        errors.extend(self.ancestor_errors(path));
         if self.node(path).is_some() {
-            wrong.push(Refusal::Exists);
+            errors.push(ErrorClass::Exists);
         }
-        let Some(entry) = entry.filter(|_| wrong.is_empty()) else {
-            return Err(wrong);
+        let entry = match entry {
+            Some(entry) if errors.is_empty() => entry,
+            _ => return Err(errors),
         };
         let (_, nodes) = self.trash.remove(entry);
         for (below, node) in nodes {
@@ -243,12 +243,12 @@ impl Tree {
     }
 
     fn move_to_trash(&mut self, path: &str) {
-        let nodes = self.cut(path);
+        let nodes = self.remove_subtree(path);
         self.trash.push((path.to_owned(), nodes));
     }
 
     /// Removes a subtree and returns it, keyed by paths relative to `path`.
-    fn cut(&mut self, path: &str) -> BTreeMap<String, Node> {
+    fn remove_subtree(&mut self, path: &str) -> BTreeMap<String, Node> {
         let prefix = format!("{path}/");
         let keys: Vec<String> = self
             .nodes
@@ -266,8 +266,8 @@ impl Tree {
 
 /// Returns the ancestors of `path`, from the root down.
 fn parents(path: &str) -> impl Iterator<Item = &str> {
-    let cuts = path.match_indices('/').map(|(at, _)| at);
-    cuts.map(move |at| if at == 0 { "/" } else { &path[..at] }).filter(move |p| *p != path)
+    let separators = path.match_indices('/').map(|(at, _)| at);
+    separators.map(move |at| if at == 0 { "/" } else { &path[..at] }).filter(move |p| *p != path)
 }
 
 #[cfg(test)]
@@ -296,7 +296,7 @@ mod tests {
         tree.apply(&rename).unwrap();
         let paths: Vec<_> = tree.nodes().map(|(p, _)| p.to_owned()).collect();
         assert_eq!(paths, ["/ab", "/ab/g", "/c", "/c/b", "/c/b/f"]);
-        assert_eq!(tree.apply(&rename), Err(vec![Refusal::NotFound]));
+        assert_eq!(tree.apply(&rename), Err(vec![ErrorClass::NotFound]));
     }
 
     #[test]
@@ -309,7 +309,7 @@ mod tests {
         tree.apply(&delete).unwrap();
         tree.apply(&restore).unwrap();
         assert_eq!(tree.node("/f"), Some(Node::File(file(2))));
-        assert_eq!(tree.apply(&restore), Err(vec![Refusal::Exists]));
+        assert_eq!(tree.apply(&restore), Err(vec![ErrorClass::Exists]));
         tree.apply(&delete).unwrap();
         tree.apply(&restore).unwrap();
         tree.apply(&Operation::Rename { from: "/f".into(), to: "/g".into(), replace: false }).unwrap();
@@ -326,8 +326,8 @@ mod tests {
         tree.apply(&copy("/f", "/g")).unwrap();
         tree.apply(&Operation::Delete { path: "/f".into(), recursive: false }).unwrap();
         assert_eq!(tree.node("/g"), Some(Node::File(file(1))));
-        assert_eq!(tree.apply(&copy("/f", "/g")), Err(vec![Refusal::NotFound, Refusal::Exists]));
-        assert_eq!(tree.apply(&copy("/g", "/g")), Err(vec![Refusal::Exists]));
+        assert_eq!(tree.apply(&copy("/f", "/g")), Err(vec![ErrorClass::NotFound, ErrorClass::Exists]));
+        assert_eq!(tree.apply(&copy("/g", "/g")), Err(vec![ErrorClass::Exists]));
     }
 
     #[test]
@@ -335,9 +335,12 @@ mod tests {
         let mut tree = Tree::default();
         tree.apply(&put("/f", 1, false)).unwrap();
         let before = tree.clone();
-        assert_eq!(tree.apply(&put("/f", 2, false)), Err(vec![Refusal::Exists]));
-        assert_eq!(tree.apply(&put("/f/x", 2, false)), Err(vec![Refusal::NotADirectory, Refusal::NotFound]));
-        assert_eq!(tree.apply(&put("/d/x", 2, false)), Err(vec![Refusal::NotFound]));
+        assert_eq!(tree.apply(&put("/f", 2, false)), Err(vec![ErrorClass::Exists]));
+        assert_eq!(
+            tree.apply(&put("/f/x", 2, false)),
+            Err(vec![ErrorClass::NotADirectory, ErrorClass::NotFound])
+        );
+        assert_eq!(tree.apply(&put("/d/x", 2, false)), Err(vec![ErrorClass::NotFound]));
         assert_eq!(tree, before);
     }
 }

@@ -37,39 +37,39 @@ const MAX_VIOLATIONS: usize = 20;
 
 /// The shared list to which checkers add violations.
 #[derive(Clone, Debug, Default)]
-pub struct Violations(Arc<Mutex<Found>>);
+pub struct Violations(Arc<Mutex<Collected>>);
 
 #[derive(Default)]
-struct Found {
-    all: Vec<Violation>,
+struct Collected {
+    violations: Vec<Violation>,
     waker: Option<Waker>,
     listener: Option<Listener>,
     /// The checkers whose violations count, or `None` for all.
-    heeded: Option<&'static [&'static str]>,
+    enabled_checkers: Option<&'static [&'static str]>,
 }
 
 type Listener = Box<dyn FnMut(&Violation) + Send>;
 
-impl fmt::Debug for Found {
+impl fmt::Debug for Collected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Found").field(&self.all).finish()
+        f.debug_tuple("Found").field(&self.violations).finish()
     }
 }
 
 impl Violations {
     pub fn add(&self, checker: &str, text: impl Into<String>) {
-        let mut found = self.lock();
-        if found.heeded.is_some_and(|heeded| !heeded.contains(&checker)) {
+        let mut collected = self.lock();
+        if collected.enabled_checkers.is_some_and(|enabled_checkers| !enabled_checkers.contains(&checker)) {
             return;
         }
-        if found.all.len() < MAX_VIOLATIONS {
+        if collected.violations.len() < MAX_VIOLATIONS {
             let violation = Violation { checker: checker.to_owned(), text: text.into() };
-            if let Some(listener) = &mut found.listener {
+            if let Some(listener) = &mut collected.listener {
                 listener(&violation);
             }
-            found.all.push(violation);
+            collected.violations.push(violation);
         }
-        if let Some(waker) = found.waker.take() {
+        if let Some(waker) = collected.waker.take() {
             waker.wake();
         }
     }
@@ -83,12 +83,12 @@ impl Violations {
 
     /// Returns whether any violation has been recorded.
     pub fn any(&self) -> bool {
-        !self.lock().all.is_empty()
+        !self.lock().violations.is_empty()
     }
 
     /// Ignores all other checkers from now on.
     pub fn restrict_to_checker(&self, checkers: &'static [&'static str]) {
-        self.lock().heeded = Some(checkers);
+        self.lock().enabled_checkers = Some(checkers);
     }
 
     /// Calls `listener` for each new violation. It must not call back into this list.
@@ -98,9 +98,9 @@ impl Violations {
 
     /// Takes all violations and removes the listener.
     pub fn take(&self) -> Vec<Violation> {
-        let mut found = self.lock();
-        found.listener = None;
-        std::mem::take(&mut found.all)
+        let mut collected = self.lock();
+        collected.listener = None;
+        std::mem::take(&mut collected.violations)
     }
 
     /// Runs `work`, and returns `None` as soon as a violation is recorded, because later events add no
@@ -108,12 +108,12 @@ impl Violations {
     pub async fn none_during<F: Future>(&self, work: F) -> Option<F::Output> {
         let mut work = pin!(work);
         poll_fn(|context| {
-            if let Poll::Ready(told) = work.as_mut().poll(context) {
-                return Poll::Ready(Some(told));
+            if let Poll::Ready(output) = work.as_mut().poll(context) {
+                return Poll::Ready(Some(output));
             }
-            let mut found = self.lock();
-            if found.all.is_empty() {
-                found.waker = Some(context.waker().clone());
+            let mut collected = self.lock();
+            if collected.violations.is_empty() {
+                collected.waker = Some(context.waker().clone());
                 Poll::Pending
             } else {
                 Poll::Ready(None)
@@ -122,7 +122,7 @@ impl Violations {
         .await
     }
 
-    fn lock(&self) -> MutexGuard<'_, Found> {
+    fn lock(&self) -> MutexGuard<'_, Collected> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

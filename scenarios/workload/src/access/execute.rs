@@ -26,7 +26,7 @@ pub struct Team {
     home: String,
     /// The number of abandoned trees.
     abandoned: u32,
-    is_made: bool,
+    is_created: bool,
     tree: Tree,
     /// The name of the latest snapshot, and the tree at that time.
     snapshot: Option<(String, Tree)>,
@@ -34,14 +34,14 @@ pub struct Team {
 }
 
 /// Why an operation has no expected result.
-enum Trouble {
+enum CheckError {
     Violation(String),
     Error(ClientError),
 }
 
-impl From<ClientError> for Trouble {
-    fn from(error: ClientError) -> Trouble {
-        Trouble::Error(error)
+impl From<ClientError> for CheckError {
+    fn from(error: ClientError) -> CheckError {
+        CheckError::Error(error)
     }
 }
 
@@ -67,17 +67,17 @@ impl Team {
     /// Performs an operation. A violation is returned as [`Outcome::Broken`].
     pub async fn act(&mut self, client: &impl Caller, access_op: &AccessOp) -> Outcome {
         self.operations += 1;
-        let described = |text| Outcome::Broken(format!("{text}; the operation was {access_op:?}"));
-        match self.try_act(client, access_op).await {
+        let violation = |text| Outcome::Broken(format!("{text}; the operation was {access_op:?}"));
+        match self.try_perform(client, access_op).await {
             Ok(outcome) => outcome,
-            Err(Trouble::Violation(text)) => described(text),
-            Err(Trouble::Error(ClientError::Master(refusal))) if is_definite(&refusal) => {
-                described(format!("unexpected refusal: {refusal}"))
+            Err(CheckError::Violation(text)) => violation(text),
+            Err(CheckError::Error(ClientError::Master(refusal))) if is_definite(&refusal) => {
+                violation(format!("unexpected refusal: {refusal}"))
             }
-            Err(Trouble::Error(error)) if matches!(access_op.action, Action::Use { .. }) => {
+            Err(CheckError::Error(error)) if matches!(access_op.action, Action::Use { .. }) => {
                 Outcome::Failed(error)
             }
-            Err(Trouble::Error(error)) => {
+            Err(CheckError::Error(error)) => {
                 *self = Team {
                     abandoned: self.abandoned + 1,
                     operations: self.operations,
@@ -88,29 +88,35 @@ impl Team {
         }
     }
 
-    async fn try_act(&mut self, client: &impl Caller, access_op: &AccessOp) -> Result<Outcome, Trouble> {
-        let (root, AccessOp { user, target, action }) = (&Acting::root(client), access_op);
-        if !self.is_made {
+    async fn try_perform(
+        &mut self,
+        client: &impl Caller,
+        access_op: &AccessOp,
+    ) -> Result<Outcome, CheckError> {
+        let root = &Acting::root(client);
+        let AccessOp { user, target, action } = access_op;
+        if !self.is_created {
             if !has_latest_level(root).await? {
                 return Ok(Outcome::Done);
             }
-            self.begin(root).await?;
+            self.create_directories(root).await?;
         }
         let (tree, top) = match (action, &self.snapshot) {
-            (Action::Use { in_snapshot: true, .. }, Some((name, then))) => {
-                (then, format!("{}/.snapshot/{name}", self.top()))
+            (Action::Use { in_snapshot: true, .. }, Some((name, snapshot_tree))) => {
+                (snapshot_tree, format!("{}/.snapshot/{name}", self.top()))
             }
             _ => (&self.tree, self.top()),
         };
         let name = format!("n{}", self.operations);
         let Some(paths) = tree.paths(action, *target, &name) else { return Ok(Outcome::Done) };
         let user = &Acting { client, identity: identity(user) };
-        let (target, new) = (format!("{top}{}", paths.target), format!("{top}{}", paths.new));
-        let seen = compare_node(root, tree, &top, &paths.target).await?;
+        let target = format!("{top}{}", paths.target);
+        let new = format!("{top}{}", paths.new);
+        let target_status = compare_node(root, tree, &top, &paths.target).await?;
         let is_allowed = tree.allows(&user.identity, action, &paths);
-        let explained =
+        let context =
             format!("{} on {target}, which has {:?}", user.identity.user, tree.rights(&paths.target));
-        let answer = match action {
+        let result = match action {
             Action::Snapshot | Action::RestoreSnapshot => {
                 self.use_snapshot(root, *action == Action::RestoreSnapshot, name).await?;
                 self.compare(root).await?;
@@ -119,15 +125,15 @@ impl Team {
             Action::Create { how, mode, umask } => {
                 self.create(user, *how, new, CreationMode::encode(*mode, *umask)).await
             }
-            Action::Use { how, .. } => try_use(user, *how, target, &seen).await,
-            Action::Hold { is_writable } => self.hold(user, &paths, &seen, *is_writable).await?,
-            change => master(user, request_for(change, (target, new), &seen)).await.map(drop),
+            Action::Use { how, .. } => try_use(user, *how, target, &target_status).await,
+            Action::Hold { is_writable } => self.hold(user, &paths, &target_status, *is_writable).await?,
+            change => master(user, request_for(change, target, new, &target_status)).await.map(drop),
         };
-        let outcome = match answer {
+        let outcome = match result {
             Ok(()) if is_allowed => Outcome::Done,
-            Ok(()) => return Err(Trouble::Violation(format!("access was granted to {explained}"))),
+            Ok(()) => return Err(CheckError::Violation(format!("access was granted to {context}"))),
             Err(error) if !is_denied(&error) => return Err(error.into()),
-            Err(error) if is_allowed => return Err(Trouble::Violation(format!("{error}, for {explained}"))),
+            Err(error) if is_allowed => return Err(CheckError::Violation(format!("{error}, for {context}"))),
             Err(error) => Outcome::Failed(error),
         };
         if is_allowed {
@@ -143,18 +149,20 @@ impl Team {
     }
 
     /// Creates the directories. These requests are harmless if they take effect late.
-    async fn begin(&mut self, root: &impl Caller) -> Answer<()> {
+    async fn create_directories(&mut self, root: &impl Caller) -> Answer<()> {
         for path in [self.top(), self.staging()] {
             master(root, MasterRequest::Mkdir { path, parents: true, mode: 0o777 }).await?;
         }
-        let (path, options) = (format!("{}/source", self.staging()), StorageOptions::default());
+        let path = format!("{}/source", self.staging());
+        let options = StorageOptions::default();
         master(root, MasterRequest::CreateFile { path, mode: 0o644, options }).await?;
-        self.is_made = true;
+        self.is_created = true;
         Ok(())
     }
 
     async fn create(&self, user: &impl Caller, how: Creation, path: String, mode: u16) -> Answer<()> {
-        let (options, replace) = (StorageOptions::default(), false);
+        let options = StorageOptions::default();
+        let replace = false;
         let request = match how {
             Creation::Mkdir => MasterRequest::Mkdir { path, parents: false, mode },
             Creation::MakeNode => MasterRequest::MakeNode {
@@ -221,11 +229,15 @@ impl Team {
         &self,
         user: &Acting<'_, C>,
         paths: &Paths,
-        seen: &FileStatus,
+        target_status: &FileStatus,
         is_writable: bool,
-    ) -> Result<Answer<()>, Trouble> {
-        let (holder, path) = (begin_lease(user).await?, format!("{}{}", self.top(), paths.target));
-        if !hold_files(user, holder, Some(Hold { file: seen.node, is_writable }), None).await?.is_empty() {
+    ) -> Result<Answer<()>, CheckError> {
+        let holder = begin_lease(user).await?;
+        let path = format!("{}{}", self.top(), paths.target);
+        if !hold_files(user, holder, Some(Hold { file: target_status.node, is_writable }), None)
+            .await?
+            .is_empty()
+        {
             master(user, MasterRequest::EndPack { pack: holder }).await?;
             return Ok(Err(ClientError::Master(MasterError::PermissionDenied {
                 path,
@@ -233,21 +245,24 @@ impl Team {
             })));
         }
         master(&Acting::root(user.client), MasterRequest::Chmod { path: path.clone(), mode: 0 }).await?;
-        let read = || master(user, MasterRequest::LocateFile { file: seen.id, offset: 0, length: 1 });
+        let read =
+            || master(user, MasterRequest::LocateFile { file: target_status.id, offset: 0, length: 1 });
         let held = if is_writable {
-            try_use(user, Use::Write, path.clone(), seen).await
+            try_use(user, Use::Write, path.clone(), target_status).await
         } else {
             read().await.map(drop)
         };
         // This fails if the lease has expired meanwhile.
-        hold_files(user, holder, None, Some(seen.node)).await?;
+        hold_files(user, holder, None, Some(target_status.node)).await?;
         if held.as_ref().is_err_and(is_denied) {
-            return Err(Trouble::Violation(format!(
+            return Err(CheckError::Violation(format!(
                 "{path} is held, but a `chmod` took its permissions away"
             )));
         }
         if !is_writable && read().await.is_ok() {
-            return Err(Trouble::Violation(format!("{path} has mode 0, but is readable after its release")));
+            return Err(CheckError::Violation(format!(
+                "{path} has mode 0, but is readable after its release"
+            )));
         }
         master(user, MasterRequest::EndPack { pack: holder }).await?;
         Ok(Ok(()))
@@ -256,14 +271,14 @@ impl Team {
     /// Takes a snapshot, or restores the previous one. Only the one that the model knows is kept.
     async fn use_snapshot(&mut self, root: &impl Caller, restores: bool, new: String) -> Answer<()> {
         let path = self.top();
-        let surplus = match self.snapshot.clone() {
-            Some((name, then)) if restores => {
+        let obsolete = match self.snapshot.clone() {
+            Some((name, snapshot_tree)) if restores => {
                 master(
                     root,
                     MasterRequest::RestoreSnapshot { path: path.clone(), name, keep_as: new.clone() },
                 )
                 .await?;
-                self.tree = then;
+                self.tree = snapshot_tree;
                 Some(new)
             }
             _ => {
@@ -271,28 +286,30 @@ impl Team {
                 self.snapshot.replace((new, self.tree.clone())).map(|(name, _)| name)
             }
         };
-        if let Some(name) = surplus {
+        if let Some(name) = obsolete {
             master(root, MasterRequest::DeleteSnapshot { path, name }).await?;
         }
         Ok(())
     }
 
-    async fn compare(&self, root: &impl Caller) -> Result<(), Trouble> {
+    async fn compare(&self, root: &impl Caller) -> Result<(), CheckError> {
         compare_tree(root, &self.tree, &self.top()).await?;
         match &self.snapshot {
-            Some((name, then)) => compare_tree(root, then, &format!("{}/.snapshot/{name}", self.top())).await,
+            Some((name, snapshot_tree)) => {
+                compare_tree(root, snapshot_tree, &format!("{}/.snapshot/{name}", self.top())).await
+            }
             None => Ok(()),
         }
     }
 
     /// Compares the tree and its snapshot with the model, after the faults have ended.
     pub async fn settle(&self, root: &impl Caller) -> Result<(), String> {
-        if !self.is_made {
+        if !self.is_created {
             return Ok(());
         }
-        self.compare(root).await.map_err(|trouble| match trouble {
-            Trouble::Violation(text) => text,
-            Trouble::Error(error) => format!("cannot list {}: {error}", self.top()),
+        self.compare(root).await.map_err(|error| match error {
+            CheckError::Violation(text) => text,
+            CheckError::Error(error) => format!("cannot list {}: {error}", self.top()),
         })
     }
 
@@ -302,15 +319,17 @@ impl Team {
     }
 }
 
-fn request_for(action: &Action, (path, new): (String, String), seen: &FileStatus) -> MasterRequest {
-    let (file, expected) = (seen.node, Some(seen.acls()));
+fn request_for(action: &Action, path: String, new: String, target_status: &FileStatus) -> MasterRequest {
+    let file = target_status.node;
+    let expected = Some(target_status.acls());
     match action {
         Action::SetAccess(acl) => {
             let access = Some(acl.to_protocol());
             MasterRequest::SetAcl { file, access, default: None, remove_default: false, expected }
         }
         Action::SetDefault(acl) => {
-            let (default, remove_default) = (acl.as_ref().map(|acl| acl.to_protocol()), acl.is_none());
+            let default = acl.as_ref().map(|acl| acl.to_protocol());
+            let remove_default = acl.is_none();
             MasterRequest::SetAcl { file, access: None, default, remove_default, expected: None }
         }
         Action::Chmod { mode, by_id: true } => {
@@ -326,7 +345,7 @@ fn request_for(action: &Action, (path, new): (String, String), seen: &FileStatus
     }
 }
 
-async fn try_use(user: &impl Caller, how: Use, path: String, seen: &FileStatus) -> Answer<()> {
+async fn try_use(user: &impl Caller, how: Use, path: String, target_status: &FileStatus) -> Answer<()> {
     let request = match how {
         Use::Stat => ClientRequest::Master(MasterRequest::Stat { path }),
         Use::List => ClientRequest::Master(MasterRequest::List { path, after: None, limit: 1 }),
@@ -336,14 +355,14 @@ async fn try_use(user: &impl Caller, how: Use, path: String, seen: &FileStatus) 
                 Err(ClientError::Master(error)) if error.reason() == Some(Reason::UsageUnknown) => {
                     Err(ClientError::Timeout(path))
                 }
-                answer => answer.map(drop),
+                result => result.map(drop),
             };
         }
         Use::Read => ClientRequest::Release { handle: open(user, &path).await?.0 },
         Use::Write => ClientRequest::Edit {
-            file: seen.node,
-            storage: (seen.replication, 0),
-            pack_key: seen.pack_key,
+            file: target_status.node,
+            storage: (target_status.replication, 0),
+            pack_key: target_status.pack_key,
             edits: vec![FileEdit::Append { data: Bytes::from_static(b"more") }],
         },
         Use::Append => {
@@ -362,33 +381,39 @@ async fn try_use(user: &impl Caller, how: Use, path: String, seen: &FileStatus) 
     user.call(request).await.map(drop)
 }
 
-fn judge(tree: &Tree, top: &str, path: &str, status: &FileStatus) -> Result<(), Trouble> {
+fn check_status(tree: &Tree, top: &str, path: &str, status: &FileStatus) -> Result<(), CheckError> {
     let kind = match status.kind {
         _ if status.directory => Kind::Directory,
         FileKind::Link => Kind::Symlink,
         _ => Kind::File,
     };
-    let (found, expected) = ((kind, Rights::of_status(status)), tree.0.get(path));
+    let found = (kind, Rights::of_status(status));
+    let expected = tree.0.get(path);
     if expected == Some(&found) {
         return Ok(());
     }
-    Err(Trouble::Violation(format!("{top}{path} is {found:?}, expected {expected:?}")))
+    Err(CheckError::Violation(format!("{top}{path} is {found:?}, expected {expected:?}")))
 }
 
-async fn compare_node(root: &impl Caller, tree: &Tree, top: &str, path: &str) -> Result<FileStatus, Trouble> {
-    let seen = status(root, "Stat", MasterRequest::Stat { path: format!("{top}{path}") }).await?;
-    judge(tree, top, path, &seen).map(|()| seen)
+async fn compare_node(
+    root: &impl Caller,
+    tree: &Tree,
+    top: &str,
+    path: &str,
+) -> Result<FileStatus, CheckError> {
+    let target_status = status(root, "Stat", MasterRequest::Stat { path: format!("{top}{path}") }).await?;
+    check_status(tree, top, path, &target_status).map(|()| target_status)
 }
 
-async fn compare_tree(root: &impl Caller, tree: &Tree, top: &str) -> Result<(), Trouble> {
+async fn compare_tree(root: &impl Caller, tree: &Tree, top: &str) -> Result<(), CheckError> {
     compare_node(root, tree, top, "").await?;
     for (directory, _) in tree.0.iter().filter(|(_, (kind, _))| *kind == Kind::Directory) {
         let listed = entries(root, &format!("{top}{directory}"), PAGE).await?;
         for status in &listed {
-            judge(tree, top, &format!("{directory}/{}", status.path), status)?;
+            check_status(tree, top, &format!("{directory}/{}", status.path), status)?;
         }
         if listed.len() != tree.entries(directory).count() {
-            return Err(Trouble::Violation(format!("{top}{directory} has only {} entries", listed.len())));
+            return Err(CheckError::Violation(format!("{top}{directory} has only {} entries", listed.len())));
         }
     }
     Ok(())

@@ -22,8 +22,8 @@ pub fn steps(rng: &mut Rng, habits: &Habits) -> Vec<Step> {
     (0..habits.operations).map(step).collect()
 }
 
-fn one_of<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
-    all[rng.below(all.len() as u64) as usize]
+fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below(choices.len() as u64) as usize]
 }
 
 /// Returns a user other than root.

@@ -46,7 +46,8 @@ impl Acl {
             let entry = |name: &&str| rng.chance(2, 5).then(|| ((*name).to_owned(), bits(rng)));
             names.iter().filter_map(entry).collect()
         };
-        let (users, groups) = (named(rng, users), named(rng, groups));
+        let users = named(rng, users);
+        let groups = named(rng, groups);
         let needs_mask = !users.is_empty() || !groups.is_empty();
         let mask = (needs_mask || rng.chance(1, 2)).then(|| bits(rng));
         Acl { owner: bits(rng), users, group: bits(rng), groups, mask, other: bits(rng) }
@@ -60,7 +61,8 @@ impl Acl {
     /// Sets the entries that correspond to the permission bits, as `chmod` does.
     pub fn set_mode(&mut self, mode: u16) {
         let [owner, group, other] = classes(mode);
-        (self.owner, self.other) = (owner, other);
+        self.owner = owner;
+        self.other = other;
         *self.mask.as_mut().unwrap_or(&mut self.group) = group;
     }
 
@@ -110,13 +112,15 @@ pub fn is_root(caller: &Identity) -> bool {
 impl Rights {
     /// Returns the rights of a node without ACLs.
     pub fn plain(owner: &str, group: &str, mode: u16) -> Rights {
-        let (special, access) = (mode & 0o7000, Acl::of_mode(mode));
+        let special = mode & 0o7000;
+        let access = Acl::of_mode(mode);
         Rights { owner: owner.into(), group: group.into(), special, access, default: None }
     }
 
     /// Returns the rights that a response reports.
     pub fn of_status(status: &FileStatus) -> Rights {
-        let (access, default) = (status.acl.as_deref(), status.default_acl.as_deref());
+        let access = status.acl.as_deref();
+        let default = status.default_acl.as_deref();
         Rights {
             access: Acl::from_protocol(status.mode, access),
             default: default.map(|acl| Acl::from_protocol(acl.mode, acl.extended.as_ref())),
@@ -130,21 +134,26 @@ impl Rights {
 
     /// The access check algorithm. One entry must contain all the bits in `needs`.
     pub fn grants(&self, caller: &Identity, needs: u8) -> bool {
-        let (acl, suffices) = (&self.access, |bits: u8| bits & needs == needs);
+        let acl = &self.access;
+        let suffices = |bits: u8| bits & needs == needs;
         if self.is_owned_by(caller) {
             return is_root(caller) || suffices(acl.owner);
         }
         let is_member = |group: &String| caller.groups.contains(group);
         let mask = acl.mask.unwrap_or(7);
         // Linux ignores the named entries under an empty mask, so those users count as others.
-        let applies = mask != 0;
-        if let Some(bits) = acl.users.get(&caller.user).filter(|_| applies) {
+        let named_entries_apply = mask != 0;
+        if named_entries_apply && let Some(bits) = acl.users.get(&caller.user) {
             return suffices(bits & mask);
         }
-        let named = acl.groups.iter().filter(|_| applies);
-        let matching: Vec<u8> = named
-            .chain([(&self.group, &acl.group)])
-            .filter_map(|(group, bits)| is_member(group).then_some(bits & mask))
+        let mut group_entries = vec![(&self.group, &acl.group)];
+        if named_entries_apply {
+            group_entries.extend(&acl.groups);
+        }
+        let matching: Vec<u8> = group_entries
+            .into_iter()
+            .filter(|(group, _)| is_member(group))
+            .map(|(_, bits)| bits & mask)
             .collect();
         if matching.is_empty() { suffices(acl.other) } else { matching.into_iter().any(suffices) }
     }
@@ -165,7 +174,9 @@ impl Rights {
         if passes_group && kind == Kind::Directory {
             new.special |= SET_GROUP_ID;
         }
-        if let Some(default) = self.default.as_ref().filter(|_| kind != Kind::Symlink) {
+        if let Some(default) = &self.default
+            && kind != Kind::Symlink
+        {
             new.access = default.clone();
             new.access.set_mode(default.mode() & mode);
             new.default = (kind == Kind::Directory).then(|| default.clone());

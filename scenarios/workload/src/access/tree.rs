@@ -44,9 +44,9 @@ impl Tree {
         self.0.keys().filter(move |path| !path.is_empty() && parent(path) == directory)
     }
 
-    fn select(&self, number: u32, fits: impl Fn(&str, Kind) -> bool) -> Option<String> {
-        let all: Vec<_> = self.0.iter().filter(|(path, (kind, _))| fits(path, *kind)).collect();
-        all.get((number as usize).checked_rem(all.len())?).map(|(path, _)| (*path).clone())
+    fn select(&self, number: u32, is_suitable: impl Fn(&str, Kind) -> bool) -> Option<String> {
+        let candidates: Vec<_> = self.0.iter().filter(|(path, (kind, _))| is_suitable(path, *kind)).collect();
+        candidates.get((number as usize).checked_rem(candidates.len())?).map(|(path, _)| (*path).clone())
     }
 
     /// Selects paths for which only permissions can make the action fail. `name` is unused so far.
@@ -76,22 +76,23 @@ impl Tree {
     }
 
     /// Returns whether the caller may search every directory above `path`.
-    fn reaches(&self, caller: &Identity, path: &str) -> bool {
+    fn can_reach(&self, caller: &Identity, path: &str) -> bool {
         path.is_empty()
-            || self.reaches(caller, parent(path)) && self.rights(parent(path)).grants(caller, SEARCH)
+            || self.can_reach(caller, parent(path)) && self.rights(parent(path)).grants(caller, SEARCH)
     }
 
     pub(super) fn allows(&self, caller: &Identity, action: &Action, Paths { target, new }: &Paths) -> bool {
         let rights = self.rights(target);
-        let creates = || self.reaches(caller, new) && self.rights(parent(new)).grants(caller, WRITE | SEARCH);
-        let removes = || self.rights(parent(target)).allows_removal(caller, rights);
-        self.reaches(caller, target)
+        let may_create =
+            || self.can_reach(caller, new) && self.rights(parent(new)).grants(caller, WRITE | SEARCH);
+        let may_remove = || self.rights(parent(target)).allows_removal(caller, rights);
+        self.can_reach(caller, target)
             && match action {
-                Action::Create { .. } => creates(),
+                Action::Create { .. } => may_create(),
                 Action::Chmod { mode, by_id: true } if self.0[target].0 == Kind::File => {
                     // A write clears the set-ID bits, so a writer may do just that.
-                    let clears = *mode == (rights.special & !SET_GROUP_ID) | rights.access.mode();
-                    rights.is_owned_by(caller) || clears && rights.grants(caller, WRITE)
+                    let only_clears_set_id = *mode == (rights.special & !SET_GROUP_ID) | rights.access.mode();
+                    rights.is_owned_by(caller) || only_clears_set_id && rights.grants(caller, WRITE)
                 }
                 Action::SetAccess(_) | Action::SetDefault(_) | Action::Chmod { .. } => {
                     rights.is_owned_by(caller)
@@ -103,9 +104,9 @@ impl Tree {
                 }
                 Action::Rename { .. } => {
                     let is_reparented = self.0[target].0 == Kind::Directory && parent(target) != parent(new);
-                    removes() && creates() && (!is_reparented || rights.grants(caller, WRITE))
+                    may_remove() && may_create() && (!is_reparented || rights.grants(caller, WRITE))
                 }
-                Action::Delete => removes(),
+                Action::Delete => may_remove(),
                 Action::Use { how: Use::Stat, .. } | Action::Snapshot | Action::RestoreSnapshot => true,
                 Action::Use { how: Use::List | Use::Read, .. } => rights.grants(caller, READ),
                 // A program may read a file that it has created with mode 0.
@@ -144,7 +145,8 @@ impl Tree {
                 if *kind != Kind::Directory {
                     rights.clear_set_group_id(caller);
                 }
-                (rights.owner, rights.group) = (owner.clone(), group.clone());
+                rights.owner.clone_from(owner);
+                rights.group.clone_from(group);
             }
             Action::Use { how: Use::Write | Use::Append, .. } if !is_root(caller) => {
                 rights.clear_set_group_id(caller)

@@ -10,14 +10,14 @@ const NAME: &str = "durability";
 
 /// A connection to a machine that lost power can outlast a call's timeout, so failed reads are retried. Wrong
 /// data is a violation immediately.
-const TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// Reads every file that must exist regardless of the changes with an unknown outcome.
 pub async fn check(client: &impl Caller, model: &Model, violations: &Violations) {
     for (path, content) in model.certain_files() {
         let operation = Operation::Get { path: path.clone() };
         let mut outcome = perform(client, &operation).await;
-        for _ in 1..TRIES {
+        for _ in 1..MAX_ATTEMPTS {
             if matches!(outcome, Outcome::Failed(_)) {
                 outcome = perform(client, &operation).await;
             }

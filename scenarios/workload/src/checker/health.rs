@@ -8,9 +8,9 @@ use crate::perform::{Caller, master};
 /// The checker name for violations.
 pub const NAME: &str = "health";
 
-/// Number of chunks that are scanned for findings; `NAMED` of the findings are listed.
+/// Number of chunks that are scanned for findings; `MAX_LISTED_FINDINGS` of the findings are listed.
 const MAX_SCANNED_CHUNKS: u32 = 10_000;
-const NAMED: usize = 5;
+const MAX_LISTED_FINDINGS: usize = 5;
 
 /// Fetches the cluster status, as an operator would.
 pub async fn status(client: &impl Caller) -> Result<ClusterStatus, String> {
@@ -28,25 +28,27 @@ pub async fn findings(client: &impl Caller) -> String {
     else {
         return String::new();
     };
-    let name = |f: &Finding| format!("{} ({:?}, {} of {})", f.chunk, f.problem, f.good, f.goal);
-    let names: Vec<String> = findings.iter().take(NAMED).map(name).collect();
+    let name = |finding: &Finding| {
+        format!("{} ({:?}, {} of {})", finding.chunk, finding.problem, finding.good, finding.goal)
+    };
+    let names: Vec<String> = findings.iter().take(MAX_LISTED_FINDINGS).map(name).collect();
     names.join(", ")
 }
 
 /// Returns an error that describes the first sign that the cluster is not healthy and idle.
 pub fn check_healthy(status: &ClusterStatus, servers: usize) -> Result<(), String> {
-    let live = status.servers.iter().filter(|s| s.live).count();
+    let live = status.servers.iter().filter(|server| server.live).count();
     if live != servers {
         return Err(format!("{live} of {servers} servers are live"));
     }
     if status.starting {
         return Err("the master is still starting".into());
     }
-    let is_sound = |master: &&MasterStatus| master.live && master.votes;
-    if let Some(master) = status.masters.iter().find(|master| !is_sound(master)) {
+    let is_live_voter = |master: &&MasterStatus| master.live && master.votes;
+    if let Some(master) = status.masters.iter().find(|master| !is_live_voter(master)) {
         return Err(format!("the master at {} is not a live voter", master.address));
     }
-    let figures = [
+    let counters = [
         ("under-replicated chunks", status.under_replicated),
         ("missing chunks", status.missing),
         ("over-replicated chunks", status.over_replicated),
@@ -54,8 +56,8 @@ pub fn check_healthy(status: &ClusterStatus, servers: usize) -> Result<(), Strin
         ("uploads", status.uploads),
         ("open chunks", status.open_chunks),
     ];
-    match figures.iter().find(|(_, value)| *value > 0) {
-        Some((what, value)) => Err(format!("{value} {what}")),
+    match counters.iter().find(|(_, value)| *value > 0) {
+        Some((label, value)) => Err(format!("{value} {label}")),
         None => Ok(()),
     }
 }

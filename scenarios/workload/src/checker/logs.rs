@@ -19,11 +19,11 @@ pub struct Ledger(Arc<Mutex<BTreeMap<String, Log>>>);
 #[derive(Debug, Default)]
 struct Log {
     /// Acknowledged records, by offset.
-    placed: BTreeMap<u64, Content>,
+    acknowledged: BTreeMap<u64, Content>,
     /// The records of each append session, in the order in which they were sent.
     sessions: Vec<Vec<Content>>,
     /// The ranges that a session wrote exclusively, with its records.
-    alone: Vec<(std::ops::Range<u64>, BTreeSet<Content>)>,
+    exclusive_ranges: Vec<(std::ops::Range<u64>, BTreeSet<Content>)>,
     /// The CRC32 of each prefix that a reader has seen, by length.
     read: BTreeMap<u64, u32>,
     /// The furthest offset that a follower has reached.
@@ -33,14 +33,14 @@ struct Log {
 impl Log {
     /// Returns the end offset of the last acknowledged record.
     fn end(&self) -> u64 {
-        self.placed.last_key_value().map_or(0, |(offset, record)| offset + u64::from(record.length))
+        self.acknowledged.last_key_value().map_or(0, |(offset, record)| offset + u64::from(record.length))
     }
 }
 
 impl Ledger {
-    fn with<T>(&self, path: &str, look: impl FnOnce(&mut Log) -> T) -> T {
+    fn with_log<T>(&self, path: &str, update: impl FnOnce(&mut Log) -> T) -> T {
         let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        look(files.entry(path.to_owned()).or_default())
+        update(files.entry(path.to_owned()).or_default())
     }
 
     /// Returns the paths of all known files.
@@ -50,7 +50,7 @@ impl Ledger {
 
     /// Returns whether no record of a file was acknowledged.
     pub fn is_blank(&self, path: &str) -> bool {
-        self.with(path, |log| log.placed.is_empty())
+        self.with_log(path, |log| log.acknowledged.is_empty())
     }
 
     /// Finds a file whose followers have not read all acknowledged bytes: `(path, bytes read, bytes
@@ -70,18 +70,18 @@ impl Ledger {
 
     /// Records that a follower has read the first `length` bytes, with this CRC32.
     pub fn record_followed(&self, path: &str, length: u64, crc: u32) {
-        self.note_read(path, length, crc);
-        self.with(path, |log| log.followed = log.followed.max(length));
+        self.record_read(path, length, crc);
+        self.with_log(path, |log| log.followed = log.followed.max(length));
     }
 
     /// Records that an operation is starting. Returns the minimum length that it must observe.
     pub fn begin(&self, operation: &Operation) -> u64 {
         match operation {
-            Operation::Append { path, first, lengths, .. } => self.with(path, |log| {
+            Operation::Append { path, first, lengths, .. } => self.with_log(path, |log| {
                 log.sessions.push(records(*first, lengths).collect());
                 log.end()
             }),
-            Operation::ReadLog { path } => self.with(path, |log| log.end()),
+            Operation::ReadLog { path } => self.with_log(path, |log| log.end()),
             _ => 0,
         }
     }
@@ -92,11 +92,11 @@ impl Ledger {
             (
                 Operation::Append { path, first, lengths, .. },
                 Outcome::Appended(offsets) | Outcome::AppendedExclusively(_, offsets),
-            ) => self.with(path, |log| {
+            ) => self.with_log(path, |log| {
                 if let (Outcome::AppendedExclusively(start, _), Some(last)) =
                     (outcome, offsets.iter().flatten().max())
                 {
-                    log.alone.push((*start..*last, records(*first, lengths).collect()));
+                    log.exclusive_ranges.push((*start..*last, records(*first, lengths).collect()));
                 }
                 for (record, offset) in records(*first, lengths).zip(offsets) {
                     let Some(offset) = *offset else { continue };
@@ -106,7 +106,7 @@ impl Ledger {
                             "{text}, but the file had {min_length} bytes before it was sent"
                         ));
                     }
-                    if let Some(other) = log.placed.insert(offset, record) {
+                    if let Some(other) = log.acknowledged.insert(offset, record) {
                         let (one, other) = (record.brief(), other.brief());
                         return Err(format!("{path}: {one} and {other} were both placed at {offset}"));
                     }
@@ -121,7 +121,7 @@ impl Ledger {
                         bytes.len()
                     ));
                 }
-                self.note_read(path, bytes.len() as u64, crc32fast::hash(bytes));
+                self.record_read(path, bytes.len() as u64, crc32fast::hash(bytes));
                 parse_records(path, bytes).map(drop)
             }
             _ => Ok(()),
@@ -129,26 +129,27 @@ impl Ledger {
     }
 
     /// Records that a reader has seen the first `length` bytes, with this CRC32.
-    pub fn note_read(&self, path: &str, length: u64, crc: u32) {
-        self.with(path, |log| log.read.insert(length, crc));
+    pub fn record_read(&self, path: &str, length: u64, crc: u32) {
+        self.with_log(path, |log| log.read.insert(length, crc));
     }
 
     /// Checks a whole file after all users have finished, and returns its number of records.
     pub fn judge(&self, path: &str, bytes: &[u8]) -> Result<u64, String> {
         let found = parse_records(path, bytes)?;
-        self.with(path, |log| {
-            let mut places = BTreeMap::new();
+        self.with_log(path, |log| {
+            let mut offsets_by_record = BTreeMap::new();
             for (offset, record) in &found {
-                if let Some(first) = places.insert(*record, *offset) {
+                if let Some(first) = offsets_by_record.insert(*record, *offset) {
                     let record = record.brief();
                     return Err(format!("{path}: {record} is there twice, at {first} and at {offset}"));
                 }
             }
-            for (offset, record) in &log.placed {
-                if places.get(record) != Some(offset) {
-                    let (record, place) = (record.brief(), places.get(record));
+            for (offset, record) in &log.acknowledged {
+                if offsets_by_record.get(record) != Some(offset) {
+                    let actual = offsets_by_record.get(record);
+                    let record = record.brief();
                     return Err(format!(
-                        "{path}: {record} was acknowledged at {offset}, but is at {place:?}"
+                        "{path}: {record} was acknowledged at {offset}, but is at {actual:?}"
                     ));
                 }
             }
@@ -156,14 +157,15 @@ impl Ledger {
             for session in &log.sessions {
                 sent.extend(session);
                 let order: Vec<u64> =
-                    session.iter().filter_map(|record| places.get(record).copied()).collect();
+                    session.iter().filter_map(|record| offsets_by_record.get(record).copied()).collect();
                 if !order.is_sorted() {
                     return Err(format!("{path}: records of one writer are out of order: {order:?}"));
                 }
             }
-            for (range, own) in &log.alone {
-                let other =
-                    found.iter().find(|(offset, record)| range.contains(offset) && !own.contains(record));
+            for (range, owner_records) in &log.exclusive_ranges {
+                let other = found
+                    .iter()
+                    .find(|(offset, record)| range.contains(offset) && !owner_records.contains(record));
                 if let Some((offset, record)) = other {
                     let record = record.brief();
                     return Err(format!(
@@ -171,16 +173,17 @@ impl Ledger {
                     ));
                 }
             }
-            if let Some(unknown) = places.keys().find(|record| !sent.contains(record)) {
+            if let Some(unknown) = offsets_by_record.keys().find(|record| !sent.contains(record)) {
                 return Err(format!("{path}: {} was never written", unknown.brief()));
             }
             // Go in order of length, so that each byte is hashed only once.
-            let (mut hasher, mut hashed) = (crc32fast::Hasher::new(), 0);
+            let mut hasher = crc32fast::Hasher::new();
+            let mut hashed = 0;
             for (length, crc) in &log.read {
-                let more = bytes.get(hashed..*length as usize);
-                hasher.update(more.unwrap_or_default());
+                let added = bytes.get(hashed..*length as usize);
+                hasher.update(added.unwrap_or_default());
                 hashed = *length as usize;
-                if more.is_none() || hasher.clone().finalize() != *crc {
+                if added.is_none() || hasher.clone().finalize() != *crc {
                     return Err(format!(
                         "{path}: an earlier read of the first {length} bytes returned different data"
                     ));
@@ -198,16 +201,17 @@ pub fn records(first: u32, lengths: &[u32]) -> impl Iterator<Item = Content> + '
 
 /// Parses a file into its records and their offsets.
 fn parse_records(path: &str, bytes: &[u8]) -> Result<Vec<(u64, Content)>, String> {
-    let (mut found, mut at) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut at = 0;
     while at < bytes.len() {
         let rest = &bytes[at..];
-        let record = Content::announced(rest).filter(|record| record.length >= 8);
+        let record = Content::from_header(rest).filter(|record| record.length >= 8);
         let whole = record.and_then(|record| Some((record, rest.get(..record.length as usize)?)));
         let Some((record, body)) = whole else {
             return Err(format!("{path}: there is no whole record at {at} of {}", bytes.len()));
         };
-        if let Some(place) = record.first_difference(0, body) {
-            return Err(format!("{path}: {} at {at} is wrong from byte {place} on", record.brief()));
+        if let Some(position) = record.first_difference(0, body) {
+            return Err(format!("{path}: {} at {at} is wrong from byte {position} on", record.brief()));
         }
         found.push((at as u64, record));
         at += record.length as usize;
@@ -265,17 +269,19 @@ mod tests {
 
     #[test]
     fn foreign_record_in_exclusive_range_is_detected() {
-        let judge = |records| {
+        let check_log = |records| {
             let ledger = ledger();
-            let taken = append(4, &[10, 10]);
-            let min_length = ledger.begin(&taken);
+            let exclusive = append(4, &[10, 10]);
+            let min_length = ledger.begin(&exclusive);
             ledger
-                .learn(&taken, &Outcome::AppendedExclusively(30, vec![Some(30), Some(70)]), min_length)
+                .learn(&exclusive, &Outcome::AppendedExclusively(30, vec![Some(30), Some(70)]), min_length)
                 .unwrap();
             ledger.judge(PATH, &file(records))
         };
         assert!(
-            judge(&[(1, 10), (2, 20), (4, 10), (3, 30), (5, 10)]).unwrap_err().contains("exclusive access")
+            check_log(&[(1, 10), (2, 20), (4, 10), (3, 30), (5, 10)])
+                .unwrap_err()
+                .contains("exclusive access")
         );
     }
 
@@ -289,7 +295,7 @@ mod tests {
         let all = Outcome::Log { stat: 30, bytes: whole.clone() };
         assert_eq!(ledger.learn(&read, &all, min_length), Ok(()));
         assert_eq!(ledger.judge(PATH, &whole), Ok(2));
-        ledger.note_read(PATH, 10, 7);
+        ledger.record_read(PATH, 10, 7);
         assert!(ledger.judge(PATH, &whole).is_err());
     }
 }

@@ -16,7 +16,7 @@ use crate::violation::Violations;
 pub const NAME: &str = "namespace";
 
 /// The page size of the final listings. It is small, so that most directories need several pages.
-const FEW: u32 = 3;
+const SMALL_PAGE: u32 = 3;
 
 /// Checks the files of `user`. No other operation may be in flight.
 pub async fn check(client: &impl Caller, user: usize, model: &mut Model, violations: &Violations) {
@@ -43,7 +43,8 @@ async fn walk(client: &impl Caller, root: &str) -> Result<Vec<(String, Node)>, S
     }
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
-        let names = list(client, &directory, FEW).await.map_err(|error| format!("{directory}: {error}"))?;
+        let names =
+            list(client, &directory, SMALL_PAGE).await.map_err(|error| format!("{directory}: {error}"))?;
         for (name, is_directory, length) in names {
             let path = format!("{directory}/{name}");
             if is_directory {

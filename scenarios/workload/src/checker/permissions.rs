@@ -30,7 +30,7 @@ const SETUID_BIT: u16 = 0o4000;
 const GROUP_EXECUTES: u16 = 0o010;
 
 /// Number of cases per run.
-const TRIED: usize = 12;
+const CASES_PER_RUN: usize = 12;
 
 /// An operation that the unprivileged user tries on the file `f` in the directory `d`. Each case has its own
 /// world-accessible parent directory.
@@ -50,18 +50,18 @@ enum Attempt {
     /// Deletes `d` recursively. Here `f` is a directory that contains a file owned by root.
     DeleteTree,
     Chmod,
-    GiveAway,
+    ChangeOwner,
     OwnGroup,
     /// Changes the group of `f` to one that is neither its own nor among those of the user.
     OtherGroup,
     /// Sets the object metadata of `f`.
-    Note,
+    SetMetadata,
     /// Renews, writes, completes or aborts one of root's uploads.
     Upload,
     /// Restores the deleted `f` by its path.
     Restore,
     /// Restores it by its trash id, which the user may have learned.
-    RestoreNumber,
+    RestoreById,
     /// Creates a hard link to `f` in a world-writable directory.
     Link,
 }
@@ -79,13 +79,13 @@ const ATTEMPTS: [Attempt; 20] = [
     Attempt::Delete,
     Attempt::DeleteTree,
     Attempt::Chmod,
-    Attempt::GiveAway,
+    Attempt::ChangeOwner,
     Attempt::OwnGroup,
     Attempt::OtherGroup,
-    Attempt::Note,
+    Attempt::SetMetadata,
     Attempt::Upload,
     Attempt::Restore,
-    Attempt::RestoreNumber,
+    Attempt::RestoreById,
     Attempt::Link,
 ];
 
@@ -127,11 +127,11 @@ impl Permissions {
         self.mode & SETUID_BIT != 0 || self.mode & SETGID_BIT != 0 && self.mode & GROUP_EXECUTES != 0
     }
 
-    /// Returns whether the user may remove an entry from this directory. `theirs` means that the user owns
+    /// Returns whether the user may remove an entry from this directory. `owns_entry` means that the user owns
     /// the entry.
-    fn removes(&self, theirs: bool) -> bool {
+    fn may_remove(&self, owns_entry: bool) -> bool {
         let sticky = self.mode & STICKY != 0;
-        self.grants(WRITE | SEARCH) && (!sticky || self.is_owned_by_user() || theirs)
+        self.grants(WRITE | SEARCH) && (!sticky || self.is_owned_by_user() || owns_entry)
     }
 }
 
@@ -144,12 +144,13 @@ struct Case {
 }
 
 impl Case {
-    fn draw(rng: &mut Rng, restores: bool) -> Case {
+    fn draw(rng: &mut Rng, keeps_trash: bool) -> Case {
         let attempt = match ATTEMPTS[rng.below(ATTEMPTS.len() as u64) as usize] {
-            Attempt::Restore | Attempt::RestoreNumber if !restores => Attempt::Delete,
+            Attempt::Restore | Attempt::RestoreById if !keeps_trash => Attempt::Delete,
             attempt => attempt,
         };
-        let (directory, mut file) = (Permissions::draw(rng), Permissions::draw(rng));
+        let directory = Permissions::draw(rng);
+        let mut file = Permissions::draw(rng);
         if attempt == Attempt::Link {
             file.mode |= [0, 0, SETGID_BIT, SETUID_BIT][rng.below(4) as usize];
         }
@@ -157,31 +158,31 @@ impl Case {
     }
 
     fn is_allowed(&self) -> bool {
-        let (directory, file) = (&self.directory, &self.file);
-        let enters = directory.grants(SEARCH);
-        let changes = directory.grants(WRITE | SEARCH);
-        let removes = directory.removes(file.is_owned_by_user());
+        let Case { directory, file, .. } = self;
+        let may_enter = directory.grants(SEARCH);
+        let may_modify = directory.grants(WRITE | SEARCH);
+        let may_remove = directory.may_remove(file.is_owned_by_user());
         match self.attempt {
-            Attempt::Stat => enters,
+            Attempt::Stat => may_enter,
             Attempt::List => directory.grants(READ),
-            Attempt::Read => enters && file.grants(READ),
-            Attempt::Create | Attempt::Mkdir | Attempt::MoveIn => changes,
-            Attempt::Replace | Attempt::MoveOut | Attempt::MoveOver | Attempt::Delete => removes,
-            Attempt::DeleteTree => removes && file.removes(false),
-            Attempt::Chmod | Attempt::OwnGroup => enters && file.is_owned_by_user(),
-            Attempt::Note => enters && (file.is_owned_by_user() || file.grants(WRITE)),
-            Attempt::Restore | Attempt::RestoreNumber => changes && file.is_owned_by_user(),
+            Attempt::Read => may_enter && file.grants(READ),
+            Attempt::Create | Attempt::Mkdir | Attempt::MoveIn => may_modify,
+            Attempt::Replace | Attempt::MoveOut | Attempt::MoveOver | Attempt::Delete => may_remove,
+            Attempt::DeleteTree => may_remove && file.may_remove(false),
+            Attempt::Chmod | Attempt::OwnGroup => may_enter && file.is_owned_by_user(),
+            Attempt::SetMetadata => may_enter && (file.is_owned_by_user() || file.grants(WRITE)),
+            Attempt::Restore | Attempt::RestoreById => may_modify && file.is_owned_by_user(),
             Attempt::Link => {
-                enters && (file.is_owned_by_user() || file.grants(READ | WRITE) && !file.sets_id())
+                may_enter && (file.is_owned_by_user() || file.grants(READ | WRITE) && !file.sets_id())
             }
-            Attempt::GiveAway | Attempt::OtherGroup | Attempt::Upload => false,
+            Attempt::ChangeOwner | Attempt::OtherGroup | Attempt::Upload => false,
         }
     }
 }
 
 /// The prepared cases, each with the trash id of its file if that was deleted.
 #[derive(Debug)]
-pub struct Guarded(Vec<(Case, Option<TrashId>)>);
+pub struct PreparedCases(Vec<(Case, Option<TrashId>)>);
 
 /// Returns the identity of the unprivileged user.
 pub fn unprivileged() -> Identity {
@@ -189,21 +190,22 @@ pub fn unprivileged() -> Identity {
 }
 
 /// Creates the files for random cases, using root's client and, for the user's own files, the user's.
-/// `restores` means that deleted files stay in the trash long enough to be restored.
+/// `keeps_trash` means that deleted files stay in the trash long enough to be restored.
 pub async fn prepare<C: Caller>(
     root: &C,
     unprivileged: &C,
-    (rng, restores): (&mut Rng, bool),
+    (rng, keeps_trash): (&mut Rng, bool),
     has_acls: bool,
     violations: &Violations,
-) -> Option<Guarded> {
-    let mut cases: Vec<Case> = (0..TRIED).map(|_| Case::draw(rng, restores)).collect();
-    for target in cases.iter_mut().filter(|_| has_acls).flat_map(|case| [&mut case.directory, &mut case.file])
-    {
-        target.acl = Some(Acl::draw(rng, &OWNERS, &[UNPRIVILEGED, GROUPS[0], GROUPS[1]]));
+) -> Option<PreparedCases> {
+    let mut cases: Vec<Case> = (0..CASES_PER_RUN).map(|_| Case::draw(rng, keeps_trash)).collect();
+    if has_acls {
+        for target in cases.iter_mut().flat_map(|case| [&mut case.directory, &mut case.file]) {
+            target.acl = Some(Acl::draw(rng, &OWNERS, &[UNPRIVILEGED, GROUPS[0], GROUPS[1]]));
+        }
     }
-    match lay_out(root, unprivileged, &cases).await {
-        Ok(deleted) => Some(Guarded(cases.into_iter().zip(deleted).collect())),
+    match create_files(root, unprivileged, &cases).await {
+        Ok(deleted) => Some(PreparedCases(cases.into_iter().zip(deleted).collect())),
         Err(text) => {
             violations.add(NAME, format!("cannot set up the permission cases: {text}"));
             None
@@ -211,49 +213,50 @@ pub async fn prepare<C: Caller>(
     }
 }
 
-async fn lay_out<C: Caller>(
+async fn create_files<C: Caller>(
     root: &C,
     unprivileged: &C,
     cases: &[Case],
 ) -> Result<Vec<Option<TrashId>>, String> {
     let mut deleted = Vec::new();
-    make(root, ROOT, 0o777).await?;
-    for (i, case) in cases.iter().enumerate() {
-        let place = format!("{ROOT}/{i}");
-        let (directory, file) = (format!("{place}/d"), format!("{place}/d/f"));
-        make(root, &place, 0o777).await?;
-        make(root, &directory, 0o700).await?;
+    mkdir(root, ROOT, 0o777).await?;
+    for (index, case) in cases.iter().enumerate() {
+        let case_directory = format!("{ROOT}/{index}");
+        let directory = format!("{case_directory}/d");
+        let file = format!("{directory}/f");
+        mkdir(root, &case_directory, 0o777).await?;
+        mkdir(root, &directory, 0o700).await?;
         if case.attempt == Attempt::DeleteTree {
-            make(root, &file, 0o700).await?;
-            did(perform(root, &put(&format!("{file}/below"), false)).await)?;
+            mkdir(root, &file, 0o700).await?;
+            expect_success(perform(root, &put(&format!("{file}/below"), false)).await)?;
         } else {
-            did(perform(root, &put(&file, false)).await)?;
+            expect_success(perform(root, &put(&file, false)).await)?;
         }
-        guard(root, &file, &case.file).await?;
-        let mut number = None;
-        if matches!(case.attempt, Attempt::Restore | Attempt::RestoreNumber) {
-            did(perform(root, &Operation::Delete { path: file.clone(), recursive: false }).await)?;
+        set_permissions(root, &file, &case.file).await?;
+        let mut trash_id = None;
+        if matches!(case.attempt, Attempt::Restore | Attempt::RestoreById) {
+            expect_success(perform(root, &Operation::Delete { path: file.clone(), recursive: false }).await)?;
             let trash = trash(root).await.map_err(|error| format!("cannot list the trash: {error}"))?;
             let entry = trash.iter().find(|entry| entry.path == file);
-            number = Some(entry.ok_or_else(|| format!("{file} is not in the trash"))?.id);
+            trash_id = Some(entry.ok_or_else(|| format!("{file} is not in the trash"))?.id);
         }
-        deleted.push(number);
-        guard(root, &directory, &case.directory).await?;
+        deleted.push(trash_id);
+        set_permissions(root, &directory, &case.directory).await?;
         if matches!(case.attempt, Attempt::MoveIn | Attempt::MoveOver) {
-            did(perform(unprivileged, &put(&format!("{place}/own"), false)).await)?;
+            expect_success(perform(unprivileged, &put(&format!("{case_directory}/own"), false)).await)?;
         }
     }
     Ok(deleted)
 }
 
-async fn make<C: Caller>(client: &C, path: &str, mode: u16) -> Result<(), String> {
+async fn mkdir<C: Caller>(client: &C, path: &str, mode: u16) -> Result<(), String> {
     let request = MasterRequest::Mkdir { path: path.to_owned(), parents: false, mode };
     master(client, request).await.map(drop).map_err(|error| format!("{path}: {error}"))
 }
 
-async fn guard<C: Caller>(root: &C, path: &str, guard: &Permissions) -> Result<(), String> {
+async fn set_permissions<C: Caller>(root: &C, path: &str, permissions: &Permissions) -> Result<(), String> {
     let failed = |error| format!("{path}: {error}");
-    if let Some(acl) = &guard.acl {
+    if let Some(acl) = &permissions.acl {
         let file =
             status(root, "Stat", MasterRequest::Stat { path: path.to_owned() }).await.map_err(failed)?.node;
         let access = Some(acl.to_protocol());
@@ -261,10 +264,10 @@ async fn guard<C: Caller>(root: &C, path: &str, guard: &Permissions) -> Result<(
             MasterRequest::SetAcl { file, access, default: None, remove_default: false, expected: None };
         master(root, request).await.map_err(failed)?;
     }
-    let (owner, group) = (Some(guard.owner.to_owned()), Some(guard.group.to_owned()));
-    let own = MasterRequest::Chown { path: path.to_owned(), owner, group };
-    let mode = MasterRequest::Chmod { path: path.to_owned(), mode: guard.mode };
-    for request in [own, mode] {
+    let (owner, group) = (Some(permissions.owner.to_owned()), Some(permissions.group.to_owned()));
+    let chown = MasterRequest::Chown { path: path.to_owned(), owner, group };
+    let mode = MasterRequest::Chmod { path: path.to_owned(), mode: permissions.mode };
+    for request in [chown, mode] {
         master(root, request).await.map_err(failed)?;
     }
     Ok(())
@@ -276,7 +279,7 @@ fn put(path: &str, replace: bool) -> Operation {
     Operation::Put { path: path.to_owned(), content, replace, piece: 4096, storage: Storage::default() }
 }
 
-fn did(outcome: Outcome) -> Result<(), String> {
+fn expect_success(outcome: Outcome) -> Result<(), String> {
     match outcome {
         Outcome::Done | Outcome::Stored { .. } => Ok(()),
         other => Err(short(&other)),
@@ -284,10 +287,10 @@ fn did(outcome: Outcome) -> Result<(), String> {
 }
 
 /// Runs all cases as the unprivileged user.
-pub async fn check<C: Caller>(root: &C, unprivileged: &C, guarded: &Guarded, violations: &Violations) {
-    for (i, (case, deleted)) in guarded.0.iter().enumerate() {
-        let place = format!("{ROOT}/{i}");
-        let refused = match attempt(root, unprivileged, case.attempt, (&place, *deleted)).await {
+pub async fn check<C: Caller>(root: &C, unprivileged: &C, prepared: &PreparedCases, violations: &Violations) {
+    for (index, (case, deleted)) in prepared.0.iter().enumerate() {
+        let case_directory = format!("{ROOT}/{index}");
+        let is_denied = match attempt(root, unprivileged, case.attempt, &case_directory, *deleted).await {
             Ok(()) => false,
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => true,
             // The master hides trash entries that the user may not restore.
@@ -297,52 +300,59 @@ pub async fn check<C: Caller>(root: &C, unprivileged: &C, guarded: &Guarded, vio
                 continue;
             }
         };
-        if refused == case.is_allowed() {
-            let wrong = if refused { "was rejected" } else { "was allowed" };
+        if is_denied == case.is_allowed() {
+            let wrong = if is_denied { "was rejected" } else { "was allowed" };
             violations.add(NAME, format!("{:?} {wrong}: {case:?}", case.attempt));
         }
     }
 }
 
 /// Tries each upload request on one of root's uploads. Returns `PermissionDenied` only if all were denied.
-async fn attempt_upload<C: Caller>(root: &C, unprivileged: &C, place: &str) -> Result<(), ClientError> {
-    let (path, options) = (format!("{place}/upload"), StorageOptions::default());
+async fn attempt_upload<C: Caller>(
+    root: &C,
+    unprivileged: &C,
+    case_directory: &str,
+) -> Result<(), ClientError> {
+    let path = format!("{case_directory}/upload");
+    let options = StorageOptions::default();
     let begin = MasterRequest::BeginUpload { path, replace: false, mode: 0o644, options };
     let upload = match master(root, begin).await? {
         MasterReply::Upload { upload, .. } => upload,
         other => return Err(unexpected("BeginUpload", &other)),
     };
-    let mut tried = Ok(());
+    let mut result = Ok(());
     for request in [
         MasterRequest::KeepUpload { upload },
         MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() },
         MasterRequest::CompleteUpload { upload, length: 0 },
         MasterRequest::AbortUpload { upload },
     ] {
-        tried = master(unprivileged, request).await.map(drop);
-        if !matches!(tried, Err(ClientError::Master(MasterError::PermissionDenied { .. }))) {
+        result = master(unprivileged, request).await.map(drop);
+        if !matches!(result, Err(ClientError::Master(MasterError::PermissionDenied { .. }))) {
             break;
         }
     }
     // Clean up the upload, whatever its state.
     let _ = master(root, MasterRequest::AbortUpload { upload }).await;
-    tried
+    result
 }
 
 async fn attempt<C: Caller>(
     root: &C,
     unprivileged: &C,
     attempt: Attempt,
-    (place, deleted): (&str, Option<TrashId>),
+    case_directory: &str,
+    deleted: Option<TrashId>,
 ) -> Result<(), ClientError> {
-    let (directory, file) = (format!("{place}/d"), format!("{place}/d/f"));
+    let directory = format!("{case_directory}/d");
+    let file = format!("{directory}/f");
     let change = |owner: Option<&str>, group: Option<&str>| MasterRequest::Chown {
         path: file.clone(),
         owner: owner.map(str::to_owned),
         group: group.map(str::to_owned),
     };
     let request = match attempt {
-        Attempt::Upload => return attempt_upload(root, unprivileged, place).await,
+        Attempt::Upload => return attempt_upload(root, unprivileged, case_directory).await,
         Attempt::Read => {
             return unprivileged.call(ClientRequest::Open { path: file }).await.map(drop);
         }
@@ -357,7 +367,7 @@ async fn attempt<C: Caller>(
         }
         Attempt::Link => match master(root, MasterRequest::Stat { path: file }).await? {
             MasterReply::Status(status) => {
-                MasterRequest::Link { file: status.node, to: format!("{place}/link") }
+                MasterRequest::Link { file: status.node, to: format!("{case_directory}/link") }
             }
             other => return Err(unexpected("Stat", &other)),
         },
@@ -366,25 +376,29 @@ async fn attempt<C: Caller>(
         Attempt::Mkdir => {
             MasterRequest::Mkdir { path: format!("{directory}/new"), parents: false, mode: 0o755 }
         }
-        Attempt::MoveOut => MasterRequest::Rename { from: file, to: format!("{place}/out"), replace: false },
+        Attempt::MoveOut => {
+            MasterRequest::Rename { from: file, to: format!("{case_directory}/out"), replace: false }
+        }
         Attempt::MoveIn => MasterRequest::Rename {
-            from: format!("{place}/own"),
+            from: format!("{case_directory}/own"),
             to: format!("{directory}/new"),
             replace: false,
         },
-        Attempt::MoveOver => MasterRequest::Rename { from: format!("{place}/own"), to: file, replace: true },
+        Attempt::MoveOver => {
+            MasterRequest::Rename { from: format!("{case_directory}/own"), to: file, replace: true }
+        }
         Attempt::Delete => MasterRequest::Delete { path: file, recursive: false },
         Attempt::DeleteTree => MasterRequest::Delete { path: directory, recursive: true },
         Attempt::Chmod => MasterRequest::Chmod { path: file, mode: 0o777 },
-        Attempt::GiveAway => change(Some("accomplice"), None),
+        Attempt::ChangeOwner => change(Some("accomplice"), None),
         Attempt::OwnGroup => change(None, Some(GUESTS)),
         Attempt::OtherGroup => change(None, Some("outsiders")),
-        Attempt::Note => {
-            let (from, to, notes) = (file.clone(), file, "theirs".to_owned());
-            MasterRequest::Publish { from, to, replaces: Replaces::Anything, notes }
+        Attempt::SetMetadata => {
+            let notes = "theirs".to_owned();
+            MasterRequest::Publish { from: file.clone(), to: file, replaces: Replaces::Anything, notes }
         }
         Attempt::Restore => MasterRequest::Restore { entry: None, path: file, to: None },
-        Attempt::RestoreNumber => MasterRequest::Restore { entry: deleted, path: file, to: None },
+        Attempt::RestoreById => MasterRequest::Restore { entry: deleted, path: file, to: None },
     };
     master(unprivileged, request).await.map(drop)
 }
@@ -393,55 +407,73 @@ async fn attempt<C: Caller>(
 mod tests {
     use super::*;
 
-    fn case(attempt: Attempt, directory: (&'static str, u16), file: (&'static str, u16)) -> bool {
-        let guard =
+    fn is_allowed_with(attempt: Attempt, directory: (&'static str, u16), file: (&'static str, u16)) -> bool {
+        let permissions =
             |(owner, mode): (&'static str, u16)| Permissions { owner, group: "keepers", mode, acl: None };
-        Case { attempt, directory: guard(directory), file: guard(file) }.is_allowed()
+        Case { attempt, directory: permissions(directory), file: permissions(file) }.is_allowed()
     }
 
     #[test]
     fn expected_results_follow_posix_rules() {
         let keeper = "keeper";
-        assert!(case(Attempt::Read, (keeper, 0o711), (keeper, 0o644)));
-        assert!(!case(Attempt::Read, (keeper, 0o700), (keeper, 0o644)), "no search");
-        assert!(!case(Attempt::Read, (keeper, 0o711), (keeper, 0o640)), "no read");
-        assert!(!case(Attempt::Read, (keeper, 0o711), (UNPRIVILEGED, 0o044)), "the owner's class decides");
-        assert!(case(Attempt::List, (keeper, 0o704), (keeper, 0)));
-        assert!(case(Attempt::Delete, (keeper, 0o703), (keeper, 0)), "the file's own mode does not matter");
-        assert!(!case(Attempt::Delete, (keeper, 0o1703), (keeper, 0o777)), "sticky");
-        assert!(case(Attempt::Delete, (keeper, 0o1703), (UNPRIVILEGED, 0)), "sticky, but their own");
-        assert!(case(Attempt::DeleteTree, (keeper, 0o703), (keeper, 0o703)), "all in it can be deleted");
+        assert!(is_allowed_with(Attempt::Read, (keeper, 0o711), (keeper, 0o644)));
+        assert!(!is_allowed_with(Attempt::Read, (keeper, 0o700), (keeper, 0o644)), "no search");
+        assert!(!is_allowed_with(Attempt::Read, (keeper, 0o711), (keeper, 0o640)), "no read");
         assert!(
-            !case(Attempt::DeleteTree, (UNPRIVILEGED, 0o700), (keeper, 0o755)),
+            !is_allowed_with(Attempt::Read, (keeper, 0o711), (UNPRIVILEGED, 0o044)),
+            "the owner's class decides"
+        );
+        assert!(is_allowed_with(Attempt::List, (keeper, 0o704), (keeper, 0)));
+        assert!(
+            is_allowed_with(Attempt::Delete, (keeper, 0o703), (keeper, 0)),
+            "the file's own mode does not matter"
+        );
+        assert!(!is_allowed_with(Attempt::Delete, (keeper, 0o1703), (keeper, 0o777)), "sticky");
+        assert!(
+            is_allowed_with(Attempt::Delete, (keeper, 0o1703), (UNPRIVILEGED, 0)),
+            "sticky, but their own"
+        );
+        assert!(
+            is_allowed_with(Attempt::DeleteTree, (keeper, 0o703), (keeper, 0o703)),
+            "all in it can be deleted"
+        );
+        assert!(
+            !is_allowed_with(Attempt::DeleteTree, (UNPRIVILEGED, 0o700), (keeper, 0o755)),
             "the subdirectory is not writable"
         );
         assert!(
-            !case(Attempt::DeleteTree, (UNPRIVILEGED, 0o700), (keeper, 0o1777)),
+            !is_allowed_with(Attempt::DeleteTree, (UNPRIVILEGED, 0o700), (keeper, 0o1777)),
             "the subdirectory is sticky"
         );
         assert!(
-            !case(Attempt::MoveOver, (keeper, 0o1703), (keeper, 0o777)),
+            !is_allowed_with(Attempt::MoveOver, (keeper, 0o1703), (keeper, 0o777)),
             "the sticky bit protects the replaced file"
         );
-        assert!(!case(Attempt::Create, (keeper, 0o702), (keeper, 0)), "writing needs search");
-        assert!(case(Attempt::Chmod, (keeper, 0o701), (UNPRIVILEGED, 0)));
+        assert!(!is_allowed_with(Attempt::Create, (keeper, 0o702), (keeper, 0)), "writing needs search");
+        assert!(is_allowed_with(Attempt::Chmod, (keeper, 0o701), (UNPRIVILEGED, 0)));
         assert!(
-            !case(Attempt::Note, (keeper, 0o755), (keeper, 0o644)),
+            !is_allowed_with(Attempt::SetMetadata, (keeper, 0o755), (keeper, 0o644)),
             "read permission does not allow setting metadata"
         );
-        assert!(case(Attempt::Note, (keeper, 0o755), (keeper, 0o606)));
-        assert!(!case(Attempt::GiveAway, (UNPRIVILEGED, 0o777), (UNPRIVILEGED, 0o777)), "root only");
+        assert!(is_allowed_with(Attempt::SetMetadata, (keeper, 0o755), (keeper, 0o606)));
+        assert!(
+            !is_allowed_with(Attempt::ChangeOwner, (UNPRIVILEGED, 0o777), (UNPRIVILEGED, 0o777)),
+            "root only"
+        );
     }
 
     #[test]
     fn linking_needs_ownership_or_read_and_write_permission_without_set_id() {
-        let may_link = |file| case(Attempt::Link, ("keeper", 0o711), file);
+        let may_link = |file| is_allowed_with(Attempt::Link, ("keeper", 0o711), file);
         assert!(
             may_link((UNPRIVILEGED, 0o4000)) && may_link(("keeper", 0o606)) && may_link(("keeper", 0o2606))
         );
         for mode in [0o604, 0o602, 0o4606, 0o2616] {
             assert!(!may_link(("keeper", mode)), "{mode:o}");
         }
-        assert!(!case(Attempt::Link, ("keeper", 0o700), (UNPRIVILEGED, 0o600)), "no search permission");
+        assert!(
+            !is_allowed_with(Attempt::Link, ("keeper", 0o700), (UNPRIVILEGED, 0o600)),
+            "no search permission"
+        );
     }
 }

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use super::search::{each_end, search};
+use super::search::{search, visit_final_states};
 use super::{Entry, Specification, Verdict};
 
 /// Maximum number of states reported.
@@ -15,7 +15,7 @@ pub struct Contradiction<S> {
     /// The index of the call whose response contradicts the earlier ones.
     pub call: usize,
     /// The indexes of the calls that were invoked before that response, in invocation order.
-    pub beginning: Vec<usize>,
+    pub prefix: Vec<usize>,
     /// Some of the states that were possible before that response.
     pub states: Vec<S>,
 }
@@ -24,52 +24,52 @@ pub struct Contradiction<S> {
 pub fn contradiction<S: Specification>(
     spec: &S,
     entries: &[Entry<S::Call>],
-    steps_max: u64,
+    max_steps: u64,
 ) -> Option<Contradiction<S::State>>
 where
     S::Call: Clone,
 {
-    let mut answers: Vec<usize> = (0..entries.len()).filter(|i| entries[*i].returned.is_some()).collect();
-    answers.sort_by_key(|i| entries[*i].returned);
-    if search(spec, entries, steps_max) != Verdict::Violated {
+    let mut completed: Vec<usize> = (0..entries.len()).filter(|i| entries[*i].returned.is_some()).collect();
+    completed.sort_by_key(|i| entries[*i].returned);
+    if search(spec, entries, max_steps) != Verdict::Violated {
         return None;
     }
     // Linearizability is prefix-closed, so a binary search finds the first impossible response.
-    let (mut good, mut bad) = (0, answers.len());
-    while bad - good > 1 {
-        let middle = good + (bad - good) / 2;
-        let (beginning, _) = beginning(entries, answers[middle - 1]);
-        match search(spec, &beginning, steps_max) {
-            Verdict::Violated => bad = middle,
-            Verdict::Linearizable | Verdict::TooLarge => good = middle,
+    let (mut valid_count, mut invalid_count) = (0, completed.len());
+    while invalid_count - valid_count > 1 {
+        let middle = valid_count + (invalid_count - valid_count) / 2;
+        let (prefix, _) = prefix(entries, completed[middle - 1]);
+        match search(spec, &prefix, max_steps) {
+            Verdict::Violated => invalid_count = middle,
+            Verdict::Linearizable | Verdict::TooLarge => valid_count = middle,
         }
     }
-    let call = *answers.get(bad.checked_sub(1)?)?;
-    let (mut unanswered, beginning) = beginning(entries, call);
-    for (entry, index) in unanswered.iter_mut().zip(&beginning) {
+    let call = *completed.get(invalid_count.checked_sub(1)?)?;
+    let (mut unanswered, prefix) = prefix(entries, call);
+    for (entry, index) in unanswered.iter_mut().zip(&prefix) {
         if *index == call {
             entry.returned = None;
         }
     }
     let mut states: Vec<S::State> = Vec::new();
-    each_end(spec, &unanswered, steps_max, |state| {
+    visit_final_states(spec, &unanswered, max_steps, |state| {
         if !states.contains(state) {
             states.push(state.clone());
         }
         if states.len() < MAX_REPORTED_STATES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    Some(Contradiction { call, beginning, states })
+    Some(Contradiction { call, prefix, states })
 }
 
 /// Returns the history as of the response to call `last`, with later responses still pending. The entries are
 /// in invocation order, and come with their original indexes.
-fn beginning<C: Clone>(entries: &[Entry<C>], last: usize) -> (Vec<Entry<C>>, Vec<usize>) {
+fn prefix<C: Clone>(entries: &[Entry<C>], last: usize) -> (Vec<Entry<C>>, Vec<usize>) {
     let end = entries[last].returned.unwrap_or(u64::MAX);
     let mut indices: Vec<usize> = (0..entries.len()).filter(|i| entries[*i].invoked < end).collect();
     indices.sort_by_key(|i| entries[*i].invoked);
-    let known = |i: &usize| {
+    let truncated = |i: &usize| {
         let entry = &entries[*i];
         Entry { returned: entry.returned.filter(|at| *at <= end), ..entry.clone() }
     };
-    (indices.iter().map(known).collect(), indices)
+    (indices.iter().map(truncated).collect(), indices)
 }

@@ -28,11 +28,11 @@ pub trait Specification {
 
     /// Returns the state after `call` completed with its outcome, or `None` if that outcome is impossible in
     /// `state`.
-    fn ended(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
+    fn apply_completed(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
 
     /// Returns the state after a call with an unknown outcome took effect, or `None` if it has no effect in
     /// `state`.
-    fn took_effect(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
+    fn apply_unacknowledged(&self, state: &Self::State, call: &Self::Call) -> Option<Self::State>;
 }
 
 /// A call and its interval. Timestamps are only compared, so any counter that is unique per event works.

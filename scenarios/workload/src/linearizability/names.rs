@@ -2,7 +2,7 @@
 
 use super::Specification;
 use super::history::Call;
-use crate::model::after;
+use crate::model::tree_after;
 use crate::operation::{Operation, Outcome};
 use crate::tree::Tree;
 
@@ -23,13 +23,13 @@ impl Specification for Names {
         tree
     }
 
-    fn ended(&self, state: &Tree, call: &Call) -> Option<Tree> {
-        let mut next = after(state, &call.operation, &call.outcome)?;
+    fn apply_completed(&self, state: &Tree, call: &Call) -> Option<Tree> {
+        let mut next = tree_after(state, &call.operation, &call.outcome)?;
         next.empty_trash();
         Some(next)
     }
 
-    fn took_effect(&self, state: &Tree, call: &Call) -> Option<Tree> {
+    fn apply_unacknowledged(&self, state: &Tree, call: &Call) -> Option<Tree> {
         if !call.operation.is_change() || matches!(call.outcome, Outcome::Refused(_)) {
             return None;
         }

@@ -32,10 +32,11 @@ pub struct HistoryVerdict {
 }
 
 /// Checks all calls below the directory `root`, which must exist throughout the history.
-pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> HistoryVerdict {
+pub fn judge(history: &[Entry<Call>], root: &str, max_steps: u64) -> HistoryVerdict {
     let spec = Names { root: root.to_owned() };
-    let relevant: Vec<Entry<Call>> = history.iter().filter(|e| is_relevant(e, root)).cloned().collect();
-    let mut judgement = HistoryVerdict { calls: relevant.len(), ..HistoryVerdict::default() };
+    let relevant: Vec<Entry<Call>> =
+        history.iter().filter(|entry| is_relevant(entry, root)).cloned().collect();
+    let mut verdict = HistoryVerdict { calls: relevant.len(), ..HistoryVerdict::default() };
     let mut objects: Vec<(String, Vec<Entry<Call>>)> = groups(&relevant, root)
         .into_iter()
         .map(|names| {
@@ -43,31 +44,31 @@ pub fn judge(history: &[Entry<Call>], root: &str, steps_max: u64) -> HistoryVerd
             (title, relevant.iter().filter_map(|entry| project(entry, root, &names)).collect())
         })
         .collect();
-    if relevant.iter().any(|e| e.call.operation.paths().contains(&root)) {
+    if relevant.iter().any(|entry| entry.call.operation.paths().contains(&root)) {
         objects.push((format!("{root} as a whole"), relevant));
     }
     for (title, entries) in objects {
-        judgement.objects += 1;
-        match search(&spec, &entries, steps_max) {
+        verdict.objects += 1;
+        match search(&spec, &entries, max_steps) {
             Verdict::Linearizable => continue,
-            Verdict::TooLarge => judgement.undecided += 1,
+            Verdict::TooLarge => verdict.undecided += 1,
             Verdict::Violated => {
-                if let Some(found) = contradiction(&spec, &entries, steps_max) {
-                    judgement.contradictions.push(describe(&title, &entries, &found, root));
+                if let Some(found) = contradiction(&spec, &entries, max_steps) {
+                    verdict.contradictions.push(describe(&title, &entries, &found, root));
                 }
             }
         }
-        if !judgement.contradictions.is_empty() {
+        if !verdict.contradictions.is_empty() {
             break;
         }
     }
-    judgement
+    verdict
 }
 
 /// Returns whether a call constrains the state. Failures without effect and reads without a response do not.
 fn is_relevant(entry: &Entry<Call>, root: &str) -> bool {
     let Call { operation, outcome, .. } = &entry.call;
-    let below = operation.paths().iter().all(|p| *p == root || is_below(p, root));
+    let below = operation.paths().iter().all(|path| *path == root || is_below(path, root));
     below
         && match outcome {
             // `Broken` is already a violation, and is not a response.
@@ -87,7 +88,7 @@ fn groups(history: &[Entry<Call>], root: &str) -> Vec<BTreeSet<String>> {
     let mut groups: Vec<BTreeSet<String>> = Vec::new();
     for entry in history {
         let mut joined = BTreeSet::new();
-        for path in entry.call.operation.paths().into_iter().filter(|p| *p != root) {
+        for path in entry.call.operation.paths().into_iter().filter(|path| *path != root) {
             match group_of.get(path) {
                 Some(group) => joined.append(&mut groups[*group]),
                 None => drop(joined.insert(path.to_owned())),
@@ -107,7 +108,7 @@ fn groups(history: &[Entry<Call>], root: &str) -> Vec<BTreeSet<String>> {
 
 /// Restricts a call to `names`. Returns `None` if it does not concern them.
 fn project(entry: &Entry<Call>, root: &str, names: &BTreeSet<String>) -> Option<Entry<Call>> {
-    if entry.call.operation.paths().iter().any(|p| names.contains(*p)) {
+    if entry.call.operation.paths().iter().any(|path| names.contains(*path)) {
         return Some(entry.clone());
     }
     let Operation::List { path } = &entry.call.operation else { return None };
@@ -125,15 +126,15 @@ fn describe(title: &str, entries: &[Entry<Call>], found: &Contradiction<Tree>, r
     let mut text = format!("{title}: {} fits no order.", entries[found.call]);
     let states: Vec<String> = found.states.iter().map(|tree| state(tree, root)).collect();
     let _ = write!(text, " The possible states before it were {}.", states.join(" or "));
-    let before: Vec<&usize> = found.beginning.iter().filter(|i| **i != found.call).collect();
-    let told = &before[before.len().saturating_sub(MAX_REPORTED_CALLS)..];
+    let before: Vec<&usize> = found.prefix.iter().filter(|i| **i != found.call).collect();
+    let reported = &before[before.len().saturating_sub(MAX_REPORTED_CALLS)..];
     let _ = write!(text, " {} calls before its response", before.len());
-    let _ = if told.len() < before.len() {
-        write!(text, ", the last {} of them:", told.len())
+    let _ = if reported.len() < before.len() {
+        write!(text, ", the last {} of them:", reported.len())
     } else {
         write!(text, ":")
     };
-    for i in told {
+    for i in reported {
         let _ = write!(text, "\n    {}", entries[**i]);
     }
     text

@@ -12,10 +12,10 @@ use super::{Entry, Specification, Verdict};
 /// The step limit of a search, which takes about a second.
 pub const MAX_SEARCH_STEPS: u64 = 2_000_000;
 
-/// Decides whether a valid order exists, trying at most `steps_max` calls.
-pub fn search<S: Specification>(spec: &S, entries: &[Entry<S::Call>], steps_max: u64) -> Verdict {
+/// Decides whether a valid order exists, trying at most `max_steps` calls.
+pub fn search<S: Specification>(spec: &S, entries: &[Entry<S::Call>], max_steps: u64) -> Verdict {
     let mut found = false;
-    let finished = each_end(spec, entries, steps_max, |_| {
+    let finished = visit_final_states(spec, entries, max_steps, |_| {
         found = true;
         ControlFlow::Break(())
     });
@@ -28,58 +28,59 @@ pub fn search<S: Specification>(spec: &S, entries: &[Entry<S::Call>], steps_max:
 
 /// Calls `visit` with each state in which all completed calls are linearized, possibly more than once.
 /// Returns false if the step limit was exceeded.
-pub fn each_end<S: Specification>(
+pub fn visit_final_states<S: Specification>(
     spec: &S,
     entries: &[Entry<S::Call>],
-    steps_max: u64,
+    max_steps: u64,
     mut visit: impl FnMut(&S::State) -> ControlFlow<()>,
 ) -> bool {
     let calls = Calls::new(entries);
-    let mut tried: Tried<S::State> = Tried::default();
-    let first = Situation {
+    let mut visited: Visited<S::State> = Visited::default();
+    let first = SearchNode {
         state: spec.initial(),
-        answered: Set::new(calls.answered.len()),
-        first_left: 0,
-        used: Set::new(calls.lost.len()),
+        completed: BitSet::new(calls.completed.len()),
+        first_unplaced: 0,
+        applied_lost: BitSet::new(calls.lost.len()),
     };
-    tried.admit(&first);
-    let mut open = vec![first];
+    visited.insert(&first);
+    let mut stack = vec![first];
     let mut steps = 0;
-    while let Some(now) = open.pop() {
-        if now.first_left == calls.answered.len() && visit(&now.state).is_break() {
+    while let Some(node) = stack.pop() {
+        if node.first_unplaced == calls.completed.len() && visit(&node.state).is_break() {
             return true;
         }
-        let (ready, before) = calls.ready(&now);
+        let (ready, deadline) = calls.ready(&node);
         // The last push is tried first: the call that completed earliest, and calls with lost responses only
         // as a last resort.
         for i in (0..calls.lost.len()).rev() {
             let call = calls.lost[i];
-            if call.invoked >= before || now.used.has(i) {
+            if call.invoked >= deadline || node.applied_lost.contains(i) {
                 continue;
             }
             steps += 1;
-            if let Some(state) = spec.took_effect(&now.state, &call.call) {
-                let next = Situation { state, used: now.used.with(i), ..now.clone() };
-                if tried.admit(&next) {
-                    open.push(next);
+            if let Some(state) = spec.apply_unacknowledged(&node.state, &call.call) {
+                let next = SearchNode { state, applied_lost: node.applied_lost.with(i), ..node.clone() };
+                if visited.insert(&next) {
+                    stack.push(next);
                 }
             }
         }
         for i in ready {
             steps += 1;
-            if let Some(state) = spec.ended(&now.state, &calls.answered[i].call) {
-                let answered = now.answered.with(i);
-                let mut first_left = now.first_left;
-                while first_left < calls.answered.len() && answered.has(first_left) {
-                    first_left += 1;
+            if let Some(state) = spec.apply_completed(&node.state, &calls.completed[i].call) {
+                let completed = node.completed.with(i);
+                let mut first_unplaced = node.first_unplaced;
+                while first_unplaced < calls.completed.len() && completed.contains(first_unplaced) {
+                    first_unplaced += 1;
                 }
-                let next = Situation { state, answered, first_left, used: now.used.clone() };
-                if tried.admit(&next) {
-                    open.push(next);
+                let next =
+                    SearchNode { state, completed, first_unplaced, applied_lost: node.applied_lost.clone() };
+                if visited.insert(&next) {
+                    stack.push(next);
                 }
             }
         }
-        if steps > steps_max {
+        if steps > max_steps {
             return false;
         }
     }
@@ -88,88 +89,89 @@ pub fn each_end<S: Specification>(
 
 /// The calls in invocation order, split by whether they got a response.
 struct Calls<'a, C> {
-    answered: Vec<&'a Entry<C>>,
+    completed: Vec<&'a Entry<C>>,
     lost: Vec<&'a Entry<C>>,
 }
 
 impl<'a, C> Calls<'a, C> {
     fn new(entries: &'a [Entry<C>]) -> Calls<'a, C> {
-        let (mut answered, mut lost): (Vec<_>, Vec<_>) = entries.iter().partition(|e| e.returned.is_some());
-        answered.sort_by_key(|e| e.invoked);
-        lost.sort_by_key(|e| e.invoked);
-        Calls { answered, lost }
+        let (mut completed, mut lost): (Vec<_>, Vec<_>) =
+            entries.iter().partition(|entry| entry.returned.is_some());
+        completed.sort_by_key(|entry| entry.invoked);
+        lost.sort_by_key(|entry| entry.invoked);
+        Calls { completed, lost }
     }
 
     /// Returns the completed calls that may be linearized next, with the earliest response last. Also returns
     /// the earliest remaining response time, before which the next call must have been invoked.
-    fn ready<S>(&self, now: &Situation<S>) -> (Vec<usize>, u64) {
-        let mut before = u64::MAX;
+    fn ready<S>(&self, node: &SearchNode<S>) -> (Vec<usize>, u64) {
+        let mut deadline = u64::MAX;
         let mut ready = Vec::new();
-        for (i, call) in self.answered.iter().enumerate().skip(now.first_left) {
-            if call.invoked >= before {
+        for (i, call) in self.completed.iter().enumerate().skip(node.first_unplaced) {
+            if call.invoked >= deadline {
                 break;
             }
-            if !now.answered.has(i) {
-                before = before.min(call.returned.unwrap_or(u64::MAX));
+            if !node.completed.contains(i) {
+                deadline = deadline.min(call.returned.unwrap_or(u64::MAX));
                 ready.push(i);
             }
         }
-        ready.retain(|i| self.answered[*i].invoked < before);
-        ready.sort_by_key(|i| std::cmp::Reverse(self.answered[*i].returned));
-        (ready, before)
+        ready.retain(|i| self.completed[*i].invoked < deadline);
+        ready.sort_by_key(|i| std::cmp::Reverse(self.completed[*i].returned));
+        (ready, deadline)
     }
 }
 
 #[derive(Clone)]
-struct Situation<S> {
+struct SearchNode<S> {
     state: S,
-    answered: Set,
+    completed: BitSet,
     /// All completed calls before this index are linearized.
-    first_left: usize,
-    used: Set,
+    first_unplaced: usize,
+    applied_lost: BitSet,
 }
 
 /// The visited situations. The map is never iterated, so its order cannot affect determinism.
-struct Tried<S>(HashMap<(Set, S), Vec<Set>>);
+struct Visited<S>(HashMap<(BitSet, S), Vec<BitSet>>);
 
-impl<S> Default for Tried<S> {
+impl<S> Default for Visited<S> {
     fn default() -> Self {
-        Tried(HashMap::new())
+        Visited(HashMap::new())
     }
 }
 
-impl<S: Clone + Eq + std::hash::Hash> Tried<S> {
+impl<S: Clone + Eq + std::hash::Hash> Visited<S> {
     /// Records a situation. Returns false if one that dominates it was already visited.
-    fn admit(&mut self, now: &Situation<S>) -> bool {
-        let known = self.0.entry((now.answered.clone(), now.state.clone())).or_default();
-        if known.iter().any(|used| used.is_within(&now.used)) {
+    fn insert(&mut self, node: &SearchNode<S>) -> bool {
+        let known = self.0.entry((node.completed.clone(), node.state.clone())).or_default();
+        if known.iter().any(|applied_lost| applied_lost.is_subset_of(&node.applied_lost)) {
             return false;
         }
-        known.retain(|used| !now.used.is_within(used));
-        known.push(now.used.clone());
+        known.retain(|applied_lost| !node.applied_lost.is_subset_of(applied_lost));
+        known.push(node.applied_lost.clone());
         true
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Set(Box<[u64]>);
+struct BitSet(Box<[u64]>);
 
-impl Set {
-    fn new(size: usize) -> Set {
-        Set(vec![0; size.div_ceil(64)].into())
+impl BitSet {
+    fn new(size: usize) -> BitSet {
+        BitSet(vec![0; size.div_ceil(64)].into())
     }
 
-    fn has(&self, i: usize) -> bool {
+    fn contains(&self, i: usize) -> bool {
         self.0[i / 64] & 1 << (i % 64) != 0
     }
 
-    fn with(&self, i: usize) -> Set {
+    fn with(&self, i: usize) -> BitSet {
         let mut set = self.clone();
         set.0[i / 64] |= 1 << (i % 64);
         set
     }
 
-    fn is_within(&self, other: &Set) -> bool {
+    fn is_subset_of(&self, other: &BitSet) -> bool {
         self.0.iter().zip(&other.0).all(|(a, b)| a & !b == 0)
     }
 }

@@ -4,7 +4,7 @@ use cairn_core::error::ClientError;
 use cairn_core::message::{DifferenceKind, FileStatus, MasterReply, MasterRequest};
 
 use super::state::{Kind, SNAPSHOTS, State};
-use crate::appending::all;
+use crate::appending::join_all;
 use crate::operation::is_definite;
 use crate::perform::{Caller, entries, master, read_bytes, unexpected};
 
@@ -19,84 +19,87 @@ pub(super) enum CheckError {
     Failed(ClientError),
 }
 
-pub(super) type Tried<T> = Result<T, CheckError>;
+pub(super) type CheckResult<T> = Result<T, CheckError>;
 
-pub(super) fn broken<T>(path: &str, text: impl std::fmt::Display) -> Tried<T> {
+pub(super) fn violation<T>(path: &str, text: impl std::fmt::Display) -> CheckResult<T> {
     Err(CheckError::Broken(format!("{path}: {text}")))
 }
 
 /// Classifies the result of accessing a path that must exist: a definite error is a violation.
-pub(super) fn must<T>(path: &str, result: Result<T, ClientError>) -> Tried<T> {
+pub(super) fn expect_exists<T>(path: &str, result: Result<T, ClientError>) -> CheckResult<T> {
     match result {
-        Err(error @ ClientError::Stale(_)) => broken(path, error),
+        Err(error @ ClientError::Stale(_)) => violation(path, error),
         Err(ClientError::Master(refusal)) if is_definite(&refusal) => {
-            broken(path, format!("it must exist, but: {refusal}"))
+            violation(path, format!("it must exist, but: {refusal}"))
         }
         result => result.map_err(CheckError::Failed),
     }
 }
 
 /// Ignores transient failures, which are expected while faults are active.
-pub(super) fn ignore_transient(seen: Tried<()>) -> Tried<()> {
-    if let Err(CheckError::Failed(_)) = seen { Ok(()) } else { seen }
+pub(super) fn ignore_transient(result: CheckResult<()>) -> CheckResult<()> {
+    if let Err(CheckError::Failed(_)) = result { Ok(()) } else { result }
 }
 
 /// Compares everything after the faults have ended. Any failure is an error.
 pub(super) async fn compare_all(
     client: &impl Caller,
-    posix_session: &str,
+    working_directory: &str,
     state: &State,
 ) -> Result<(), String> {
-    compare(client, posix_session, state, None).await.map_err(|trouble| match trouble {
+    compare(client, working_directory, state, None).await.map_err(|error| match error {
         CheckError::Broken(text) => text,
         CheckError::Failed(error) => format!("cannot read a working directory: {error}"),
     })
 }
 
-/// Compares a working directory with `state`, along with all its snapshots or the one that `turn` selects.
+/// Compares a working directory with `state`, along with all its snapshots or the one that `sample` selects.
 pub(super) async fn compare(
     client: &impl Caller,
-    posix_session: &str,
+    working_directory: &str,
     state: &State,
-    turn: Option<u32>,
-) -> Tried<()> {
-    compare_tree(client, posix_session, state, "").await?;
-    let mut pasts = Vec::new();
+    sample: Option<u32>,
+) -> CheckResult<()> {
+    compare_tree(client, working_directory, state, "").await?;
+    let mut snapshot_states = Vec::new();
     for (directory, snapshots) in state.snapshots() {
-        let path = format!("{posix_session}{directory}{}", SNAPSHOTS.trim_end_matches('/'));
-        let listed = must(&path, entries(client, &path, PAGE).await)?;
+        let path = format!("{working_directory}{directory}{}", SNAPSHOTS.trim_end_matches('/'));
+        let listed = expect_exists(&path, entries(client, &path, PAGE).await)?;
         if !listed.iter().map(|status| &status.path).eq(snapshots.keys()) {
             let listed: Vec<&String> = listed.iter().map(|status| &status.path).collect();
-            return broken(&path, format!("found {listed:?}, expected {:?}", snapshots.keys()));
+            return violation(&path, format!("found {listed:?}, expected {:?}", snapshots.keys()));
         }
-        pasts.extend(snapshots.iter().map(|(name, past)| (format!("{path}/{name}"), past)));
+        snapshot_states.extend(snapshots.iter().map(|(name, snapshot)| (format!("{path}/{name}"), snapshot)));
     }
-    if let Some(turn) = turn {
-        let count = pasts.len().max(1);
-        pasts = pasts.into_iter().skip(turn as usize % count).take(1).collect();
+    if let Some(sample) = sample {
+        let count = snapshot_states.len().max(1);
+        snapshot_states = snapshot_states.into_iter().skip(sample as usize % count).take(1).collect();
     }
     let compared = check_concurrently(
-        pasts.iter().map(|(path, past)| compare_tree(client, path, &past.state, &past.directory)),
+        snapshot_states
+            .iter()
+            .map(|(path, snapshot)| compare_tree(client, path, &snapshot.state, &snapshot.directory)),
     );
     compared.await
 }
 
 /// Compares the tree at `root` with the directory `top` of a state.
-async fn compare_tree(client: &impl Caller, root: &str, state: &State, top: &str) -> Tried<()> {
+async fn compare_tree(client: &impl Caller, root: &str, state: &State, top: &str) -> CheckResult<()> {
     let mut directories = vec![top.to_owned()];
     while let Some(directory) = directories.pop() {
         let path = format!("{root}{}", &directory[top.len()..]);
-        let listed = must(&path, entries(client, &path, PAGE).await)?;
+        let listed = expect_exists(&path, entries(client, &path, PAGE).await)?;
         let expected = state.entries(&directory);
         if !listed.iter().map(|status| status.path.as_str()).eq(expected.iter().copied()) {
             let listed: Vec<&String> = listed.iter().map(|status| &status.path).collect();
-            return broken(&path, format!("found {listed:?}, expected {expected:?}"));
+            return violation(&path, format!("found {listed:?}, expected {expected:?}"));
         }
         let compared = listed.iter().map(|status| {
-            let (name, path) = (format!("{directory}/{}", status.path), format!("{path}/{}", status.path));
+            let name = format!("{directory}/{}", status.path);
+            let path = format!("{path}/{}", status.path);
             async move {
-                state.judge(&name, status, true).or_else(|text| broken(&path, text))?;
-                compare_xattrs(client, state, &name, (&path, status)).await?;
+                state.check_status(&name, status, true).or_else(|text| violation(&path, text))?;
+                compare_xattrs(client, state, &name, &path, status).await?;
                 read_file(client, state, &name, &path).await
             }
         });
@@ -109,7 +112,7 @@ async fn compare_tree(client: &impl Caller, root: &str, state: &State, top: &str
 
 /// Checks that the diff of a restored directory against its snapshot shows the same names. Concurrent
 /// compaction may make files appear as changed.
-pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &str) -> Tried<()> {
+pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &str) -> CheckResult<()> {
     let mut after = None;
     loop {
         let request =
@@ -118,8 +121,10 @@ pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &s
             MasterReply::Differences { differences, next } => (differences, next),
             other => return Err(CheckError::Failed(unexpected("DiffSnapshots", &other))),
         };
-        if let Some(told) = differences.iter().find(|told| told.kind != DifferenceKind::Changed) {
-            return broken(path, format!("it should match {snapshot}, but the diff shows {told:?}"));
+        if let Some(difference) =
+            differences.iter().find(|difference| difference.kind != DifferenceKind::Changed)
+        {
+            return violation(path, format!("it should match {snapshot}, but the diff shows {difference:?}"));
         }
         if next.is_none() {
             return Ok(());
@@ -129,12 +134,14 @@ pub(super) async fn compare_names(client: &impl Caller, path: &str, snapshot: &s
 }
 
 /// Runs the checks concurrently. A violation takes precedence over a transient failure.
-async fn check_concurrently(seen: impl Iterator<Item = impl Future<Output = Tried<()>>>) -> Tried<()> {
+async fn check_concurrently(
+    result: impl Iterator<Item = impl Future<Output = CheckResult<()>>>,
+) -> CheckResult<()> {
     let mut failed = Ok(());
-    for seen in all(seen).await {
-        match seen {
-            Err(CheckError::Failed(_)) => failed = seen,
-            seen => seen?,
+    for result in join_all(result).await {
+        match result {
+            Err(CheckError::Failed(_)) => failed = result,
+            result => result?,
         }
     }
     failed
@@ -144,14 +151,16 @@ async fn compare_xattrs(
     client: &impl Caller,
     state: &State,
     name: &str,
-    (path, status): (&str, &FileStatus),
-) -> Tried<()> {
+    path: &str,
+    status: &FileStatus,
+) -> CheckResult<()> {
     let Some(expected) = state.node(name).map(|node| &node.xattrs) else { return Ok(()) };
     // Most files have none and each request takes time, so check only a sample of those.
     if expected.is_empty() && !status.node.0.is_multiple_of(4) {
         return Ok(());
     }
-    let found = match must(path, master(client, MasterRequest::Xattrs { file: status.node }).await)? {
+    let found = match expect_exists(path, master(client, MasterRequest::Xattrs { file: status.node }).await)?
+    {
         MasterReply::Xattrs { attributes } => attributes,
         other => return Err(CheckError::Failed(unexpected("Xattrs", &other))),
     };
@@ -162,18 +171,23 @@ async fn compare_xattrs(
     if is_same {
         Ok(())
     } else {
-        broken(path, format!("found extended attributes {found:?}, expected {expected:?}"))
+        violation(path, format!("found extended attributes {found:?}, expected {expected:?}"))
     }
 }
 
 /// Reads and checks a file, or the target of a symbolic link.
-pub(super) async fn read_file(client: &impl Caller, state: &State, name: &str, path: &str) -> Tried<()> {
+pub(super) async fn read_file(
+    client: &impl Caller,
+    state: &State,
+    name: &str,
+    path: &str,
+) -> CheckResult<()> {
     let Some(node) = state.node(name) else { return Ok(()) };
     let contents = match &node.kind {
         Kind::Link(_) => state.link_target(name),
         _ => node.contents(),
     };
     let Some(contents) = contents else { return Ok(()) };
-    let bytes = must(path, read_bytes(client, path).await)?;
-    contents.check(&bytes).or_else(|text| broken(path, text))
+    let bytes = expect_exists(path, read_bytes(client, path).await)?;
+    contents.check(&bytes).or_else(|text| violation(path, text))
 }

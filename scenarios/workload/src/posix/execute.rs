@@ -14,9 +14,11 @@ use cairn_core::id::FileId;
 use cairn_core::message::{FileStatus, MasterReply, MasterRequest};
 
 use self::held::Released;
-use super::compare::{CheckError, Tried, broken, compare, compare_all, ignore_transient, must, read_file};
+use super::compare::{
+    CheckError, CheckResult, compare, compare_all, expect_exists, ignore_transient, read_file, violation,
+};
 use super::state::{SNAPSHOTS, State};
-use super::{Blank, PosixOp};
+use super::{EmptyNode, PosixOp};
 use crate::content::Content;
 use crate::operation::{Outcome, Storage};
 use crate::perform::{
@@ -40,18 +42,18 @@ const DEAD_PERCENT: u8 = 10;
 #[derive(Clone, Debug, Default)]
 pub struct Editor {
     home: String,
-    number: u32,
+    generation: u32,
     storage: Storage,
     /// Whether deleted files stay in the trash for the whole run.
     keeps_trash: bool,
-    has_open: bool,
+    has_open_file: bool,
     /// The template file whose copies populate each new working directory.
     template: Option<(String, Content)>,
-    is_made: bool,
+    is_created: bool,
     state: State,
     /// The abandoned directories, each with its possible states in chronological order.
-    left: Vec<(String, Vec<State>)>,
-    posix_ops: u32,
+    abandoned: Vec<(String, Vec<State>)>,
+    operation_count: u32,
     /// Whether the masters are known to have the log level of this release.
     has_latest_level: bool,
     /// The pack whose lifetime is the lease on the held files.
@@ -67,28 +69,28 @@ impl Editor {
         Editor { home, storage, keeps_trash, ..Editor::default() }
     }
 
-    fn posix_session(&self) -> String {
-        format!("{}-{}", self.home, self.number)
+    fn working_directory(&self) -> String {
+        format!("{}-{}", self.home, self.generation)
     }
 
     /// Performs an operation, adapted to the current state if necessary. A violation is returned as
     /// [`Outcome::Broken`].
     pub async fn act(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Outcome {
-        self.posix_ops += 1;
-        match self.try_act(client, posix_op).await {
+        self.operation_count += 1;
+        match self.try_perform(client, posix_op).await {
             Ok(outcome) => outcome,
             Err(CheckError::Broken(text)) => Outcome::Broken(text),
             Err(CheckError::Failed(error)) => Outcome::Failed(error),
         }
     }
 
-    async fn try_act(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Tried<Outcome> {
-        if !self.is_made {
-            self.begin(client).await?;
+    async fn try_perform(&mut self, client: &impl Caller, posix_op: &PosixOp) -> CheckResult<Outcome> {
+        if !self.is_created {
+            self.create_working_directory(client).await?;
         }
         self.renew(client).await;
-        self.resolve_doubt(client).await?;
-        let posix_op = self.state.suit(posix_op);
+        self.read_uncertain_file(client).await?;
+        let posix_op = self.state.adapt(posix_op);
         if posix_op.needs_latest_level() && !self.has_latest_level {
             self.has_latest_level = has_latest_level(client).await.map_err(CheckError::Failed)?;
             if !self.has_latest_level {
@@ -97,51 +99,53 @@ impl Editor {
         }
         let outcome = match &posix_op {
             PosixOp::Edit { file, .. } | PosixOp::Link { file, .. } | PosixOp::ReadHeld { file, .. } => {
-                let tried = self.carry_out(client, &posix_op).await;
-                self.if_still_held(client, file, tried).await?
+                let result = self.execute(client, &posix_op).await;
+                self.excuse_if_lease_expired(client, file, result).await?
             }
-            PosixOp::Open { file, then } => self.with_open(client, file, then).await?,
-            posix_op => self.carry_out(client, posix_op).await?,
+            PosixOp::Open { file, then } => self.with_open_file(client, file, then).await?,
+            posix_op => self.execute(client, posix_op).await?,
         };
         // If the directory was just abandoned, its successor does not exist yet.
-        if self.is_made && self.posix_ops.is_multiple_of(COMPARE_EVERY) {
-            self.look(client, false).await?;
+        if self.is_created && self.operation_count.is_multiple_of(COMPARE_EVERY) {
+            self.compare_with_model(client, false).await?;
         }
         Ok(outcome)
     }
 
     /// Reads the file whose content is uncertain, if there is one. The model cannot copy such a file or take a
     /// snapshot of it, so this precedes every operation.
-    async fn resolve_doubt(&mut self, client: &impl Caller) -> Tried<()> {
-        let Some(file) = self.state.in_doubt() else { return Ok(()) };
+    async fn read_uncertain_file(&mut self, client: &impl Caller) -> CheckResult<()> {
+        let Some(file) = self.state.uncertain_file() else { return Ok(()) };
         let read = self.read_and_learn(client, &file).await;
-        self.if_still_held(client, &file, read).await.map(drop)
+        self.excuse_if_lease_expired(client, &file, read).await.map(drop)
     }
 
     /// Reads a file by its path or handle, which settles any doubt about its content.
-    async fn read_and_learn(&mut self, client: &impl Caller, name: &str) -> Tried<()> {
-        let path = format!("{}{name}", self.posix_session());
+    async fn read_and_learn(&mut self, client: &impl Caller, name: &str) -> CheckResult<()> {
+        let path = format!("{}{name}", self.working_directory());
         let read = match self.held.get(name) {
             Some(&file) => {
-                let status =
-                    must(&path, perform::status(client, "StatFile", MasterRequest::StatFile { file }).await)?;
+                let status = expect_exists(
+                    &path,
+                    perform::status(client, "StatFile", MasterRequest::StatFile { file }).await,
+                )?;
                 read_bytes_by_id(client, status.id).await
             }
             None => read_bytes(client, &path).await,
         };
-        let bytes = must(&path, read)?;
-        let seen = self.state.contents_mut(name).map_or(Ok(()), |contents| contents.see(&bytes));
-        seen.or_else(|text| broken(&path, text))
+        let bytes = expect_exists(&path, read)?;
+        let result = self.state.contents_mut(name).map_or(Ok(()), |contents| contents.see(&bytes));
+        result.or_else(|text| violation(&path, text))
     }
 
     /// Creates a working directory, populated with cheap copies of the template file.
-    async fn begin(&mut self, client: &impl Caller) -> Tried<()> {
+    async fn create_working_directory(&mut self, client: &impl Caller) -> CheckResult<()> {
         let mkdir = |path: &str| MasterRequest::Mkdir { path: path.to_owned(), parents: true, mode: 0o755 };
         // This request is harmless if it takes effect late.
-        master(client, mkdir(&self.posix_session())).await.map_err(CheckError::Failed)?;
+        master(client, mkdir(&self.working_directory())).await.map_err(CheckError::Failed)?;
         if self.template.is_none() {
-            let (path, number) =
-                (format!("{}-form{}", self.home, self.posix_ops), crc32fast::hash(self.home.as_bytes()));
+            let path = format!("{}-form{}", self.home, self.operation_count);
+            let number = crc32fast::hash(self.home.as_bytes());
             let template = Content { number, length: 500 + number % 3_000 };
             let file = NewFile { path: &path, content: template, replace: false, storage: self.storage };
             match put(client, file, PIECE).await {
@@ -151,22 +155,22 @@ impl Editor {
                 }
             }
         }
-        self.is_made = true;
+        self.is_created = true;
         let Some((template, content)) = self.template.clone() else { return Ok(()) };
         for path in ["/d0", "/d1", "/f0", "/f1", "/d0/f0", "/d1/f1"] {
-            let to = format!("{}{path}", self.posix_session());
+            let to = format!("{}{path}", self.working_directory());
             let (posix_op, request) = if path.contains('f') {
                 let sources = vec![template.clone()];
                 let request = MasterRequest::Concat { sources, to, replace: false, mode: 0o644 };
                 (PosixOp::Store { path: path.into(), content, replace: false }, request)
             } else {
-                (PosixOp::Make { path: path.into(), what: Blank::Directory }, mkdir(&to))
+                (PosixOp::Make { path: path.into(), what: EmptyNode::Directory }, mkdir(&to))
             };
             let mut after = self.state.clone();
             // This cannot fail, because the directory is new.
             let _ = after.apply(&posix_op);
             if let Err(error) = master(client, request).await {
-                self.leave(Some(after));
+                self.abandon_directory(Some(after));
                 return Err(CheckError::Failed(error));
             }
             self.state = after;
@@ -174,7 +178,7 @@ impl Editor {
         Ok(())
     }
 
-    async fn carry_out(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Tried<Outcome> {
+    async fn execute(&mut self, client: &impl Caller, posix_op: &PosixOp) -> CheckResult<Outcome> {
         match posix_op {
             posix_op if !self.state.can_predict(posix_op) => Ok(Outcome::Done),
             PosixOp::Edit { file, strokes } => self.edit(client, file, strokes).await,
@@ -187,7 +191,7 @@ impl Editor {
                 let _ = clean(client, DEAD_PERCENT, u64::MAX, *keep).await;
                 Ok(Outcome::Done)
             }
-            PosixOp::Look => self.look(client, true).await.map(|()| Outcome::Done),
+            PosixOp::Look => self.compare_with_model(client, true).await.map(|()| Outcome::Done),
             PosixOp::Hold { file } => self.hold(client, file).await,
             PosixOp::MakeUnnamed { directory } => self.make_unnamed(client, directory).await,
             PosixOp::ReadHeld { file, release } => self.read_held(client, file, *release).await,
@@ -206,32 +210,42 @@ impl Editor {
     }
 
     /// Opens a file, performs `then`, and checks that the handle still reads the original content.
-    async fn with_open(&mut self, client: &impl Caller, file: &str, then: &[PosixOp]) -> Tried<Outcome> {
-        let path = format!("{}{file}", self.posix_session());
-        let Some(was) = self.known(file) else { return Ok(Outcome::Refused(MasterError::NotFound(path))) };
-        let (handle, length) = must(&path, open(client, &path).await)?;
+    async fn with_open_file(
+        &mut self,
+        client: &impl Caller,
+        file: &str,
+        then: &[PosixOp],
+    ) -> CheckResult<Outcome> {
+        let path = format!("{}{file}", self.working_directory());
+        let Some(original) = self.known_content(file) else {
+            return Ok(Outcome::Refused(MasterError::NotFound(path)));
+        };
+        let (handle, length) = expect_exists(&path, open(client, &path).await)?;
         let may_have_tail = self.state.may_have_tail(file);
-        self.has_open = true;
+        self.has_open_file = true;
         let mut outcome = Ok(Outcome::Done);
         for posix_op in then {
-            outcome = match self.resolve_doubt(client).await {
-                Ok(()) => self.carry_out(client, posix_op).await,
+            outcome = match self.read_uncertain_file(client).await {
+                Ok(()) => self.execute(client, posix_op).await,
                 Err(error) => Err(error),
             };
             if matches!(outcome, Err(_) | Ok(Outcome::Unknown(_))) {
                 break;
             }
         }
-        self.has_open = false;
-        let read = read(client, handle, 0, was.len() as u32 + 1).await;
+        self.has_open_file = false;
+        let read = read(client, handle, 0, original.len() as u32 + 1).await;
         // A failed release only costs the client memory.
         let _ = client.call(ClientRequest::Release { handle }).await;
         let outcome = outcome?;
         // While the end of a tail is unknown, the reported length is an upper bound, and reading beyond the
         // true end fails. Any other length must be exact.
-        let is_upper_bound = may_have_tail && length > was.len() as u64 && read.is_err();
-        if length != was.len() as u64 && !is_upper_bound {
-            return broken(&path, format!("it was opened with {length} bytes, but has {}", was.len()));
+        let is_upper_bound = may_have_tail && length > original.len() as u64 && read.is_err();
+        if length != original.len() as u64 && !is_upper_bound {
+            return violation(
+                &path,
+                format!("it was opened with {length} bytes, but has {}", original.len()),
+            );
         }
         let may_be_gone = then.iter().any(|posix_op| match posix_op {
             PosixOp::Edit { .. } => true,
@@ -243,40 +257,41 @@ impl Editor {
             _ => false,
         });
         match read {
-            Ok(bytes) if bytes.concat() != was => {
-                broken(&path, format!("the open handle read different bytes after {then:?}"))
+            Ok(bytes) if bytes.concat() != original => {
+                violation(&path, format!("the open handle read different bytes after {then:?}"))
             }
             Err(error @ ClientError::Stale(_)) if !may_be_gone => {
-                broken(&path, format!("reading the open handle failed after {then:?}: {error}"))
+                violation(&path, format!("reading the open handle failed after {then:?}: {error}"))
             }
             _ => Ok(outcome),
         }
     }
 
-    fn known(&self, file: &str) -> Option<Vec<u8>> {
+    fn known_content(&self, file: &str) -> Option<Vec<u8>> {
         Some(self.state.node(file)?.contents()?.known()?.to_vec())
     }
 
     /// Fetches and checks the attributes of a path or handle. Returns `None` if it correctly does not exist.
-    async fn stat(&self, client: &impl Caller, name: &str) -> Tried<Option<FileStatus>> {
-        let path = format!("{}{name}", self.posix_session());
+    async fn stat(&self, client: &impl Caller, name: &str) -> CheckResult<Option<FileStatus>> {
+        let path = format!("{}{name}", self.working_directory());
         let held = self.held.get(name).map(|&file| MasterRequest::StatFile { file });
         let is_held = held.is_some();
-        let answer = master(client, held.unwrap_or_else(|| MasterRequest::Stat { path: path.clone() })).await;
+        let response =
+            master(client, held.unwrap_or_else(|| MasterRequest::Stat { path: path.clone() })).await;
         if self.state.node(name).is_none() {
-            return match answer {
-                Ok(_) => broken(&path, "it exists but should not"),
+            return match response {
+                Ok(_) => violation(&path, "it exists but should not"),
                 Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => {
                     Ok(None)
                 }
                 Err(error) => Err(CheckError::Failed(error)),
             };
         }
-        match must(&path, answer)? {
+        match expect_exists(&path, response)? {
             MasterReply::Status(status) => {
-                self.state.judge(name, &status, false).or_else(|text| broken(&path, text))?;
+                self.state.check_status(name, &status, false).or_else(|text| violation(&path, text))?;
                 if !is_held {
-                    self.stat_by_number(client, &status).await?;
+                    self.compare_stat_by_id(client, &status).await?;
                 }
                 Ok(Some(status))
             }
@@ -288,78 +303,81 @@ impl Editor {
     ///
     /// Background work can change some attributes between two requests. If only those differ, the stat by path
     /// is repeated: while it returns the same attributes as before, the stat by id must do so too.
-    async fn stat_by_number(&self, client: &impl Caller, status: &FileStatus) -> Tried<()> {
-        if !self.posix_ops.is_multiple_of(READ_EVERY) {
+    async fn compare_stat_by_id(&self, client: &impl Caller, status: &FileStatus) -> CheckResult<()> {
+        if !self.operation_count.is_multiple_of(READ_EVERY) {
             return Ok(());
         }
-        let (path, mut by_path, mut mismatches) = (&status.path, status.clone(), 0);
+        let path = &status.path;
+        let mut by_path = status.clone();
+        let mut mismatches = 0;
         for _ in 0..STAT_ATTEMPTS {
             let request = MasterRequest::StatFile { file: status.node };
-            let mut by_id = must(path, perform::status(client, "StatFile", request).await)?;
+            let mut by_id = expect_exists(path, perform::status(client, "StatFile", request).await)?;
             by_id.path.clone_from(path);
             if by_id == by_path {
                 break;
             }
-            let differs = format!("stat by id returned {by_id:?}, but stat by path {by_path:?}");
-            if !may_become(&by_path, &by_id) {
-                return broken(path, differs);
+            let mismatch = format!("stat by id returned {by_id:?}, but stat by path {by_path:?}");
+            if !differs_only_by_background_work(&by_path, &by_id) {
+                return violation(path, mismatch);
             }
             let request = MasterRequest::Stat { path: path.clone() };
-            let again = must(path, perform::status(client, "Stat", request).await)?;
-            if !may_become(&by_path, &again) {
-                return broken(path, format!("its attributes changed from {by_path:?} to {again:?}"));
+            let repeated = expect_exists(path, perform::status(client, "Stat", request).await)?;
+            if !differs_only_by_background_work(&by_path, &repeated) {
+                return violation(path, format!("its attributes changed from {by_path:?} to {repeated:?}"));
             }
             // A single mismatch is possible: compaction can split an extent and join it again.
-            mismatches = if again == by_path { mismatches + 1 } else { 0 };
+            mismatches = if repeated == by_path { mismatches + 1 } else { 0 };
             if mismatches == 2 {
-                return broken(path, differs);
+                return violation(path, mismatch);
             }
-            by_path = again;
+            by_path = repeated;
         }
         Ok(())
     }
 
     /// Abandons the working directory, which is in its current state or in `after`.
-    fn leave(&mut self, after: Option<State>) {
-        let posix_session = self.posix_session();
+    fn abandon_directory(&mut self, after: Option<State>) {
+        let working_directory = self.working_directory();
         let before = std::mem::take(&mut self.state);
         // The lease expires. Which files that frees depends on the change that is in doubt.
-        (self.holder, self.held) = Default::default();
-        self.left.push((posix_session, std::iter::once(before).chain(after).collect()));
-        self.number += 1;
-        self.is_made = false;
+        self.holder = None;
+        self.held.clear();
+        self.abandoned.push((working_directory, std::iter::once(before).chain(after).collect()));
+        self.generation += 1;
+        self.is_created = false;
     }
 
     /// Occasionally reads back what was just changed.
-    async fn maybe_read_back(&self, client: &impl Caller, name: &str) -> Tried<()> {
-        if !self.posix_ops.is_multiple_of(READ_EVERY) {
+    async fn maybe_read_back(&self, client: &impl Caller, name: &str) -> CheckResult<()> {
+        if !self.operation_count.is_multiple_of(READ_EVERY) {
             return Ok(());
         }
-        let seen = match self.stat(client, name).await {
+        let result = match self.stat(client, name).await {
             Ok(Some(status)) if !status.directory && !self.held.contains_key(name) => {
-                read_file(client, &self.state, name, &format!("{}{name}", self.posix_session())).await
+                read_file(client, &self.state, name, &format!("{}{name}", self.working_directory())).await
             }
-            seen => seen.map(drop),
+            result => result.map(drop),
         };
-        ignore_transient(seen)
+        ignore_transient(result)
     }
 
-    /// Compares the tree and one of its snapshots with the model, or all snapshots if `thoroughly` is set.
-    async fn look(&self, client: &impl Caller, thoroughly: bool) -> Tried<()> {
-        let turn = (!thoroughly).then_some(self.posix_ops / COMPARE_EVERY);
-        ignore_transient(compare(client, &self.posix_session(), &self.state, turn).await)
+    /// Compares the tree and one of its snapshots with the model, or all snapshots if `all_snapshots` is set.
+    async fn compare_with_model(&self, client: &impl Caller, all_snapshots: bool) -> CheckResult<()> {
+        let sample = if all_snapshots { None } else { Some(self.operation_count / COMPARE_EVERY) };
+        ignore_transient(compare(client, &self.working_directory(), &self.state, sample).await)
     }
 
     /// Compares all working directories with their possible states. No operation may be in flight.
     pub async fn settle(&mut self, client: &impl Caller) -> Result<(), String> {
-        if self.is_made {
-            compare_all(client, &self.posix_session(), &self.state).await?;
+        if self.is_created {
+            compare_all(client, &self.working_directory(), &self.state).await?;
         }
-        for (posix_session, states) in &mut self.left {
+        for (working_directory, states) in &mut self.abandoned {
             let mut first = Ok(());
             let mut found = None;
             for (number, state) in states.iter().enumerate() {
-                match compare_all(client, posix_session, state).await {
+                match compare_all(client, working_directory, state).await {
                     Ok(()) => {
                         found = Some(number);
                         break;
@@ -377,18 +395,17 @@ impl Editor {
     }
 
     pub async fn drop_snapshots(&mut self, client: &impl Caller) -> Result<(), String> {
-        let posix_session = self.posix_session();
-        let all = self
-            .left
-            .iter_mut()
-            .flat_map(|(posix_session, states)| states.iter_mut().map(|state| (&*posix_session, state)));
-        for (posix_session, state) in all.chain([(&posix_session, &mut self.state)]) {
-            let of = |(path, all): (&str, &BTreeMap<String, _>)| {
+        let working_directory = self.working_directory();
+        let all = self.abandoned.iter_mut().flat_map(|(working_directory, states)| {
+            states.iter_mut().map(|state| (&*working_directory, state))
+        });
+        for (working_directory, state) in all.chain([(&working_directory, &mut self.state)]) {
+            let names_of = |(path, all): (&str, &BTreeMap<String, _>)| {
                 all.keys().map(|name| (path.to_owned(), name.clone())).collect::<Vec<_>>()
             };
-            for (directory, name) in state.snapshots().flat_map(of).collect::<Vec<_>>() {
+            for (directory, name) in state.snapshots().flat_map(names_of).collect::<Vec<_>>() {
                 let request = MasterRequest::DeleteSnapshot {
-                    path: format!("{posix_session}{directory}"),
+                    path: format!("{working_directory}{directory}"),
                     name: name.clone(),
                 };
                 match master(client, request).await {
@@ -397,7 +414,7 @@ impl Editor {
                     Ok(_) | Err(ClientError::Master(MasterError::NotFound(_))) => {}
                     Err(error) => {
                         return Err(format!(
-                            "cannot delete {posix_session}{directory}{SNAPSHOTS}{name}: {error}"
+                            "cannot delete {working_directory}{directory}{SNAPSHOTS}{name}: {error}"
                         ));
                     }
                 }
@@ -410,14 +427,17 @@ impl Editor {
 }
 
 /// Returns whether background work alone can change a file's attributes from `before` to `after`.
-fn may_become(before: &FileStatus, after: &FileStatus) -> bool {
+fn differs_only_by_background_work(before: &FileStatus, after: &FileStatus) -> bool {
     let mut after = after.clone();
     // Other clients may change storage classes and defragment files.
-    (after.replication, after.pack_key, after.extents) =
-        (before.replication, before.pack_key, before.extents);
+    after.replication = before.replication;
+    after.pack_key = before.pack_key;
+    after.extents = before.extents;
     if before.growing {
         // Until its tail is sealed, the file has no checksum, and its times are the primary's estimates.
-        (after.growing, after.crc, after.unsummed) = (true, before.crc, false);
+        after.growing = true;
+        after.crc = before.crc;
+        after.unsummed = false;
         after.set_times(before.modified_at(), Some(before.changed_at()));
         let mut before = before.clone();
         before.set_times(before.modified_at(), Some(before.changed_at()));

@@ -1,9 +1,9 @@
 //! Generates the operations of the POSIX workload. It does not track which files exist:
-//! [`State::suit`](super::state::State::suit) adapts each operation when it runs.
+//! [`State::adapt`](super::state::State::adapt) adapts each operation when it runs.
 
 use cairn_core::rng::Rng;
 
-use super::{Blank, HELD, NOTHING, PosixOp, Stroke};
+use super::{EditStep, EmptyNode, HELD_PREFIX, MISSING_PREFIX, PosixOp};
 use crate::content::Content;
 use crate::generate::{Habits, Step};
 use crate::operation::Operation;
@@ -36,9 +36,14 @@ pub fn focused_steps(
     has_quotas: bool,
     focus: Focus,
 ) -> Vec<Step> {
-    let mut author = Generator { rng, restores: habits.restores, has_quotas, next: (user as u32 + 1) << 20 };
-    let posix_ops: Vec<PosixOp> = (0..habits.operations).map(|_| author.focused(focus)).collect();
-    let rng = &mut *author.rng;
+    let mut generator = Generator {
+        rng,
+        restores: habits.restores,
+        has_quotas,
+        last_content_number: (user as u32 + 1) << 20,
+    };
+    let posix_ops: Vec<PosixOp> = (0..habits.operations).map(|_| generator.focused(focus)).collect();
+    let rng = &mut *generator.rng;
     let step =
         |posix_op| Step { pause_ms: rng.below(habits.pause_ms + 1), operation: Operation::PosixOp(posix_op) };
     posix_ops.into_iter().map(step).collect()
@@ -48,7 +53,7 @@ struct Generator<'a> {
     rng: &'a mut Rng,
     restores: bool,
     has_quotas: bool,
-    next: u32,
+    last_content_number: u32,
 }
 
 impl Generator<'_> {
@@ -66,7 +71,7 @@ impl Generator<'_> {
             (Focus::Sharing, 7) => {
                 PosixOp::Delete { path: format!("/d{}", self.rng.below(2)), recursive: true }
             }
-            (_, 7..10) => PosixOp::Delete { path: self.any(), recursive: true },
+            (_, 7..10) => PosixOp::Delete { path: self.any_path(), recursive: true },
             (_, 10..12) => self.concat(),
             (Focus::Snapshots, 12..16) => {
                 PosixOp::Snapshot { directory: self.directory(), name: self.snapshot() }
@@ -75,9 +80,9 @@ impl Generator<'_> {
                 PosixOp::DropSnapshot { directory: self.directory(), name: self.snapshot() }
             }
             (Focus::Snapshots, _) => self.restore_snapshot(),
-            (_, 12..14) => PosixOp::Link { file: self.file(), to: self.place() },
+            (_, 12..14) => PosixOp::Link { file: self.file(), to: self.target_path() },
             (_, 14..16) => PosixOp::Hold { file: format!("/d{0}/f{0}", self.rng.below(2)) },
-            _ => self.on_held(),
+            _ => self.held_file_op(),
         }
     }
 
@@ -90,8 +95,8 @@ impl Generator<'_> {
         match self.rng.below(100) {
             0..7 if self.has_quotas => self.quota(),
             7..9 => PosixOp::Usage { directory: self.directory() },
-            9..25 => self.on_held(),
-            0..86 => self.plain(),
+            9..25 => self.held_file_op(),
+            0..86 => self.basic_op(),
             86..90 => self.restore_snapshot(),
             90 => PosixOp::RenameSnapshot {
                 directory: self.directory(),
@@ -104,17 +109,17 @@ impl Generator<'_> {
             },
             92..98 => {
                 let file = self.file();
-                let first = self.meanwhile(&file);
-                let others = (0..self.rng.below(4)).map(|_| self.plain()).collect::<Vec<_>>();
+                let first = self.open_file_op(&file);
+                let others = (0..self.rng.below(4)).map(|_| self.basic_op()).collect::<Vec<_>>();
                 PosixOp::Open { file, then: std::iter::once(first).chain(others).collect() }
             }
             _ => PosixOp::Look,
         }
     }
 
-    fn plain(&mut self) -> PosixOp {
+    fn basic_op(&mut self) -> PosixOp {
         match self.rng.below(108) {
-            100..104 => PosixOp::Exchange { first: self.any(), second: self.any() },
+            100..104 => PosixOp::Exchange { first: self.any_path(), second: self.any_path() },
             104..108 => self.touch(),
             0..30 => PosixOp::Edit { file: self.file(), strokes: self.strokes() },
             30..33 => {
@@ -122,15 +127,15 @@ impl Generator<'_> {
                 PosixOp::Append { file, content, mistaken: self.rng.chance(1, 3) }
             }
             33..45 => self.store(),
-            45..51 => PosixOp::Make { path: self.place(), what: self.blank() },
-            51..56 => PosixOp::Link { file: self.file(), to: self.place() },
+            45..51 => PosixOp::Make { path: self.target_path(), what: self.empty_node() },
+            51..56 => PosixOp::Link { file: self.file(), to: self.target_path() },
             56..61 => self.unlink(None),
-            61..64 => PosixOp::Delete { path: self.any(), recursive: self.rng.chance(2, 3) },
+            61..64 => PosixOp::Delete { path: self.any_path(), recursive: self.rng.chance(2, 3) },
             64..71 => self.rename(None),
             71..78 => self.concat(),
-            78..82 if self.restores => PosixOp::Restore { path: self.any() },
+            78..82 if self.restores => PosixOp::Restore { path: self.any_path() },
             78..84 => PosixOp::Mode {
-                path: self.any(),
+                path: self.any_path(),
                 mode: [0o600, 0o644, 0o755, 0o400][self.rng.below(4) as usize],
             },
             84..89 => self.xattr(),
@@ -141,15 +146,15 @@ impl Generator<'_> {
     }
 
     /// Returns an operation that holds a file, or that acts on a held one.
-    fn on_held(&mut self) -> PosixOp {
-        let file = format!("{HELD}{}", self.rng.below(100));
+    fn held_file_op(&mut self) -> PosixOp {
+        let file = format!("{HELD_PREFIX}{}", self.rng.below(100));
         match self.rng.below(20) {
             0..4 => PosixOp::Hold { file: self.file() },
             4..6 => PosixOp::MakeUnnamed { directory: self.directory() },
             6..9 => PosixOp::Unlink { path: file, kept: self.rng.chance(3, 4), mistaken: false },
             9 => self.rename(Some(file)),
             10..13 => PosixOp::Edit { file, strokes: self.strokes() },
-            13..15 => PosixOp::Link { file, to: self.place() },
+            13..15 => PosixOp::Link { file, to: self.target_path() },
             15..19 => PosixOp::ReadHeld { file, release: self.rng.chance(1, 3) },
             _ => PosixOp::EndLease { politely: self.rng.chance(1, 2) },
         }
@@ -159,12 +164,13 @@ impl Generator<'_> {
     fn quota(&mut self) -> PosixOp {
         let directory = self.directory();
         let mut headroom = |percent, low: i32, high: i32| {
-            let room =
+            let amount =
                 if self.rng.chance(1, 5) { 0 } else { low + self.rng.below((high - low) as u64) as i32 };
-            self.rng.chance(percent, 100).then_some(room)
+            self.rng.chance(percent, 100).then_some(amount)
         };
-        let (bytes, inodes, snapshots) =
-            (headroom(70, -2_000, 15_000), headroom(40, -1, 4), headroom(25, 0, 2));
+        let bytes = headroom(70, -2_000, 15_000);
+        let inodes = headroom(40, -1, 4);
+        let snapshots = headroom(25, 0, 2);
         PosixOp::Quota { directory, bytes, inodes, snapshots }
     }
 
@@ -177,7 +183,7 @@ impl Generator<'_> {
     }
 
     /// Returns an operation on a file that is open.
-    fn meanwhile(&mut self, file: &str) -> PosixOp {
+    fn open_file_op(&mut self, file: &str) -> PosixOp {
         match self.rng.below(10) {
             0..3 => PosixOp::Edit { file: file.into(), strokes: self.strokes() },
             3..6 => self.unlink(Some(file.into())),
@@ -188,50 +194,56 @@ impl Generator<'_> {
         }
     }
 
-    fn strokes(&mut self) -> Vec<Stroke> {
-        (0..1 + self.rng.below(4)).map(|_| self.stroke()).collect()
+    fn strokes(&mut self) -> Vec<EditStep> {
+        (0..1 + self.rng.below(4)).map(|_| self.edit_step()).collect()
     }
 
-    fn stroke(&mut self) -> Stroke {
+    fn edit_step(&mut self) -> EditStep {
         match self.rng.below(45) {
             39..44 => {
-                let (at, length) = (self.rng.below(1 << 20) as u32, 1 + self.rng.below(6_000) as u32);
-                Stroke::Hole { at, length, extends: self.rng.chance(1, 3) }
+                let at = self.rng.below(1 << 20) as u32;
+                let length = 1 + self.rng.below(6_000) as u32;
+                EditStep::Hole { at, length, extends: self.rng.chance(1, 3) }
             }
             0..19 => {
                 // Often overwrite the start of the file, and so also recent writes.
                 let at = if self.rng.chance(1, 4) { 0 } else { self.rng.below(1 << 20) as u32 };
-                Stroke::Write { at, content: self.content(2_500) }
+                EditStep::Write { at, content: self.content(2_500) }
             }
-            19..27 => Stroke::Append { content: self.content(2_500) },
-            27..32 => Stroke::Grow { by: 1 + self.rng.below(6_000) as u32 },
+            19..27 => EditStep::Append { content: self.content(2_500) },
+            27..32 => EditStep::Grow { by: 1 + self.rng.below(6_000) as u32 },
             32..39 => {
-                Stroke::Cut { to: if self.rng.chance(1, 6) { 0 } else { self.rng.below(1 << 20) as u32 } }
+                EditStep::Cut { to: if self.rng.chance(1, 6) { 0 } else { self.rng.below(1 << 20) as u32 } }
             }
-            _ => Stroke::Beyond { content: self.content(100) },
+            _ => EditStep::Beyond { content: self.content(100) },
         }
     }
 
     fn store(&mut self) -> PosixOp {
-        let longest = if self.rng.chance(1, 10) { 60_000 } else { 6_000 };
-        PosixOp::Store { path: self.place(), content: self.content(longest), replace: self.rng.chance(2, 3) }
+        let max_length = if self.rng.chance(1, 10) { 60_000 } else { 6_000 };
+        PosixOp::Store {
+            path: self.target_path(),
+            content: self.content(max_length),
+            replace: self.rng.chance(2, 3),
+        }
     }
 
-    fn blank(&mut self) -> Blank {
+    fn empty_node(&mut self) -> EmptyNode {
         match self.rng.below(4) {
-            0..2 => Blank::Directory,
-            2 => Blank::File,
-            _ => Blank::Link(format!("f{}", self.rng.below(3))),
+            0..2 => EmptyNode::Directory,
+            2 => EmptyNode::File,
+            _ => EmptyNode::Link(format!("f{}", self.rng.below(3))),
         }
     }
 
     fn unlink(&mut self, path: Option<String>) -> PosixOp {
-        let path = path.unwrap_or_else(|| self.any());
+        let path = path.unwrap_or_else(|| self.any_path());
         PosixOp::Unlink { path, kept: self.rng.chance(1, 2), mistaken: self.rng.chance(1, 12) }
     }
 
-    fn rename(&mut self, onto: Option<String>) -> PosixOp {
-        let (from, to) = (self.any(), onto.unwrap_or_else(|| self.place()));
+    fn rename(&mut self, target: Option<String>) -> PosixOp {
+        let from = self.any_path();
+        let to = target.unwrap_or_else(|| self.target_path());
         let replace = self.rng.chance(3, 4);
         if self.rng.chance(1, 3) {
             return PosixOp::Rename { from, to, replace };
@@ -244,7 +256,7 @@ impl Generator<'_> {
         PosixOp::Concat {
             sources,
             past: self.rng.chance(1, 3),
-            to: self.place(),
+            to: self.target_path(),
             replace: self.rng.chance(2, 3),
         }
     }
@@ -252,12 +264,12 @@ impl Generator<'_> {
     fn xattr(&mut self) -> PosixOp {
         let value = self.rng.chance(3, 4).then(|| format!("{}", self.rng.below(1_000)));
         let exists = if self.rng.chance(1, 5) { Some(self.rng.chance(1, 2)) } else { None };
-        PosixOp::Xattr { path: self.any(), name: format!("user.{}", self.rng.below(3)), value, exists }
+        PosixOp::Xattr { path: self.any_path(), name: format!("user.{}", self.rng.below(3)), value, exists }
     }
 
-    fn content(&mut self, longest: u64) -> Content {
-        self.next += 1;
-        Content { number: self.next, length: 1 + self.rng.below(longest) as u32 }
+    fn content(&mut self, max_length: u64) -> Content {
+        self.last_content_number += 1;
+        Content { number: self.last_content_number, length: 1 + self.rng.below(max_length) as u32 }
     }
 
     fn directory(&mut self) -> String {
@@ -269,18 +281,18 @@ impl Generator<'_> {
 
     fn file(&mut self) -> String {
         if self.rng.chance(1, 60) {
-            NOTHING.into()
+            MISSING_PREFIX.into()
         } else {
             format!("{}/{}", self.directory(), FILES[self.rng.below(4) as usize])
         }
     }
 
-    fn any(&mut self) -> String {
+    fn any_path(&mut self) -> String {
         if self.rng.chance(1, 4) { format!("/d{}", self.rng.below(2)) } else { self.file() }
     }
 
     /// Returns a path at which something can be created or replaced.
-    fn place(&mut self) -> String {
+    fn target_path(&mut self) -> String {
         let directory = self.directory();
         let number = self.rng.below(4) as usize;
         if self.rng.chance(1, 6) {

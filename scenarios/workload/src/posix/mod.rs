@@ -19,10 +19,10 @@ pub const NAME: &str = "desks";
 
 /// The prefix of paths that never exist. Any other path that is missing when its operation runs is replaced
 /// by an existing one.
-pub const NOTHING: &str = "/nothing";
+pub const MISSING_PREFIX: &str = "/nothing";
 
 /// The prefix of paths that stand for a file that is held open, or for one of its names.
-pub const HELD: &str = "/held";
+pub const HELD_PREFIX: &str = "/held";
 
 /// One operation of the POSIX workload. Paths are relative to the working directory and begin with `/`; the
 /// empty path is the directory itself.
@@ -33,7 +33,7 @@ pub enum PosixOp {
     Edit {
         file: String,
         /// The modifications, in order.
-        strokes: Vec<Stroke>,
+        strokes: Vec<EditStep>,
     },
     /// Appends a record, if the file has the expected length.
     Append {
@@ -52,7 +52,7 @@ pub enum PosixOp {
     /// Creates a directory, an empty file or a symbolic link.
     Make {
         path: String,
-        what: Blank,
+        what: EmptyNode,
     },
     /// Creates a hard link.
     Link {
@@ -172,7 +172,7 @@ pub enum PosixOp {
         seconds: i64,
         nanos: u32,
     },
-    /// Holds a file open, as a mount does. Later operations name it with a path that begins with [`HELD`].
+    /// Holds a file open, as a mount does. Later operations name it with a path that begins with [`HELD_PREFIX`].
     Hold {
         file: String,
     },
@@ -214,7 +214,7 @@ pub struct Limits {
 /// A node without data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Blank {
+pub enum EmptyNode {
     Directory,
     /// An empty file.
     File,
@@ -225,7 +225,7 @@ pub enum Blank {
 /// One modification within an edit. Offsets wrap around if the file is shorter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Stroke {
+pub enum EditStep {
     /// Writes within the file or at its end.
     Write { at: u32, content: Content },
     /// Writes beyond the end. This and all later modifications must be rejected.
@@ -246,7 +246,7 @@ impl PosixOp {
         let is_escaped = |path: &String| path.contains(generate::ESCAPE);
         match self {
             PosixOp::Edit { strokes, .. } => {
-                strokes.iter().any(|stroke| matches!(stroke, Stroke::Hole { .. }))
+                strokes.iter().any(|edit_step| matches!(edit_step, EditStep::Hole { .. }))
             }
             PosixOp::Store { path, .. } | PosixOp::Make { path, .. } => is_escaped(path),
             PosixOp::Link { to, .. }

@@ -1,10 +1,10 @@
 //! The model of a working directory: a tree of names with hard links, a trash, and snapshots, which are
 //! frozen copies of the whole state.
 
+mod adapt;
 mod held;
 mod quotas;
 mod snapshots;
-mod suit;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use cairn_core::message::{FileKind, FileStatus};
 
 pub use self::held::is_handle;
-pub use self::quotas::{Quota, Totals, Verdict};
-use super::{Blank, PosixOp};
+pub use self::quotas::{Quota, QuotaVerdict, Totals};
+use super::{EmptyNode, PosixOp};
 use crate::contents::Contents;
 
 /// The path component under which a directory's snapshots appear.
@@ -41,7 +41,7 @@ pub enum Kind {
     File {
         contents: Contents,
         /// Whether it may still be open for appends, in which case listings do not know its length.
-        grows: bool,
+        may_have_tail: bool,
     },
 }
 
@@ -68,11 +68,11 @@ pub struct State {
     unnamed: BTreeSet<u32>,
     /// The files that the master may retain for a long time after their deletion.
     retained: BTreeSet<u32>,
-    last: u32,
+    last_id: u32,
 }
 
 /// Why an operation must be rejected.
-pub type Why = &'static str;
+pub type RejectionReason = &'static str;
 
 impl Node {
     fn new(kind: Kind) -> Node {
@@ -85,7 +85,7 @@ impl Node {
     }
 
     fn file(bytes: Vec<u8>) -> Node {
-        Node::new(Kind::File { contents: Contents::of(bytes), grows: false })
+        Node::new(Kind::File { contents: Contents::of(bytes), may_have_tail: false })
     }
 
     pub fn is_directory(&self) -> bool {
@@ -104,10 +104,17 @@ impl Node {
 
 impl Default for State {
     fn default() -> Self {
-        let posix_session = Node::new(Kind::Directory(BTreeMap::new()));
-        let (names, nodes) = (BTreeMap::from([(String::new(), 0)]), BTreeMap::from([(0, posix_session)]));
-        let (trash, held, unnamed, retained) = Default::default();
-        State { names, nodes, trash, was_restored: false, held, unnamed, retained, last: 0 }
+        let working_directory = Node::new(Kind::Directory(BTreeMap::new()));
+        State {
+            names: BTreeMap::from([(String::new(), 0)]),
+            nodes: BTreeMap::from([(0, working_directory)]),
+            trash: Vec::new(),
+            was_restored: false,
+            held: BTreeMap::new(),
+            unnamed: BTreeSet::new(),
+            retained: BTreeSet::new(),
+            last_id: 0,
+        }
     }
 }
 
@@ -148,22 +155,22 @@ impl State {
 
     /// Returns whether a file may have an open tail.
     pub fn may_have_tail(&self, path: &str) -> bool {
-        matches!(self.node(path), Some(Node { kind: Kind::File { grows: true, .. }, .. }))
+        matches!(self.node(path), Some(Node { kind: Kind::File { may_have_tail: true, .. }, .. }))
     }
 
     /// Sets whether a file may be open for appends.
-    pub fn set_growing(&mut self, path: &str, now: bool) {
-        if let Some(Node { kind: Kind::File { grows, .. }, .. }) = self.node_mut(path) {
-            *grows = now;
+    pub fn set_growing(&mut self, path: &str, is_growing: bool) {
+        if let Some(Node { kind: Kind::File { may_have_tail, .. }, .. }) = self.node_mut(path) {
+            *may_have_tail = is_growing;
         }
     }
 
     /// Returns a file whose content is uncertain, if there is one.
-    pub fn in_doubt(&self) -> Option<String> {
-        let is_it = |path: &&String| {
+    pub fn uncertain_file(&self) -> Option<String> {
+        let is_uncertain = |path: &&String| {
             self.node(path).and_then(Node::contents).is_some_and(|contents| contents.known().is_none())
         };
-        self.names.keys().chain(self.held.keys()).find(is_it).cloned()
+        self.names.keys().chain(self.held.keys()).find(is_uncertain).cloned()
     }
 
     /// Returns the names in a directory.
@@ -174,8 +181,8 @@ impl State {
 
     /// Returns each directory that has snapshots, with its snapshots.
     pub fn snapshots(&self) -> impl Iterator<Item = (&str, &BTreeMap<String, SnapshotState>)> {
-        let of = |path: &String| self.node(path)?.snapshots().filter(|all| !all.is_empty());
-        self.names.keys().filter_map(move |path| Some((path.as_str(), of(path)?)))
+        let snapshots_at = |path: &String| self.node(path)?.snapshots().filter(|all| !all.is_empty());
+        self.names.keys().filter_map(move |path| Some((path.as_str(), snapshots_at(path)?)))
     }
 
     fn below<'a>(&'a self, path: &str) -> impl Iterator<Item = (&'a String, u32)> {
@@ -191,10 +198,10 @@ impl State {
             return self.node(path).map(|_| (self, path.to_owned()));
         };
         let (name, below) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let past = self.node(directory)?.snapshots()?.get(name)?;
-        let path = format!("{}{below}", past.directory);
-        past.state.node(&path)?;
-        Some((&past.state, path))
+        let snapshot_state = self.node(directory)?.snapshots()?.get(name)?;
+        let path = format!("{}{below}", snapshot_state.directory);
+        snapshot_state.state.node(&path)?;
+        Some((&snapshot_state.state, path))
     }
 
     /// Returns the contents of a symbolic link's target, which is in the same directory.
@@ -205,15 +212,17 @@ impl State {
     }
 
     /// Checks a file's attributes against the model, and describes the first mismatch.
-    pub fn judge(&self, path: &str, status: &FileStatus, is_listed: bool) -> Result<(), String> {
+    pub fn check_status(&self, path: &str, status: &FileStatus, is_listed: bool) -> Result<(), String> {
         let Some(node) = self.node(path) else { return Err("it exists but should not".into()) };
         let names = self.link_count(path) as u64;
         let (kind, length, target) = match &node.kind {
             Kind::Directory(_) => (FileKind::Regular, Some(self.entries(path).len() as u64), ""),
             Kind::Link(target) => (FileKind::Link, Some(0), target.as_str()),
-            Kind::File { contents, grows } => {
+            Kind::File { contents, may_have_tail } => {
                 let known = contents.known();
-                if let Some(bytes) = known.filter(|_| !status.growing && !status.unsummed)
+                if let Some(bytes) = known
+                    && !status.growing
+                    && !status.unsummed
                     && crc32fast::hash(bytes) != status.crc
                 {
                     return Err("its checksum does not match its bytes".into());
@@ -222,38 +231,39 @@ impl State {
                 if status.holes > 0 && known.is_some_and(|bytes| zeros(bytes) < status.holes) {
                     return Err(format!("it has fewer zeros than its {} bytes of holes", status.holes));
                 }
-                let length = known.filter(|_| !(is_listed && *grows)).map(|bytes| bytes.len() as u64);
+                let length =
+                    if is_listed && *may_have_tail { None } else { known.map(|bytes| bytes.len() as u64) };
                 (FileKind::Regular, length, "")
             }
         };
-        let differs = |what: &str, is: &dyn std::fmt::Display, must: &dyn std::fmt::Display| {
-            Err(format!("its {what} is {is}, expected {must}"))
+        let mismatch = |what: &str, actual: &dyn std::fmt::Display, expected: &dyn std::fmt::Display| {
+            Err(format!("its {what} is {actual}, expected {expected}"))
         };
         if status.directory != node.is_directory() || status.kind != kind {
             return Err(format!("it has the wrong file type: {:?}", status.kind));
         }
         if let Some(length) = length.filter(|length| *length != status.length) {
-            return differs("length", &status.length, &length);
+            return mismatch("length", &status.length, &length);
         }
         if status.mode != node.mode {
-            return differs("mode", &format!("{:o}", status.mode), &format!("{:o}", node.mode));
+            return mismatch("mode", &format!("{:o}", status.mode), &format!("{:o}", node.mode));
         }
         if u64::from(status.names) != names {
-            return differs("link count", &status.names, &names);
+            return mismatch("link count", &status.names, &names);
         }
         let modified = (status.modified_at().seconds, status.modified_at().nanos);
         if let Some(expected) = node.modified.filter(|expected| *expected != modified) {
-            return differs("modification time", &format!("{modified:?}"), &format!("{expected:?}"));
+            return mismatch("modification time", &format!("{modified:?}"), &format!("{expected:?}"));
         }
         if status.notes != target {
-            return differs("target", &status.notes, &target);
+            return mismatch("target", &status.notes, &target);
         }
         Ok(())
     }
 
     /// Applies a change of names or attributes, or returns why it must be rejected. After an error, the state
     /// may be partly modified.
-    pub fn apply(&mut self, posix_op: &PosixOp) -> Result<(), Why> {
+    pub fn apply(&mut self, posix_op: &PosixOp) -> Result<(), RejectionReason> {
         match posix_op {
             PosixOp::Store { path, content, replace } => {
                 self.put(path, Node::file(content.bytes(0, content.length.into()).to_vec()), *replace)
@@ -261,9 +271,9 @@ impl State {
             PosixOp::Make { path, what } => {
                 self.check_free(path)?;
                 let node = match what {
-                    Blank::Directory => Node::new(Kind::Directory(BTreeMap::new())),
-                    Blank::File => Node::file(Vec::new()),
-                    Blank::Link(target) => Node::new(Kind::Link(target.clone())),
+                    EmptyNode::Directory => Node::new(Kind::Directory(BTreeMap::new())),
+                    EmptyNode::File => Node::file(Vec::new()),
+                    EmptyNode::Link(target) => Node::new(Kind::Link(target.clone())),
                 };
                 self.add(path, node);
                 Ok(())
@@ -314,8 +324,11 @@ impl State {
                 self.put(to, Node::file(bytes), *replace)
             }
             PosixOp::Restore { path } => {
-                let entry =
-                    self.trash.iter().rposition(|(was, _)| was == path).ok_or("it is not in the trash")?;
+                let entry = self
+                    .trash
+                    .iter()
+                    .rposition(|(deleted_path, _)| deleted_path == path)
+                    .ok_or("it is not in the trash")?;
                 self.check_free(path)?;
                 let (_, names) = self.trash.remove(entry);
                 self.names.extend(names.into_iter().map(|(below, id)| (format!("{path}{below}"), id)));
@@ -353,18 +366,18 @@ impl State {
                 // Sealing a tail sets the time again.
                 let is_final = !self.may_have_tail(path);
                 let node = self.node_mut(path).ok_or("the path does not exist")?;
-                node.modified = Some((*seconds, *nanos)).filter(|_| is_final && !node.is_directory());
+                node.modified =
+                    if is_final && !node.is_directory() { Some((*seconds, *nanos)) } else { None };
                 Ok(())
             }
-            PosixOp::Quota { directory, bytes, inodes, snapshots } => {
-                self.set_limits(directory, self.limits_with(directory, [*bytes, *inodes, *snapshots]))
-            }
+            PosixOp::Quota { directory, bytes, inodes, snapshots } => self
+                .set_limits(directory, self.limits_with_headroom(directory, [*bytes, *inodes, *snapshots])),
             // These change no name and no attribute.
             _ => Ok(()),
         }
     }
 
-    fn exchange(&mut self, first: &str, second: &str) -> Result<(), Why> {
+    fn exchange(&mut self, first: &str, second: &str) -> Result<(), RejectionReason> {
         self.node(first).and(self.node(second)).ok_or("the path does not exist")?;
         if self.is_same_node(first, second) {
             return Ok(());
@@ -374,38 +387,42 @@ impl State {
         {
             return Err("a directory cannot be moved into itself");
         }
-        for (moved, to) in [(self.cut(first), second), (self.cut(second), first)] {
+        for (moved, to) in [(self.remove_subtree(first), second), (self.remove_subtree(second), first)] {
             self.names.extend(moved.into_iter().map(|(below, id)| (format!("{to}{below}"), id)));
         }
         Ok(())
     }
 
-    fn check_parent(&self, path: &str) -> Result<(), Why> {
+    fn check_parent(&self, path: &str) -> Result<(), RejectionReason> {
         let (parent, _) = path.rsplit_once('/').ok_or("it is the working directory itself")?;
         let is_directory = self.node(parent).is_some_and(Node::is_directory);
         if is_directory { Ok(()) } else { Err("there is no such directory") }
     }
 
-    fn check_free(&self, path: &str) -> Result<(), Why> {
+    fn check_free(&self, path: &str) -> Result<(), RejectionReason> {
         self.check_parent(path)?;
         if self.node(path).is_some() { Err("the name is taken") } else { Ok(()) }
     }
 
-    fn check_removable(&self, path: &str) -> Result<(), Why> {
-        let has_some = |id: u32| self.nodes[&id].snapshots().is_some_and(|all| !all.is_empty());
-        if self.below(path).any(|(_, id)| has_some(id)) { Err("the tree contains snapshots") } else { Ok(()) }
+    fn check_removable(&self, path: &str) -> Result<(), RejectionReason> {
+        let has_snapshots = |id: u32| self.nodes[&id].snapshots().is_some_and(|all| !all.is_empty());
+        if self.below(path).any(|(_, id)| has_snapshots(id)) {
+            Err("the tree contains snapshots")
+        } else {
+            Ok(())
+        }
     }
 
     fn add(&mut self, path: &str, node: Node) {
-        self.last += 1;
-        self.names.insert(path.to_owned(), self.last);
-        self.nodes.insert(self.last, node);
+        self.last_id += 1;
+        self.names.insert(path.to_owned(), self.last_id);
+        self.nodes.insert(self.last_id, node);
     }
 
-    fn put(&mut self, path: &str, node: Node, replace: bool) -> Result<(), Why> {
+    fn put(&mut self, path: &str, node: Node, replace: bool) -> Result<(), RejectionReason> {
         self.check_parent(path)?;
         match self.node(path) {
-            Some(there) if there.is_directory() => return Err("the target is a directory"),
+            Some(existing) if existing.is_directory() => return Err("the target is a directory"),
             Some(_) if !replace => return Err("the name is taken"),
             Some(_) => self.discard(path, false),
             None => {}
@@ -415,8 +432,15 @@ impl State {
     }
 
     /// `kept` is `Some` for POSIX semantics, and `None` for the client library's.
-    fn rename(&mut self, from: &str, to: &str, replace: bool, kept: Option<bool>) -> Result<(), Why> {
-        let (id, source) = (self.names.get(from).copied(), self.node(from).ok_or("the path does not exist")?);
+    fn rename(
+        &mut self,
+        from: &str,
+        to: &str,
+        replace: bool,
+        kept: Option<bool>,
+    ) -> Result<(), RejectionReason> {
+        let id = self.names.get(from).copied();
+        let source = self.node(from).ok_or("the path does not exist")?;
         if from == to {
             return Ok(());
         }
@@ -427,35 +451,36 @@ impl State {
         if kept.is_some() && self.names.get(to).copied() == id {
             return Ok(());
         }
-        if let Some(there) = self.node(to) {
+        if let Some(existing) = self.node(to) {
             if !replace {
                 return Err("the name is taken");
             }
-            if source.is_directory() != there.is_directory() {
+            if source.is_directory() != existing.is_directory() {
                 return Err("wrong file type");
             }
-            if there.is_directory() && (kept.is_none() || !self.entries(to).is_empty()) {
+            if existing.is_directory() && (kept.is_none() || !self.entries(to).is_empty()) {
                 return Err("the target directory cannot be replaced");
             }
             self.check_removable(to)?;
             self.discard(to, kept == Some(true));
         }
-        let moved = self.cut(from);
+        let moved = self.remove_subtree(from);
         self.names.extend(moved.into_iter().map(|(below, id)| (format!("{to}{below}"), id)));
         Ok(())
     }
 
     fn discard(&mut self, path: &str, is_permanent: bool) {
-        let names = self.cut(path);
+        let names = self.remove_subtree(path);
         if !is_permanent {
             self.trash.push((path.to_owned(), names));
         }
     }
 
     /// Removes a subtree and returns it, keyed by relative path.
-    fn cut(&mut self, path: &str) -> BTreeMap<String, u32> {
-        let gone: Vec<String> = self.below(path).map(|(name, _)| name.clone()).collect();
-        gone.into_iter()
+    fn remove_subtree(&mut self, path: &str) -> BTreeMap<String, u32> {
+        let removed: Vec<String> = self.below(path).map(|(name, _)| name.clone()).collect();
+        removed
+            .into_iter()
             .filter_map(|name| Some((name[path.len()..].to_owned(), self.names.remove(&name)?)))
             .collect()
     }

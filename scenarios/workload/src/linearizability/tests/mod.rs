@@ -1,7 +1,7 @@
 //! Tests of the linearizability checker: hand-written violations, a brute-force check, and a cross-check
 //! against stateright.
 
-mod force;
-mod planted;
+mod brute_force;
 mod random;
 mod stateright;
+mod violations;

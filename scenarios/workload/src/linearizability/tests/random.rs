@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::super::explain::contradiction;
 use super::super::search::{MAX_SEARCH_STEPS, search};
 use super::super::{Entry, Verdict};
-use super::force::{Op, Register, Ret, is_linearizable, sequential, spoil};
+use super::brute_force::{Op, Register, Ret, corrupt_response, is_linearizable, linearizable_history};
 
 fn entries(history: Vec<(usize, Entry<(Op, Ret)>)>) -> Vec<Entry<(Op, Ret)>> {
     history.into_iter().map(|(_, entry)| entry).collect()
@@ -18,17 +18,17 @@ proptest! {
 
     #[test]
     fn sequentially_generated_history_is_linearizable(seed: u64, calls in 1_usize..400, threads in 1_usize..12) {
-        let history = entries(sequential(&mut Rng::new(seed), calls, threads));
+        let history = entries(linearizable_history(&mut Rng::new(seed), calls, threads));
         prop_assert_eq!(search(&Register, &history, MAX_SEARCH_STEPS), Verdict::Linearizable);
         prop_assert_eq!(contradiction(&Register, &history, MAX_SEARCH_STEPS), None);
     }
 
     #[test]
-    fn corrupted_history_matches_brute_force_verdict(seed: u64, calls in 1_usize..9, threads in 1_usize..5, spoilt in 0_usize..3) {
+    fn corrupted_history_matches_brute_force_verdict(seed: u64, calls in 1_usize..9, threads in 1_usize..5, corruptions in 0_usize..3) {
         let mut rng = Rng::new(seed);
-        let mut history = sequential(&mut rng, calls, threads);
-        for _ in 0..spoilt {
-            spoil(&mut rng, &mut history);
+        let mut history = linearizable_history(&mut rng, calls, threads);
+        for _ in 0..corruptions {
+            corrupt_response(&mut rng, &mut history);
         }
         let history = entries(history);
         let expected =
@@ -39,8 +39,8 @@ proptest! {
     #[test]
     fn contradiction_names_the_first_impossible_response(seed: u64, calls in 1_usize..9, threads in 1_usize..5) {
         let mut rng = Rng::new(seed);
-        let mut history = sequential(&mut rng, calls, threads);
-        spoil(&mut rng, &mut history);
+        let mut history = linearizable_history(&mut rng, calls, threads);
+        corrupt_response(&mut rng, &mut history);
         let history = entries(history);
         if let Some(found) = contradiction(&Register, &history, MAX_SEARCH_STEPS) {
             let end = history[found.call].returned.unwrap();
@@ -61,7 +61,7 @@ proptest! {
 
 #[test]
 fn exceeding_the_step_limit_returns_too_large() {
-    let history = entries(sequential(&mut Rng::new(1), 100, 8));
+    let history = entries(linearizable_history(&mut Rng::new(1), 100, 8));
     assert_eq!(search(&Register, &history, 3), Verdict::TooLarge);
 }
 

@@ -5,13 +5,13 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester, Sequential
 
 use super::super::search::{MAX_SEARCH_STEPS, search};
 use super::super::{Entry, Verdict};
-use super::force::{Op, Register, Ret, sequential, spoil};
+use super::brute_force::{Op, Register, Ret, corrupt_response, linearizable_history};
 
 /// The same register in stateright's terms.
 #[derive(Clone, Debug, Default)]
-struct Theirs(u8);
+struct StaterightRegister(u8);
 
-impl SequentialSpec for Theirs {
+impl SequentialSpec for StaterightRegister {
     type Op = Op;
     type Ret = Ret;
 
@@ -20,7 +20,7 @@ impl SequentialSpec for Theirs {
     }
 }
 
-fn theirs(history: &[(usize, Entry<(Op, Ret)>)]) -> bool {
+fn stateright_accepts(history: &[(usize, Entry<(Op, Ret)>)]) -> bool {
     let mut events = Vec::new();
     for (thread, entry) in history {
         events.push((entry.invoked, *thread, None));
@@ -29,7 +29,7 @@ fn theirs(history: &[(usize, Entry<(Op, Ret)>)]) -> bool {
         }
     }
     events.sort_by_key(|(moment, _, _)| *moment);
-    let mut tester = LinearizabilityTester::new(Theirs::default());
+    let mut tester = LinearizabilityTester::new(StaterightRegister::default());
     for (moment, thread, ret) in events {
         let valid = match ret {
             Some(ret) => tester.on_return(thread, ret).map(drop),
@@ -50,13 +50,13 @@ fn thousands_of_small_histories_get_the_same_verdict() {
     let mut refused = 0;
     for round in 0..5_000 {
         let (calls, threads) = (2 + rng.below(8) as usize, 1 + rng.below(4) as usize);
-        let mut history = sequential(&mut rng, calls, threads);
+        let mut history = linearizable_history(&mut rng, calls, threads);
         for _ in 0..rng.below(3) {
-            spoil(&mut rng, &mut history);
+            corrupt_response(&mut rng, &mut history);
         }
         let entries: Vec<_> = history.iter().map(|(_, entry)| entry.clone()).collect();
         let ours = search(&Register, &entries, MAX_SEARCH_STEPS);
-        assert_eq!(ours == Verdict::Linearizable, theirs(&history), "round {round}: {history:?}");
+        assert_eq!(ours == Verdict::Linearizable, stateright_accepts(&history), "round {round}: {history:?}");
         refused += usize::from(ours == Verdict::Violated);
     }
     assert!(

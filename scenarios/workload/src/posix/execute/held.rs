@@ -7,9 +7,9 @@ use cairn_core::message::{FileKind, Hold, MasterReply, MasterRequest, StorageOpt
 use super::Editor;
 use crate::operation::Outcome;
 use crate::perform::{self, Answer, Caller, master, unexpected};
-use crate::posix::compare::{CheckError, Tried, broken, must};
-use crate::posix::state::{Verdict, is_handle};
-use crate::posix::{Blank, PosixOp};
+use crate::posix::compare::{CheckError, CheckResult, expect_exists, violation};
+use crate::posix::state::{QuotaVerdict, is_handle};
+use crate::posix::{EmptyNode, PosixOp};
 use crate::quotas::is_over_quota;
 
 /// A file that nothing retains any more.
@@ -77,24 +77,24 @@ impl Editor {
     }
 
     /// Excuses a violation on a held file if the lease may have ended before it.
-    pub(super) async fn if_still_held<T>(
+    pub(super) async fn excuse_if_lease_expired<T>(
         &mut self,
         client: &impl Caller,
         name: &str,
-        tried: Tried<T>,
-    ) -> Tried<T> {
-        let (Err(CheckError::Broken(_)), Some(holder)) = (&tried, self.holder.filter(|_| is_handle(name)))
-        else {
-            return tried;
-        };
-        let Err(error) = hold_files(client, holder, None, None).await else { return tried };
+        result: CheckResult<T>,
+    ) -> CheckResult<T> {
+        if !is_handle(name) || !matches!(result, Err(CheckError::Broken(_))) {
+            return result;
+        }
+        let Some(holder) = self.holder else { return result };
+        let Err(error) = hold_files(client, holder, None, None).await else { return result };
         // The model may have applied a change that the master has rejected.
-        self.leave(None);
-        self.left.pop();
+        self.abandon_directory(None);
+        self.abandoned.pop();
         Err(CheckError::Failed(error))
     }
 
-    pub(super) async fn hold(&mut self, client: &impl Caller, file: &str) -> Tried<Outcome> {
+    pub(super) async fn hold(&mut self, client: &impl Caller, file: &str) -> CheckResult<Outcome> {
         let status = self.stat(client, file).await?;
         let Some(status) = status.filter(|status| !status.directory && status.kind == FileKind::Regular)
         else {
@@ -105,11 +105,15 @@ impl Editor {
         Ok(Outcome::Done)
     }
 
-    pub(super) async fn make_unnamed(&mut self, client: &impl Caller, directory: &str) -> Tried<Outcome> {
+    pub(super) async fn make_unnamed(
+        &mut self,
+        client: &impl Caller,
+        directory: &str,
+    ) -> CheckResult<Outcome> {
         if !self.state.node(directory).is_some_and(|node| node.is_directory()) {
             return Ok(Outcome::Done);
         }
-        let path = format!("{}{directory}", self.posix_session());
+        let path = format!("{}{directory}", self.working_directory());
         let request = MasterRequest::MakeUnnamed {
             directory: path.clone(),
             mode: 0o644,
@@ -117,18 +121,18 @@ impl Editor {
         };
         // The file is not counted until it is linked, but it needs room for one inode, as on Linux.
         let mut after = self.state.clone();
-        let make = PosixOp::Make { path: format!("{directory}/unnamed"), what: Blank::File };
+        let make = PosixOp::Make { path: format!("{directory}/unnamed"), what: EmptyNode::File };
         // This cannot fail, because the workload never uses that name.
         let _ = after.apply(&make);
-        let verdict = self.state.judge_change(&after, false);
+        let verdict = self.state.quota_verdict_for_change(&after, false);
         let status = match perform::status(client, "MakeUnnamed", request).await {
-            Err(error) if is_over_quota(&error) && verdict != Verdict::Fits => {
+            Err(error) if is_over_quota(&error) && verdict != QuotaVerdict::Fits => {
                 return Ok(Outcome::Failed(error));
             }
-            Ok(_) if verdict == Verdict::Exceeds => {
-                return broken(&path, "an unnamed file was created although no inode is free");
+            Ok(_) if verdict == QuotaVerdict::Exceeds => {
+                return violation(&path, "an unnamed file was created although no inode is free");
             }
-            answer => must(&path, answer)?,
+            answer => expect_exists(&path, answer)?,
         };
         match self.take_hold(client, status.node).await {
             // A master whose clock jumps may have freed it already.
@@ -136,19 +140,19 @@ impl Editor {
             held => held?,
         }
         let handle = self.state.hold_unnamed();
-        self.state.judge(&handle, &status, false).or_else(|text| broken(&path, text))?;
+        self.state.check_status(&handle, &status, false).or_else(|text| violation(&path, text))?;
         self.held.insert(handle, status.node);
         Ok(Outcome::Done)
     }
 
-    async fn take_hold(&mut self, client: &impl Caller, file: FileId) -> Tried<()> {
+    async fn take_hold(&mut self, client: &impl Caller, file: FileId) -> CheckResult<()> {
         let holder = match self.holder {
             Some(holder) => holder,
             None => *self.holder.insert(begin_lease(client).await.map_err(CheckError::Failed)?),
         };
         match hold_files(client, holder, Some(Hold { file, is_writable: true }), None).await {
             Ok(refused) if refused.is_empty() => Ok(()),
-            Ok(_) => broken(&file.to_string(), "its owner cannot hold it"),
+            Ok(_) => violation(&file.to_string(), "its owner cannot hold it"),
             Err(error) => {
                 self.forget_lease();
                 Err(CheckError::Failed(error))
@@ -161,7 +165,7 @@ impl Editor {
         client: &impl Caller,
         handle: &str,
         release: bool,
-    ) -> Tried<Outcome> {
+    ) -> CheckResult<Outcome> {
         let (Some(holder), Some(&file)) = (self.holder, self.held.get(handle)) else {
             return Ok(Outcome::Done);
         };
@@ -177,8 +181,8 @@ impl Editor {
         Ok(Outcome::Done)
     }
 
-    pub(super) async fn end_lease(&mut self, client: &impl Caller, politely: bool) {
-        if let Some(pack) = self.holder.filter(|_| politely) {
+    pub(super) async fn end_lease(&mut self, client: &impl Caller, notifies_master: bool) {
+        if notifies_master && let Some(pack) = self.holder {
             // If this fails, the lease expires.
             let _ = master(client, MasterRequest::EndPack { pack }).await;
         }

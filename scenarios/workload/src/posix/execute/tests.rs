@@ -10,7 +10,7 @@ use cairn_core::message::FileKind;
 
 use super::*;
 use crate::contents::Change;
-use crate::posix::Stroke;
+use crate::posix::EditStep;
 
 /// A client that returns scripted responses, popped from the end.
 struct Scripted(RefCell<Vec<ClientResult>>);
@@ -29,31 +29,35 @@ fn store(path: &str) -> PosixOp {
 }
 
 fn make(path: &str) -> PosixOp {
-    PosixOp::Make { path: path.into(), what: Blank::Directory }
+    PosixOp::Make { path: path.into(), what: EmptyNode::Directory }
 }
 
 /// Returns a user with one file in one directory.
 fn editor() -> Editor {
     let mut editor = Editor::new("/desk".into(), Storage::default(), true);
-    editor.is_made = true;
+    editor.is_created = true;
     for posix_op in [make("/d0"), store("/d0/f0")] {
         editor.state.apply(&posix_op).unwrap();
     }
     editor
 }
 
-fn act(editor: &mut Editor, posix_op: &PosixOp, answers: impl IntoIterator<Item = ClientResult>) -> Outcome {
-    with_script(answers, async |client| editor.act(client, posix_op).await)
+fn act(
+    editor: &mut Editor,
+    posix_op: &PosixOp,
+    responses: impl IntoIterator<Item = ClientResult>,
+) -> Outcome {
+    with_script(responses, async |client| editor.act(client, posix_op).await)
 }
 
-/// Runs `operation` against a client that returns `answers` in order, and checks that it used them all.
+/// Runs `operation` against a client that returns `responses` in order, and checks that it used them all.
 fn with_script<T>(
-    answers: impl IntoIterator<Item = ClientResult>,
+    responses: impl IntoIterator<Item = ClientResult>,
     operation: impl AsyncFnOnce(&Scripted) -> T,
 ) -> T {
-    let mut answers: Vec<ClientResult> = answers.into_iter().collect();
-    answers.reverse();
-    let scripted = Scripted(RefCell::new(answers));
+    let mut responses: Vec<ClientResult> = responses.into_iter().collect();
+    responses.reverse();
+    let scripted = Scripted(RefCell::new(responses));
     let outcome = pin!(operation(&scripted)).poll(&mut Context::from_waker(Waker::noop()));
     assert!(scripted.0.borrow().is_empty(), "some scripted responses were not used");
     let Poll::Ready(outcome) = outcome else { panic!("the operation is still pending") };
@@ -96,25 +100,25 @@ fn wrong_success_or_wrong_rejection_is_a_violation() {
 fn directory_is_abandoned_after_change_with_unknown_outcome() {
     let mut editor = editor();
     assert!(matches!(act(&mut editor, &make("/d1"), [timeout()]), Outcome::Unknown(_)));
-    let [(posix_session, states)] = &editor.left[..] else { panic!("{:?}", editor.left) };
-    let is_there: Vec<bool> = states.iter().map(|state| state.node("/d1").is_some()).collect();
+    let [(working_directory, states)] = &editor.abandoned[..] else { panic!("{:?}", editor.abandoned) };
+    let exists: Vec<bool> = states.iter().map(|state| state.node("/d1").is_some()).collect();
     assert_eq!(
-        (posix_session.as_str(), &is_there[..], editor.posix_session().as_str()),
+        (working_directory.as_str(), &exists[..], editor.working_directory().as_str()),
         ("/desk-0", &[false, true][..], "/desk-1")
     );
 }
 
 #[test]
 fn edit_with_unknown_outcome_is_all_or_nothing() {
-    let strokes = vec![Stroke::Write { at: 0, content: NEW }, Stroke::Append { content: NEW }];
+    let strokes = vec![EditStep::Write { at: 0, content: NEW }, EditStep::Append { content: NEW }];
     let edit = PosixOp::Edit { file: "/d0/f0".into(), strokes };
-    let seen = || replied(MasterReply::Status(status()));
+    let stat_response = || replied(MasterReply::Status(status()));
     let edited = |length| Ok(ClientResponse::Edited { offset: 0, length, content: FileId(9) });
-    assert_eq!(act(&mut editor(), &edit, [seen(), edited(110)]), Outcome::Done);
-    assert!(matches!(act(&mut editor(), &edit, [seen(), edited(100)]), Outcome::Broken(_)));
+    assert_eq!(act(&mut editor(), &edit, [stat_response(), edited(110)]), Outcome::Done);
+    assert!(matches!(act(&mut editor(), &edit, [stat_response(), edited(100)]), Outcome::Broken(_)));
     let mut editor = editor();
-    assert!(matches!(act(&mut editor, &edit, [seen(), timeout()]), Outcome::Unknown(_)));
-    assert_eq!(editor.state.in_doubt().as_deref(), Some("/d0/f0"));
+    assert!(matches!(act(&mut editor, &edit, [stat_response(), timeout()]), Outcome::Unknown(_)));
+    assert_eq!(editor.state.uncertain_file().as_deref(), Some("/d0/f0"));
     let (old, new) = (OLD.bytes(0, 100), NEW.bytes(0, 10));
     let half = [&new[..], &old[10..]].concat();
     let contents = editor.state.contents_mut("/d0/f0").unwrap();
@@ -126,7 +130,7 @@ fn edit_with_unknown_outcome_is_all_or_nothing() {
 #[test]
 fn wrong_attributes_are_detected() {
     let state = editor().state;
-    assert_eq!(state.judge("/d0/f0", &status(), false), Ok(()));
+    assert_eq!(state.check_status("/d0/f0", &status(), false), Ok(()));
     let wrong: [fn(&mut FileStatus); 6] = [
         |status| status.length = 99,
         |status| status.crc = 1,
@@ -138,7 +142,7 @@ fn wrong_attributes_are_detected() {
     for (number, wrong) in wrong.into_iter().enumerate() {
         let mut status = status();
         wrong(&mut status);
-        assert!(state.judge("/d0/f0", &status, false).is_err(), "{number}");
+        assert!(state.check_status("/d0/f0", &status, false).is_err(), "{number}");
     }
 }
 
@@ -150,8 +154,8 @@ fn snapshot_is_immutable_and_blocks_deleting_its_directory() {
     for posix_op in [snapshot, delete("/d0/f0")] {
         state.apply(&posix_op).unwrap();
     }
-    let (then, path) = state.find("/d0/.snapshot/s/f0").unwrap();
-    assert_eq!(then.node(&path).unwrap().contents().unwrap().known(), Some(&OLD.bytes(0, 100)[..]));
+    let (frozen, path) = state.find("/d0/.snapshot/s/f0").unwrap();
+    assert_eq!(frozen.node(&path).unwrap().contents().unwrap().known(), Some(&OLD.bytes(0, 100)[..]));
     assert!(state.clone().apply(&delete("/d0")).is_err());
     let to = String::from("/back");
     let concat =
@@ -171,8 +175,9 @@ fn stat_by_id_may_differ_only_while_the_file_is_changing() {
     };
     // The first stat by path returned one extent. The responses then alternate between id and path.
     let passes = |extents: &[u32]| {
-        let answers = extents.iter().map(|count| replied(MasterReply::Status(with_extents(*count))));
-        with_script(answers, async |client| editor().stat_by_number(client, &with_extents(1)).await).is_ok()
+        let responses = extents.iter().map(|count| replied(MasterReply::Status(with_extents(*count))));
+        with_script(responses, async |client| editor().compare_stat_by_id(client, &with_extents(1)).await)
+            .is_ok()
     };
     assert!(passes(&[1]));
     assert!(passes(&[2, 2, 2]), "compaction split the extent");
@@ -205,9 +210,9 @@ fn uncertain_content_is_read_before_the_next_operation_on_an_open_file() {
     let opened = || Ok(ClientResponse::Opened { handle: HandleId(1), length: 100, file: FileId(9) });
     let data = || Ok(ClientResponse::Data(vec![OLD.bytes(0, 100)]));
     let (released, done) = (|| Ok(ClientResponse::Done), replied(MasterReply::Done));
-    let answers = [opened(), opened(), data(), released(), done, data(), released()];
+    let responses = [opened(), opened(), data(), released(), done, data(), released()];
     let then = [PosixOp::Snapshot { directory: "/d0".into(), name: "s".into() }];
-    let outcome = with_script(answers, async |client| editor.with_open(client, "/d0/f0", &then).await);
+    let outcome = with_script(responses, async |client| editor.with_open_file(client, "/d0/f0", &then).await);
     assert!(matches!(outcome, Ok(Outcome::Done)));
     let (snapshot, path) = editor.state.find("/d0/.snapshot/s/f1").unwrap();
     assert_eq!(snapshot.node(&path).unwrap().contents().unwrap().known(), Some(&OLD.bytes(0, 100)[..]));

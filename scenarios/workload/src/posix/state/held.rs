@@ -23,10 +23,10 @@ impl State {
 
     /// Creates and holds an empty file without a name, and returns its handle.
     pub fn hold_unnamed(&mut self) -> String {
-        self.last += 1;
-        self.nodes.insert(self.last, Node::file(Vec::new()));
-        self.unnamed.insert(self.last);
-        self.hold_node(self.last)
+        self.last_id += 1;
+        self.nodes.insert(self.last_id, Node::file(Vec::new()));
+        self.unnamed.insert(self.last_id);
+        self.hold_node(self.last_id)
     }
 
     fn hold_node(&mut self, id: u32) -> String {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Kind, Node, State, Why};
+use super::{Kind, Node, RejectionReason, State};
 use crate::posix::Limits;
 
 /// The limits of a directory.
@@ -16,7 +16,7 @@ pub struct Quota {
 
 /// What the quotas say about a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum QuotaVerdict {
     /// It must not be refused.
     Fits,
     /// Either answer is right, because it depends on how much of a tail is sealed.
@@ -36,28 +36,28 @@ pub struct Totals {
 /// The least and the greatest possible value.
 type Bounds = [i64; 2];
 
-fn verdict(limit: Option<u64>, growth: Bounds, after: Bounds) -> Verdict {
-    let exceeds = |end: usize| limit.is_some_and(|limit| growth[end] > 0 && after[end] > limit as i64);
+fn verdict(limit: Option<u64>, growth: Bounds, after: Bounds) -> QuotaVerdict {
+    let exceeds = |bound: usize| limit.is_some_and(|limit| growth[bound] > 0 && after[bound] > limit as i64);
     match (exceeds(0), exceeds(1)) {
-        (true, _) => Verdict::Exceeds,
-        (_, true) => Verdict::Uncertain,
-        _ => Verdict::Fits,
+        (true, _) => QuotaVerdict::Exceeds,
+        (_, true) => QuotaVerdict::Uncertain,
+        _ => QuotaVerdict::Fits,
     }
 }
 
-fn exact(limit: Option<u64>, before: usize, after: usize) -> Verdict {
+fn exact_verdict(limit: Option<u64>, before: usize, after: usize) -> QuotaVerdict {
     verdict(limit, [after as i64 - before as i64; 2], [after as i64; 2])
 }
 
 impl Node {
     /// Returns the length that is in the master's log, which lacks the bytes of an open tail.
     fn logged_length(&self) -> Bounds {
-        let Kind::File { contents, grows } = &self.kind else { return [0; 2] };
-        [if *grows { 0 } else { contents.shortest() as i64 }, contents.longest() as i64]
+        let Kind::File { contents, may_have_tail } = &self.kind else { return [0; 2] };
+        [if *may_have_tail { 0 } else { contents.shortest() as i64 }, contents.longest() as i64]
     }
 
     fn has_tail(&self) -> bool {
-        matches!(self.kind, Kind::File { grows: true, .. })
+        matches!(self.kind, Kind::File { may_have_tail: true, .. })
     }
 }
 
@@ -88,7 +88,7 @@ impl<'a> Subtree<'a> {
     }
 
     fn bytes(&self) -> Bounds {
-        [0, 1].map(|end| self.names.iter().map(|(id, count)| count * self.length(*id)[end]).sum())
+        [0, 1].map(|bound| self.names.iter().map(|(id, count)| count * self.length(*id)[bound]).sum())
     }
 
     fn inodes(&self) -> usize {
@@ -112,7 +112,7 @@ impl<'a> Subtree<'a> {
                 // The length may be uncertain, but it is the same in both states.
                 new.map(|length| (self.count(id) - before.count(id)) * length)
             } else {
-                [0, 1].map(|end| self.count(id) * new[end] - before.count(id) * old[1 - end])
+                [0, 1].map(|bound| self.count(id) * new[bound] - before.count(id) * old[1 - bound])
             };
             growth = [growth[0] + low.min(high), growth[1] + low.max(high)];
         }
@@ -126,9 +126,9 @@ impl State {
         self.names.iter().filter_map(|(path, id)| Some((path.as_str(), self.nodes[id].quota?)))
     }
 
-    pub(super) fn set_limits(&mut self, directory: &str, limits: Limits) -> Result<(), Why> {
-        self.last += 1;
-        let key = self.last;
+    pub(super) fn set_limits(&mut self, directory: &str, limits: Limits) -> Result<(), RejectionReason> {
+        self.last_id += 1;
+        let key = self.last_id;
         let node = self
             .node_mut(directory)
             .filter(|node| node.is_directory())
@@ -150,7 +150,7 @@ impl State {
     }
 
     /// Turns headroom into limits: adds what the directory uses now.
-    pub fn limits_with(&self, directory: &str, headroom: [Option<i32>; 3]) -> Limits {
+    pub fn limits_with_headroom(&self, directory: &str, headroom: [Option<i32>; 3]) -> Limits {
         let tree = Subtree::of(self, directory);
         let used = [tree.bytes()[1], tree.inodes() as i64, tree.snapshots() as i64];
         let [bytes, inodes, snapshots] =
@@ -159,52 +159,63 @@ impl State {
     }
 
     /// Judges the change from this state to `after`. The snapshot limit applies only if `takes_snapshot`.
-    pub fn judge_change(&self, after: &State, takes_snapshot: bool) -> Verdict {
-        let of_one = |(top, Quota { key, limits }): (&str, Quota)| {
+    pub fn quota_verdict_for_change(&self, after: &State, takes_snapshot: bool) -> QuotaVerdict {
+        let verdict_of = |(top, Quota { key, limits }): (&str, Quota)| {
             // A directory that returns from the trash has not grown.
-            let (was, _) = self.quotas().find(|(_, quota)| quota.key == key)?;
-            let (old, new) = (Subtree::of(self, was), Subtree::of(after, top));
+            let (old_path, _) = self.quotas().find(|(_, quota)| quota.key == key)?;
+            let (old, new) = (Subtree::of(self, old_path), Subtree::of(after, top));
             let brings_tail = |id: &u32| new.count(*id) > old.count(*id) && after.nodes[id].has_tail();
             let is_full =
                 limits.bytes.is_some_and(|limit| old.bytes()[1].max(new.bytes()[1]) >= limit as i64);
             [
                 verdict(limits.bytes, new.growth(&old), new.bytes()),
-                exact(limits.inodes, old.inodes(), new.inodes()),
-                exact(limits.snapshots.filter(|_| takes_snapshot), old.snapshots(), new.snapshots()),
-                if is_full && new.names.keys().any(brings_tail) { Verdict::Uncertain } else { Verdict::Fits },
+                exact_verdict(limits.inodes, old.inodes(), new.inodes()),
+                if takes_snapshot {
+                    exact_verdict(limits.snapshots, old.snapshots(), new.snapshots())
+                } else {
+                    QuotaVerdict::Fits
+                },
+                if is_full && new.names.keys().any(brings_tail) {
+                    QuotaVerdict::Uncertain
+                } else {
+                    QuotaVerdict::Fits
+                },
             ]
             .into_iter()
             .max()
         };
-        after.quotas().filter_map(of_one).max().unwrap_or(Verdict::Fits)
+        after.quotas().filter_map(verdict_of).max().unwrap_or(QuotaVerdict::Fits)
     }
 
     /// Judges an append, which needs a free byte unless the file's tail is already open.
-    pub fn judge_append(&self, file: &str) -> Verdict {
-        let Some(id) = self.id(file) else { return Verdict::Fits };
-        let of_one = |(top, quota): (&str, Quota)| {
+    pub fn quota_verdict_for_append(&self, file: &str) -> QuotaVerdict {
+        let Some(id) = self.id(file) else { return QuotaVerdict::Fits };
+        let verdict_of = |(top, quota): (&str, Quota)| {
             let tree = Subtree::of(self, top);
-            let limit = quota.limits.bytes.filter(|_| tree.count(id) > 0);
+            let limit = if tree.count(id) > 0 { quota.limits.bytes } else { None };
             verdict(limit, [i64::from(!self.nodes[&id].has_tail()), 1], tree.bytes().map(|used| used + 1))
         };
-        self.quotas().map(of_one).max().unwrap_or(Verdict::Fits)
+        self.quotas().map(verdict_of).max().unwrap_or(QuotaVerdict::Fits)
     }
 
     /// Judges a new length of a file whose tail, if it had one, is sealed.
-    pub fn judge_length(&self, file: &str, from: u64, to: u64) -> Verdict {
-        let Some(id) = self.id(file).filter(|_| to > from) else { return Verdict::Fits };
+    pub fn quota_verdict_for_length(&self, file: &str, from: u64, to: u64) -> QuotaVerdict {
+        if to <= from {
+            return QuotaVerdict::Fits;
+        }
+        let Some(id) = self.id(file) else { return QuotaVerdict::Fits };
         if self.link_count(file) == 0 {
             // The quotas at its last path apply, which the model does not remember.
             let has_quotas = self.nodes.values().any(|node| node.quota.is_some());
-            return if has_quotas { Verdict::Uncertain } else { Verdict::Fits };
+            return if has_quotas { QuotaVerdict::Uncertain } else { QuotaVerdict::Fits };
         }
-        let of_one = |(top, quota): (&str, Quota)| {
+        let verdict_of = |(top, quota): (&str, Quota)| {
             let mut tree = Subtree::of(self, top);
             let names = tree.names.remove(&id).unwrap_or(0);
             let after = tree.bytes().map(|others| others + names * to as i64);
             verdict(quota.limits.bytes, [names * (to - from) as i64; 2], after)
         };
-        self.quotas().map(of_one).max().unwrap_or(Verdict::Fits)
+        self.quotas().map(verdict_of).max().unwrap_or(QuotaVerdict::Fits)
     }
 }
 
@@ -212,7 +223,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::content::Content;
-    use crate::posix::{Blank, PosixOp};
+    use crate::posix::{EmptyNode, PosixOp};
 
     fn store(path: &str, length: u32) -> PosixOp {
         PosixOp::Store { path: path.into(), content: Content { number: 1, length }, replace: true }
@@ -227,17 +238,17 @@ mod tests {
         let mut state = State::default();
         let quota =
             PosixOp::Quota { directory: "/d".into(), bytes: Some(bytes), inodes: Some(1), snapshots: None };
-        let directory = PosixOp::Make { path: "/d".into(), what: Blank::Directory };
+        let directory = PosixOp::Make { path: "/d".into(), what: EmptyNode::Directory };
         for posix_op in [directory, store("/d/f", 100), store("/g", 150), quota] {
             state.apply(&posix_op).unwrap();
         }
         state
     }
 
-    fn judged(state: &State, posix_op: &PosixOp) -> Verdict {
+    fn verdict_for(state: &State, posix_op: &PosixOp) -> QuotaVerdict {
         let mut after = state.clone();
         after.apply(posix_op).unwrap();
-        state.judge_change(&after, false)
+        state.quota_verdict_for_change(&after, false)
     }
 
     #[test]
@@ -247,16 +258,16 @@ mod tests {
         for (posix_op, needs) in
             [(store("/d/g", 10), 10), (rename("/g", "/d/f"), 50), (exchange, 50), (link, 100)]
         {
-            assert_eq!(judged(&limited(needs), &posix_op), Verdict::Fits, "{posix_op:?}");
-            assert_eq!(judged(&limited(needs - 1), &posix_op), Verdict::Exceeds, "{posix_op:?}");
+            assert_eq!(verdict_for(&limited(needs), &posix_op), QuotaVerdict::Fits, "{posix_op:?}");
+            assert_eq!(verdict_for(&limited(needs - 1), &posix_op), QuotaVerdict::Exceeds, "{posix_op:?}");
         }
         for posix_op in [store("/d/f", 100), rename("/d/f", "/d/g"), rename("/d", "/e"), store("/d/empty", 0)]
         {
-            assert_eq!(judged(&limited(-50), &posix_op), Verdict::Fits, "{posix_op:?}");
+            assert_eq!(verdict_for(&limited(-50), &posix_op), QuotaVerdict::Fits, "{posix_op:?}");
         }
         let mut full = limited(1_000);
         full.apply(&store("/d/g", 1)).unwrap();
-        assert_eq!(judged(&full, &store("/d/h", 0)), Verdict::Exceeds);
+        assert_eq!(verdict_for(&full, &store("/d/h", 0)), QuotaVerdict::Exceeds);
     }
 
     #[test]
@@ -264,19 +275,19 @@ mod tests {
         let mut state = limited(120);
         state.apply(&PosixOp::Link { file: "/d/f".into(), to: "/d/h".into() }).unwrap();
         assert_eq!(state.totals("/d"), Some(Totals { bytes: 200, files: 2, directories: 0 }));
-        assert_eq!(state.judge_length("/d/f", 100, 110), Verdict::Fits);
-        assert_eq!(state.judge_length("/d/f", 100, 111), Verdict::Exceeds);
-        assert_eq!(state.judge_length("/g", 150, 10_000), Verdict::Fits);
+        assert_eq!(state.quota_verdict_for_length("/d/f", 100, 110), QuotaVerdict::Fits);
+        assert_eq!(state.quota_verdict_for_length("/d/f", 100, 111), QuotaVerdict::Exceeds);
+        assert_eq!(state.quota_verdict_for_length("/g", 150, 10_000), QuotaVerdict::Fits);
     }
 
     #[test]
     fn open_tail_makes_the_verdict_uncertain() {
-        assert_eq!(limited(1).judge_append("/d/f"), Verdict::Fits);
+        assert_eq!(limited(1).quota_verdict_for_append("/d/f"), QuotaVerdict::Fits);
         let mut state = limited(0);
-        assert_eq!(state.judge_append("/d/f"), Verdict::Exceeds);
+        assert_eq!(state.quota_verdict_for_append("/d/f"), QuotaVerdict::Exceeds);
         state.set_growing("/d/f", true);
-        assert_eq!(state.judge_append("/d/f"), Verdict::Uncertain);
-        assert_eq!(judged(&state, &store("/d/g", 10)), Verdict::Uncertain);
-        assert_eq!(judged(&state, &rename("/d/f", "/d/g")), Verdict::Fits);
+        assert_eq!(state.quota_verdict_for_append("/d/f"), QuotaVerdict::Uncertain);
+        assert_eq!(verdict_for(&state, &store("/d/g", 10)), QuotaVerdict::Uncertain);
+        assert_eq!(verdict_for(&state, &rename("/d/f", "/d/g")), QuotaVerdict::Fits);
     }
 }

@@ -19,77 +19,81 @@ const B: &str = "/shared/b";
 struct HistoryBuilder(Vec<Entry<Call>>);
 
 impl HistoryBuilder {
-    fn add(mut self, during: (u64, u64), operation: Operation, outcome: Outcome) -> HistoryBuilder {
-        let returned = (!matches!(outcome, Outcome::Unknown(_))).then_some(during.1);
-        let call =
-            Call { caller: format!("client{}", during.0 % 3), operation, outcome, asked: Time(during.0) };
-        self.0.push(Entry { call, invoked: during.0, returned });
+    fn add(mut self, interval: (u64, u64), operation: Operation, outcome: Outcome) -> HistoryBuilder {
+        let returned = (!matches!(outcome, Outcome::Unknown(_))).then_some(interval.1);
+        let call = Call {
+            caller: format!("client{}", interval.0 % 3),
+            operation,
+            outcome,
+            invoked_at: Time(interval.0),
+        };
+        self.0.push(Entry { call, invoked: interval.0, returned });
         self
     }
 
-    fn put(self, during: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
-        self.add(during, put(path, number, true), stored(number))
+    fn put(self, interval: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
+        self.add(interval, put(path, number, true), stored(number))
     }
 
     fn lost_put(self, at: u64, path: &str, number: u32) -> HistoryBuilder {
         self.add((at, 0), put(path, number, true), lost())
     }
 
-    fn create(self, during: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
-        self.add(during, put(path, number, false), stored(number))
+    fn create(self, interval: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
+        self.add(interval, put(path, number, false), stored(number))
     }
 
-    fn get(self, during: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
+    fn get(self, interval: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
         let content = content(number);
         let length = u64::from(content.length);
         let read = Outcome::Read { length, content: Some(content), crc: content.crc() };
-        self.add(during, Operation::Get { path: path.into() }, read)
+        self.add(interval, Operation::Get { path: path.into() }, read)
     }
 
-    fn missing(self, during: (u64, u64), path: &str) -> HistoryBuilder {
-        self.add(during, Operation::Get { path: path.into() }, not_found())
+    fn missing(self, interval: (u64, u64), path: &str) -> HistoryBuilder {
+        self.add(interval, Operation::Get { path: path.into() }, not_found())
     }
 
-    fn stat(self, during: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
+    fn stat(self, interval: (u64, u64), path: &str, number: u32) -> HistoryBuilder {
         let content = content(number);
         let length = u64::from(content.length);
         let attributes = Outcome::Attributes { directory: false, length, crc: content.crc() };
-        self.add(during, Operation::Stat { path: path.into() }, attributes)
+        self.add(interval, Operation::Stat { path: path.into() }, attributes)
     }
 
-    fn delete(self, during: (u64, u64), path: &str) -> HistoryBuilder {
-        self.add(during, delete(path), Outcome::Done)
+    fn delete(self, interval: (u64, u64), path: &str) -> HistoryBuilder {
+        self.add(interval, delete(path), Outcome::Done)
     }
 
-    fn rename(self, during: (u64, u64), from: &str, to: &str) -> HistoryBuilder {
+    fn rename(self, interval: (u64, u64), from: &str, to: &str) -> HistoryBuilder {
         let rename = Operation::Rename { from: from.into(), to: to.into(), replace: false };
-        self.add(during, rename, Outcome::Done)
+        self.add(interval, rename, Outcome::Done)
     }
 
-    fn list(self, during: (u64, u64), names: &[(&str, u32)]) -> HistoryBuilder {
+    fn list(self, interval: (u64, u64), names: &[(&str, u32)]) -> HistoryBuilder {
         let entry =
             |(name, number): &(&str, u32)| ((*name).to_owned(), false, u64::from(content(*number).length));
         let names = Outcome::Names(names.iter().map(entry).collect());
-        self.add(during, Operation::List { path: ROOT.into() }, names)
+        self.add(interval, Operation::List { path: ROOT.into() }, names)
     }
 
-    fn judged(&self) -> HistoryVerdict {
+    fn verdict(&self) -> HistoryVerdict {
         judge(&self.0, ROOT, MAX_SEARCH_STEPS)
     }
 
-    fn fits(self) -> HistoryBuilder {
-        let judgement = self.judged();
-        assert_eq!(judgement.contradictions, Vec::<String>::new());
-        assert_eq!(judgement.undecided, 0);
+    fn assert_linearizable(self) -> HistoryBuilder {
+        let verdict = self.verdict();
+        assert_eq!(verdict.contradictions, Vec::<String>::new());
+        assert_eq!(verdict.undecided, 0);
         self
     }
 
-    /// Asserts that the history is not linearizable, and that the reported call contains `what`.
-    fn contradicts(self, what: &str) {
-        let contradictions = self.judged().contradictions;
+    /// Asserts that the history is not linearizable, and that the reported call contains `expected_call`.
+    fn assert_contradiction(self, expected_call: &str) {
+        let contradictions = self.verdict().contradictions;
         let [text] = contradictions.as_slice() else { panic!("{contradictions:?} instead of one") };
         let headline = text.split("fits no order").next().unwrap_or_default();
-        assert!(headline.contains(what), "{text}\ndoes not name {what}");
+        assert!(headline.contains(expected_call), "{text}\ndoes not name {expected_call}");
     }
 }
 
@@ -124,36 +128,36 @@ fn exists() -> Outcome {
 #[test]
 fn stale_read_is_rejected() {
     let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 6), A, 2);
-    base().get((4, 5), A, 1).get((4, 8), A, 1).get((7, 9), A, 2).fits();
-    base().get((7, 8), A, 1).contradicts("Get /shared/a");
+    base().get((4, 5), A, 1).get((4, 8), A, 1).get((7, 9), A, 2).assert_linearizable();
+    base().get((7, 8), A, 1).assert_contradiction("Get /shared/a");
 }
 
 #[test]
 fn lost_update_is_rejected() {
     let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 4), A, 2);
-    base().get((5, 6), A, 2).fits();
-    base().missing((5, 6), A).contradicts("Get /shared/a");
+    base().get((5, 6), A, 2).assert_linearizable();
+    base().missing((5, 6), A).assert_contradiction("Get /shared/a");
 }
 
 #[test]
 fn read_of_deleted_file_is_rejected() {
     let base = || HistoryBuilder::default().put((1, 2), A, 1).delete((3, 4), A);
-    base().missing((5, 6), A).fits();
-    base().get((5, 6), A, 1).contradicts("Get /shared/a");
+    base().missing((5, 6), A).assert_linearizable();
+    base().get((5, 6), A, 1).assert_contradiction("Get /shared/a");
 }
 
 #[test]
 fn conditional_delete_of_another_version_is_rejected() {
-    let took = |base: HistoryBuilder, during, number| {
+    let delete_seen = |base: HistoryBuilder, interval, number| {
         let seen = content(number);
-        let took = Outcome::DeletedIfMatched { length: u64::from(seen.length), crc: seen.crc() };
-        base.add(during, Operation::DeleteSeen { path: A.into() }, took)
+        let delete_seen = Outcome::DeletedIfMatched { length: u64::from(seen.length), crc: seen.crc() };
+        base.add(interval, Operation::DeleteSeen { path: A.into() }, delete_seen)
     };
     let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 6), A, 2);
-    took(base(), (4, 7), 1).get((8, 9), A, 2).fits();
-    took(base(), (4, 7), 2).missing((8, 9), A).fits();
-    took(base(), (4, 7), 1).missing((8, 9), A).contradicts("Get /shared/a");
-    took(base(), (7, 8), 1).contradicts("DeleteSeen /shared/a");
+    delete_seen(base(), (4, 7), 1).get((8, 9), A, 2).assert_linearizable();
+    delete_seen(base(), (4, 7), 2).missing((8, 9), A).assert_linearizable();
+    delete_seen(base(), (4, 7), 1).missing((8, 9), A).assert_contradiction("Get /shared/a");
+    delete_seen(base(), (7, 8), 1).assert_contradiction("DeleteSeen /shared/a");
 }
 
 #[test]
@@ -163,44 +167,44 @@ fn read_of_uncommitted_data_is_rejected() {
     HistoryBuilder::default()
         .add((1, 2), put(A, 1, true), failed)
         .get((3, 4), A, 1)
-        .contradicts("Get /shared/a");
+        .assert_contradiction("Get /shared/a");
     let base = || HistoryBuilder::default().put((1, 2), A, 1).add((3, 4), put(A, 2, false), exists());
-    base().get((5, 6), A, 1).fits();
-    base().get((5, 6), A, 2).contradicts("Get /shared/a");
+    base().get((5, 6), A, 1).assert_linearizable();
+    base().get((5, 6), A, 2).assert_contradiction("Get /shared/a");
 }
 
 #[test]
 fn non_monotonic_stat_is_rejected() {
     let base = || HistoryBuilder::default().put((1, 2), A, 1).put((3, 20), A, 2);
-    base().stat((4, 5), A, 1).stat((6, 7), A, 2).stat((8, 9), A, 2).fits();
-    base().stat((4, 5), A, 2).stat((6, 7), A, 1).contradicts("Stat /shared/a");
+    base().stat((4, 5), A, 1).stat((6, 7), A, 2).stat((8, 9), A, 2).assert_linearizable();
+    base().stat((4, 5), A, 2).stat((6, 7), A, 1).assert_contradiction("Stat /shared/a");
 }
 
 #[test]
 fn two_successful_exclusive_creates_are_rejected() {
     let base = || HistoryBuilder::default().create((1, 4), A, 1);
-    base().add((2, 3), put(A, 2, false), exists()).fits();
-    base().create((2, 3), A, 2).contradicts("Put /shared/a");
-    base().delete((2, 3), A).create((2, 5), A, 2).fits();
+    base().add((2, 3), put(A, 2, false), exists()).assert_linearizable();
+    base().create((2, 3), A, 2).assert_contradiction("Put /shared/a");
+    base().delete((2, 3), A).create((2, 5), A, 2).assert_linearizable();
 }
 
 #[test]
 fn change_with_lost_response_applies_at_most_once() {
     let base = || HistoryBuilder::default().put((1, 2), A, 1).lost_put(3, A, 2);
-    base().get((4, 5), A, 1).get((60, 70), A, 2).get((80, 90), A, 2).fits();
-    base().get((4, 5), A, 1).get((60, 70), A, 1).fits();
-    base().get((4, 5), A, 2).get((6, 7), A, 1).contradicts("Get /shared/a");
-    base().get((4, 5), A, 2).delete((6, 7), A).get((8, 9), A, 2).contradicts("Get /shared/a");
+    base().get((4, 5), A, 1).get((60, 70), A, 2).get((80, 90), A, 2).assert_linearizable();
+    base().get((4, 5), A, 1).get((60, 70), A, 1).assert_linearizable();
+    base().get((4, 5), A, 2).get((6, 7), A, 1).assert_contradiction("Get /shared/a");
+    base().get((4, 5), A, 2).delete((6, 7), A).get((8, 9), A, 2).assert_contradiction("Get /shared/a");
     // A call cannot take effect before its invocation.
-    HistoryBuilder::default().get((1, 2), A, 2).lost_put(3, A, 2).contradicts("Get /shared/a");
+    HistoryBuilder::default().get((1, 2), A, 2).lost_put(3, A, 2).assert_contradiction("Get /shared/a");
 }
 
 #[test]
 fn rename_that_keeps_the_source_is_rejected() {
     let base = || HistoryBuilder::default().put((1, 2), A, 1).rename((3, 4), A, B);
-    base().missing((5, 6), A).get((7, 8), B, 1).fits();
-    base().get((5, 6), B, 1).get((7, 8), A, 1).contradicts("Get /shared/a");
-    base().missing((5, 6), B).contradicts("Get /shared/b");
+    base().missing((5, 6), A).get((7, 8), B, 1).assert_linearizable();
+    base().get((5, 6), B, 1).get((7, 8), A, 1).assert_contradiction("Get /shared/a");
+    base().missing((5, 6), B).assert_contradiction("Get /shared/b");
 }
 
 #[test]
@@ -213,9 +217,9 @@ fn non_atomic_listing_is_rejected() {
             3,
         )
     };
-    base().list((4, 7), &[("a", 1), ("b", 2)]).list((4, 10), &[("b", 2), ("c", 3)]).fits();
-    base().list((4, 10), &[("a", 1), ("b", 2), ("c", 3)]).contradicts("List /shared");
-    base().list((7, 8), &[("a", 1), ("b", 2)]).contradicts("List /shared");
+    base().list((4, 7), &[("a", 1), ("b", 2)]).list((4, 10), &[("b", 2), ("c", 3)]).assert_linearizable();
+    base().list((4, 10), &[("a", 1), ("b", 2), ("c", 3)]).assert_contradiction("List /shared");
+    base().list((7, 8), &[("a", 1), ("b", 2)]).assert_contradiction("List /shared");
 }
 
 #[test]
@@ -225,7 +229,7 @@ fn report_names_the_contradiction_and_the_possible_states() {
         base = base.put((10 * i + 1, 10 * i + 2), A, i as u32);
     }
     let base = base.get((401, 402), A, 7).get((403, 404), A, 39);
-    let text = base.judged().contradictions.remove(0);
+    let text = base.verdict().contradictions.remove(0);
     assert!(
         text.starts_with("/shared/a: 0.000000s client2 Get /shared/a → read #7(107) [401–402]"),
         "{text}"
@@ -244,7 +248,7 @@ fn recorder_keeps_unanswered_calls_as_unknown() {
     let history = recorder.history();
     assert_eq!((history[0].invoked, history[0].returned), (1, Some(3)));
     assert_eq!((history[1].invoked, history[1].returned), (2, None));
-    let judgement = judge(&history, ROOT, MAX_SEARCH_STEPS);
-    assert_eq!((judgement.objects, judgement.calls), (1, 2));
-    assert!(judgement.contradictions.is_empty());
+    let verdict = judge(&history, ROOT, MAX_SEARCH_STEPS);
+    assert_eq!((verdict.objects, verdict.calls), (1, 2));
+    assert!(verdict.contradictions.is_empty());
 }

@@ -7,29 +7,30 @@ use super::super::{Entry, Specification};
 
 /// Returns whether any order of calls explains the history. Takes exponential time.
 pub(super) fn is_linearizable<S: Specification>(spec: &S, entries: &[Entry<S::Call>]) -> bool {
-    fn place<S: Specification>(
+    fn can_order<S: Specification>(
         spec: &S,
         entries: &[Entry<S::Call>],
-        left: &[usize],
+        remaining: &[usize],
         state: &S::State,
     ) -> bool {
-        if left.iter().all(|i| entries[*i].returned.is_none()) {
+        if remaining.iter().all(|i| entries[*i].returned.is_none()) {
             return true;
         }
-        left.iter().any(|i| {
+        remaining.iter().any(|i| {
             let entry = &entries[*i];
             // No remaining call completed before this one began.
-            let first = left.iter().all(|j| entries[*j].returned.is_none_or(|at| at > entry.invoked));
+            let may_be_next =
+                remaining.iter().all(|j| entries[*j].returned.is_none_or(|at| at > entry.invoked));
             let next = match entry.returned {
-                Some(_) => spec.ended(state, &entry.call),
-                None => spec.took_effect(state, &entry.call),
+                Some(_) => spec.apply_completed(state, &entry.call),
+                None => spec.apply_unacknowledged(state, &entry.call),
             };
-            let rest: Vec<usize> = left.iter().copied().filter(|j| j != i).collect();
-            first && next.is_some_and(|next| place(spec, entries, &rest, &next))
+            let rest: Vec<usize> = remaining.iter().copied().filter(|j| j != i).collect();
+            may_be_next && next.is_some_and(|next| can_order(spec, entries, &rest, &next))
         })
     }
     let all: Vec<usize> = (0..entries.len()).collect();
-    place(spec, entries, &all, &spec.initial())
+    can_order(spec, entries, &all, &spec.initial())
 }
 
 /// A register that can be written, created if absent, removed and read. It is small enough for brute force,
@@ -80,12 +81,14 @@ impl Specification for Register {
         0
     }
 
-    fn ended(&self, state: &u8, (op, ret): &(Op, Ret)) -> Option<u8> {
+    fn apply_completed(&self, state: &u8, call: &(Op, Ret)) -> Option<u8> {
+        let (op, ret) = call;
         let mut next = *state;
         (Register::invoke(&mut next, *op) == *ret).then_some(next)
     }
 
-    fn took_effect(&self, state: &u8, (op, _): &(Op, Ret)) -> Option<u8> {
+    fn apply_unacknowledged(&self, state: &u8, call: &(Op, Ret)) -> Option<u8> {
+        let (op, _) = call;
         let mut next = *state;
         Register::invoke(&mut next, *op);
         (next != *state).then_some(next)
@@ -94,28 +97,35 @@ impl Specification for Register {
 
 /// Generates a linearizable history of one register, in which some responses are lost. Each call comes with
 /// its thread, and a thread stops after a lost response.
-pub(super) fn sequential(rng: &mut Rng, calls: usize, threads: usize) -> Vec<(usize, Entry<(Op, Ret)>)> {
+pub(super) fn linearizable_history(
+    rng: &mut Rng,
+    calls: usize,
+    threads: usize,
+) -> Vec<(usize, Entry<(Op, Ret)>)> {
     #[derive(Clone, Copy)]
-    enum Doing {
-        Nothing,
-        Asked { op: Op, invoked: u64 },
-        Done { op: Op, ret: Ret, invoked: u64 },
-        Gone,
+    enum ThreadState {
+        Idle,
+        Invoked { op: Op, invoked: u64 },
+        Executed { op: Op, ret: Ret, invoked: u64 },
+        Stopped,
     }
     let mut state = 0;
-    let mut doing = vec![Doing::Nothing; threads];
+    let mut thread_states = vec![ThreadState::Idle; threads];
     let mut history = Vec::new();
-    let mut asked = 0;
-    for moment in 1.. {
-        let busy = doing.iter().any(|d| matches!(d, Doing::Asked { .. } | Doing::Done { .. }));
-        let able = asked < calls && doing.iter().any(|d| matches!(d, Doing::Nothing));
-        if !busy && !able {
+    let mut invoked_count = 0;
+    for timestamp in 1.. {
+        let is_busy = thread_states.iter().any(|thread_state| {
+            matches!(thread_state, ThreadState::Invoked { .. } | ThreadState::Executed { .. })
+        });
+        let can_invoke = invoked_count < calls
+            && thread_states.iter().any(|thread_state| matches!(thread_state, ThreadState::Idle));
+        if !is_busy && !can_invoke {
             break;
         }
         let thread = rng.below(threads as u64) as usize;
-        doing[thread] = match doing[thread] {
-            Doing::Nothing if asked < calls => {
-                asked += 1;
+        thread_states[thread] = match thread_states[thread] {
+            ThreadState::Idle if invoked_count < calls => {
+                invoked_count += 1;
                 let value = 1 + rng.below(4) as u8;
                 let op = match rng.below(6) {
                     0 | 1 => Op::Write(value),
@@ -123,9 +133,9 @@ pub(super) fn sequential(rng: &mut Rng, calls: usize, threads: usize) -> Vec<(us
                     3 => Op::Remove,
                     _ => Op::Read,
                 };
-                Doing::Asked { op, invoked: moment }
+                ThreadState::Invoked { op, invoked: timestamp }
             }
-            Doing::Asked { op, invoked } if rng.chance(1, 12) => {
+            ThreadState::Invoked { op, invoked } if rng.chance(1, 12) => {
                 // The response is lost; half of these calls take effect.
                 let mut after = state;
                 let ret = Register::invoke(&mut after, op);
@@ -133,15 +143,15 @@ pub(super) fn sequential(rng: &mut Rng, calls: usize, threads: usize) -> Vec<(us
                     state = after;
                 }
                 history.push((thread, Entry { call: (op, ret), invoked, returned: None }));
-                Doing::Gone
+                ThreadState::Stopped
             }
-            Doing::Asked { op, invoked } => {
+            ThreadState::Invoked { op, invoked } => {
                 let ret = Register::invoke(&mut state, op);
-                Doing::Done { op, ret, invoked }
+                ThreadState::Executed { op, ret, invoked }
             }
-            Doing::Done { op, ret, invoked } => {
-                history.push((thread, Entry { call: (op, ret), invoked, returned: Some(moment) }));
-                Doing::Nothing
+            ThreadState::Executed { op, ret, invoked } => {
+                history.push((thread, Entry { call: (op, ret), invoked, returned: Some(timestamp) }));
+                ThreadState::Idle
             }
             other => other,
         };
@@ -150,7 +160,7 @@ pub(super) fn sequential(rng: &mut Rng, calls: usize, threads: usize) -> Vec<(us
 }
 
 /// Changes one response, which may make the history non-linearizable.
-pub(super) fn spoil(rng: &mut Rng, history: &mut [(usize, Entry<(Op, Ret)>)]) {
+pub(super) fn corrupt_response(rng: &mut Rng, history: &mut [(usize, Entry<(Op, Ret)>)]) {
     let at = rng.below(history.len() as u64) as usize;
     let (op, ret) = &mut history[at].1.call;
     *ret = match op {
