@@ -9,7 +9,7 @@ use anyhow::Result;
 use bytesize::ByteSize;
 use cairn_common::exit::usage;
 use cairn_common::root;
-use cairn_gateway::{Controls, Gateway, GatewayError, GatewayOptions, Network, Serving};
+use cairn_gateway::{Controls, Gateway, GatewayError, GatewayOptions, Network, Serving, TlsCertificate};
 use clap::Args;
 use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
@@ -21,10 +21,16 @@ use crate::process::{exit_with_parent, shutdown_signal, write_ports};
 /// signal arrives.
 #[derive(Debug, Args)]
 pub struct GatewayArgs {
-    /// Address to serve S3 on. Requests are signed but not encrypted, so use a TLS proxy on untrusted
+    /// Address to serve S3 on. Requests are signed but not encrypted, so use `--tls-cert` on untrusted
     /// networks.
     #[arg(long, default_value = "127.0.0.1:9000", value_name = "ADDR")]
     listen: String,
+    /// Serve HTTPS instead of HTTP, with the certificate chain in this PEM file. It is reloaded when it changes.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// PEM file with the private key of `--tls-cert`.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
     /// Address for `/health` and `/metrics`; empty to disable.
     #[arg(long, default_value = "127.0.0.1:9001", value_name = "ADDR")]
     http_listen: String,
@@ -113,6 +119,11 @@ async fn bind(flag: &str, listen: &str) -> Result<TcpListener> {
 }
 
 async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
+    let certificate = match args.tls_cert.zip(args.tls_key) {
+        Some((certificate, key)) => Some(Arc::new(TlsCertificate::load(certificate, key).map_err(usage)?)),
+        None => None,
+    };
+    let scheme = if certificate.is_some() { "https" } else { "http" };
     let listener = bind("--listen", &args.listen).await?;
     let http = if args.http_listen.is_empty() {
         None
@@ -133,6 +144,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     let serving = Serving { domains: args.domain, bucket_mode: args.bucket_mode };
     let mut controls = Controls::default();
     controls.bulk_client = Some(with_window(BULK_WINDOW_BYTES).connect());
+    controls.certificate = certificate;
     controls.is_public = !args.no_public;
     controls.trusted_proxies = args.trusted_proxy;
     controls.staging_bytes = args.staging_bytes.0;
@@ -145,7 +157,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
         })?;
     let gateway = Arc::new(gateway);
     let address = gateway.address();
-    tracing::info!("S3 is served on http://{address}");
+    tracing::info!("S3 is served on {scheme}://{address}");
     let http_address = http.as_ref().map(TcpListener::local_addr).transpose()?;
     if let Some(http) = http {
         tokio::spawn(axum::serve(http, monitoring_routes(gateway.clone(), cluster)).into_future());

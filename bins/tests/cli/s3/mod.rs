@@ -5,6 +5,7 @@ mod authorization;
 mod checksums;
 mod forms;
 mod http;
+mod https;
 mod lifecycle;
 mod objects;
 mod open_readers;
@@ -49,7 +50,7 @@ impl std::fmt::Debug for Reply {
 
 impl Reply {
     /// Reads a response until the connection closes.
-    fn read(mut stream: TcpStream) -> Reply {
+    fn read(mut stream: impl Read) -> Reply {
         let mut response = Vec::new();
         stream.read_to_end(&mut response).unwrap();
         let end = response.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
