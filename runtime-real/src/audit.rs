@@ -43,7 +43,7 @@ fn sender(lines: SyncSender<(u64, String)>) -> impl Fn(&str) + Send + 'static {
 
 fn write(path: &Path, lines: &Receiver<(u64, String)>) {
     // A crash may have truncated the last line.
-    let mut failed = path.exists() && append(path, b"\n").is_err();
+    let mut is_failing = path.exists() && append(path, b"\n").is_err();
     while let Ok(first) = lines.recv() {
         let batch: Vec<u8> = std::iter::once(first)
             .chain(lines.try_iter().take(MAX_QUEUED_LINES))
@@ -51,7 +51,7 @@ fn write(path: &Path, lines: &Receiver<(u64, String)>) {
             .collect();
         let result = append(path, &batch);
         if let Err(error) = &result
-            && !failed
+            && !is_failing
         {
             tracing::error!(
                 alarm = true,
@@ -59,7 +59,7 @@ fn write(path: &Path, lines: &Receiver<(u64, String)>) {
                 path.display()
             );
         }
-        failed = result.is_err();
+        is_failing = result.is_err();
     }
 }
 

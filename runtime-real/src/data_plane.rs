@@ -56,20 +56,20 @@ async fn serve(mut arrivals: entrance::Arrivals, mailbox: Mailbox<Chunkserver>, 
             let peer = Peer::Conn(mailbox.new_conn(&caller, sink(queue)));
             let (inbox, sender) = (mailbox.clone(), peer.clone());
             let has_sent_message = Arc::new(AtomicBool::new(false));
-            let on_message = has_sent_message.clone();
+            let has_sent = has_sent_message.clone();
             let deliver = Box::new(move |message| {
                 // After the first message, the state machine decides whether to keep the peer.
                 drop(unauthenticated_slot.take());
-                on_message.store(true, Ordering::Relaxed);
+                has_sent.store(true, Ordering::Relaxed);
                 inbox.message(sender.clone(), message);
             });
             let served = connection::serve(stream, receiver, budget, deliver);
-            let end = tokio::select! {
-                end = served => end,
+            let result = tokio::select! {
+                result = served => result,
                 () = evicted.cancelled() => Err(ConnectionError::Closed),
             };
             let from = caller.from.map_or_else(String::new, |from| from.to_string());
-            match end {
+            match result {
                 Ok(()) | Err(ConnectionError::Closed) => tracing::debug!("{peer} from {from} ended"),
                 // Exiting programs send no TLS close_notify. The framing detects a truncated message.
                 Err(ConnectionError::Io(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => {

@@ -49,11 +49,11 @@ impl Kind {
     /// Whether an entry is allowed in an unformatted directory: remains of an interrupted format or
     /// checkpoint transfer, or the `lost+found` that mkfs creates.
     fn may_precede(self, name: &str) -> bool {
-        let own: &[&str] = match self {
+        let own_prefixes: &[&str] = match self {
             Kind::Master => &["cairn-master", "master-", checkpoint::COPY],
             Kind::Volume => &[VOLUME_IDENTITY, "journal-", "chunks", "staging", "quarantine"],
         };
-        name == "lost+found" || own.iter().any(|own| name.starts_with(own))
+        name == "lost+found" || own_prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 }
 
@@ -145,9 +145,9 @@ impl DataDir {
     /// Fails if the path no longer leads to this directory, because the next start would not find the data.
     pub(crate) fn check(&self) -> io::Result<()> {
         let opened = self.opened.metadata()?;
-        let same =
+        let is_same_directory =
             |current: std::fs::Metadata| (current.dev(), current.ino()) == (opened.dev(), opened.ino());
-        match std::fs::metadata(&self.path).map(same) {
+        match std::fs::metadata(&self.path).map(is_same_directory) {
             Ok(true) => Ok(()),
             Ok(false) => Err(self.gone("another directory is in its place")),
             Err(error) => Err(self.gone(&error.to_string())),
@@ -161,12 +161,12 @@ impl DataDir {
 }
 
 /// The `statfs` types of tmpfs and ramfs.
-const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
+const RAM_FILE_SYSTEM_TYPES: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Detects the storage medium of a directory, if the system reports it.
 pub(crate) fn medium(path: &Path) -> Option<Medium> {
     let kind = rustix::fs::statfs(path).ok()?.f_type as i64;
-    if IN_MEMORY.contains(&kind) {
+    if RAM_FILE_SYSTEM_TYPES.contains(&kind) {
         return Some(Medium::Ram);
     }
     let device = std::fs::metadata(path).ok()?.dev();

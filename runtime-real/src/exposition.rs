@@ -132,8 +132,8 @@ mod tests {
         let mut helps = HashMap::new();
         let mut types = HashMap::new();
         let mut samples = Vec::<Sample>::new();
-        let mut last = String::new();
-        let mut done = HashSet::new();
+        let mut current_name = String::new();
+        let mut finished_names = HashSet::new();
         let mut seen = HashSet::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
             let comment = line.strip_prefix("# ").map(|rest| rest.splitn(3, ' ').collect::<Vec<_>>());
@@ -164,9 +164,9 @@ mod tests {
                 }
             };
             assert!(is_name(&name), "{line}");
-            if name != last {
-                assert!(done.insert(name.clone()), "{name} is in two places");
-                last = name;
+            if name != current_name {
+                assert!(finished_names.insert(name.clone()), "{name} is in two places");
+                current_name = name;
             }
         }
         (helps, types, samples)

@@ -199,15 +199,17 @@ impl Service<axum::extract::Request> for Services {
         let grpc = |max_message_bytes| {
             Grpc::new(Encoded).apply_max_message_size_config(Some(max_message_bytes), None)
         };
-        let mut short = grpc(self.calls.max_message_bytes);
-        let mut long = grpc(self.max_message_bytes);
+        let mut unary_grpc = grpc(self.calls.max_message_bytes);
+        let mut streaming_grpc = grpc(self.max_message_bytes);
         match (Format::at(request.uri().path()), request.uri().path()) {
             (Some(format), _) => {
-                Box::pin(async move { Ok(short.unary(Unary(services.calls, format), request).await) })
+                Box::pin(async move { Ok(unary_grpc.unary(Unary(services.calls, format), request).await) })
             }
-            (_, SESSION_PATH) => Box::pin(async move { Ok(long.streaming(services, request).await) }),
+            (_, SESSION_PATH) => {
+                Box::pin(async move { Ok(streaming_grpc.streaming(services, request).await) })
+            }
             (_, PEER_MESSAGES_PATH) => {
-                Box::pin(async move { Ok(long.client_streaming(services, request).await) })
+                Box::pin(async move { Ok(streaming_grpc.client_streaming(services, request).await) })
             }
             _ => Box::pin(std::future::ready(Ok(Status::unimplemented("unknown gRPC method").into_http()))),
         }
@@ -218,7 +220,7 @@ impl Service<axum::extract::Request> for Services {
 #[derive(Clone)]
 pub(crate) struct Calls {
     inbox: Arc<dyn Inbox>,
-    free: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     registrar: Option<Registrar>,
     max_message_bytes: usize,
     /// The delay before each call is handled.
@@ -229,7 +231,7 @@ impl Calls {
     pub(crate) fn new(inbox: Arc<dyn Inbox>) -> Calls {
         Calls {
             inbox,
-            free: Arc::new(Semaphore::new(MAX_CALLS)),
+            permits: Arc::new(Semaphore::new(MAX_CALLS)),
             registrar: None,
             max_message_bytes: MAX_REQUEST_BYTES,
             pause: Duration::ZERO,
@@ -238,9 +240,9 @@ impl Calls {
 
     /// Returns a copy with the tighter limits for unauthenticated peers of a secure cluster.
     fn for_unauthenticated(&self) -> Calls {
-        let free = Arc::new(Semaphore::new(unauthenticated::CALLS));
+        let permits = Arc::new(Semaphore::new(unauthenticated::CALLS));
         Calls {
-            free,
+            permits,
             max_message_bytes: unauthenticated::REQUEST_BYTES,
             pause: unauthenticated::PAUSE,
             ..self.clone()
@@ -263,7 +265,7 @@ impl Calls {
         caller: &Caller,
         message: Message,
     ) -> Result<MasterReply, MasterError> {
-        let Ok(_slot) = self.free.try_acquire() else {
+        let Ok(_slot) = self.permits.try_acquire() else {
             return Err(MasterError::Busy("too many requests in flight".into()));
         };
         let (reply, response) = oneshot::channel();

@@ -34,9 +34,9 @@ pub fn filter(configured: &str) -> Result<EnvFilter, ConfigError> {
 
 fn parse(key: &'static str, filter: &str) -> Result<EnvFilter, ConfigError> {
     // In existing filters, `runtime_real` also covers the client, which is now a separate crate.
-    let own = filter.split(',').filter(|part| part.trim().starts_with("runtime_real"));
-    let others = own.map(|part| part.replacen("runtime_real", "cairn_client", 1));
-    let all: Vec<String> = filter.split(',').map(str::to_owned).chain(others).collect();
+    let runtime_directives = filter.split(',').filter(|part| part.trim().starts_with("runtime_real"));
+    let client_directives = runtime_directives.map(|part| part.replacen("runtime_real", "cairn_client", 1));
+    let all: Vec<String> = filter.split(',').map(str::to_owned).chain(client_directives).collect();
     EnvFilter::builder().parse(all.join(",")).map_err(|error| ConfigError::Value {
         key,
         what: format!(

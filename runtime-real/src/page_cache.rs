@@ -92,7 +92,7 @@ impl PageCache {
             _ => random_u64(),
         };
         let mut marked = Vec::new();
-        let mut failed = None;
+        let mut first_error = None;
         for (directory, found) in directories.iter().zip(found) {
             let marker = match found {
                 MarkerState::Intact(old, file) if old == id => Ok(file),
@@ -105,9 +105,9 @@ impl PageCache {
                 marked.push((directory, file));
                 result
             });
-            failed = failed.or(result.err());
+            first_error = first_error.or(result.err());
         }
-        let Some(error) = failed else { return PageCache { boot: BootId(id), marked } };
+        let Some(error) = first_error else { return PageCache { boot: BootId(id), marked } };
         tracing::warn!(
             "cannot mark the page cache, so the next start will assume that it was lost: {error}; \
             async writes are then at risk if all chunkservers stop at once"
@@ -229,12 +229,13 @@ fn read_marker(directory: BorrowedFd<'_>) -> io::Result<MarkerState> {
         other => other?,
     };
     let markers = markers(directory)?;
-    let [mark] = markers.as_slice() else {
+    let [marker_name] = markers.as_slice() else {
         return Ok(if markers.is_empty() { MarkerState::Unmarked } else { MarkerState::Lost });
     };
-    let Ok(id) = u64::from_str_radix(&mark[PREFIX.len()..], 16) else { return Ok(MarkerState::Lost) };
-    let open =
-        |access| openat(directory, mark.as_str(), access | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
+    let Ok(id) = u64::from_str_radix(&marker_name[PREFIX.len()..], 16) else { return Ok(MarkerState::Lost) };
+    let open = |access| {
+        openat(directory, marker_name.as_str(), access | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
+    };
     let (file, was_flushed) = match open(OFlags::RDWR) {
         // A file system that has become read-only still has its page cache.
         Err(rustix::io::Errno::ROFS) => (File::from(open(OFlags::RDONLY)?), false),
@@ -244,8 +245,8 @@ fn read_marker(directory: BorrowedFd<'_>) -> io::Result<MarkerState> {
             (file, was_flushed)
         }
     };
-    let is_same = was_flushed || hint::is_set(file.as_fd())?;
-    Ok(if is_same { MarkerState::Intact(id, file) } else { MarkerState::Lost })
+    let is_intact = was_flushed || hint::is_set(file.as_fd())?;
+    Ok(if is_intact { MarkerState::Intact(id, file) } else { MarkerState::Lost })
 }
 
 /// Sets the cache id of the directory `directory`. The file name is durable before any write is acknowledged
@@ -322,15 +323,15 @@ mod tests {
         PageCache::of_directories(&open.iter().map(AsFd::as_fd).collect::<Vec<_>>()).boot()
     }
 
-    fn mark_of(volume: &Path) -> std::path::PathBuf {
+    fn marker_path(volume: &Path) -> std::path::PathBuf {
         let markers = markers(File::open(volume).unwrap().as_fd()).unwrap();
         assert_eq!(markers.len(), 1, "{markers:?}");
         volume.join(&markers[0])
     }
 
     /// Gives the marker file a new inode, as a remount would.
-    fn mount_again(volume: &tempfile::TempDir) {
-        let mark = mark_of(volume.path());
+    fn simulate_remount(volume: &tempfile::TempDir) {
+        let mark = marker_path(volume.path());
         let copy = volume.path().join("copy");
         std::fs::copy(&mark, &copy).unwrap();
         std::fs::rename(&copy, &mark).unwrap();
@@ -346,12 +347,12 @@ mod tests {
         // One volume is removed, and comes back.
         assert_eq!(boot(&[&a]), first);
         assert_eq!(boot(&[&a, &b]), first);
-        mount_again(&b);
+        simulate_remount(&b);
         let second = boot(&[&a, &b]);
         assert_ne!(second, first);
         assert_eq!(boot(&[&a, &b]), second);
         assert_eq!(boot(&[&a]), second);
-        mount_again(&a);
+        simulate_remount(&a);
         assert!(![first, second].contains(&boot(&[&a])));
         // `b` is unchanged, but the two volumes no longer share a cache id.
         assert!(![first, second].contains(&boot(&[&a, &b])));
@@ -362,7 +363,7 @@ mod tests {
         let (a, b) = (volume(true), volume(true));
         let journal =
             |volume: &tempfile::TempDir, number: u8| volume.path().join(format!("{JOURNAL}{number}"));
-        let end = |cache: PageCache| {
+        let shut_down = |cache: PageCache| {
             let machine = async { End::Halted { reason: String::new(), failed: false } };
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             runtime.block_on(cache.hold_until(machine, Arc::default()));
@@ -374,20 +375,20 @@ mod tests {
         std::fs::write(journal(&a, 1), "").unwrap();
         let first = open();
         let id = first.boot();
-        end(first);
-        [&a, &b].into_iter().for_each(mount_again);
+        shut_down(first);
+        [&a, &b].into_iter().for_each(simulate_remount);
         let second = open();
         assert_eq!(second.boot(), id);
         // The clean shutdown counted for one start; new writes depend on the page cache again.
         drop(second);
-        mount_again(&a);
+        simulate_remount(&a);
         let third = open();
         assert_ne!(third.boot(), id);
         let id = third.boot();
-        end(third);
+        shut_down(third);
         // An earlier release, which ignores the clean-shutdown record, has run since.
         std::fs::rename(journal(&a, 1), journal(&a, 2)).unwrap();
-        mount_again(&a);
+        simulate_remount(&a);
         assert_ne!(open().boot(), id);
     }
 
@@ -397,9 +398,9 @@ mod tests {
         let kernel = BootId(kernel_boot().expect("Linux has a boot id"));
         assert_eq!(boot(&[&volume]), kernel);
         assert_eq!(boot(&[&volume]), kernel);
-        mount_again(&volume);
+        simulate_remount(&volume);
         assert_ne!(boot(&[&volume]), kernel);
-        mark_of(volume.path());
+        marker_path(volume.path());
     }
 
     #[test]
@@ -407,11 +408,11 @@ mod tests {
         let old = volume(true);
         let new = volume(true);
         let first = boot(&[&old]);
-        let mark = mark_of(old.path());
+        let mark = marker_path(old.path());
         std::fs::copy(&mark, new.path().join(mark.file_name().unwrap())).unwrap();
         assert_ne!(boot(&[&new]), first);
         std::fs::write(old.path().join(format!("{PREFIX}0")), "").unwrap();
         assert_ne!(boot(&[&old]), first);
-        mark_of(old.path());
+        marker_path(old.path());
     }
 }

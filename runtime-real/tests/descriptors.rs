@@ -48,7 +48,8 @@ async fn pending_connections_are_served_once_descriptors_are_available() {
     ];
     let sockets: Vec<_> = ports.iter().map(|_| tokio::net::TcpSocket::new_v4().unwrap()).collect();
     // Occupy every descriptor number below the limit, so that closing higher ones frees none.
-    let _low: Vec<TcpListener> = (0..32).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    let _low_descriptors: Vec<TcpListener> =
+        (0..32).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     setrlimit(Resource::Nofile, Rlimit { current: Some(16), ..limit }).unwrap();
     let mut waiting = Vec::new();
     for (socket, port) in sockets.into_iter().zip(ports) {

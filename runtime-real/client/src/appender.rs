@@ -95,7 +95,7 @@ impl IntoFuture for OpenAppend {
                     term,
                     buffered: BytesMut::new(),
                     in_flight: VecDeque::new(),
-                    ending: None,
+                    flush_or_close: None,
                     is_closing: false,
                     is_closed: false,
                 }),
@@ -142,7 +142,7 @@ pub struct FileAppender {
     buffered: BytesMut,
     frame_length: usize,
     in_flight: VecDeque<Appending>,
-    ending: Option<PendingResponse>,
+    flush_or_close: Option<PendingResponse>,
     is_closing: bool,
     is_closed: bool,
 }
@@ -166,7 +166,7 @@ impl FileAppender {
 
     /// Waits until all records appended so far are stored, or returns the error that prevents it.
     pub async fn flush(&mut self) -> Result<()> {
-        std::future::poll_fn(|cx| self.poll_all(cx)).await
+        std::future::poll_fn(|cx| self.poll_flushed(cx)).await
     }
 
     /// Waits for all records, and releases exclusive access if this writer has it.
@@ -210,18 +210,18 @@ impl FileAppender {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_end(&mut self, cx: &mut Context<'_>, request: ClientRequest) -> Poll<Result<()>> {
+    fn poll_flush_or_close(&mut self, cx: &mut Context<'_>, request: ClientRequest) -> Poll<Result<()>> {
         let cluster = &self.cluster;
-        let response = self.ending.get_or_insert_with(|| cluster.start(request));
+        let response = self.flush_or_close.get_or_insert_with(|| cluster.start(request));
         let response = ready!(Pin::new(response).poll(cx)).unwrap_or(Err(ClientError::Closed));
-        self.ending = None;
+        self.flush_or_close = None;
         Poll::Ready(response.map(drop))
     }
 
-    fn poll_all(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_flushed(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.send_buffered();
         ready!(self.poll_in_flight(cx, 1))?;
-        self.poll_end(cx, ClientRequest::Flush { handle: self.handle })
+        self.poll_flush_or_close(cx, ClientRequest::Flush { handle: self.handle })
     }
 
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
@@ -232,9 +232,9 @@ impl FileAppender {
         ready!(self.poll_in_flight(cx, 1))?;
         if !std::mem::replace(&mut self.is_closing, true) {
             // The response to a flush that the caller cancelled must not be taken for the response to the close.
-            self.ending = None;
+            self.flush_or_close = None;
         }
-        let closed = ready!(self.poll_end(cx, ClientRequest::Close { handle: self.handle }));
+        let closed = ready!(self.poll_flush_or_close(cx, ClientRequest::Close { handle: self.handle }));
         self.is_closed = true;
         Poll::Ready(closed)
     }
@@ -264,7 +264,7 @@ impl AsyncWrite for FileAppender {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_all(cx).map_err(io::Error::from)
+        self.poll_flushed(cx).map_err(io::Error::from)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

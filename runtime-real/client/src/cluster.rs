@@ -373,10 +373,10 @@ mod tests {
     #[test]
     fn environment_overrides_the_settings_file() {
         let no_identity = Some(Path::new("none"));
-        let named = builder_from(no_identity, "m1.example:7400, m2.example:7400").unwrap();
-        assert_eq!(named.options.masters, ["m1.example:7400", "m2.example:7400"]);
-        assert_eq!(named.options.identity, Path::new("none"));
-        let others = builder_from(no_identity, "").unwrap();
-        assert_eq!(others.options.masters, membership::options(no_identity).unwrap().masters);
+        let overridden = builder_from(no_identity, "m1.example:7400, m2.example:7400").unwrap();
+        assert_eq!(overridden.options.masters, ["m1.example:7400", "m2.example:7400"]);
+        assert_eq!(overridden.options.identity, Path::new("none"));
+        let from_file = builder_from(no_identity, "").unwrap();
+        assert_eq!(from_file.options.masters, membership::options(no_identity).unwrap().masters);
     }
 }

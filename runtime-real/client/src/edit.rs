@@ -33,7 +33,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// The maximum size of one appended piece of data in a request.
 const MAX_APPEND_BYTES: usize = 300 << 20;
 /// How many times a read restarts if the content keeps changing.
-const TRIES: u32 = 5;
+const MAX_RETRIES: u32 = 5;
 /// How long the cached length and content id are trusted, which bounds the delay until other clients' changes
 /// are visible.
 const STATUS_TTL: Duration = Duration::from_secs(1);
@@ -130,7 +130,7 @@ impl File {
             stored: (status.id, status.length),
             pack_key: status.pack_key,
             refreshed_at: Instant::now(),
-            held: WriteBuffer::default(),
+            write_buffer: WriteBuffer::default(),
             unsent: None,
             guard: None,
             failed: None,
@@ -183,7 +183,7 @@ struct State {
     /// Follows from the file's storage class when it was last looked at.
     pack_key: PackKey,
     refreshed_at: Instant,
-    held: WriteBuffer,
+    write_buffer: WriteBuffer,
     /// The times of the first and the last buffered write.
     unsent: Option<(Instant, SystemTime)>,
     /// The holder of the locks under which the file is being changed.
@@ -197,14 +197,16 @@ struct State {
 impl State {
     /// Returns the file's length including buffered writes.
     fn end(&self) -> u64 {
-        self.held.end(self.stored.1)
+        self.write_buffer.end(self.stored.1)
     }
 
     /// Returns whether buffered writes may affect this range.
     fn covers(&self, offset: u64, length: usize) -> bool {
         let is_beyond = offset.saturating_add(length as u64) > self.stored.1;
-        !self.held.is_empty()
-            && (is_beyond || self.held.has_appends() || !self.held.overlay(offset, length, None).is_empty())
+        !self.write_buffer.is_empty()
+            && (is_beyond
+                || self.write_buffer.has_appends()
+                || !self.write_buffer.overlay(offset, length, None).is_empty())
     }
 
     /// Updates `unsent` after data was added to or removed from the buffer.
@@ -213,14 +215,14 @@ impl State {
             self.unsent =
                 Some((self.unsent.map_or_else(Instant::now, |(since, _)| since), self.clock.system_time()));
         }
-        self.unsent.take_if(|_| self.held.is_empty());
+        self.unsent.take_if(|_| self.write_buffer.is_empty());
     }
 
     /// Records the version reported by the master. `before` was current when the request was sent; a version
     /// learned since then may be newer.
-    fn update_version(&mut self, before: (FileId, u64), now: (FileId, u64)) {
-        if self.stored == before || now > self.stored {
-            self.stored = now;
+    fn update_version(&mut self, before: (FileId, u64), latest: (FileId, u64)) {
+        if self.stored == before || latest > self.stored {
+            self.stored = latest;
         }
         self.refreshed_at = Instant::now();
     }
@@ -254,7 +256,7 @@ impl File {
                 format!("writing {} bytes at offset {offset} exceeds the maximum file size", bytes.len());
             return Err(ClientError::Master(MasterError::InvalidArgument(text)));
         }
-        self.write(|held| held.write(Some(offset), &bytes)).await
+        self.write(|write_buffer| write_buffer.write(Some(offset), &bytes)).await
     }
 
     /// Buffers an append, which lands at the end of the file when it is sent, even with concurrent writers.
@@ -262,16 +264,19 @@ impl File {
     /// call stay contiguous.
     pub async fn write_end(&self, bytes: impl Into<Bytes>) -> Result<()> {
         let bytes = bytes.into();
-        self.write(|held| bytes.chunks(MAX_APPEND_BYTES).for_each(|part| held.write(None, part))).await
+        self.write(|write_buffer| {
+            bytes.chunks(MAX_APPEND_BYTES).for_each(|part| write_buffer.write(None, part))
+        })
+        .await
     }
 
-    async fn write(&self, hold: impl FnOnce(&mut WriteBuffer)) -> Result<()> {
+    async fn write(&self, buffer_write: impl FnOnce(&mut WriteBuffer)) -> Result<()> {
         let is_full = {
             let mut state = self.state();
             state.check()?;
-            hold(&mut state.held);
+            buffer_write(&mut state.write_buffer);
             state.update_unsent(true);
-            state.held.weight() > 0
+            state.write_buffer.weight() > 0
         };
         if is_full { self.sync().await } else { Ok(()) }
     }
@@ -283,8 +288,8 @@ impl File {
         if data.is_empty() {
             return Ok(self.state().stored.1);
         }
-        let added = self.change(Vec::from([FileEdit::Append { data }]), |_| {}).await;
-        added.inspect_err(|error| self.state().fail(error))
+        let offset = self.change(Vec::from([FileEdit::Append { data }]), |_| {}).await;
+        offset.inspect_err(|error| self.state().fail(error))
     }
 
     /// Truncates the file, or extends it with zeros, to `length` bytes. The change is immediately visible to
@@ -360,10 +365,10 @@ impl File {
     }
 
     async fn read_stored(&self, offset: u64, length: usize) -> Result<Bytes> {
-        let (mut tries, mut guard) = (0, None);
+        let (mut retries, mut guard) = (0, None);
         loop {
             let began = Instant::now();
-            let read = match self.reader(tries > 0).await {
+            let read = match self.reader(retries > 0).await {
                 Ok(reader) => self.read_with_read_ahead(&reader, offset, length).await,
                 Err(error @ ClientError::Timeout(_)) => return Err(error),
                 Err(error) => Err(error),
@@ -371,13 +376,15 @@ impl File {
             match read {
                 // The content changed during the read.
                 Err(ClientError::Stale(_) | ClientError::Master(MasterError::NotFound(_)))
-                    if tries < TRIES =>
+                    if retries < MAX_RETRIES =>
                 {
-                    tries += 1
+                    retries += 1
                 }
                 // An attempt that has waited for the cluster is not repeated, which would multiply the timeout.
-                Err(_) if tries < TRIES && began.elapsed() < MIN_RETRY_TIMEOUT.min(self.timeout()) => {
-                    tries += 1
+                Err(_)
+                    if retries < MAX_RETRIES && began.elapsed() < MIN_RETRY_TIMEOUT.min(self.timeout()) =>
+                {
+                    retries += 1
                 }
                 read => return read,
             }
@@ -395,7 +402,7 @@ impl File {
 
     /// Returns a reader of the current content.
     async fn reader(&self, is_retry: bool) -> Result<Arc<FileReader>> {
-        let mut last = self.reader.lock().await;
+        let mut cached = self.reader.lock().await;
         if is_retry || self.state().refreshed_at.elapsed() >= STATUS_TTL {
             match self.fetch_version().await {
                 // Another client deleted or replaced the file. The old content stays readable while the trash
@@ -408,13 +415,13 @@ impl File {
         }
         let (content, length) = self.state().stored;
         // An upper bound does not show that the reader covers `length`, and its reads at the end always fail.
-        if let Some(reader) = last.as_ref()
+        if let Some(reader) = cached.as_ref()
             && reader.id() == content
             && !reader.is_length_unknown()
             && reader.len() >= length
         {
             return Ok(reader.clone());
         }
-        Ok(last.insert(Arc::new(self.cluster.open_content(content, length).await?)).clone())
+        Ok(cached.insert(Arc::new(self.cluster.open_content(content, length).await?)).clone())
     }
 }

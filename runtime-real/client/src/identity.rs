@@ -41,13 +41,13 @@ pub(super) fn of(options: &ClientOptions, membership: &Membership) -> Identity {
 
 fn lookup(passwd: &str, group: &str, uid: u32, gid: u32) -> Identity {
     let field = |line: &str, at: usize| line.split(':').nth(at).unwrap_or_default().to_owned();
-    let named = |file: &str, id: u32| {
+    let name_of_id = |file: &str, id: u32| {
         file.lines()
             .find(|line| field(line, 2) == id.to_string())
             .map_or(id.to_string(), |line| field(line, 0))
     };
-    let user = named(passwd, uid);
-    let mut groups = vec![named(group, gid)];
+    let user = name_of_id(passwd, uid);
+    let mut groups = vec![name_of_id(group, gid)];
     for line in group.lines() {
         let name = field(line, 0);
         if field(line, 3).split(',').any(|member| member == user) && !groups.contains(&name) {
@@ -73,12 +73,12 @@ mod tests {
 
     #[test]
     fn empty_group_names_are_ignored() {
-        let named = |groups: &[&str]| {
+        let groups_for = |groups: &[&str]| {
             let groups = groups.iter().map(|group| (*group).to_owned()).collect();
             let options = ClientOptions { user: "no such user".into(), groups, ..ClientOptions::default() };
             of(&options, &Membership::None).groups
         };
-        assert_eq!(named(&[""]), ["no such user"]);
-        assert_eq!(named(&["", "staff"]), ["staff"]);
+        assert_eq!(groups_for(&[""]), ["no such user"]);
+        assert_eq!(groups_for(&["", "staff"]), ["staff"]);
     }
 }

@@ -38,16 +38,16 @@ impl Cluster {
     ) -> Result<Vec<FileId>> {
         let mut holds = hold.chunks(MAX_HOLDS);
         let mut releases = release.chunks(MAX_HOLDS);
-        let mut all = Vec::new();
+        let mut all_refused = Vec::new();
         loop {
             let hold = holds.next().unwrap_or_default().to_vec();
             let release = releases.next().unwrap_or_default().to_vec();
             match self.master(MasterRequest::HoldFiles { holder, hold, release }).await? {
-                MasterReply::Held { refused } => all.extend(refused),
+                MasterReply::Held { refused } => all_refused.extend(refused),
                 other => unreachable!("unexpected response to HoldFiles: {other:?}"),
             }
             if holds.len() + releases.len() == 0 {
-                return Ok(all);
+                return Ok(all_refused);
             }
         }
     }

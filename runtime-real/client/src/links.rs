@@ -9,7 +9,7 @@ use cairn_core_types::path::{MAX_LINKS, target_of};
 use super::{Boxed, Cluster, Result};
 
 /// The permission bits of a sticky, world-writable directory.
-const OPEN_AND_STICKY: u16 = 0o1002;
+const WORLD_WRITABLE_AND_STICKY: u16 = 0o1002;
 
 /// Splits a path before the first `..` that follows a name.
 fn split_at_parent_component(target_path: &str) -> (&str, Option<&str>) {
@@ -82,7 +82,9 @@ impl Cluster {
             return Ok(());
         }
         let directory = self.stat(&path[..path.rfind('/').unwrap_or(0).max(1)]).await?;
-        if directory.mode & OPEN_AND_STICKY != OPEN_AND_STICKY || directory.owner == link.owner {
+        if directory.mode & WORLD_WRITABLE_AND_STICKY != WORLD_WRITABLE_AND_STICKY
+            || directory.owner == link.owner
+        {
             return Ok(());
         }
         let text = format!(

@@ -26,15 +26,15 @@ pub fn of(options: &ClientOptions) -> Membership {
 
 /// Returns the identity that a client with these options uses, if any, or the reason why it is unusable.
 pub fn identity(options: &ClientOptions) -> Result<Option<Identity>, String> {
-    let is_named = !options.identity.as_os_str().is_empty();
+    let is_explicit = !options.identity.as_os_str().is_empty();
     let Some(file) = options.identity_file() else { return Ok(None) };
     let identity = match Identity::load(&file) {
-        Ok(None) if is_named => return Err(missing(&file)),
+        Ok(None) if is_explicit => return Err(missing(&file)),
         Ok(None) => return Ok(None),
         // The machine's identity is readable only by root.
         Err(cairn_trust::FileError::Io { error, .. })
             if file.starts_with("/etc")
-                && !is_named
+                && !is_explicit
                 && error.kind() == std::io::ErrorKind::PermissionDenied =>
         {
             return Ok(None);
@@ -42,8 +42,8 @@ pub fn identity(options: &ClientOptions) -> Result<Option<Identity>, String> {
         Ok(Some(identity)) => identity,
         Err(error) => return Err(error.to_string()),
     };
-    let is_for = |master: &String| identity.masters.contains(master) || !is_loopback(master);
-    Ok((is_named || options.masters.iter().any(is_for)).then_some(identity))
+    let is_for_master = |master: &String| identity.masters.contains(master) || !is_loopback(master);
+    Ok((is_explicit || options.masters.iter().any(is_for_master)).then_some(identity))
 }
 
 fn missing(file: &Path) -> String {

@@ -28,7 +28,7 @@ use crate::{ClientError, Cluster, CreateFile, FileReader, FileWriter};
 
 const NAME: &str = "Cairn";
 /// The maximum number of concurrent deletions.
-const DELETIONS: usize = 16;
+const MAX_DELETES_IN_FLIGHT: usize = 16;
 /// How many times to retry when a file is replaced between reading its attributes and opening it.
 const ATTEMPTS: usize = 10;
 
@@ -59,7 +59,7 @@ impl CairnStore {
         let path = self.path(location);
         match self.cluster.stat(&path).await {
             Ok(status) if status.directory => Err(missing(location, MasterError::IsADirectory(path).into())),
-            status => status.map_err(|error| failure(location, error)),
+            status => status.map_err(|error| to_store_error(location, error)),
         }
     }
 
@@ -77,11 +77,11 @@ impl CairnStore {
                 self.cluster
                     .mkdir(parent, true, DEFAULT_DIRECTORY_MODE)
                     .await
-                    .map_err(|error| failure(location, error))?;
+                    .map_err(|error| to_store_error(location, error))?;
             }
             result = operation().await;
         }
-        result.map_err(|error| failure(location, error))
+        result.map_err(|error| to_store_error(location, error))
     }
 
     async fn create(&self, location: &Path, replace: bool) -> object_store::Result<FileWriter> {
@@ -95,7 +95,7 @@ impl CairnStore {
         let path = self.path(location);
         for _ in 0..ATTEMPTS {
             let status = self.object(location).await?;
-            let reader = self.cluster.open(&path).await.map_err(|error| failure(location, error))?;
+            let reader = self.cluster.open(&path).await.map_err(|error| to_store_error(location, error))?;
             if reader.id() == status.id {
                 return Ok((reader, status));
             }
@@ -112,10 +112,12 @@ impl CairnStore {
             Ok(_) | Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => {
                 return Ok((objects, directories));
             }
-            Err(error) => return Err(failure(location, error)),
+            Err(error) => return Err(to_store_error(location, error)),
         }
         let mut listing = self.cluster.list(&path);
-        while let Some(entries) = listing.next_page().await.map_err(|error| failure(location, error))? {
+        while let Some(entries) =
+            listing.next_page().await.map_err(|error| to_store_error(location, error))?
+        {
             for entry in entries {
                 let name = match location.as_ref() {
                     "" => entry.path.clone(),
@@ -166,7 +168,7 @@ fn missing(location: &Path, error: ClientError) -> Error {
     Error::NotFound { path: location.to_string(), source: error.into() }
 }
 
-fn failure(location: &Path, error: ClientError) -> Error {
+fn to_store_error(location: &Path, error: ClientError) -> Error {
     let path = location.to_string();
     match &error {
         ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_)) => {
@@ -183,7 +185,7 @@ fn failure(location: &Path, error: ClientError) -> Error {
 }
 
 /// Rejects attributes, which would otherwise be dropped silently.
-fn check(attributes: &Attributes, operation: &str) -> object_store::Result<()> {
+fn reject_attributes(attributes: &Attributes, operation: &str) -> object_store::Result<()> {
     if attributes.is_empty() { Ok(()) } else { Err(not_implemented(&format!("{operation} with attributes"))) }
 }
 
@@ -199,18 +201,18 @@ impl ObjectStore for CairnStore {
         payload: PutPayload,
         options: PutOptions,
     ) -> object_store::Result<PutResult> {
-        check(&options.attributes, "put_opts")?;
+        reject_attributes(&options.attributes, "put_opts")?;
         let replace = match options.mode {
             PutMode::Overwrite => true,
             PutMode::Create => false,
             PutMode::Update(_) => return Err(not_implemented("put_opts with a specific version")),
         };
-        let failure = |error| failure(location, error);
+        let to_store_error = |error| to_store_error(location, error);
         let mut writer = self.create(location, replace).await?;
         for bytes in payload {
-            writer.write_bytes(bytes).await.map_err(failure)?;
+            writer.write_bytes(bytes).await.map_err(to_store_error)?;
         }
-        Ok(put_result(&writer.close().await.map_err(failure)?))
+        Ok(put_result(&writer.close().await.map_err(to_store_error)?))
     }
 
     async fn put_multipart_opts(
@@ -218,7 +220,7 @@ impl ObjectStore for CairnStore {
         location: &Path,
         options: PutMultipartOptions,
     ) -> object_store::Result<Box<dyn MultipartUpload>> {
-        check(&options.attributes, "put_multipart_opts")?;
+        reject_attributes(&options.attributes, "put_multipart_opts")?;
         let writer = self.create(location, true).await?;
         let (steps, receiver) = mpsc::unbounded_channel();
         tokio::spawn(write(writer, receiver));
@@ -262,11 +264,11 @@ impl ObjectStore for CairnStore {
                 let location = location?;
                 store.object(&location).await?;
                 let deleted = store.cluster.delete(store.path(&location), false).await;
-                deleted.map_err(|error| failure(&location, error))?;
+                deleted.map_err(|error| to_store_error(&location, error))?;
                 Ok(location)
             }
         };
-        locations.map(delete).buffered(DELETIONS).boxed()
+        locations.map(delete).buffered(MAX_DELETES_IN_FLIGHT).boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
@@ -322,7 +324,7 @@ fn bytes_of(
             if remaining == 0 {
                 return Ok(None);
             }
-            let read = reader.next_bytes().await.map_err(|error| failure(&location, error))?;
+            let read = reader.next_bytes().await.map_err(|error| to_store_error(&location, error))?;
             let bytes = read.map(|bytes| {
                 bytes.slice(..bytes.len().min(usize::try_from(remaining).unwrap_or(usize::MAX)))
             });
@@ -386,7 +388,10 @@ impl Upload {
         let _ = self.steps.send(step(reply));
         let location = self.location.clone();
         Box::pin(async move {
-            response.await.unwrap_or(Err(ClientError::BadHandle)).map_err(|error| failure(&location, error))
+            response
+                .await
+                .unwrap_or(Err(ClientError::BadHandle))
+                .map_err(|error| to_store_error(&location, error))
         })
     }
 }

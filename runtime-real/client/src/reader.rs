@@ -22,7 +22,7 @@ const AHEAD_BYTES: u64 = 4 * 1024 * 1024;
 /// The maximum number of read-ahead requests in flight.
 const MAX_READ_AHEAD_REQUESTS: usize = 4;
 /// The size of the first read after opening or seeking, when access is not yet known to be sequential.
-const FIRST_BYTES: u64 = 256 * 1024;
+const FIRST_READ_BYTES: u64 = 256 * 1024;
 
 /// The most data that one call requests at a time.
 const MAX_BYTES_IN_FLIGHT: u64 = 64 * 1024 * 1024;
@@ -128,12 +128,12 @@ impl FileReader {
             position: 0,
             ready: VecDeque::new(),
             ahead: VecDeque::new(),
-            step: FIRST_BYTES,
+            step: FIRST_READ_BYTES,
             hold: None,
         };
         // `Opened` is released API and cannot gain a flag. The state machine answers an empty read at the end
         // without network traffic, and fails it if the length is only a bound.
-        match data(reader.start(length, 0).response.await) {
+        match into_parts(reader.start(length, 0).response.await) {
             Ok(_) => {}
             Err(error @ ClientError::Timeout(_)) => reader.bound_error = Some(error),
             Err(error) => return Err(error),
@@ -194,17 +194,17 @@ impl FileReader {
     /// calls may run concurrently.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         let end = self.length.min(offset.saturating_add(length as u64));
-        let (mut first, mut whole) = (None, BytesMut::new());
+        let (mut only_part, mut whole) = (None, BytesMut::new());
         self.read_parts(offset, end, |part| {
             if part.len() as u64 == end - offset {
-                first = Some(part);
+                only_part = Some(part);
             } else {
                 whole.reserve((end - offset) as usize - whole.len());
                 whole.extend_from_slice(&part);
             }
         })
         .await?;
-        Ok(first.unwrap_or_else(|| whole.freeze()))
+        Ok(only_part.unwrap_or_else(|| whole.freeze()))
     }
 
     /// Like [`FileReader::read_at`], but fills `buffer`. Returns the number of bytes read.
@@ -219,8 +219,8 @@ impl FileReader {
         Ok(filled)
     }
 
-    /// Passes the bytes from `at` to `end` to `take`, in order.
-    async fn read_parts(&self, mut at: u64, end: u64, mut take: impl FnMut(Bytes)) -> Result<()> {
+    /// Passes the bytes from `at` to `end` to `on_part`, in order.
+    async fn read_parts(&self, mut at: u64, end: u64, mut on_part: impl FnMut(Bytes)) -> Result<()> {
         self.check_start(at)?;
         let mut reads = VecDeque::new();
         loop {
@@ -230,7 +230,7 @@ impl FileReader {
                 at += piece;
             }
             let Some(read) = reads.pop_front() else { return Ok(()) };
-            data(read.response.await)?.into_iter().for_each(&mut take);
+            into_parts(read.response.await)?.into_iter().for_each(&mut on_part);
         }
     }
 
@@ -262,7 +262,7 @@ impl FileReader {
             }
             let Some((index, read)) = reads.pop_front() else { break };
             in_flight -= read.length.max(MERGE_GAP_BYTES);
-            data(read.response.await)?.iter().for_each(|part| buffers[index].extend_from_slice(part));
+            into_parts(read.response.await)?.iter().for_each(|part| buffers[index].extend_from_slice(part));
         }
         let buffers: Vec<Bytes> = buffers.into_iter().map(BytesMut::freeze).collect();
         let extract = |range: &Range<u64>| {
@@ -315,7 +315,7 @@ impl FileReader {
             _ => {
                 self.ready.clear();
                 self.ahead.clear();
-                self.step = FIRST_BYTES;
+                self.step = FIRST_READ_BYTES;
             }
         }
         self.position = position;
@@ -331,14 +331,14 @@ impl FileReader {
         let mut next = self.ahead.back().map_or(self.position + buffered, |last| last.offset + last.length);
         while next < self.length && self.ahead.len() < MAX_READ_AHEAD_REQUESTS {
             // Start with one small read. From the second one on, assume sequential access.
-            if self.step == FIRST_BYTES && !self.ahead.is_empty() {
+            if self.step == FIRST_READ_BYTES && !self.ahead.is_empty() {
                 break;
             }
             let length = self.step.min(self.length - next);
             let read = self.start(next, length);
             self.ahead.push_back(read);
             next += length;
-            if self.step == FIRST_BYTES {
+            if self.step == FIRST_READ_BYTES {
                 break;
             }
         }
@@ -353,7 +353,7 @@ impl FileReader {
             let response = ready!(Pin::new(&mut first.response).poll(cx));
             let requested = first.length;
             self.ahead.pop_front();
-            let parts = match data(response) {
+            let parts = match into_parts(response) {
                 Ok(parts) => parts,
                 Err(error) => {
                     self.ahead.clear();
@@ -370,7 +370,7 @@ impl FileReader {
     }
 }
 
-fn data(
+fn into_parts(
     response: std::result::Result<Result<ClientResponse>, oneshot::error::RecvError>,
 ) -> Result<Vec<Bytes>> {
     match response.unwrap_or(Err(ClientError::Closed))? {

@@ -182,10 +182,10 @@ impl Differences {
                 Ok(MasterReply::Differences { mut differences, next }) => {
                     self.after = next;
                     self.ended = next.is_none();
-                    let known = (lines_returned.saturating_sub(after.map_or(0, |position| position.line))
-                        as usize)
-                        .min(differences.len());
-                    differences.drain(..known);
+                    let already_returned =
+                        (lines_returned.saturating_sub(after.map_or(0, |position| position.line)) as usize)
+                            .min(differences.len());
+                    differences.drain(..already_returned);
                     if !differences.is_empty() {
                         return Ok(Some(differences));
                     }

@@ -64,9 +64,9 @@ pub struct TreeCopy {
     pending: Vec<Task>,
     running: JoinSet<Result<Outcome, CopyError>>,
     /// Hard-linked sources whose first name is being copied or has been, with the id of the copy.
-    linked: HashMap<FileId, Option<FileId>>,
+    copies_by_inode: HashMap<FileId, Option<FileId>>,
     /// Their other names.
-    further_names: Vec<Entry>,
+    deferred_links: Vec<Entry>,
     /// The directories that await their attributes, by depth, each with the status of its copy.
     directories: BTreeMap<usize, Vec<(Entry, FileStatus)>>,
 }
@@ -89,8 +89,8 @@ impl Cluster {
             replace: false,
             pending: Vec::new(),
             running: JoinSet::new(),
-            linked: HashMap::new(),
-            further_names: Vec::new(),
+            copies_by_inode: HashMap::new(),
+            deferred_links: Vec::new(),
             directories: BTreeMap::new(),
         };
         copy.and(from, to)
@@ -142,7 +142,7 @@ impl TreeCopy {
                     self.directories.entry(depth).or_default().push((entry, copy));
                 }
                 Ok(Outcome::Copied { entry: Entry { source, to }, copy, is_ownership_kept }) => {
-                    if let Some(known) = self.linked.get_mut(&source.node) {
+                    if let Some(known) = self.copies_by_inode.get_mut(&source.node) {
                         *known = Some(copy);
                     }
                     return Some(Ok(CopiedEntry { source, to, is_ownership_kept }));
@@ -154,10 +154,10 @@ impl TreeCopy {
 
     fn enqueue(&mut self, entry: Entry) {
         if !entry.source.directory && entry.source.names > 1 {
-            match self.linked.get(&entry.source.node) {
+            match self.copies_by_inode.get(&entry.source.node) {
                 Some(Some(copy)) => return self.pending.push(Task::Link(entry, *copy)),
-                Some(None) => return self.further_names.push(entry),
-                None => self.linked.insert(entry.source.node, None),
+                Some(None) => return self.deferred_links.push(entry),
+                None => self.copies_by_inode.insert(entry.source.node, None),
             };
         }
         self.pending.push(Task::Copy(entry));
@@ -165,8 +165,8 @@ impl TreeCopy {
 
     fn begin_next_phase(&mut self) {
         // If the first name of a file has failed, the next one takes its place.
-        self.linked.retain(|_, copy| copy.is_some());
-        std::mem::take(&mut self.further_names).into_iter().for_each(|entry| self.enqueue(entry));
+        self.copies_by_inode.retain(|_, copy| copy.is_some());
+        std::mem::take(&mut self.deferred_links).into_iter().for_each(|entry| self.enqueue(entry));
         if self.pending.is_empty()
             && let Some((_, deepest)) = self.directories.pop_last()
         {
@@ -176,7 +176,7 @@ impl TreeCopy {
 }
 
 /// Rejects a copy that would never end, or that would replace its own source.
-fn check_distinct(from: &str, to: &str) -> Result<(), ClientError> {
+fn check_not_into_itself(from: &str, to: &str) -> Result<(), ClientError> {
     if to
         .strip_prefix(from.trim_end_matches('/'))
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

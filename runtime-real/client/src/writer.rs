@@ -82,7 +82,7 @@ impl IntoFuture for CreateFile {
                     handle,
                     upload,
                     buffered: BytesMut::new(),
-                    rest: Bytes::new(),
+                    unsent: Bytes::new(),
                     in_flight: VecDeque::new(),
                     closing: None,
                     status: None,
@@ -121,7 +121,7 @@ pub struct FileWriter {
     buffered: BytesMut,
     /// The remainder of the last [`FileWriter::write_bytes`] call, for which there was no room yet. It is
     /// sent before any later data.
-    rest: Bytes,
+    unsent: Bytes,
     frame_length: usize,
     in_flight: VecDeque<PendingResponse>,
     closing: Option<PendingResponse>,
@@ -136,18 +136,18 @@ impl FileWriter {
     /// If the future is dropped, either all of `bytes` or none end up in the file: if a part was accepted,
     /// the next call writes the rest first.
     pub async fn write_bytes(&mut self, bytes: Bytes) -> Result<()> {
-        std::future::poll_fn(|cx| self.poll_rest(cx)).await?;
+        std::future::poll_fn(|cx| self.poll_unsent(cx)).await?;
         self.send_buffered();
-        self.rest = bytes;
-        std::future::poll_fn(|cx| self.poll_rest(cx)).await
+        self.unsent = bytes;
+        std::future::poll_fn(|cx| self.poll_unsent(cx)).await
     }
 
-    /// Ready when `rest` is empty.
-    fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    /// Ready when `unsent` is empty.
+    fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let max = WRITE_BYTES.min(self.cluster.tuning().write_window_bytes.max(1) as usize);
-        while !self.rest.is_empty() {
+        while !self.unsent.is_empty() {
             ready!(self.poll_in_flight(cx, MAX_PENDING_WRITES))?;
-            let piece = self.rest.split_to(self.rest.len().min(max));
+            let piece = self.unsent.split_to(self.unsent.len().min(max));
             self.send(piece);
         }
         Poll::Ready(Ok(()))
@@ -214,9 +214,9 @@ impl FileWriter {
     }
 
     /// Ready when the client has accepted all written data.
-    fn poll_all(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+    fn poll_flushed(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         if self.failed.is_none() {
-            ready!(self.poll_rest(cx))?;
+            ready!(self.poll_unsent(cx))?;
             self.send_buffered();
         }
         self.poll_in_flight(cx, 1)
@@ -227,7 +227,7 @@ impl FileWriter {
             return Poll::Ready(Ok(status.clone()));
         }
         if self.closing.is_none() {
-            ready!(self.poll_all(cx))?;
+            ready!(self.poll_flushed(cx))?;
         }
         let (cluster, handle) = (&self.cluster, self.handle);
         let closing = self.closing.get_or_insert_with(|| cluster.start(ClientRequest::Close { handle }));
@@ -260,7 +260,7 @@ impl AsyncWrite for FileWriter {
         if self.closing.is_some() || self.status.is_some() {
             return Poll::Ready(Err(ClientError::BadHandle.into()));
         }
-        ready!(self.poll_rest(cx))?;
+        ready!(self.poll_unsent(cx))?;
         ready!(self.poll_in_flight(cx, MAX_PENDING_WRITES))?;
         let frame_length = self.frame_length;
         if self.buffered.capacity() == 0 {
@@ -275,7 +275,7 @@ impl AsyncWrite for FileWriter {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_all(cx).map_err(io::Error::from)
+        self.poll_flushed(cx).map_err(io::Error::from)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -428,7 +428,7 @@ async fn unmount(path: PathBuf, is_dead: bool) -> Result<(), Error> {
     });
     match timeout(CALL_TIMEOUT, unmounting)
         .await
-        .map(|result| result.unwrap_or_else(|end| Err(io::Error::other(end))))
+        .map(|result| result.unwrap_or_else(|join_error| Err(io::Error::other(join_error))))
     {
         Ok(Err(error)) if Errno::from_io_error(&error) == Some(Errno::BUSY) => {
             Err(Error::InUse(format!("{} is in use; stop the programs that use it", path.display())))

@@ -35,8 +35,8 @@ pub(crate) fn own_entries(map: &Map) -> impl Iterator<Item = (&str, &str)> {
     all.filter(|(key, _)| !KUBERNETES_PREFIXES.iter().any(|prefix| key.starts_with(prefix)))
 }
 
-fn invalid(what: &str, key: &str, value: &str, advice: &str) -> Status {
-    Status::invalid_argument(format!("{what} {key}: {} is invalid; give {advice}", quoted(value)))
+fn invalid(kind: &str, key: &str, value: &str, advice: &str) -> Status {
+    Status::invalid_argument(format!("{kind} {key}: {} is invalid; give {advice}", quoted(value)))
 }
 
 fn number(value: &str, radix: u32, range: std::ops::RangeInclusive<u64>) -> Option<u64> {

@@ -210,9 +210,9 @@ messages! {
 impl Capabilities {
     /// Lists services or calls by their numbers.
     pub(crate) fn of(values: &[i32]) -> Capabilities {
-        let one =
+        let capability =
             |&value| Capability { service_or_rpc: Some(CapabilityType { value }), volume_expansion: None };
-        Capabilities { capabilities: values.iter().map(one).collect() }
+        Capabilities { capabilities: values.iter().map(capability).collect() }
     }
 }
 

@@ -48,14 +48,14 @@ pub(crate) struct Blocks {
     /// `None` once hashing has failed or finished.
     hasher: Option<Hasher>,
     /// Received bytes that are in no block yet.
-    rest: Bytes,
+    unconsumed: Bytes,
     received: u64,
 }
 
 impl Blocks {
     pub(crate) fn new(mut content: Content) -> S3Result<Blocks> {
         let hashing = Box::new(Hashing::new(std::mem::take(&mut content.declared))?);
-        Ok(Blocks { content, hasher: Some(Hasher::Idle(hashing)), rest: Bytes::new(), received: 0 })
+        Ok(Blocks { content, hasher: Some(Hasher::Idle(hashing)), unconsumed: Bytes::new(), received: 0 })
     }
 
     /// Returns the next block, or `None` at the end of the body. Nothing is verified before [`Blocks::verify`].
@@ -63,11 +63,12 @@ impl Blocks {
         let mut block = BytesMut::new();
         while block.len() < BLOCK_BYTES && self.receive().await? {
             if block.capacity() == 0 {
-                let coming = self.content.length.map(|length| (length as u64).saturating_sub(self.received));
-                let expected = coming.unwrap_or(u64::MAX).saturating_add(self.rest.len() as u64);
+                let outstanding =
+                    self.content.length.map(|length| (length as u64).saturating_sub(self.received));
+                let expected = outstanding.unwrap_or(u64::MAX).saturating_add(self.unconsumed.len() as u64);
                 block.reserve(expected.min(BLOCK_BYTES as u64) as usize);
             }
-            let piece = self.rest.split_to(self.rest.len().min(BLOCK_BYTES - block.len()));
+            let piece = self.unconsumed.split_to(self.unconsumed.len().min(BLOCK_BYTES - block.len()));
             block.extend_from_slice(&piece);
         }
         if block.is_empty() {
@@ -87,19 +88,19 @@ impl Blocks {
         Ok(Some(block))
     }
 
-    /// Waits until `rest` has bytes. Returns false at the end of the body.
+    /// Waits until `unconsumed` has bytes. Returns false at the end of the body.
     async fn receive(&mut self) -> S3Result<bool> {
-        while self.rest.is_empty() {
+        while self.unconsumed.is_empty() {
             // Even an empty slice would keep the connection from reusing its read buffer.
-            self.rest = Bytes::new();
+            self.unconsumed = Bytes::new();
             let Some(body) = &mut self.content.body else { return Ok(false) };
             let stalled =
                 |_| s3_error!(RequestTimeout, "no request data received for {} s", BODY_TIMEOUT.as_secs());
             match tokio::time::timeout(BODY_TIMEOUT, body.next()).await.map_err(stalled)? {
-                Some(bytes) => self.rest = bytes.map_err(broken_body)?,
+                Some(bytes) => self.unconsumed = bytes.map_err(broken_body)?,
                 None => self.content.body = None,
             }
-            self.received += self.rest.len() as u64;
+            self.received += self.unconsumed.len() as u64;
             self.content
                 .reservation
                 .iter_mut()

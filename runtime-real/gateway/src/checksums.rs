@@ -266,13 +266,14 @@ pub(crate) fn multipart_checksum(
             "CRC64NVME" => (crc_fast::CrcAlgorithm::Crc64Nvme, 8),
             _ => return None,
         };
-        let number = |bytes: &[u8]| bytes.iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte));
+        let number =
+            |bytes: &[u8]| bytes.iter().fold(0_u64, |accumulator, byte| accumulator << 8 | u64::from(*byte));
         let mut lengths = parts.iter().map(|part| part.length);
         let mut values = values.iter().map(|value| number(value));
         let first = (values.next()?, lengths.next()?);
-        let joined = values
-            .zip(lengths)
-            .fold(first.0, |sum, (value, length)| crc_fast::checksum_combine(kind, sum, value, length));
+        let joined = values.zip(lengths).fold(first.0, |accumulator, (value, length)| {
+            crc_fast::checksum_combine(kind, accumulator, value, length)
+        });
         STANDARD.encode(&joined.to_be_bytes()[8 - width..])
     } else {
         let mut hasher = hasher(Some(algorithm)).ok()?;
@@ -299,18 +300,18 @@ mod tests {
 
     #[test]
     fn part_checksums_combine_into_the_object_checksum() {
-        let one = vec![7; 5000];
-        let other = b"the rest".to_vec();
+        let first_part = vec![7; 5000];
+        let second_part = b"the rest".to_vec();
         for algorithm in ["CRC32", "CRC32C", "CRC64NVME"] {
-            let whole = hashed(&[one.clone(), other.clone()].concat(), algorithm);
-            let parts = [hashed(&one, algorithm), hashed(&other, algorithm)];
+            let whole = hashed(&[first_part.clone(), second_part.clone()].concat(), algorithm);
+            let parts = [hashed(&first_part, algorithm), hashed(&second_part, algorithm)];
             assert_eq!(
                 multipart_checksum(&parts, Some(algorithm), true),
                 Some(whole.checksum),
                 "{algorithm}"
             );
         }
-        let parts = [hashed(&one, "SHA256"), hashed(&other, "SHA256")];
+        let parts = [hashed(&first_part, "SHA256"), hashed(&second_part, "SHA256")];
         assert!(multipart_checksum(&parts, Some("SHA256"), false).unwrap().value.ends_with("=-2"));
         assert_eq!(multipart_checksum(&parts, Some("SHA1"), false), None);
     }
@@ -318,12 +319,12 @@ mod tests {
     #[test]
     fn content_md5_mismatch_is_rejected() {
         let md5 = STANDARD.encode(Md5::digest(b"hello"));
-        for (bytes, is_right) in [(b"hello", true), (b"jello", false)] {
+        for (bytes, is_valid) in [(b"hello", true), (b"jello", false)] {
             let mut hashing =
                 Hashing::new(DeclaredChecksums { md5: Some(md5.clone()), ..DeclaredChecksums::default() })
                     .unwrap();
             hashing.update(bytes);
-            assert_eq!(hashing.finish(None).is_ok(), is_right);
+            assert_eq!(hashing.finish(None).is_ok(), is_valid);
         }
     }
 

@@ -32,8 +32,8 @@ pub(crate) fn take(headers: &mut HeaderMap, extensions: &mut Extensions) -> S3Re
 /// Parses a date in any of the three HTTP formats.
 pub(crate) fn date(text: &[u8]) -> Option<Timestamp> {
     let text = std::str::from_utf8(text).ok()?;
-    let usual = Timestamp::parse(TimestampFormat::HttpDate, text).ok();
-    usual.or_else(|| httpdate::parse_http_date(text).ok().map(Timestamp::from))
+    let standard = Timestamp::parse(TimestampFormat::HttpDate, text).ok();
+    standard.or_else(|| httpdate::parse_http_date(text).ok().map(Timestamp::from))
 }
 
 /// Parses a list of ETags. A quoted ETag may contain commas.
@@ -48,7 +48,7 @@ fn etags(list: &[u8]) -> Option<Vec<ETagCondition>> {
 }
 
 fn matches_any(list: &[ETagCondition], etag: &ETag, is_same: fn(&ETag, &ETag) -> bool) -> bool {
-    list.iter().any(|member| member.as_etag().is_none_or(|named| is_same(named, etag)))
+    list.iter().any(|member| member.as_etag().is_none_or(|listed| is_same(listed, etag)))
 }
 
 fn failed() -> S3Error {
@@ -144,11 +144,11 @@ fn not_modified_headers(status: &FileStatus, metadata: &ObjectMetadata) -> Heade
         time.format(TimestampFormat::HttpDate, &mut text).ok()?;
         HeaderValue::from_bytes(&text).ok()
     };
-    let cached = metadata.headers.cache_control.as_deref();
+    let cache_control = metadata.headers.cache_control.as_deref();
     let headers = [
         (ETAG, etag(status, metadata).to_http_header().ok()),
         (LAST_MODIFIED, date(&modified(status))),
-        (CACHE_CONTROL, cached.and_then(|value| HeaderValue::from_str(value).ok())),
+        (CACHE_CONTROL, cache_control.and_then(|value| HeaderValue::from_str(value).ok())),
         (
             EXPIRES,
             metadata.headers.expires.as_ref().and_then(date).or_else(|| metadata.headers.verbatim_expires()),
@@ -208,17 +208,20 @@ mod tests {
 
     #[test]
     fn date_conditions_apply_only_if_valid_and_without_etag_conditions() {
-        let then = "Sun, 09 Sep 2001 01:46:40 GMT";
+        let modified_at = "Sun, 09 Sep 2001 01:46:40 GMT";
         let before = "Sun, 09 Sep 2001 01:46:39 GMT";
-        for same in [then, "Sunday, 09-Sep-01 01:46:40 GMT", "Sun Sep  9 01:46:40 2001"] {
-            assert_eq!(statuses(&[("if-modified-since", same)]), [304, 200], "{same}");
+        for spelling in [modified_at, "Sunday, 09-Sep-01 01:46:40 GMT", "Sun Sep  9 01:46:40 2001"] {
+            assert_eq!(statuses(&[("if-modified-since", spelling)]), [304, 200], "{spelling}");
         }
         assert_eq!(statuses(&[("if-modified-since", before)]), [200; 2]);
-        assert_eq!(statuses(&[("if-unmodified-since", then)]), [200; 2]);
+        assert_eq!(statuses(&[("if-unmodified-since", modified_at)]), [200; 2]);
         assert_eq!(statuses(&[("if-unmodified-since", before)]), [412; 2]);
         assert_eq!(statuses(&[("if-unmodified-since", before), ("if-match", "a")]), [200; 2]);
-        assert_eq!(statuses(&[("if-modified-since", then), ("if-none-match", "x")]), [200; 2]);
+        assert_eq!(statuses(&[("if-modified-since", modified_at), ("if-none-match", "x")]), [200; 2]);
         assert_eq!(statuses(&[("if-modified-since", "yesterday"), ("if-unmodified-since", "0")]), [200; 2]);
-        assert_eq!(statuses(&[("if-modified-since", then), ("if-modified-since", then)]), [200; 2]);
+        assert_eq!(
+            statuses(&[("if-modified-since", modified_at), ("if-modified-since", modified_at)]),
+            [200; 2]
+        );
     }
 }

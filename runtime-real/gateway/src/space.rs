@@ -50,7 +50,9 @@ pub(crate) struct Reservation {
 impl Reservation {
     /// Extends the reservation to `length` bytes.
     pub(crate) fn reserve(&mut self, length: u64) -> S3Result<()> {
-        let Some(more) = length.checked_sub(self.reserved).filter(|more| *more > 0) else { return Ok(()) };
+        let Some(additional) = length.checked_sub(self.reserved).filter(|additional| *additional > 0) else {
+            return Ok(());
+        };
         if let Some((free, limit)) = self.quota.filter(|(free, _)| length > *free) {
             return Err(quota_exceeded(format!(
                 "quota exceeded: the upload needs {length} bytes, but only {free} of {limit} are free"
@@ -58,7 +60,7 @@ impl Reservation {
         }
         let mut receiving = self.staging.receiving();
         let limit = self.staging.limit;
-        let received = receiving.get(&self.user).copied().unwrap_or(0).saturating_add(more);
+        let received = receiving.get(&self.user).copied().unwrap_or(0).saturating_add(additional);
         if self.staged.saturating_add(received) > limit {
             return Err(quota_exceeded(format!(
                 "the unfinished uploads of {} would exceed {limit} bytes: complete or abort some of them",
@@ -74,15 +76,15 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         let mut receiving = self.staging.receiving();
-        let left = receiving.remove(&self.user).unwrap_or(0).saturating_sub(self.reserved);
-        if left > 0 {
-            receiving.insert(self.user.clone(), left);
+        let remaining = receiving.remove(&self.user).unwrap_or(0).saturating_sub(self.reserved);
+        if remaining > 0 {
+            receiving.insert(self.user.clone(), remaining);
         }
     }
 }
 
 /// Turns the errors of a master that keeps no counters, or has not finished counting, into `None`.
-fn if_known(reply: cairn_client::Result<MasterReply>) -> cairn_client::Result<Option<MasterReply>> {
+fn if_supported(reply: cairn_client::Result<MasterReply>) -> cairn_client::Result<Option<MasterReply>> {
     match reply {
         Err(ClientError::Master(
             MasterError::Protocol(_)
@@ -98,14 +100,14 @@ impl User {
     /// Returns the quotas that apply at a path.
     pub(crate) async fn quotas(&self, path: &str) -> cairn_client::Result<Vec<QuotaStatus>> {
         let request = MasterRequest::ListQuotas { path: Some(path.to_owned()), after: None };
-        Ok(match if_known(self.gateway.master(request).await)? {
+        Ok(match if_supported(self.gateway.master(request).await)? {
             Some(MasterReply::Quotas { quotas, .. }) => quotas,
             _ => Vec::new(),
         })
     }
 
     async fn usage(&self, path: String) -> cairn_client::Result<u64> {
-        Ok(match if_known(self.gateway.master(MasterRequest::Usage { path }).await)? {
+        Ok(match if_supported(self.gateway.master(MasterRequest::Usage { path }).await)? {
             Some(MasterReply::Usage(usage)) => usage.bytes,
             _ => 0,
         })

@@ -23,7 +23,7 @@ const COMPLETED_UPLOAD_TTL_MS: u64 = 3600 * 1000;
 /// The world-writable directories in which earlier releases keep unfinished uploads.
 const LEGACY_DIRECTORIES: [&str; 2] = ["tmp", "uploads"];
 /// With this mode, users cannot list a directory, but can access an entry whose name they know.
-const UNLISTED: u16 = 0o1733;
+const UNLISTED_MODE: u16 = 0o1733;
 
 impl Store {
     /// Creates the directories that every gateway needs.
@@ -58,9 +58,9 @@ impl Store {
                     continue;
                 }
                 let joined = upload.and_then(|upload| upload.joined);
-                let is_forgotten =
+                let is_completion_expired =
                     joined.is_some_and(|joined| joined.at + COMPLETED_UPLOAD_TTL_MS <= now_ms());
-                let is_abandoned = match status.directory && (is_old(&status) || is_forgotten) {
+                let is_abandoned = match status.directory && (is_old(&status) || is_completion_expired) {
                     // A missing parts directory was deleted when the upload completed.
                     true => if_exists(self.cluster.stat(format!("{path}/{PARTS}")).await)?
                         .as_ref()
@@ -87,8 +87,8 @@ impl Store {
 
     async fn upgrade(&self) -> cairn_client::Result<()> {
         for path in LEGACY_DIRECTORIES.map(|name| self.root.internal(name)) {
-            if if_exists(self.cluster.stat(&path).await)?.is_some_and(|status| status.mode != UNLISTED) {
-                self.cluster.chmod(&path, UNLISTED).await?;
+            if if_exists(self.cluster.stat(&path).await)?.is_some_and(|status| status.mode != UNLISTED_MODE) {
+                self.cluster.chmod(&path, UNLISTED_MODE).await?;
             }
         }
         self.keys.rewrite().await

@@ -37,7 +37,7 @@ pub(crate) async fn poll(cluster: &Cluster, copy: bool) -> QueueReport {
 /// Flushes the queue and returns all delegations.
 pub(crate) async fn end(cluster: &Cluster) -> Result<()> {
     call(cluster, DelegationCall::Stop).await?;
-    let sent = settle(cluster, None).await;
+    let settled = settle(cluster, None).await;
     let _ = tokio::time::timeout(RETURN_TIMEOUT, call(cluster, DelegationCall::End)).await;
-    sent
+    settled
 }

@@ -198,11 +198,11 @@ impl Files {
     }
 
     pub(crate) fn close(&self, id: u64) {
-        let Some(closed) = locked(&self.handles).remove(&id) else { return };
-        self.writes.step(|path| path.remove(FileId(closed.file.number), id));
-        let (number, mut by_file) = (closed.file.number, locked(&self.by_file));
+        let Some(closed_handle) = locked(&self.handles).remove(&id) else { return };
+        self.writes.step(|path| path.remove(FileId(closed_handle.file.number), id));
+        let (number, mut by_file) = (closed_handle.file.number, locked(&self.by_file));
         let remaining = by_file.entry(number).or_default();
-        remaining.retain(|other| !Arc::ptr_eq(other, &closed));
+        remaining.retain(|other| !Arc::ptr_eq(other, &closed_handle));
         if remaining.is_empty() {
             by_file.remove(&number);
             drop(by_file);

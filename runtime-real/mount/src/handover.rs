@@ -54,7 +54,7 @@ pub async fn take_over(
         Predecessor::Crashed(negotiated) => (Some(negotiated), None),
     };
     // The mount stays with its directory, even if that was renamed.
-    let path = negotiated.map_or_else(|| options.path.clone(), |known| numbered(FileId(known.root)));
+    let path = negotiated.map_or_else(|| options.path.clone(), |earlier| numbered(FileId(earlier.root)));
     let mut root = mounted_directory(&cluster, &path).await?;
     root.path = options.path.clone();
     let starting = Starting::new(cluster, &root, at, &options, extra_groups).await?;

@@ -17,7 +17,7 @@ use crate::locks::KEEPALIVE_INTERVAL;
 use crate::{Ended, Masters};
 
 /// How long a file is open before it is held.
-const DELAY: Duration = Duration::from_secs(1);
+const HOLD_DELAY: Duration = Duration::from_secs(1);
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 /// The most files that one request may hold, and the most that it may release.
 const BATCH: usize = 1_000;
@@ -55,7 +55,7 @@ impl Holds {
     pub(crate) async fn maintain(self: Arc<Self>, masters: Arc<Masters>, mut ended: Ended) {
         while tokio::time::timeout(UPDATE_INTERVAL, ended.wait_for(Option::is_some)).await.is_err() {
             if masters.support_all_features()
-                && let Err(error) = self.update(DELAY).await
+                && let Err(error) = self.update(HOLD_DELAY).await
             {
                 tracing::warn!("cannot tell the master which files are open: {error}");
             }
@@ -67,9 +67,9 @@ impl Holds {
         self.update(Duration::ZERO).await
     }
 
-    /// Passes the holds on to a successor. With `holds_rest`, first holds the files that were just opened.
-    pub(crate) async fn save(&self, holds_rest: bool) -> Vec<SavedHolder> {
-        if holds_rest && let Err(error) = self.hold_all().await {
+    /// Passes the holds on to a successor. With `should_hold_all`, first holds the files that were just opened.
+    pub(crate) async fn save(&self, should_hold_all: bool) -> Vec<SavedHolder> {
+        if should_hold_all && let Err(error) = self.hold_all().await {
             tracing::warn!("cannot tell the master which files are open: {error}");
         }
         let saved = |holder: &Holder| {
@@ -109,9 +109,9 @@ impl Holds {
                 open.push((identity, HashMap::new()));
                 open.len() - 1
             });
-            let used = open[index].1.entry(file).or_default();
-            used.is_writable |= handle.open_mode.writes;
-            used.is_due |= handle.opened.elapsed() >= delay;
+            let usage = open[index].1.entry(file).or_default();
+            usage.is_writable |= handle.open_mode.writes;
+            usage.is_due |= handle.opened.elapsed() >= delay;
         }
         let mut updated = Ok(());
         for (holder, (_, files)) in holders.iter_mut().zip(&open) {
@@ -134,15 +134,15 @@ impl Holds {
 
 impl Holder {
     async fn update(&mut self, open: &HashMap<FileId, Use>) -> Result<()> {
-        let is_needed = |file: &FileId, used: &Use| match self.requested.get(file) {
-            Some(Some(is_writable)) => used.is_writable && !is_writable,
+        let is_needed = |file: &FileId, usage: &Use| match self.requested.get(file) {
+            Some(Some(is_writable)) => usage.is_writable && !is_writable,
             Some(None) => true,
-            None => used.is_due,
+            None => usage.is_due,
         };
         let mut hold: Vec<Hold> = open
             .iter()
-            .filter(|(file, used)| is_needed(file, used))
-            .map(|(file, used)| Hold { file: *file, is_writable: used.is_writable })
+            .filter(|(file, usage)| is_needed(file, usage))
+            .map(|(file, usage)| Hold { file: *file, is_writable: usage.is_writable })
             .collect();
         let mut release: Vec<FileId> =
             self.requested.keys().filter(|file| !open.contains_key(file)).copied().collect();

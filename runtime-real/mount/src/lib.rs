@@ -48,10 +48,10 @@ pub const SCHEME: &str = "cairn://";
 /// `mount -o remount` passes the name to a shell.
 pub fn source(masters: &[String], path: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/.,:-_[]".contains(&byte);
-    let named = format!("{}{path}", masters.join(","));
+    let unescaped = format!("{}{path}", masters.join(","));
     let escape =
         |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    named.bytes().map(escape).collect()
+    unescaped.bytes().map(escape).collect()
 }
 
 /// The extended attribute of a mount's root directory that describes an unacknowledged loss. Removing it acknowledges the loss.
@@ -218,13 +218,15 @@ impl Starting {
     ) -> Result<(Mounted, T), MountError> {
         let Starting { file_system, masters } = self;
         let rescuer = file_system.rescuer();
-        let (on_exit, ended) = watch::channel(None);
+        let (exit_tx, ended) = watch::channel(None);
         let served = file_system.clone();
         let runtime = Handle::current();
         // Mounting waits for the runtime, so it must not block one of its worker threads.
-        let mounting = move || attach(served, runtime, Box::new(move |end| drop(on_exit.send(Some(end)))));
-        let mounted =
-            tokio::task::spawn_blocking(mounting).await.unwrap_or_else(|end| Err(std::io::Error::other(end)));
+        let mounting =
+            move || attach(served, runtime, Box::new(move |outcome| drop(exit_tx.send(Some(outcome)))));
+        let mounted = tokio::task::spawn_blocking(mounting)
+            .await
+            .unwrap_or_else(|error| Err(std::io::Error::other(error)));
         let (unmounter, result) =
             mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
         tokio::spawn(file_system.clone().watch_losses(ended.clone()));
@@ -311,7 +313,7 @@ impl Mounted {
     /// Waits until another process unmounts it. Changes may still be unsent then: call [`Mounted::finish`].
     pub async fn unmounted(&self) -> Result<(), String> {
         match self.ended.clone().wait_for(Option::is_some).await {
-            Ok(end) => end.clone().unwrap_or(Ok(())),
+            Ok(outcome) => outcome.clone().unwrap_or(Ok(())),
             Err(_) => Err("the FUSE thread exited unexpectedly".to_owned()),
         }
     }
@@ -327,8 +329,8 @@ impl Mounted {
             let unmounter = self.unmounter.clone();
             let joined = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
             let mut ended = joined
-                .map_err(|end| end.to_string())
-                .and_then(|done| done.map_err(|error| error.to_string()));
+                .map_err(|join_error| join_error.to_string())
+                .and_then(|result| result.map_err(|error| error.to_string()));
             if ended.is_ok() {
                 let in_use =
                     || Err("the mount is still in use; programs that use it lose access now".to_owned());

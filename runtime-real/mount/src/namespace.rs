@@ -55,9 +55,10 @@ impl MountNamespace {
         let Some((path, expected)) = &self.0 else { return Ok(work()) };
         proc_directory()?;
         // mount(8) passes the path of one of its own descriptors, which ends with it.
-        let of_processes = std::fs::read_dir("/proc")?.flatten().map(|entry| entry.path().join("ns/mnt"));
+        let process_namespaces =
+            std::fs::read_dir("/proc")?.flatten().map(|entry| entry.path().join("ns/mnt"));
         let namespace = std::iter::once(path.clone())
-            .chain(of_processes)
+            .chain(process_namespaces)
             .filter_map(|path| open(&path).ok())
             .find(|file| identity(file).is_ok_and(|found| found == *expected))
             .ok_or_else(|| io::Error::other("the mount namespace has no process any more"))?;

@@ -47,10 +47,12 @@ where
 {
     /// Returns the cached value for `key`, or looks it up with `lookup`, which may block.
     async fn get(&self, key: &K, lookup: fn(&K) -> V, fallback: V) -> V {
-        let known =
-            locked(&self.0).get(key).filter(|(at, _)| at.elapsed() < CACHE_TTL).map(|known| known.1.clone());
-        if let Some(known) = known {
-            return known;
+        let cached = locked(&self.0)
+            .get(key)
+            .filter(|(at, _)| at.elapsed() < CACHE_TTL)
+            .map(|cached| cached.1.clone());
+        if let Some(cached) = cached {
+            return cached;
         }
         let owned_key = key.clone();
         let value = tokio::task::spawn_blocking(move || lookup(&owned_key)).await.unwrap_or(fallback);

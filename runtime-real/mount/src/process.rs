@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 /// Signals whose default action does not terminate the process.
-const HARMLESS: [i32; 8] = [
+const NON_FATAL_SIGNALS: [i32; 8] = [
     libc::SIGCHLD,
     libc::SIGCONT,
     libc::SIGURG,
@@ -59,9 +59,12 @@ fn flags(stat: &str) -> Option<u64> {
 }
 
 fn has_deadly_signal(status: &str) -> bool {
-    let set = |name| field(status, name).and_then(|bits| u128::from_str_radix(bits, 16).ok()).unwrap_or(0);
-    let harmless = HARMLESS.iter().fold(0, |all, signal| all | 1 << (signal - 1));
-    (set("SigPnd") | set("ShdPnd")) & !(set("SigBlk") | set("SigIgn") | set("SigCgt") | harmless) != 0
+    let signal_mask =
+        |name| field(status, name).and_then(|bits| u128::from_str_radix(bits, 16).ok()).unwrap_or(0);
+    let harmless = NON_FATAL_SIGNALS.iter().fold(0, |all, signal| all | 1 << (signal - 1));
+    (signal_mask("SigPnd") | signal_mask("ShdPnd"))
+        & !(signal_mask("SigBlk") | signal_mask("SigIgn") | signal_mask("SigCgt") | harmless)
+        != 0
 }
 
 #[cfg(test)]

@@ -108,16 +108,16 @@ fn fill(directory: &Path, unsent: &Unsent, path_of: &dyn Fn(&Location) -> String
         let mut open = |folder: &str, append| {
             open_below(&directory.join(folder), &path, append).or_else(|_| {
                 // The cluster path may be too long here, or lead through a file that was saved before.
-                let other = format!("file-{number}-{}", file.location.base.0);
-                journal += &format!("{:?}: saved as {folder}/{other}\n", name::printable(&path));
-                open_below(&directory.join(folder), &other, append)
+                let fallback_name = format!("file-{number}-{}", file.location.base.0);
+                journal += &format!("{:?}: saved as {folder}/{fallback_name}\n", name::printable(&path));
+                open_below(&directory.join(folder), &fallback_name, append)
             })
         };
-        let (placed, appended): (Vec<_>, Vec<_>) =
+        let (positioned, appended): (Vec<_>, Vec<_>) =
             file.writes.iter().partition(|(offset, _)| offset.is_some());
-        if !placed.is_empty() {
+        if !positioned.is_empty() {
             let copy = open(folder, false)?;
-            placed
+            positioned
                 .iter()
                 .try_for_each(|(offset, data)| copy.write_all_at(data, offset.unwrap_or_default()))?;
         }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn places_inside_the_mount_are_not_used() {
+    fn directories_inside_the_mount_are_not_used() {
         let parents = parents(Some(Path::new("/var/tmp/inside")), Path::new("/var"));
         assert!(!parents.is_empty() && parents.iter().all(|parent| !parent.starts_with("/var")));
     }

@@ -228,8 +228,9 @@ impl Rescuer {
             affected.iter().for_each(|file| nodes.lost(file.0));
         }
         self.masters.cluster.forget_written();
-        let saved = self.rescue(state, Some(unsent)).await;
-        let text = format!("{count} unsynced changes may be lost, starting with {first}: {reason}. {saved}");
+        let save_report = self.rescue(state, Some(unsent)).await;
+        let text =
+            format!("{count} unsynced changes may be lost, starting with {first}: {reason}. {save_report}");
         tracing::error!(
             "{text}. All changes and syncs fail until you run `cairn mount --acknowledge-loss {}` or remount",
             self.mount_point.display()
@@ -260,7 +261,7 @@ impl Rescuer {
         }
         let rescue = self.with_paths(all);
         let older = state.copy.take_if(|_| replaces_copy);
-        let saved = match self.save(rescue.clone()).await {
+        let save_report = match self.save(rescue.clone()).await {
             Ok(directory) => {
                 remove(older).await;
                 format!("They are saved in {}", directory.display())
@@ -277,13 +278,13 @@ impl Rescuer {
             }
         };
         for (number, cause) in causes {
-            tracing::error!("{cause}. {saved}");
-            state.file_losses.insert(number, format!("{cause}. {saved}"));
+            tracing::error!("{cause}. {save_report}");
+            state.file_losses.insert(number, format!("{cause}. {save_report}"));
         }
         let marked: BTreeSet<u64> =
             self.masters.writes.state().loss_marks().iter().map(|mark| mark.number).collect();
         state.file_losses.retain(|number, _| marked.contains(number));
-        saved
+        save_report
     }
 
     async fn save(&self, rescue: Rescue) -> std::io::Result<PathBuf> {
@@ -317,8 +318,8 @@ impl Rescuer {
         path.trim_end_matches('/').to_owned()
     }
 
-    fn printable_path(&self, base: FileId, below: &str) -> String {
-        format!("{:?}", name::printable(&(self.path_of(base) + below)))
+    fn printable_path(&self, base: FileId, relative: &str) -> String {
+        format!("{:?}", name::printable(&(self.path_of(base) + relative)))
     }
 }
 

@@ -120,11 +120,11 @@ fn serve_halves(
         let mut writer = AbortOnDrop(tokio::spawn(write_frames(write_half, queue)));
         let mut reading = pin!(read_frames(read_half, &budget, deliver));
         std::future::poll_fn(|cx| {
-            if let Poll::Ready(end) = reading.as_mut().poll(cx) {
-                return Poll::Ready(end);
+            if let Poll::Ready(result) = reading.as_mut().poll(cx) {
+                return Poll::Ready(result);
             }
-            let ended = std::task::ready!(Pin::new(&mut writer.0).poll(cx));
-            Poll::Ready(ended.unwrap_or(Err(ConnectionError::Closed)))
+            let joined = std::task::ready!(Pin::new(&mut writer.0).poll(cx));
+            Poll::Ready(joined.unwrap_or(Err(ConnectionError::Closed)))
         })
         .await
     })
@@ -155,7 +155,7 @@ pub async fn read_frames(
         if prefix_length == 0 {
             return Err(ConnectionError::Closed);
         }
-        let rest = read_frame(
+        let frame = read_frame(
             &mut stream,
             &prefix[..prefix_length],
             &mut header,
@@ -164,7 +164,7 @@ pub async fn read_frames(
             is_unauthenticated,
         );
         is_unauthenticated = false;
-        deliver(tokio::time::timeout(STALL_TIMEOUT, rest).await.map_err(|_| ConnectionError::Stalled)??);
+        deliver(tokio::time::timeout(STALL_TIMEOUT, frame).await.map_err(|_| ConnectionError::Stalled)??);
     }
 }
 
@@ -278,7 +278,7 @@ mod tests {
         AppendMessage::Data { chunk, version, writer, record, committed: 0, payload }.into()
     }
 
-    fn small(read: u64) -> Message {
+    fn read_request(read: u64) -> Message {
         ReadMessage::Request {
             read,
             chunk: ChunkId(1),
@@ -298,7 +298,7 @@ mod tests {
     async fn frames_arrive_as_they_were_sent_and_in_order() {
         let (local, remote) = tokio::io::duplex(100_000);
         let sent: Vec<Message> = (0..40)
-            .map(|i| if i % 3 == 0 { small(i) } else { data(i, 40_000 * i as usize % (1 << 20)) })
+            .map(|i| if i % 3 == 0 { read_request(i) } else { data(i, 40_000 * i as usize % (1 << 20)) })
             .collect();
         let (queue, receiver) = mpsc::unbounded_channel();
         for message in &sent {
@@ -333,7 +333,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn partial_frame_times_out() {
         let (mut local, remote) = tokio::io::duplex(1 << 20);
-        let (head, _) = frame::encode(&small(1)).unwrap();
+        let (head, _) = frame::encode(&read_request(1)).unwrap();
         local.write_all(&head[..head.len() - 1]).await.unwrap();
         let mut received = Vec::new();
         let result = read_frames(remote, &Budget::unlimited(), collect(&mut received)).await;

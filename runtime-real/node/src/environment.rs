@@ -274,10 +274,10 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
                     let link = self.links.entry(address).or_insert_with_key(|address| {
                         let number = self.next_link;
                         self.next_link += 1;
-                        let to = self.mailbox.clone();
+                        let inbox = self.mailbox.clone();
                         let mailbox = self.mailbox.clone();
                         let peer = Peer::Dial(address.clone());
-                        let deliver = Box::new(move |message| to.message(peer.clone(), message));
+                        let deliver = Box::new(move |message| inbox.message(peer.clone(), message));
                         let on_lost = Box::new(move |address| mailbox.link_lost(address, number));
                         Link {
                             number,
@@ -443,7 +443,7 @@ mod tests {
 
     #[test]
     fn busy_machine_does_not_starve_other_tasks() {
-        let (done, is_done) = channel();
+        let (result_tx, result_rx) = channel();
         std::thread::spawn(move || {
             // Use one thread, so that the caller competes with the state machine for it.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -454,11 +454,11 @@ mod tests {
                 let answered = mailbox.call(()).await.is_ok();
                 mailbox.stop();
                 machine.await.unwrap();
-                done.send(answered).unwrap();
+                result_tx.send(answered).unwrap();
             });
         });
         assert_eq!(
-            is_done.recv_timeout(Duration::from_secs(30)),
+            result_rx.recv_timeout(Duration::from_secs(30)),
             Ok(true),
             "the state machine starved the other tasks"
         );

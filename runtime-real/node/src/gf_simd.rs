@@ -41,9 +41,9 @@ mod avx2 {
         while i < 256 * VECTOR_BYTES {
             let factor = i / VECTOR_BYTES;
             let at = i % VECTOR_BYTES;
-            let half = (i % 16) as u8;
-            products[factor][0][at] = times(factor as u8, half);
-            products[factor][1][at] = times(factor as u8, half << 4);
+            let nibble = (i % 16) as u8;
+            products[factor][0][at] = times(factor as u8, nibble);
+            products[factor][1][at] = times(factor as u8, nibble << 4);
             i += 1;
         }
         products
@@ -63,15 +63,16 @@ mod avx2 {
         let [lower, upper] = &PRODUCTS[usize::from(factor)];
         let lower = load(lower);
         let upper = load(upper);
-        let half = _mm256_set1_epi8(0x0f);
+        let nibble_mask = _mm256_set1_epi8(0x0f);
         for (sum, bytes) in sums.iter_mut().zip(vectors) {
             // `GfKernel::sum` alternates between its inputs one stride at a time, which defeats the hardware
             // prefetcher. Prefetching the next stride doubles the speed. A prefetch is only a hint, so any
             // address is allowed.
             _mm_prefetch::<_MM_HINT_T1>(bytes.as_ptr().wrapping_add(STRIDE).cast());
             let bytes = load(bytes);
-            let low = _mm256_shuffle_epi8(lower, _mm256_and_si256(bytes, half));
-            let high = _mm256_shuffle_epi8(upper, _mm256_and_si256(_mm256_srli_epi16::<4>(bytes), half));
+            let low = _mm256_shuffle_epi8(lower, _mm256_and_si256(bytes, nibble_mask));
+            let high =
+                _mm256_shuffle_epi8(upper, _mm256_and_si256(_mm256_srli_epi16::<4>(bytes), nibble_mask));
             let added = _mm256_xor_si256(load(sum), _mm256_xor_si256(low, high));
             // SAFETY: as in `load`.
             unsafe { _mm256_storeu_si256(sum.as_mut_ptr().cast(), added) };

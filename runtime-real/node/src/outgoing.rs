@@ -291,14 +291,14 @@ fn open_session(
     let closed = CancellationToken::new();
     let session = Session { queue, closed: closed.clone(), _end_when_dropped: closed.clone().drop_guard() };
     tokio::spawn(async move {
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = closed.cancelled() => None,
-            ended = run_session(&address, channel, messages, &*inbox, &failure_log) => Some(ended),
+            result = run_session(&address, channel, messages, &*inbox, &failure_log) => Some(result),
         };
         // `None` means that this node closed the session.
-        if let Some(ended) = ended {
-            let reason = ended.map_or_else(
+        if let Some(result) = result {
+            let reason = result.map_or_else(
                 |status| to_master_error(&status).to_string(),
                 |()| "it ended the session".into(),
             );

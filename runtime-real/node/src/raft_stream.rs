@@ -55,9 +55,9 @@ impl PeerStreams {
         }
         let stream =
             self.streams.entry(address.clone()).or_insert_with(|| open_stream(address, &self.membership));
-        let peer_message = proto::MasterLetter { letter: peer_message.into() }.encode_to_vec();
+        let encoded = proto::MasterLetter { letter: peer_message.into() }.encode_to_vec();
         // If the queue is full, drop the message; it will be sent again.
-        let _ = stream.queue.try_send(peer_message.into());
+        let _ = stream.queue.try_send(encoded.into());
     }
 }
 

@@ -74,7 +74,7 @@ async fn dial_first(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
         let has_more = untried.len() > 0;
         tokio::select! {
             biased;
-            Some(ended) = attempts.join_next() => match ended {
+            Some(attempt) = attempts.join_next() => match attempt {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => {
                     first_error.get_or_insert(error);
@@ -112,8 +112,8 @@ pub fn with_remedy(error: &io::Error) -> io::Error {
 
 /// Returns whether [`dial`] failed because of local resource exhaustion, regardless of the peer.
 pub fn is_resource_exhaustion(error: &io::Error) -> bool {
-    let error_with_remedy = error.get_ref().and_then(|inner| inner.downcast_ref::<ErrorWithRemedy>());
-    error_with_remedy.is_some_and(|error_with_remedy| error_with_remedy.1.is_some())
+    let wrapped = error.get_ref().and_then(|inner| inner.downcast_ref::<ErrorWithRemedy>());
+    wrapped.is_some_and(|wrapped| wrapped.1.is_some())
 }
 
 #[derive(Debug)]

@@ -109,12 +109,12 @@ impl Failure {
             error => cairn_client::errno(error),
         };
         let arguments = (errno, name::printable(&error.to_string()).into_owned(), path.os());
-        let own = |class: &str| py.import("cairnfs.errors")?.getattr(class)?.call1(arguments.clone());
+        let new_exception =
+            |class: &str| py.import("cairnfs.errors")?.getattr(class)?.call1(arguments.clone());
         let exception = match error {
-            ClientError::LengthDiffers { length, .. } => {
-                own("LengthMismatch").and_then(|raised| raised.setattr("length", length).map(|()| raised))
-            }
-            ClientError::Master(MasterError::Taken { term: 1.., .. }) => own("Fenced"),
+            ClientError::LengthDiffers { length, .. } => new_exception("LengthMismatch")
+                .and_then(|raised| raised.setattr("length", length).map(|()| raised)),
+            ClientError::Master(MasterError::Taken { term: 1.., .. }) => new_exception("Fenced"),
             _ => return PyOSError::new_err(arguments),
         };
         exception.map_or_else(|failed| failed, PyErr::from_value)

@@ -65,7 +65,7 @@ impl Log {
             };
             match self.slot.process.wait(py, appending)? {
                 // Nothing was appended, so the log stays usable.
-                known @ (Ok(_) | Err(ClientError::LengthDiffers { .. })) => Ok(known),
+                outcome @ (Ok(_) | Err(ClientError::LengthDiffers { .. })) => Ok(outcome),
                 Err(error) => Err(Failure::from(error).raised(py, &self.slot.path)),
             }
         });

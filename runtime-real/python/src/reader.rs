@@ -30,15 +30,15 @@ struct Open {
 impl Open {
     /// Fills `buffer`, which must end within the file.
     async fn fill(&mut self, mut at: u64, mut buffer: &mut [u8]) -> Result<()> {
-        let follows = std::mem::replace(&mut self.end, at + buffer.len() as u64) == at;
-        if !follows && buffer.len() >= DIRECT_BYTES {
+        let is_sequential = std::mem::replace(&mut self.end, at + buffer.len() as u64) == at;
+        if !is_sequential && buffer.len() >= DIRECT_BYTES {
             return self.sequential.read_into(at, buffer).await.map(drop);
         }
         while !buffer.is_empty() {
             let bytes = self.peek(at).await?;
-            let (now, later) = buffer.split_at_mut(bytes.len().min(buffer.len()));
-            now.copy_from_slice(&bytes[..now.len()]);
-            (at, buffer) = (at + now.len() as u64, later);
+            let (head, tail) = buffer.split_at_mut(bytes.len().min(buffer.len()));
+            head.copy_from_slice(&bytes[..head.len()]);
+            (at, buffer) = (at + head.len() as u64, tail);
         }
         Ok(())
     }

@@ -35,9 +35,9 @@ pub fn check(address: &str, allows_port_zero: bool) -> Result<(), String> {
         None if !is_valid_host(host) => return Err("the host name is invalid".into()),
         None => {}
     }
-    let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
+    let is_numeric = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     match port.parse::<u16>() {
-        Ok(port) if digits && (allows_port_zero || port != 0) => Ok(()),
+        Ok(port) if is_numeric && (allows_port_zero || port != 0) => Ok(()),
         _ => Err(format!("the port must be between {} and 65535", u8::from(!allows_port_zero))),
     }
 }

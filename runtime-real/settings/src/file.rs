@@ -40,12 +40,12 @@ fn settings<T: Settings>(root: &Node) -> Result<T, Problem> {
     keys::check(root, &reader::keys::<T>(), &others)?;
     let findings = Findings::default();
     let merged = without_repeated_alias(root)?;
-    let read: T = reader::read(merged.as_deref().unwrap_or(root), &findings)?;
-    let checked = read.check_tuning();
-    if let Some(out) = findings.out_of_range.into_inner().first() {
-        return Err(out_of_range(out, checked.err()));
+    let parsed: T = reader::read(merged.as_deref().unwrap_or(root), &findings)?;
+    let checked = parsed.check_tuning();
+    if let Some(out_of_range_value) = findings.out_of_range.into_inner().first() {
+        return Err(out_of_range(out_of_range_value, checked.err()));
     }
-    checked.map(|()| read).map_err(|error| in_file(root, &error))
+    checked.map(|()| parsed).map_err(|error| in_file(root, &error))
 }
 
 /// `secure` and `closed` are one setting, and serde rejects a field that is given twice. If the file has both and they agree, this returns the
@@ -70,16 +70,19 @@ fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Problem> {
 
 /// Builds the error for a number that does not fit its type. Validation saw the clamped value, and may have
 /// reported narrower limits.
-fn out_of_range(out: &OutOfRange, checked: Option<SettingError>) -> Problem {
-    let key = out.key.rsplit('.').next().unwrap_or(&out.key);
-    let permitted = match checked {
+fn out_of_range(out_of_range_value: &OutOfRange, validation_error: Option<SettingError>) -> Problem {
+    let key = out_of_range_value.key.rsplit('.').next().unwrap_or(&out_of_range_value.key);
+    let permitted = match validation_error {
         Some(SettingError::Range { setting, min, max, .. }) if setting == key => permitted(key, min, max),
         Some(SettingError::ChunkBytes { setting, .. }) if setting == key => {
             format!("it must be a multiple of {CHUNK_UNIT} up to {MAX_CHUNK_BYTES}")
         }
-        _ => permitted(key, 0, out.max),
+        _ => permitted(key, 0, out_of_range_value.max),
     };
-    problem(out.line, format!("{} is {}; {permitted}", out.key, out.written))
+    problem(
+        out_of_range_value.line,
+        format!("{} is {}; {permitted}", out_of_range_value.key, out_of_range_value.written),
+    )
 }
 
 fn permitted(key: &str, min: u64, max: u64) -> String {

@@ -16,7 +16,7 @@ use super::values::{self, Kind, NumberError};
 /// The key of a daemon's data directories, which is special in two ways. Paths may contain commas. An empty
 /// value is an error, because the default would create a new cluster or volume in a directory that the user
 /// did not name.
-const PATHS: &str = "data";
+const DATA_KEY: &str = "data";
 
 impl serde::de::Error for Problem {
     fn custom<T: std::fmt::Display>(message: T) -> Self {
@@ -125,19 +125,21 @@ impl Value<'_> {
 
     /// Returns the entries of a list, which may also be written as a single string.
     fn list(&self) -> Result<Vec<String>, Problem> {
-        let is_path = self.key == PATHS;
-        let mut all = Vec::new();
-        let mut add = |text: &str, alone: bool| {
+        let is_path = self.key == DATA_KEY;
+        let mut values = Vec::new();
+        let mut add = |text: &str, is_scalar: bool| {
             if is_path {
-                if alone && text.contains(',') {
+                if is_scalar && text.contains(',') {
                     return Err(self.invalid(format_args!(
                         "{} could be one directory or several; write each in a line of its own, after `- `",
                         Quoted(text)
                     )));
                 }
-                all.push(text.to_owned());
+                values.push(text.to_owned());
             } else {
-                all.extend(text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned));
+                values.extend(
+                    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned),
+                );
             }
             Ok(())
         };
@@ -164,7 +166,7 @@ impl Value<'_> {
                     .invalid("nested settings are not allowed here; write one entry per line, after `- `"));
             }
         }
-        Ok(all)
+        Ok(values)
     }
 
     fn entries(&self) -> Result<&[Entry], Problem> {
@@ -212,7 +214,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
         let text = self.text("give one value")?;
-        visitor.visit_str(if self.key == PATHS { text } else { text.trim() })
+        visitor.visit_str(if self.key == DATA_KEY { text } else { text.trim() })
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
@@ -301,9 +303,9 @@ impl<'de> MapAccess<'de> for Entries<'_> {
                 self.value = Some(entry);
                 break;
             }
-            if entry.key == PATHS {
+            if entry.key == DATA_KEY {
                 let what = format!(
-                    "{PATHS}: no directory is named; specify one, or remove the line to use the default"
+                    "{DATA_KEY}: no directory is named; specify one, or remove the line to use the default"
                 );
                 return Err(problem(entry.line, what));
             }

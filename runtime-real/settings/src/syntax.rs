@@ -16,17 +16,17 @@ pub(super) fn explain(text: &str, error: &ScanError) -> Problem {
         suspects.insert(1, at + 1);
     }
     for &number in &suspects {
-        if let Some(remedy) = of_line(line(number)) {
+        if let Some(remedy) = remedy_for_line(line(number)) {
             return problem(number, remedy);
         }
     }
-    let last = suspects.into_iter().find(|number| !line(*number).trim().is_empty()).unwrap_or(at);
-    problem(last, of_kind(error.kind()))
+    let culprit = suspects.into_iter().find(|number| !line(*number).trim().is_empty()).unwrap_or(at);
+    problem(culprit, remedy_for_kind(error.kind()))
 }
 
 /// Builds the error for a file that consists of a single string.
 pub(super) fn no_settings(line: usize, text: &str) -> Problem {
-    let remedy = of_line(text).unwrap_or_else(|| {
+    let remedy = remedy_for_line(text).unwrap_or_else(|| {
         let text = super::reader::Quoted(text);
         format!("{text} is not a setting; settings are written `key: value`, one per line")
     });
@@ -34,7 +34,7 @@ pub(super) fn no_settings(line: usize, text: &str) -> Problem {
 }
 
 /// Detects common mistakes that are visible in a single line.
-fn of_line(line: &str) -> Option<String> {
+fn remedy_for_line(line: &str) -> Option<String> {
     let indent = line.len() - line.trim_start().len();
     if line[..indent].contains('\t') {
         return Some("the line is indented with a tab, which YAML forbids; use spaces".into());
@@ -100,7 +100,7 @@ fn is_tab(kind: &ErrorKind) -> bool {
     )
 }
 
-fn of_kind(kind: &ErrorKind) -> String {
+fn remedy_for_kind(kind: &ErrorKind) -> String {
     use ErrorKind as K;
     match kind {
         K::UnclosedQuotedScalar | K::DocumentIndicatorInQuotedScalar | K::InvalidQuotedScalarIndent => {

@@ -43,9 +43,9 @@ fn uncommented(name: &str) -> String {
 #[test]
 fn examples_set_nothing() {
     for name in ["master.yaml", "chunkserver.yaml", "client.yaml"] {
-        let set =
+        let first_setting =
             example(name).lines().find(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned);
-        assert_eq!(set, None, "{name}");
+        assert_eq!(first_setting, None, "{name}");
     }
 }
 
@@ -58,7 +58,7 @@ fn examples_spell_out_the_defaults() {
 
 #[test]
 fn examples_name_every_key() {
-    fn written<T: Settings>(name: &str) {
+    fn assert_names_every_key<T: Settings>(name: &str) {
         let text = uncommented(name);
         for key in reader::keys::<T>().iter().flat_map(|(_, keys)| keys.iter()) {
             assert!(
@@ -67,9 +67,9 @@ fn examples_name_every_key() {
             );
         }
     }
-    written::<MasterOptions>("master.yaml");
-    written::<ChunkserverOptions>("chunkserver.yaml");
-    written::<ClientOptions>("client.yaml");
+    assert_names_every_key::<MasterOptions>("master.yaml");
+    assert_names_every_key::<ChunkserverOptions>("chunkserver.yaml");
+    assert_names_every_key::<ClientOptions>("client.yaml");
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn invalid_list_entry_is_reported_with_its_line() {
 
 #[test]
 fn refusals() {
-    let mut all = String::new();
+    let mut transcript = String::new();
     for text in [
         "listen_htp: x\n",
         "listen: 127.0.0.1:1\nlog-format: text\n",
@@ -285,13 +285,13 @@ fn refusals() {
         for jargon in ["expected", "serde", "scalar", "u64", "u16", "struct", "field", "variant", "mapping"] {
             assert!(!message.contains(jargon), "{text:?}: {message}");
         }
-        all.push_str(&format!(
+        transcript.push_str(&format!(
             "{}\n    {}\n",
             text.trim_end().replace('\n', "⏎").replace('\t', "→"),
             message.replace("f.yaml: ", "")
         ));
     }
-    insta::assert_snapshot!(all);
+    insta::assert_snapshot!(transcript);
 }
 
 #[test]
@@ -324,11 +324,11 @@ fn settings_out_of_range_are_named() {
     let message = master.validate().unwrap_err().to_string();
     assert_eq!(message, "tuning: log_segment_bytes is 0; it must be at least 1024");
 
-    let named = |text: &str| self::master(text).validate().map_err(|error| error.to_string());
-    assert_eq!(named("masters: m1:7400, m2:7400\nadvertise: m1:7400\nlisten: 0.0.0.0:7400\n"), Ok(()));
-    let message = named("masters: m1:7400\nlisten: 0.0.0.0:7400\n").unwrap_err();
+    let validate = |text: &str| self::master(text).validate().map_err(|error| error.to_string());
+    assert_eq!(validate("masters: m1:7400, m2:7400\nadvertise: m1:7400\nlisten: 0.0.0.0:7400\n"), Ok(()));
+    let message = validate("masters: m1:7400\nlisten: 0.0.0.0:7400\n").unwrap_err();
     assert!(message.starts_with("advertise: is needed with `masters`"), "{message}");
-    assert!(named("masters: m1\n").unwrap_err().starts_with("masters: \"m1\""));
+    assert!(validate("masters: m1\n").unwrap_err().starts_with("masters: \"m1\""));
 
     let defaults = ChunkserverOptions::default();
     defaults.validate().unwrap();

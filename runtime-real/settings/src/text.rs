@@ -12,7 +12,7 @@ pub(super) struct Text {
     /// The text, without a byte-order mark.
     pub(super) text: String,
     /// Whether invalid bytes were replaced with U+FFFD. That is harmless in a comment.
-    pub(super) patched: bool,
+    pub(super) is_lossy: bool,
 }
 
 /// Reads a file, a pipe or a device.
@@ -38,32 +38,32 @@ pub(super) fn read(file: &Path) -> io::Result<Vec<u8>> {
 
 /// Decodes UTF-8, or UTF-16 as saved by some Windows editors. An error describes what the file is instead.
 pub(super) fn decode(bytes: &[u8]) -> Result<Text, &'static str> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+    let decode_utf16_with = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or_default()]));
-        let mut patched = false;
+        let mut is_lossy = false;
         let text = char::decode_utf16(units).map(|read| {
             read.unwrap_or_else(|_| {
-                patched = true;
+                is_lossy = true;
                 char::REPLACEMENT_CHARACTER
             })
         });
-        Text { text: text.collect(), patched }
+        Text { text: text.collect(), is_lossy }
     };
     let text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err("is in UTF-32; save it as UTF-8"),
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => decode_utf16_with(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => decode_utf16_with(rest, u16::from_be_bytes),
         // UTF-16 without a byte-order mark, assuming that the file starts with ASCII characters.
-        [a, 0, b, 0, ..] if *a != 0 && *b != 0 => wide(bytes, u16::from_le_bytes),
-        [0, a, 0, b, ..] if *a != 0 && *b != 0 => wide(bytes, u16::from_be_bytes),
+        [a, 0, b, 0, ..] if *a != 0 && *b != 0 => decode_utf16_with(bytes, u16::from_le_bytes),
+        [0, a, 0, b, ..] if *a != 0 && *b != 0 => decode_utf16_with(bytes, u16::from_be_bytes),
         _ => {
             let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
             let text = String::from_utf8_lossy(bytes);
-            Text { patched: matches!(text, std::borrow::Cow::Owned(_)), text: text.into_owned() }
+            Text { is_lossy: matches!(text, std::borrow::Cow::Owned(_)), text: text.into_owned() }
         }
     };
-    let binary = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t' | '\u{85}' | '\u{c}');
-    if text.text.contains(binary) {
+    let is_binary = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t' | '\u{85}' | '\u{c}');
+    if text.text.contains(is_binary) {
         return Err("is not a text file; settings are lines such as `log_filter: info`");
     }
     // Treat form feeds, which some editors leave between sections, as spaces.
@@ -77,19 +77,19 @@ mod tests {
 
     use super::*;
 
-    fn wide(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    fn encode_utf16_with(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(bytes).collect()
     }
 
     #[test]
     fn utf8_and_utf16_decode_to_the_same_text() {
         let text = "rack: Größe\r\n";
-        let whole = Ok(Text { text: text.into(), patched: false });
-        assert_eq!(decode(text.as_bytes()), whole);
-        assert_eq!(decode(format!("\u{feff}{text}").as_bytes()), whole);
+        let expected = Ok(Text { text: text.into(), is_lossy: false });
+        assert_eq!(decode(text.as_bytes()), expected);
+        assert_eq!(decode(format!("\u{feff}{text}").as_bytes()), expected);
         for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            assert_eq!(decode(&wide(text, unit)), whole);
-            assert_eq!(decode(&wide(&format!("\u{feff}{text}"), unit)), whole);
+            assert_eq!(decode(&encode_utf16_with(text, unit)), expected);
+            assert_eq!(decode(&encode_utf16_with(&format!("\u{feff}{text}"), unit)), expected);
         }
     }
 
@@ -99,7 +99,7 @@ mod tests {
         assert!(decode(b"\x1f\x8b\x08\0\0\0\0\0").unwrap_err().contains("not a text file"));
         assert!(decode(b"\xff\xfe\0\0l\0\0\0").unwrap_err().contains("UTF-32"));
         let latin = decode(b"# Gr\xf6\xdfe\nrack: r1\n").unwrap();
-        assert!(latin.patched && latin.text.ends_with("rack: r1\n"));
+        assert!(latin.is_lossy && latin.text.ends_with("rack: r1\n"));
     }
 
     #[test]

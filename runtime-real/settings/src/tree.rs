@@ -55,12 +55,12 @@ pub(super) struct Entry {
 
 impl Node {
     pub(super) fn new(line: usize, content: Content) -> Result<Rc<Node>, Problem> {
-        let below = match &content {
+        let child_depth = match &content {
             Content::Empty | Content::Text(_) => None,
             Content::List(list) => list.iter().map(|node| node.depth).max(),
             Content::Section(entries) => entries.iter().map(|entry| entry.value.depth).max(),
         };
-        let depth = below.map_or(0, |below| below + 1);
+        let depth = child_depth.map_or(0, |child_depth| child_depth + 1);
         if depth > MAX_DEPTH {
             return Err(problem(line, "this is nested too deeply; settings have two levels"));
         }
@@ -86,7 +86,7 @@ enum Open {
 }
 
 struct Builder {
-    patched: bool,
+    is_lossy: bool,
     open: Vec<(Open, usize, usize)>,
     anchors: HashMap<usize, Rc<Node>>,
     merged: usize,
@@ -100,14 +100,14 @@ pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Problem> {
         emit_comments: false, flow_nesting_limit: MAX_DEPTH, block_nesting_limit: MAX_DEPTH,
     };
     let mut builder =
-        Builder { patched: text.patched, open: Vec::new(), anchors: HashMap::new(), merged: 0, root: None };
-    let mut only: Option<Rc<Node>> = None;
+        Builder { is_lossy: text.is_lossy, open: Vec::new(), anchors: HashMap::new(), merged: 0, root: None };
+    let mut document: Option<Rc<Node>> = None;
     for next in Parser::new_from_str_with_options(&text.text, options) {
         let (event, span) = next.map_err(|error| super::syntax::explain(&text.text, &error))?;
         let line = span.start.line();
         if matches!(event, Event::DocumentEnd) {
             let ended = builder.root.take().filter(|node| !matches!(node.content, Content::Empty));
-            match (&only, ended) {
+            match (&document, ended) {
                 (Some(first), Some(second)) => {
                     let what = format!(
                         "another document begins here, after `---`; merge it with the settings that begin in \
@@ -116,14 +116,14 @@ pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Problem> {
                     );
                     return Err(problem(second.line, what));
                 }
-                (None, Some(first)) => only = Some(first),
+                (None, Some(first)) => document = Some(first),
                 (_, None) => {}
             }
         } else {
             builder.on_event(event, line)?;
         }
     }
-    only.map_or_else(|| Node::new(1, Content::Empty), Ok)
+    document.map_or_else(|| Node::new(1, Content::Empty), Ok)
 }
 
 impl Builder {
@@ -155,8 +155,8 @@ impl Builder {
                 self.value(Node::new(line, content)?, anchor)?;
             }
             Event::Alias(anchor) => {
-                let named = self.anchors.get(&anchor).cloned();
-                self.value(named.ok_or_else(|| problem(line, "this value refers to itself"))?, 0)?;
+                let anchored = self.anchors.get(&anchor).cloned();
+                self.value(anchored.ok_or_else(|| problem(line, "this value refers to itself"))?, 0)?;
             }
             _ => {}
         }
@@ -164,7 +164,7 @@ impl Builder {
     }
 
     fn check(&self, text: &str, line: usize) -> Result<(), Problem> {
-        if self.patched && text.contains(char::REPLACEMENT_CHARACTER) {
+        if self.is_lossy && text.contains(char::REPLACEMENT_CHARACTER) {
             return Err(problem(
                 line,
                 format!("{text:?} has characters that are not UTF-8; save the file as UTF-8"),

@@ -156,8 +156,8 @@ pub(super) fn number(kind: Kind, text: &str) -> Result<u64, NumberError> {
     let usage = || NumberError::Unclear(kind.usage().into());
     if text.len() > MAX_NUMBER_LEN {
         // Text of this length cannot be a 64-bit number.
-        let digits = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
-        return Err(if digits { NumberError::Huge } else { usage() });
+        let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
+        return Err(if is_numeric { NumberError::Huge } else { usage() });
     }
     if let Some(rest) = text.strip_prefix(['-', '−']) {
         return match number(kind, rest) {
@@ -191,7 +191,7 @@ fn parts(kind: Kind, text: &str) -> Result<u128, NumberError> {
     let usage = || NumberError::Unclear(kind.usage().into());
     let mut rest = text;
     let mut sum = 0_u128;
-    let mut last = u128::MAX;
+    let mut previous_unit = u128::MAX;
     while !rest.is_empty() {
         let digits =
             rest.find(|c: char| !(c.is_ascii_digit() || matches!(c, '_' | '.'))).unwrap_or(rest.len());
@@ -205,7 +205,7 @@ fn parts(kind: Kind, text: &str) -> Result<u128, NumberError> {
         }
         if unit.is_empty() {
             // A number without a unit must be the only term.
-            return if sum == 0 && last == u128::MAX && after.is_empty() {
+            return if sum == 0 && previous_unit == u128::MAX && after.is_empty() {
                 whole(kind, amount)
             } else {
                 Err(usage())
@@ -215,14 +215,14 @@ fn parts(kind: Kind, text: &str) -> Result<u128, NumberError> {
             remedy.map_or_else(usage, |remedy| NumberError::Unclear(remedy.replace('#', amount)))
         })?;
         // Only times can have several terms, and the largest unit comes first.
-        if size >= last || (last != u128::MAX && kind != Kind::Time) {
+        if size >= previous_unit || (previous_unit != u128::MAX && kind != Kind::Time) {
             return Err(usage());
         }
-        last = size;
+        previous_unit = size;
         sum = sum.saturating_add(scaled(kind, amount, size)?);
         rest = after;
     }
-    if last == u128::MAX { Err(usage()) } else { Ok(sum) }
+    if previous_unit == u128::MAX { Err(usage()) } else { Ok(sum) }
 }
 
 /// Parses an integer, optionally with grouped digits (`1_000_000`).
@@ -258,11 +258,11 @@ fn scaled(kind: Kind, amount: &str, size: u128) -> Result<u128, NumberError> {
         return Err(NumberError::Unclear(kind.usage().into()));
     }
     if fraction.len() == 3 {
-        let short = format!("{units}.{}", fraction.trim_end_matches('0'));
-        let long = format!("{units}{fraction}");
-        let short = short.trim_end_matches('.');
+        let as_decimal = format!("{units}.{}", fraction.trim_end_matches('0'));
+        let as_thousands = format!("{units}{fraction}");
+        let as_decimal = as_decimal.trim_end_matches('.');
         return Err(NumberError::Unclear(format!(
-            "the point could be a decimal or a thousands separator: write {short} or {long}, with the unit"
+            "the point could be a decimal or a thousands separator: write {as_decimal} or {as_thousands}, with the unit"
         )));
     }
     let unclear = || {

@@ -69,8 +69,8 @@ impl ChunkserverDaemon {
                 );
                 return Err(ConfigError::Value { key: "data", what }.into());
             }
-            let holder = credentials::of_chunkserver(&volumes, &options, false).await?;
-            Ok(holder.server.map_or_else(String::new, |server| server.to_string()))
+            let auth = credentials::of_chunkserver(&volumes, &options, false).await?;
+            Ok(auth.server.map_or_else(String::new, |server| server.to_string()))
         }) as Boxed<_>
     }
 
@@ -98,13 +98,13 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     })?;
     let directories = open_volumes(&options)?;
     let volume_paths: Vec<&Path> = directories.iter().flatten().map(|volume| volume.path()).collect();
-    let security = credentials::of_chunkserver(&volume_paths, &options, true).await?;
-    if !security.masters.is_empty() && options.masters == ChunkserverOptions::default().masters {
-        options.masters.clone_from(&security.masters);
+    let server_auth = credentials::of_chunkserver(&volume_paths, &options, true).await?;
+    if !server_auth.masters.is_empty() && options.masters == ChunkserverOptions::default().masters {
+        options.masters.clone_from(&server_auth.masters);
     }
     let any_interface = options.insecure_any_interface;
     let (listener, address) =
-        bind("listen", &options.listen, any_interface || security.server.is_some()).await?;
+        bind("listen", &options.listen, any_interface || server_auth.server.is_some()).await?;
     let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
     let cache = PageCache::of(directories.iter().flatten());
     let medium = |(i, path): (usize, &PathBuf)| options.medium(i).or_else(|| directory::medium(path));
@@ -123,16 +123,16 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         volumes,
         paths: options.data.iter().map(|path| path.display().to_string()).collect(),
         media,
-        certified: security.server,
-        closed: security.server.is_some() && !any_interface && !address.ip().is_loopback(),
+        certified: server_auth.server,
+        closed: server_auth.server.is_some() && !any_interface && !address.ip().is_loopback(),
     };
     let locked = directories.iter().flatten().cloned().collect();
     let budget = Budget::new(options.payload_bytes, options.payload_bytes_per_connection);
     let node = format!("chunkserver {}", setup.address);
     let masters = options.masters.iter().map(String::as_str);
     let readiness =
-        Readiness::new(Subject::Chunkserver, &setup.address.0, masters, security.membership.clone());
-    let environment = Node::new(node.clone(), budget.clone(), security.membership);
+        Readiness::new(Subject::Chunkserver, &setup.address.0, masters, server_auth.membership.clone());
+    let environment = Node::new(node.clone(), budget.clone(), server_auth.membership);
     let environment =
         with_disks(environment, directories, options.disk_threads, |server: &Chunkserver, op, _| {
             server.disk_hint(op)
@@ -143,7 +143,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let machine_handle: Arc<dyn MachineHandle> = Arc::new(mailbox.clone());
     let share = Share::of_listener();
     let connections = options.connections.min(u32::try_from(share.size()).unwrap_or(u32::MAX));
-    let accept = data_plane::accept(listener, security.auth, mailbox, budget, connections);
+    let accept = data_plane::accept(listener, server_auth.auth, mailbox, budget, connections);
     let accept = async move {
         let _share = share;
         accept.await;

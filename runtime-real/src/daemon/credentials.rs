@@ -105,18 +105,18 @@ pub(super) async fn of_chunkserver(
         (None, None) => return Ok(ServerAuth::default()),
         (Some(identity), None) => identity,
         (Some(identity), Some(invitation)) if identity.is_made_with(&invitation) => identity,
-        (known, Some(invitation)) => {
+        (existing, Some(invitation)) => {
             let server = server_of(volumes).unwrap_or(ServerId(random_u64()));
-            match (join_as(&invitation, server, waits_for_master).await, known) {
+            match (join_as(&invitation, server, waits_for_master).await, existing) {
                 (Ok(admission), _) => {
                     tracing::info!("joined as {}", admission.proof.name);
                     admission.identity(&invitation)
                 }
                 // The server already has an identity in this cluster that was not revoked; the invitation is
                 // just another one.
-                (Err(error), Some(known)) if known.authority_digest() == invitation.authority => {
+                (Err(error), Some(existing)) if existing.authority_digest() == invitation.authority => {
                     tracing::info!("this chunkserver keeps its existing identity: {error}");
-                    known
+                    existing
                 }
                 (Err(error), _) => return Err(invalid_invitation(&error)),
             }
@@ -153,7 +153,7 @@ async fn join_as(
             {
                 tracing::warn!("cannot join the cluster yet: {error}; trying again");
             }
-            ended => return ended,
+            result => return result,
         }
     }
 }
@@ -161,27 +161,27 @@ async fn join_as(
 /// Returns the most recent identity on the volumes, since a disk that was absent may return with an older
 /// one. An unreadable disk is ignored if another has an identity.
 fn newest_identity(volumes: &[&Path]) -> Result<Option<Identity>, StartError> {
-    let (mut found, mut failed) = (Vec::new(), None);
+    let (mut found, mut first_error) = (Vec::new(), None);
     for volume in volumes {
         match Identity::load(&volume.join(IDENTITY)) {
             Ok(identity) => found.extend(identity),
             Err(error) => {
                 tracing::warn!("{error}");
-                failed = failed.or(Some(unusable(volume, &error)));
+                first_error = first_error.or(Some(unusable(volume, &error)));
             }
         }
     }
-    let newest_identity = found.into_iter().max_by_key(|identity| identity.proof().map(|proof| proof.joined));
-    match (newest_identity, failed) {
+    let newest = found.into_iter().max_by_key(|identity| identity.proof().map(|proof| proof.joined));
+    match (newest, first_error) {
         // The server may have an identity. Starting it in insecure mode would serve any client.
-        (None, Some(failed)) => Err(failed),
-        (newest_identity, _) => Ok(newest_identity),
+        (None, Some(first_error)) => Err(first_error),
+        (newest, _) => Ok(newest),
     }
 }
 
 /// Writes the identity to every volume that lacks it. Fails only if no volume ends up with a copy.
 fn save_identity(volumes: &[&Path], identity: &Identity) -> Result<(), StartError> {
-    let (mut is_saved, mut failed) = (false, None);
+    let (mut is_saved, mut first_error) = (false, None);
     for volume in volumes {
         let file = volume.join(IDENTITY);
         if Identity::load(&file).ok().flatten().as_ref() == Some(identity) {
@@ -192,11 +192,11 @@ fn save_identity(volumes: &[&Path], identity: &Identity) -> Result<(), StartErro
             Ok(()) => is_saved = true,
             Err(error) => {
                 tracing::warn!("{error}");
-                failed = failed.or(Some(unusable(volume, &error)));
+                first_error = first_error.or(Some(unusable(volume, &error)));
             }
         }
     }
-    match failed {
+    match first_error {
         Some(error) if !is_saved => Err(error),
         _ => Ok(()),
     }

@@ -70,7 +70,7 @@ impl MasterDaemon {
 
     /// Returns the credentials of a master with these settings, for a client in the same process.
     pub fn membership(options: &MasterOptions) -> Result<Membership, StartError> {
-        credentials::of_master(options).map(|security| security.membership)
+        credentials::of_master(options).map(|master_auth| master_auth.membership)
     }
 
     /// Checks the settings, as far as is possible without opening directories or binding ports.
@@ -93,11 +93,11 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     }
     let any_interface = options.insecure_any_interface;
     check_ca_present(&options, &directory)?;
-    let security = credentials::of_master(&options)?;
+    let master_auth = credentials::of_master(&options)?;
     let (listener, address) = bind("listen", &options.listen, any_interface || options.closed).await?;
     let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
-    let membership = security.membership.clone();
-    let node = Node::new("master".into(), Budget::unlimited(), security.membership);
+    let membership = master_auth.membership.clone();
+    let node = Node::new("master".into(), Budget::unlimited(), master_auth.membership);
     let (mailbox, wall) = (node.mailbox.clone(), node.clock.wall());
     let advertised = advertised(&options, address);
     let joins = joins(&options, &advertised, directory.is_formatted());
@@ -111,7 +111,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         address: Address::new(&advertised),
         joins,
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
-        access: security.access,
+        access: master_auth.access,
     };
     let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads, |_, _, request| {
         disk_hint(request)
@@ -125,14 +125,14 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let inbox = Arc::new(mailbox.clone());
     let mut tasks =
         vec![tokio::spawn(observe(grpc::Calls::new(inbox.clone()), observer.clone())).abort_handle()];
-    let registrar = security.authority.map(|authority| {
+    let registrar = master_auth.authority.map(|authority| {
         let invitation = directory.path().join(ROOT_INVITATION);
         let machine = mailbox.clone();
         Registrar::new(authority, invitation, move |hash, until| {
             drop(machine.call(MasterCall::InviteRoot { hash, until }));
         })
     });
-    let port = Port { listener, auth: security.auth, registrar };
+    let port = Port { listener, auth: master_auth.auth, registrar };
     let (sender, ready) = watch::channel(false);
     let pages = status::document(observer.clone());
     let served = async move {

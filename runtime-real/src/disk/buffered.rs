@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rustix::io::retry_on_intr;
 
 /// The maximum number of buffers in one vectored write. The kernel allows 1,024.
-const VECTORS: usize = 256;
+const MAX_IO_VECTORS: usize = 256;
 
 /// Fills `buffer`, or as much of it as the file has, and returns the number of bytes.
 pub(super) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -34,8 +34,9 @@ pub(super) fn write(file: &File, offset: u64, data: &[Bytes]) -> io::Result<()> 
     let mut at = offset;
     let mut remaining = &mut slices[..];
     while !remaining.is_empty() {
-        let written =
-            retry_on_intr(|| rustix::io::pwritev(file, &remaining[..remaining.len().min(VECTORS)], at))?;
+        let written = retry_on_intr(|| {
+            rustix::io::pwritev(file, &remaining[..remaining.len().min(MAX_IO_VECTORS)], at)
+        })?;
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }

@@ -83,8 +83,8 @@ impl Direct {
             Err(error) => self.fall_back(error.into())?,
         };
         // After a short write, this also finds out what the error is.
-        let rest = head + written;
-        buffered::write(file, offset + rest as u64, &slice(data, rest..length))
+        let tail_start = head + written;
+        buffered::write(file, offset + tail_start as u64, &slice(data, tail_start..length))
     }
 
     /// Fills the start of `buffer` if the range is better read directly. Returns the number of bytes, which may
@@ -145,10 +145,10 @@ impl Direct {
             Err(error) => return self.fall_back(error.into()).ok().and(None),
         };
         let stat = file.metadata().ok()?;
-        let other = direct.metadata().ok()?;
+        let direct_stat = direct.metadata().ok()?;
         let block = (stat.blksize() as usize).next_multiple_of(residency::page_bytes()).max(ALIGNMENT);
         // The name may refer to another file by now, and the sync goes to the first one.
-        let is_same = (stat.dev(), stat.ino()) == (other.dev(), other.ino());
+        let is_same = (stat.dev(), stat.ino()) == (direct_stat.dev(), direct_stat.ino());
         is_same.then_some(DirectFile { file: direct, length: stat.len(), block })
     }
 

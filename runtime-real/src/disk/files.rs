@@ -34,7 +34,7 @@ struct Cache {
 
 struct OpenFile {
     file: Arc<File>,
-    used: u64,
+    last_used: u64,
 }
 
 impl Files {
@@ -61,12 +61,12 @@ impl Files {
 
     /// Opens `name` for reading and writing. Creates a missing file if `create` is set.
     pub(crate) fn open(&self, name: &Arc<str>, create: bool) -> io::Result<Arc<File>> {
-        let before = {
+        let changes_before = {
             let mut cache = self.lock();
             cache.clock += 1;
             let clock = cache.clock;
             if let Some(cached) = cache.open.get_mut(name) {
-                cached.used = clock;
+                cached.last_used = clock;
                 return Ok(cached.file.clone());
             }
             cache.changes
@@ -81,12 +81,12 @@ impl Files {
         };
         let file = Arc::new(File::from(file));
         let mut cache = self.lock();
-        if cache.changes == before {
+        if cache.changes == changes_before {
             if cache.open.len() >= self.share.size().min(MAX_CACHED) {
                 cache.evict_oldest();
             }
-            let used = cache.clock;
-            cache.open.insert(name.clone(), OpenFile { file: file.clone(), used });
+            let last_used = cache.clock;
+            cache.open.insert(name.clone(), OpenFile { file: file.clone(), last_used });
         }
         Ok(file)
     }
@@ -102,14 +102,14 @@ impl Files {
         let forget = || {
             let mut cache = self.lock();
             cache.changes += 1;
-            let gone: Vec<_> = names.iter().filter_map(|name| cache.open.remove(*name)).collect();
+            let evicted: Vec<_> = names.iter().filter_map(|name| cache.open.remove(*name)).collect();
             drop(cache);
-            drop(gone); // outside the lock: closing a removed file's last descriptor frees its blocks
+            drop(evicted); // outside the lock: closing a removed file's last descriptor frees its blocks
         };
         forget();
-        let changed = change();
+        let result = change();
         forget();
-        changed
+        result
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Cache> {
@@ -130,14 +130,14 @@ pub(crate) fn checked_path(name: &str) -> io::Result<&Path> {
 impl Cache {
     /// Evicts the least recently used quarter of the cache.
     fn evict_oldest(&mut self) {
-        let mut used: Vec<u64> = self.open.values().map(|cached| cached.used).collect();
-        if used.is_empty() {
+        let mut last_used: Vec<u64> = self.open.values().map(|cached| cached.last_used).collect();
+        if last_used.is_empty() {
             return;
         }
-        let quarter = used.len() / 4;
-        let (_, oldest, _) = used.select_nth_unstable(quarter);
+        let quarter = last_used.len() / 4;
+        let (_, oldest, _) = last_used.select_nth_unstable(quarter);
         let oldest = *oldest;
-        self.open.retain(|_, cached| cached.used > oldest);
+        self.open.retain(|_, cached| cached.last_used > oldest);
     }
 }
 

@@ -44,7 +44,7 @@ struct Volume {
 #[derive(Default)]
 struct State {
     queue: Queue,
-    early: EarlySyncs,
+    early_syncs: EarlySyncs,
     idle: usize,
     closed: bool,
 }
@@ -120,7 +120,7 @@ impl Volume {
 
     fn put(&self, op: OpId, request: DiskRequest, hint: DiskHint, done: &Done) {
         let mut state = self.lock();
-        if let Some(result) = state.early.take_result(&request) {
+        if let Some(result) = state.early_syncs.take_result(&request) {
             drop(state);
             return done(op, result);
         }
@@ -152,14 +152,14 @@ impl Volume {
         while let Some(Task { ops, request, hint }) = self.take() {
             let result = self.execute(&request, hint);
             let mut state = self.lock();
-            state.early.ended(&request, result.is_ok());
+            state.early_syncs.ended(&request, result.is_ok());
             if let (DiskRequest::Write { path, .. }, DiskHint::SyncFollows, Ok(_)) = (&request, hint, &result)
-                && state.early.begin(path)
+                && state.early_syncs.begin(path)
             {
                 drop(state);
                 let synced = self.execute(&DiskRequest::Sync(path.clone()), DiskHint::None);
                 state = self.lock();
-                state.early.finish(path, synced);
+                state.early_syncs.finish(path, synced);
             }
             // This thread looks at the queue next, so the write that may go ahead now needs no other.
             state.queue.ended(&request);

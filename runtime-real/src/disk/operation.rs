@@ -173,8 +173,8 @@ fn read(
     let file = files.open(&path.name, false)?;
     let mut buffer = pool.take(length as usize);
     let direct = files.direct().read(&path.name, &file, offset, buffer.space(), hint)?;
-    let rest = buffered::read(&file, offset + direct as u64, &mut buffer.space()[direct..])?;
-    buffer.truncate(direct + rest);
+    let buffered_bytes = buffered::read(&file, offset + direct as u64, &mut buffer.space()[direct..])?;
+    buffer.truncate(direct + buffered_bytes);
     Ok(DiskOk::Data(Payload::new(offset, buffer.freeze(()))))
 }
 

@@ -53,10 +53,10 @@ impl Queue {
                 while hint == DiskHint::Uncached
                     && length(data) < MAX_MERGED_BYTES
                     && task.ops.len() < MAX_MERGED_WRITES
-                    && let Some((op, more)) = self.take_write_at(path, *offset + length(data))
+                    && let Some((op, more_data)) = self.take_write_at(path, *offset + length(data))
                 {
                     task.ops.push(op);
-                    data.extend(more);
+                    data.extend(more_data);
                 }
             }
             // Identical syncs were requested before this one starts, so it covers all the writes that they must.
@@ -74,19 +74,19 @@ impl Queue {
 
     /// Lets the next write to the same file go ahead.
     pub(super) fn ended(&mut self, request: &DiskRequest) {
-        if let Some(path) = written(request) {
+        if let Some(path) = write_path(request) {
             self.writing.retain(|other| other != path);
         }
     }
 
     fn first_free(&self) -> Option<usize> {
-        let is_free = |request| written(request).is_none_or(|path| !self.writing.contains(path));
+        let is_free = |request| write_path(request).is_none_or(|path| !self.writing.contains(path));
         self.waiting.iter().position(|(_, request, _)| is_free(request))
     }
 
     /// Dequeues the next write to a file, if it is bulk data that starts at `end`.
     fn take_write_at(&mut self, path: &DiskPath, end: u64) -> Option<(OpId, Vec<Bytes>)> {
-        let at = self.waiting.iter().position(|(_, request, _)| written(request) == Some(path))?;
+        let at = self.waiting.iter().position(|(_, request, _)| write_path(request) == Some(path))?;
         let (op, DiskRequest::Write { offset, data, create: false, .. }, DiskHint::Uncached) =
             &mut self.waiting[at]
         else {
@@ -101,7 +101,7 @@ impl Queue {
     }
 }
 
-fn written(request: &DiskRequest) -> Option<&DiskPath> {
+fn write_path(request: &DiskRequest) -> Option<&DiskPath> {
     if let DiskRequest::Write { path, .. } = request { Some(path) } else { None }
 }
 

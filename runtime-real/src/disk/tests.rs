@@ -89,8 +89,8 @@ fn files_are_written_read_renamed_and_removed() {
 fn nothing_is_written_to_a_replacement_directory() {
     let mut fixture = Fixture::new();
     let path = fixture.directory.path().to_owned();
-    let away = tempfile::tempdir().unwrap();
-    let moved = away.path().join("volume");
+    let other_parent = tempfile::tempdir().unwrap();
+    let moved = other_parent.path().join("volume");
     assert_eq!(fixture.run(DiskRequest::MakeDir(at("a"))), Ok(DiskOk::Done));
     std::fs::rename(&path, &moved).unwrap();
     std::fs::create_dir(&path).unwrap();

@@ -14,7 +14,7 @@ use super::{Boxed, Conn, Services};
 
 /// After a message larger than this, the stream waits until the state machine has handled it. That applies
 /// backpressure to checkpoint transfers.
-const LONG: usize = 64 * 1024;
+const LONG_MESSAGE_BYTES: usize = 64 * 1024;
 
 impl ClientStreamingService<Bytes> for Services {
     type Response = Bytes;
@@ -34,7 +34,7 @@ impl ClientStreamingService<Bytes> for Services {
                     message = incoming.message() => message?,
                 };
                 let Some(message) = message else { break };
-                let is_long = message.len() > LONG;
+                let is_long = message.len() > LONG_MESSAGE_BYTES;
                 let peer_message = proto::MasterLetter::decode(message)
                     .map_err(|error| Status::invalid_argument(error.to_string()))?;
                 conn.inbox.message(Peer::Conn(conn.id), Message::Masters(peer_message.letter.into()));

@@ -274,11 +274,13 @@ async fn a_session_carries_both_directions_until_the_master_closes_it() {
 
     // The next registration is a new session.
     outgoing.send(master.address.clone(), register());
-    let Event::Message(again, first) = next(&mut master.events).await else { panic!("a message first") };
+    let Event::Message(second_peer, first) = next(&mut master.events).await else {
+        panic!("a message first")
+    };
     assert_eq!(first, register());
     outgoing.close(&master.address);
     assert_eq!(next(&mut inbox).await, Event::Lost(dialled));
-    assert_eq!(next(&mut master.events).await, Event::Lost(again));
+    assert_eq!(next(&mut master.events).await, Event::Lost(second_peer));
 }
 
 #[tokio::test]

@@ -20,8 +20,8 @@ pub(super) const REQUEST_BYTES: usize = 16 * 1024;
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of concurrent calls on one connection, and the number of bytes buffered for incomplete
 /// ones.
-const MAX_CALLS_PER_PEER_CONNECTION: u32 = 4;
-const WINDOW: u32 = 64 * 1024;
+const MAX_CALLS_PER_CONNECTION: u32 = 4;
+const WINDOW_BYTES: u32 = 64 * 1024;
 
 /// Serves unauthenticated connections until `stop`.
 pub(super) async fn serve(
@@ -30,9 +30,9 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) -> Result<(), tonic::transport::Error> {
     Server::builder()
-        .max_concurrent_streams(MAX_CALLS_PER_PEER_CONNECTION)
-        .initial_connection_window_size(WINDOW)
-        .initial_stream_window_size(WINDOW)
+        .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_stream_window_size(WINDOW_BYTES)
         .http2_max_header_list_size(REQUEST_BYTES as u32)
         .add_routes(routes)
         .serve_with_incoming_shutdown(arrivals, stop.cancelled_owned())

@@ -111,7 +111,7 @@ fn is_repairing(status: &ClusterStatus) -> bool {
 
 /// Returns a hint about chunkservers that cannot store durable data because all their volumes are in memory.
 /// Releases without storage classes treated memory as a disk.
-fn in_memory(status: &ClusterStatus) -> String {
+fn memory_warning(status: &ClusterStatus) -> String {
     let has_no_disk = |server: &&ServerStatus| {
         !server.volumes.is_empty() && server.volumes.iter().all(|volume| volume.medium == Some(Medium::Ram))
     };
@@ -148,9 +148,9 @@ pub fn usable(status: &ClusterStatus) -> usize {
 fn writable_servers(status: &ClusterStatus) -> usize {
     let allows_memory = is_in_memory(status);
     let accepts_writes = |server: &&ServerStatus| {
-        let accepts_writes =
+        let is_writable =
             |volume: &VolumeStatus| volume.writable && (allows_memory || volume.medium != Some(Medium::Ram));
-        let has_room = server.volumes.iter().any(accepts_writes);
+        let has_room = server.volumes.iter().any(is_writable);
         server.live && server.connected && !server.draining && has_room
     };
     status.servers.iter().filter(accepts_writes).count()
@@ -184,14 +184,14 @@ fn slow(status: &ClusterStatus) -> impl Iterator<Item = &ServerStatus> {
 /// Describes why a chunkserver is slow: its sync time or its response time, whichever is greater.
 fn slowness(server: &ServerStatus) -> String {
     let pace = server.pace.unwrap_or_default();
-    let (us, what) = match pace.sync_us > pace.answer_us {
+    let (us, subject) = match pace.sync_us > pace.answer_us {
         true => (pace.sync_us, "a disk sync takes"),
         false => (pace.answer_us, "its responses take"),
     };
     // A slow server gets no writes, and so has no current measurements until it is tried again.
     match us / 1_000 {
         0..=9 => format!("{} was slow recently", server.address),
-        ms => format!("{}, {what} {ms} ms", server.address),
+        ms => format!("{}, {subject} {ms} ms", server.address),
     }
 }
 
@@ -214,9 +214,10 @@ pub fn away(status: &ClusterStatus) -> Vec<String> {
 
 /// Describes the state that [`health`] returned, and what to do about it.
 pub fn headline(status: &ClusterStatus, health: Health) -> String {
-    let below = status.under_replicated;
+    let under_replicated_count = status.under_replicated;
     let outlook = |first: Option<String>| with_outlook(status, first, is_repairing(status));
-    let under_replicated = (below > 0).then(|| format!("{below} chunks below their replication factor"));
+    let under_replicated = (under_replicated_count > 0)
+        .then(|| format!("{under_replicated_count} chunks below their replication factor"));
     // These states have their own advice, which must not hide stripes at risk.
     let with_risk = |text: String| if risk(status).is_some() { outlook(Some(text)) } else { text };
     match health {
@@ -241,7 +242,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             with_risk(format!("NO WRITES: new files need {} chunkservers, {reason}", status.quorum))
         }
         Health::Degraded { goal } => with_risk(format!(
-            "DEGRADED: {below} chunks below their replication factor; it takes {goal} chunkservers, {} live{}: \
+            "DEGRADED: {under_replicated_count} chunks below their replication factor; it takes {goal} chunkservers, {} live{}: \
              {}start more{}",
             match writable_servers(status) {
                 1 => "1 is".to_owned(),
@@ -254,7 +255,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
                     "free space on the others, repair their disks, or ".to_owned(),
                 _ => String::new(),
             },
-            in_memory(status),
+            memory_warning(status),
         )),
         Health::Repairing => format!("REPAIRING: {}", outlook(under_replicated)),
         Health::Waiting if status.next_repair_ms.is_none() => {
@@ -264,20 +265,21 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
         Health::AtRisk => format!("AT RISK: {}", outlook(under_replicated)),
         Health::Assessing => "CHECKING: the master is computing the fault tolerance of cold data".to_owned(),
         Health::Silent => {
-            let left = |server: &ServerStatus| status.dead_after_ms.saturating_sub(server.last_heartbeat_ms);
-            let left = silent(status).map(left).max().unwrap_or(0);
+            let remaining_ms =
+                |server: &ServerStatus| status.dead_after_ms.saturating_sub(server.last_heartbeat_ms);
+            let remaining_ms = silent(status).map(remaining_ms).max().unwrap_or(0);
             let names: Vec<String> = silent(status).map(|server| server.address.to_string()).collect();
             let (are, their) = if names.len() == 1 { (" is", "its") } else { ("s are", "their") };
             format!(
                 "SILENT: {} chunkserver{are} not connected ({}); {their} chunks are copied after another {} s",
                 names.len(),
                 names.join(", "),
-                left.div_ceil(1000)
+                remaining_ms.div_ceil(1000)
             )
         }
         Health::InMemory => {
-            let what = "IN MEMORY ONLY: a reboot of the chunkservers deletes all files";
-            format!("{what}; use directories on disks, or set `media: hdd` if these are disks")
+            let summary = "IN MEMORY ONLY: a reboot of the chunkservers deletes all files";
+            format!("{summary}; use directories on disks, or set `media: hdd` if these are disks")
         }
         Health::DiskOut => {
             let out: Vec<String> = disks_out(status).collect();
@@ -296,7 +298,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let voters = status.masters.iter().filter(|master| master.votes).count();
             let healthy_voters =
                 status.masters.iter().filter(|master| master.votes && master.live && !master.full).count();
-            let what = match (away.is_empty(), full.is_empty()) {
+            let summary = match (away.is_empty(), full.is_empty()) {
                 (false, true) => format!("MASTER AWAY: no contact with {away}"),
                 (true, _) => format!("MASTER FULL: no space for the log on the disk of {full}"),
                 (false, false) => {
@@ -304,7 +306,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
                 }
             };
             format!(
-                "{what}; all files are fully replicated, and {} can be lost without an outage",
+                "{summary}; all files are fully replicated, and {} can be lost without an outage",
                 match healthy_voters.saturating_sub(voters / 2 + 1) {
                     0 => "no other master".to_owned(),
                     1 => "one more master".to_owned(),
@@ -331,7 +333,7 @@ pub fn server_state(server: &ServerStatus) -> String {
             None => "draining".to_owned(),
         };
     }
-    disks(server)
+    disk_state(server)
 }
 
 /// Formats a chunk count: `1 chunk`, `2 chunks`.
@@ -340,7 +342,7 @@ pub fn chunks(count: u64) -> String {
 }
 
 /// Returns `live`, or what is wrong with the server's disks.
-fn disks(server: &ServerStatus) -> String {
+fn disk_state(server: &ServerStatus) -> String {
     let faults: Vec<&str> = server.volumes.iter().filter_map(fault).collect();
     let Some(first) = faults.first() else {
         return if server.slow { "live, slow" } else { "live" }.to_owned();
@@ -439,9 +441,9 @@ pub(super) mod tests {
 
     #[test]
     fn headline_explains_blocked_writes_and_names_failed_disks() {
-        let lonely = ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, true)]) };
+        let single_server = ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, true)]) };
         let message = "NO WRITES: new files need 2 chunkservers, 1 is live";
-        assert_eq!(describe(&lonely).0, message);
+        assert_eq!(describe(&single_server).0, message);
         let full =
             ClusterStatus { quorum: 2, ..cluster(vec![server(true, true, false), server(true, true, true)]) };
         let message = "NO WRITES: new files need 2 chunkservers, 2 are live, 1 of them can accept writes";

@@ -79,11 +79,11 @@ impl Steps<Amounts> {
     /// Spreads `amounts` evenly over the interval from `from_ms` to `to_ms`.
     fn add(&mut self, from_ms: u64, to_ms: u64, amounts: Amounts) {
         let from_ms = from_ms.min(to_ms.saturating_sub(1));
-        let whole = (to_ms - from_ms) as f32;
+        let duration_ms = (to_ms - from_ms) as f32;
         for step in (from_ms / self.step_ms).max(self.first)..=to_ms / self.step_ms {
             let begin = step * self.step_ms;
             let end = (step + 1) * self.step_ms;
-            let share = (to_ms.min(end) - from_ms.max(begin)) as f32 / whole;
+            let share = (to_ms.min(end) - from_ms.max(begin)) as f32 / duration_ms;
             let Some(sums) = self.at(step) else { continue };
             sums.iter_mut().zip(amounts).for_each(|(sum, amount)| *sum += amount * share);
         }
@@ -95,8 +95,8 @@ impl Steps<Amounts> {
         let series = |index: usize| -> Value {
             self.completed(until_ms).map(|amounts| (amounts[index] / seconds).round() as u64).collect()
         };
-        let named = RATES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), series(index)));
-        named.chain([("step_ms".to_owned(), self.step_ms.into())]).collect()
+        let by_name = RATES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), series(index)));
+        by_name.chain([("step_ms".to_owned(), self.step_ms.into())]).collect()
     }
 }
 
@@ -156,27 +156,27 @@ impl History {
                     spans: MINUTES.map(|minutes| Steps::new(minutes, SERVER_STEPS)),
                 });
             }
-            let Some(known) = self.servers.get_mut(&server.server) else { continue };
-            known.spans.iter_mut().for_each(|span| span.extend_to(now, Amounts::default()));
+            let Some(tracked) = self.servers.get_mut(&server.server) else { continue };
+            tracked.spans.iter_mut().for_each(|span| span.extend_to(now, Amounts::default()));
             // Both times are rounded to milliseconds, so a difference of 1 ms is still the same heartbeat.
             if let Some(totals) = server.traffic
-                && received_at_ms > known.received_at_ms + 1
+                && received_at_ms > tracked.received_at_ms + 1
             {
                 let amounts = [
-                    increase(known.totals.read_bytes, totals.read_bytes),
-                    increase(known.totals.written_bytes, totals.written_bytes),
-                    increase(known.totals.copied_bytes, totals.copied_bytes),
+                    increase(tracked.totals.read_bytes, totals.read_bytes),
+                    increase(tracked.totals.written_bytes, totals.written_bytes),
+                    increase(tracked.totals.copied_bytes, totals.copied_bytes),
                 ];
-                for span in known.spans.iter_mut().chain(&mut self.traffic) {
-                    span.add(known.received_at_ms, received_at_ms, amounts);
+                for span in tracked.spans.iter_mut().chain(&mut self.traffic) {
+                    span.add(tracked.received_at_ms, received_at_ms, amounts);
                 }
-                let seconds = (received_at_ms - known.received_at_ms) as f32 / 1000.0;
-                known.received_at_ms = received_at_ms;
-                known.totals = totals;
-                known.rates = amounts.map(|amount| amount / seconds);
+                let seconds = (received_at_ms - tracked.received_at_ms) as f32 / 1000.0;
+                tracked.received_at_ms = received_at_ms;
+                tracked.totals = totals;
+                tracked.rates = amounts.map(|amount| amount / seconds);
             }
             if !server.live || !server.connected {
-                known.rates = Amounts::default();
+                tracked.rates = Amounts::default();
             }
         }
         self.servers.retain(|id, _| status.servers.iter().any(|server| server.server == *id));
@@ -188,14 +188,14 @@ impl History {
         let until_ms = self.now_ms.saturating_sub(SETTLED_MS);
         let mut sum = if self.servers.is_empty() { None } else { Some(Amounts::default()) };
         for (index, server) in status.servers.iter().enumerate() {
-            let known = self.servers.get(&server.server);
-            let rates = known.map(|known| known.rates);
+            let tracked = self.servers.get(&server.server);
+            let rates = tracked.map(|tracked| tracked.rates);
             if let (Some(sum), Some(rates)) = (&mut sum, rates) {
                 sum.iter_mut().zip(rates).for_each(|(sum, rate)| *sum += rate);
             }
             put_rates(&mut state["servers"][index], rates);
             state["servers"][index]["history"] =
-                known.map_or(Value::Null, |known| known.spans[span].rates(until_ms).into());
+                tracked.map_or(Value::Null, |tracked| tracked.spans[span].rates(until_ms).into());
         }
         put_rates(state, sum);
         let traffic = &self.traffic[span];
@@ -228,11 +228,12 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Returns a status with one chunkserver, whose last heartbeat was `ago` ms ago and had these read and
+    /// Returns a status with one chunkserver, whose last heartbeat was `heartbeat_age_ms` ms ago and had these read and
     /// write totals.
-    fn status(uptime_ms: u64, ago: u64, read_bytes: u64, written_bytes: u64) -> ClusterStatus {
+    fn status(uptime_ms: u64, heartbeat_age_ms: u64, read_bytes: u64, written_bytes: u64) -> ClusterStatus {
         let traffic = Some(Traffic { read_bytes, written_bytes, copied_bytes: 0 });
-        let server = ServerStatus { last_heartbeat_ms: ago, traffic, ..server(true, true, true) };
+        let server =
+            ServerStatus { last_heartbeat_ms: heartbeat_age_ms, traffic, ..server(true, true, true) };
         ClusterStatus { uptime_ms, ..cluster(vec![server]) }
     }
 

@@ -36,12 +36,12 @@ pub fn page(saved: &[Value]) -> String {
 }
 
 /// Returns the page's `Content-Security-Policy`: it may run only its own script, and may fetch from its own
-/// origin only if `loads` is set.
-pub(crate) fn policy(loads: bool) -> String {
+/// origin only if `fetches_data` is set.
+pub(crate) fn policy(fetches_data: bool) -> String {
     static HASHES: LazyLock<[String; 2]> =
         LazyLock::new(|| [STYLE, &SCRIPT].map(|text| STANDARD.encode(Sha256::digest(text))));
     let [style, script] = &*HASHES;
-    let connect = if loads { "'self'" } else { "'none'" };
+    let connect = if fetches_data { "'self'" } else { "'none'" };
     format!(
         "default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; connect-src {connect}; \
          img-src data:; base-uri 'none'; form-action 'none'"

@@ -80,7 +80,7 @@ impl Remote {
     /// Fetches `/status.json` from the first master that provides it, with the history of the last `minutes`,
     /// which must be one of [`MINUTES`](super::MINUTES).
     pub async fn document(&self, minutes: u32, timeout: Duration) -> Result<Value, RemoteError> {
-        let mut failed = None;
+        let mut first_error = None;
         for (master, channel) in &self.masters {
             let result = tokio::time::timeout(timeout, send_request(master, channel.clone(), minutes)).await;
             let timed_out = || RemoteError::Unavailable {
@@ -89,10 +89,10 @@ impl Remote {
             };
             match result.unwrap_or_else(|_| Err(timed_out())) {
                 Ok(document) => return Ok(document),
-                Err(error) => failed = failed.or(Some(error)),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        Err(failed.unwrap_or_else(|| RemoteError::Address {
+        Err(first_error.unwrap_or_else(|| RemoteError::Address {
             master: String::new(),
             reason: "no master address was given".into(),
         }))

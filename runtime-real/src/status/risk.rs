@@ -28,10 +28,10 @@ fn exposure(status: &ClusterStatus) -> Option<String> {
     let mut failures = Vec::new();
     if risk.by_servers > 0 {
         // Disconnected servers lower the tolerance, and the example does not include them.
-        let known = risk.fatal_servers.len().max(1);
-        let count = tolerance.map_or(known, |tolerance| usize::from(tolerance.servers) + 1);
+        let example_count = risk.fatal_servers.len().max(1);
+        let count = tolerance.map_or(example_count, |tolerance| usize::from(tolerance.servers) + 1);
         let names: Vec<String> =
-            risk.fatal_servers.iter().filter(|_| count == known).map(ToString::to_string).collect();
+            risk.fatal_servers.iter().filter(|_| count == example_count).map(ToString::to_string).collect();
         failures.push(format!("{}{}", counted(count as u64, "more chunkserver"), example(names.join(", "))));
     }
     if risk.by_rack > 0 {
@@ -69,7 +69,7 @@ pub(super) fn missing(status: &ClusterStatus) -> String {
     let corrupt = status.corrupt;
     let away = away(status).join(", ");
     let disks = disks_out(status).collect::<Vec<_>>().join(", ");
-    let what = match corrupt {
+    let summary = match corrupt {
         0 => format!("{missing} chunks have no live replica"),
         _ if corrupt == missing => {
             format!(
@@ -100,7 +100,7 @@ pub(super) fn missing(status: &ClusterStatus) -> String {
     } else {
         ""
     };
-    format!("{what}; {advice}{restore}")
+    format!("{summary}; {advice}{restore}")
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ fn as_user(cluster: &Cluster, user: &str) -> Cluster {
     cluster.with_identity(Identity { user: user.into(), groups: vec![user.into()] })
 }
 
-async fn root() -> (Cluster, [Handle; 2], TempDir) {
+async fn root_cluster() -> (Cluster, [Handle; 2], TempDir) {
     let (cluster, daemons, directory) = whole_files::cluster().await;
     rig::eventually("level 7", async || (cluster.feature_level().await.unwrap() >= 7).then_some(())).await;
     (as_user(&cluster, "root"), daemons, directory)
@@ -34,7 +34,7 @@ async fn set_acls(cluster: &Cluster, path: &str, access: Acl, default: Option<Ac
 
 #[tokio::test(flavor = "multi_thread")]
 async fn punched_and_zeroed_ranges_are_holes() {
-    let (cluster, _daemons, _directory) = root().await;
+    let (cluster, _daemons, _directory) = root_cluster().await;
     let file = cluster.edit("/f").create(true).await.unwrap();
     file.write_at(0, vec![7; 3 * MIB as usize]).await.unwrap();
     file.punch_hole(4096, 4096).await.unwrap();
@@ -55,7 +55,7 @@ async fn punched_and_zeroed_ranges_are_holes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_get_the_time_of_the_client() {
-    let (cluster, _daemons, _directory) = root().await;
+    let (cluster, _daemons, _directory) = root_cluster().await;
     cluster.enable_precise_times();
     for number in 0..20 {
         let before = cluster.now();
@@ -66,7 +66,7 @@ async fn changes_get_the_time_of_the_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn default_modes_yield_to_a_default_acl() {
-    let (cluster, _daemons, _directory) = root().await;
+    let (cluster, _daemons, _directory) = root_cluster().await;
     for (top, file_mode, directory_mode) in [("/plain", 0o644, 0o755), ("/team", 0o660, 0o770)] {
         cluster.create_dir_all(top).await.unwrap();
         if top == "/team" {
@@ -89,7 +89,7 @@ async fn default_modes_yield_to_a_default_acl() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn quota_rejects_growth_but_not_a_hole() {
-    let (cluster, _daemons, _directory) = root().await;
+    let (cluster, _daemons, _directory) = root_cluster().await;
     cluster.create_dir_all("/q").await.unwrap();
     let limits = QuotaLimits { bytes: Some(10), ..QuotaLimits::default() };
     rig::eventually("the quota", async || cluster.set_quota("/q", limits, false).await.ok()).await;
@@ -166,7 +166,7 @@ async fn describe_tree(cluster: &Cluster, top: &str) -> BTreeMap<String, String>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tree_copy_keeps_everything() {
-    let (cluster, _daemons, _directory) = root().await;
+    let (cluster, _daemons, _directory) = root_cluster().await;
     varied_tree(&cluster).await;
     let original = describe_tree(&cluster, "/tree").await;
     // Nothing may be inherited from the destination.
@@ -191,7 +191,7 @@ async fn tree_copy_keeps_everything() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tree_copy_by_another_user_drops_set_id_bits_and_continues_after_errors() {
-    let (cluster, _daemons, _directory) = root().await;
+    let (cluster, _daemons, _directory) = root_cluster().await;
     cluster.create_dir_all("/tree").await.unwrap();
     cluster.mkdir("/tree/private", false, 0o700).await.unwrap();
     cluster.write("/tree/program", "code").await.unwrap();

@@ -171,8 +171,8 @@ async fn names_are_listed_renamed_deleted_and_restored() {
     let text = cluster.open("/e/deux").await.unwrap().read_at(0, 100).await.unwrap();
     assert_eq!(&text[..], b"/d/two");
 
-    let again = cluster.create("/e/one").await.err().map(|error| error.to_string());
-    assert!(again.is_some_and(|error| error.contains("already exists")));
+    let duplicate_error = cluster.create("/e/one").await.err().map(|error| error.to_string());
+    assert!(duplicate_error.is_some_and(|error| error.contains("already exists")));
     // The master learns of a sealed replica shortly after the writer does.
     eventually("fsck finds nothing", async || cluster.fsck().all().await.unwrap().is_empty().then_some(()))
         .await;
@@ -357,8 +357,8 @@ async fn start_errors_name_their_cause() {
     let start_error =
         |options: MasterOptions| async { MasterDaemon::start(options).await.map(|_| ()).unwrap_err() };
 
-    let same = start_error(fixture.master_options.clone()).await;
-    assert!(matches!(same, StartError::Locked { .. }), "{same}");
+    let locked = start_error(fixture.master_options.clone()).await;
+    assert!(matches!(locked, StartError::Locked { .. }), "{locked}");
 
     let other = fixture.directory.path().join("other");
     std::fs::create_dir(&other).unwrap();
@@ -384,9 +384,9 @@ async fn a_port_and_a_directory_are_free_again_after_a_stop() {
     // Repeated, because a listener that outlives its daemon does so only briefly.
     for _ in 0..20 {
         fixture.master.take().expect("running").kill().await;
-        let again = MasterDaemon::start(fixture.master_options.clone()).await.unwrap();
-        assert_eq!(again.address().to_string(), fixture.master_options.listen);
-        fixture.master = Some(again);
+        let restarted = MasterDaemon::start(fixture.master_options.clone()).await.unwrap();
+        assert_eq!(restarted.address().to_string(), fixture.master_options.listen);
+        fixture.master = Some(restarted);
     }
 }
 

@@ -36,11 +36,11 @@ impl RecordingProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let seen: Arc<Mutex<Vec<u8>>> = Arc::default();
-        let all = seen.clone();
+        let recorded = seen.clone();
         tokio::spawn(async move {
             loop {
                 let (client, _) = listener.accept().await.unwrap();
-                let (to, seen) = (to.lock().unwrap().clone(), all.clone());
+                let (to, seen) = (to.lock().unwrap().clone(), recorded.clone());
                 tokio::spawn(async move {
                     let mut server = TcpStream::connect(to).await.unwrap();
                     let mut client =
@@ -82,15 +82,15 @@ impl SecureCluster {
         let root = membership::join(&invitation, None).await.unwrap().identity(&invitation);
         let root = Credentials::new(root).unwrap();
 
-        let known = (masters.clone(), authority.digest());
+        let issuer = (masters.clone(), authority.digest());
         let as_root = client(&masters, Membership::Member(root.clone()));
-        let invited =
-            membership::invite(&as_root, known, Role::Server, Default::default(), LIMIT).await.unwrap();
+        let server_invitation =
+            membership::invite(&as_root, issuer, Role::Server, Default::default(), LIMIT).await.unwrap();
         let target = Arc::new(Mutex::new(String::new()));
         let proxy = RecordingProxy::spawn_for(target.clone()).await;
         let options = ChunkserverOptions {
             advertise: proxy.address.clone(),
-            invitation: Some(invited.to_string()),
+            invitation: Some(server_invitation.to_string()),
             ..rig::server_options(&directory.path().join("server"), master.address())
         };
         let server = ChunkserverDaemon::start(options).await.unwrap();
@@ -148,16 +148,16 @@ async fn captured_token_is_useless_to_an_unauthenticated_peer() {
     let extent = cluster.store("/file").await;
     let replica = &extent.replicas[0];
     let dial = || async { TcpStream::connect(&*replica.address.0).await.unwrap() };
-    let private = || async { cluster.root.to_server(replica.server, dial().await).await.unwrap() };
+    let dial_tls = || async { cluster.root.to_server(replica.server, dial().await).await.unwrap() };
 
-    assert_eq!(&read(private().await, &extent, replica.token).await.unwrap().bytes[..], SECRET);
+    assert_eq!(&read(dial_tls().await, &extent, replica.token).await.unwrap().bytes[..], SECRET);
     let message = read(Stream::Plain(dial().await), &extent, replica.token).await.unwrap_err().to_string();
     assert!(message.contains("must not travel in the clear"), "{message}");
-    let message = read(private().await, &extent, None).await.unwrap_err().to_string();
+    let message = read(dial_tls().await, &extent, None).await.unwrap_err().to_string();
     assert!(message.contains("no token"), "{message}");
     // Use the token of another chunk.
     let other = cluster.store("/other").await;
-    let message = read(private().await, &extent, other.replicas[0].token).await.unwrap_err().to_string();
+    let message = read(dial_tls().await, &extent, other.replicas[0].token).await.unwrap_err().to_string();
     assert!(message.contains("a token for something else"), "{message}");
 
     let trail = cluster.directory.path().join("master").join(AUDIT);
@@ -213,17 +213,17 @@ async fn principal_lookup_returns_groups_and_join_time() {
     let client = cluster.client();
     assert!(client.is_closed().await.unwrap());
     assert_eq!(client.member("root").await.unwrap().unwrap().name, "root");
-    let joins = async |groups: &[&str]| {
+    let join_as_ann = async |groups: &[&str]| {
         assert_eq!(client.member("ann").await.unwrap(), None);
-        let known = (vec![cluster.master.address().to_string()], cluster.authority);
-        let caller = ("ann".to_owned(), groups.iter().map(|group| (*group).to_owned()).collect());
-        let invitation = membership::invite(&client, known, Role::User, caller, LIMIT).await.unwrap();
+        let issuer = (vec![cluster.master.address().to_string()], cluster.authority);
+        let principal = ("ann".to_owned(), groups.iter().map(|group| (*group).to_owned()).collect());
+        let invitation = membership::invite(&client, issuer, Role::User, principal, LIMIT).await.unwrap();
         assert_eq!(client.member("ann").await.unwrap(), None, "invited, but not yet joined");
         membership::join(&invitation, None).await.unwrap();
         client.member("ann").await.unwrap().expect("a member")
     };
-    let first = joins(&["staff"]).await;
+    let first = join_as_ann(&["staff"]).await;
     assert_eq!(first.groups, ["staff"]);
     client.master(MasterRequest::Revoke { name: "ann".into() }).await.unwrap();
-    assert_ne!(joins(&[]).await.since, first.since);
+    assert_ne!(join_as_ann(&[]).await.since, first.since);
 }

@@ -20,13 +20,13 @@ pub enum FileError {
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
     /// The file is corrupt or of another kind.
-    #[error("{}: {what}; {cure}", path.display())]
+    #[error("{}: {what}; {remedy}", path.display())]
     Content {
         path: PathBuf,
         /// A description of the problem.
         what: String,
         /// The suggested remedy.
-        cure: &'static str,
+        remedy: &'static str,
     },
     /// Other users have access to the key.
     #[error("{}: others may read this key (mode {mode:o}); `chmod 600` it, and join again if it was exposed", path.display())]
@@ -41,8 +41,8 @@ struct Versioned<T> {
     content: T,
 }
 
-/// Reads `path`, or returns `None` if it does not exist. `cure` is the remedy to suggest if it is invalid.
-pub(crate) fn read<T: DeserializeOwned>(path: &Path, cure: &'static str) -> Result<Option<T>, FileError> {
+/// Reads `path`, or returns `None` if it does not exist. The error for an invalid file suggests `remedy`.
+pub(crate) fn read<T: DeserializeOwned>(path: &Path, remedy: &'static str) -> Result<Option<T>, FileError> {
     let failed = |error| FileError::Io { path: path.to_owned(), error };
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -54,16 +54,20 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path, cure: &'static str) -> Resu
     }
     let mut text = String::new();
     file.take(MAX_BYTES).read_to_string(&mut text).map_err(failed)?;
-    decode(text.as_bytes()).map(Some).map_err(|what| FileError::Content { path: path.to_owned(), what, cure })
+    decode(text.as_bytes()).map(Some).map_err(|what| FileError::Content {
+        path: path.to_owned(),
+        what,
+        remedy,
+    })
 }
 
 /// Parses a file's bytes, or describes what is wrong with them.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let read: Versioned<T> = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-    if read.version != VERSION {
-        return Err(format!("has format version {}, which this release does not know", read.version));
+    let versioned: Versioned<T> = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+    if versioned.version != VERSION {
+        return Err(format!("has format version {}, which this release does not know", versioned.version));
     }
-    Ok(read.content)
+    Ok(versioned.content)
 }
 
 /// Returns a file's text.

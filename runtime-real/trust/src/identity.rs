@@ -120,15 +120,19 @@ impl Identity {
 pub struct Credentials {
     identity: Arc<Identity>,
     proof: Arc<Proof>,
-    dials: Arc<ClientConfig>,
+    tls_config: Arc<ClientConfig>,
 }
 
 impl Credentials {
     /// Prepares an identity for use. Fails if its certificate or key is invalid.
     pub fn new(identity: Identity) -> Result<Credentials, String> {
         let proof = identity.proof().ok_or("its certificate names no principal")?;
-        let dials = tls::client_config(&identity).map_err(|error| error.to_string())?;
-        Ok(Credentials { identity: Arc::new(identity), proof: Arc::new(proof), dials: Arc::new(dials) })
+        let tls_config = tls::client_config(&identity).map_err(|error| error.to_string())?;
+        Ok(Credentials {
+            identity: Arc::new(identity),
+            proof: Arc::new(proof),
+            tls_config: Arc::new(tls_config),
+        })
     }
 
     /// Returns the principal that these credentials authenticate.
@@ -143,7 +147,7 @@ impl Credentials {
 
     /// Performs a mutual TLS handshake, verifying that the peer is a master.
     pub async fn to_master(&self, stream: tokio::net::TcpStream) -> std::io::Result<crate::Stream> {
-        tls::connect(self.dials.clone(), name::MASTER.to_owned(), stream).await
+        tls::connect(self.tls_config.clone(), name::MASTER.to_owned(), stream).await
     }
 
     /// Performs a mutual TLS handshake, verifying that the peer is the chunkserver `server`.
@@ -152,6 +156,6 @@ impl Credentials {
         server: ServerId,
         stream: tokio::net::TcpStream,
     ) -> std::io::Result<crate::Stream> {
-        tls::connect(self.dials.clone(), name::of_server(server), stream).await
+        tls::connect(self.tls_config.clone(), name::of_server(server), stream).await
     }
 }

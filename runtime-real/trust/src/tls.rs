@@ -24,7 +24,7 @@ use crate::stream::{CONTROL_BUFFER_BYTES, DATA_BUFFER_BYTES};
 use crate::{Credentials, Identity, Stream, digest, name};
 
 /// The first byte of a TLS handshake. Neither HTTP/2 nor a data frame begins with it.
-const HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 /// Returns the `ring` provider explicitly, independent of the process-wide default.
 #[expect(
@@ -132,8 +132,10 @@ impl ServerCertVerifier for Pinned {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let unknown_authority =
             rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
-        let authority =
-            intermediates.iter().find(|shown| digest(shown) == self.0).ok_or(unknown_authority)?;
+        let authority = intermediates
+            .iter()
+            .find(|certificate| digest(certificate) == self.0)
+            .ok_or(unknown_authority)?;
         let verifier = WebPkiServerVerifier::builder_with_provider(roots(authority)?, provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
@@ -227,7 +229,7 @@ impl Authenticator {
         if stream.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if first[0] != HANDSHAKE {
+        if first[0] != TLS_HANDSHAKE_BYTE {
             return Ok((Stream::Plain(stream), Visitor::Plain));
         }
         let accepted = self.acceptor.accept(BufReader::with_capacity(self.buffer_bytes, stream)).await?;
@@ -299,8 +301,8 @@ mod tests {
 
         // The wrong peer at an address is detected before any data is sent.
         let error_text = |results: (io::Result<Visitor>, io::Result<u8>)| results.1.unwrap_err().to_string();
-        let another = handshake(data.clone(), |tcp| ann.to_server(ServerId(6), tcp)).await;
-        assert!(error_text(another).contains("a different node answers"));
+        let wrong_server = handshake(data.clone(), |tcp| ann.to_server(ServerId(6), tcp)).await;
+        assert!(error_text(wrong_server).contains("a different node answers"));
         let no_master = handshake(data.clone(), |tcp| ann.to_master(tcp)).await;
         assert!(error_text(no_master).contains("a different node answers"));
         let false_master = handshake(control.clone(), |tcp| dial_to_join(other.digest(), tcp)).await;
@@ -311,10 +313,10 @@ mod tests {
         );
 
         // The server rejects a certificate from another authority, and a missing one where it is required.
-        let forced = member(&other, Role::User, "ann").identity().clone();
-        let forced = Identity { authority: authority.certificate().to_vec(), ..forced };
-        let forced = Credentials::new(forced).unwrap();
-        assert!(handshake(control, |tcp| forced.to_master(tcp)).await.0.is_err());
+        let forged = member(&other, Role::User, "ann").identity().clone();
+        let forged = Identity { authority: authority.certificate().to_vec(), ..forged };
+        let forged = Credentials::new(forged).unwrap();
+        assert!(handshake(control, |tcp| forged.to_master(tcp)).await.0.is_err());
         assert!(handshake(data, |tcp| dial_to_join(authority.digest(), tcp)).await.0.is_err());
     }
 
@@ -333,8 +335,8 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         authority.save(&path).unwrap();
         assert_eq!(Authority::load(&path).unwrap().unwrap(), authority);
-        let half = std::fs::read(&path).unwrap();
-        std::fs::write(&path, &half[..half.len() / 2]).unwrap();
+        let contents = std::fs::read(&path).unwrap();
+        std::fs::write(&path, &contents[..contents.len() / 2]).unwrap();
         assert!(Authority::load(&path).unwrap_err().to_string().contains("backup"));
     }
 

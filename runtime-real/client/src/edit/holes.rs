@@ -11,13 +11,13 @@ use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::{ExtentPlan, MasterReply, MasterRequest};
 
-use super::{File, PIECE_BYTES, TRIES};
+use super::{File, MAX_RETRIES, PIECE_BYTES};
 use crate::{FileReader, Result};
 
 /// The maximum number of zero ranges remembered.
 const MAX_ZERO_RANGES: usize = 256;
 /// The size of the first read. Data that is not a hole usually shows that in its first bytes.
-const FIRST_BYTES: u64 = 4_096;
+const FIRST_PROBE_BYTES: u64 = 4_096;
 
 /// Ranges of chunks that are known to be zeros, as start and end offsets. They never change.
 #[derive(Debug, Default)]
@@ -43,17 +43,17 @@ impl File {
         self.cluster.require_safety_level("hole punching").await?;
         // Flush first, so that earlier writes do not fill the hole again.
         let _guard = self.flush_and_lock().await?;
-        let (_, stored) = self.fetch_version().await?;
+        let (_, stored_length) = self.fetch_version().await?;
         let end = match offset.checked_add(length) {
             _ if length == 0 => return Ok(()),
-            end if !may_extend => end.unwrap_or(u64::MAX).min(stored),
+            end if !may_extend => end.unwrap_or(u64::MAX).min(stored_length),
             Some(end) => end,
             None => {
                 let text = format!("{length} bytes at offset {offset} exceed the maximum file size");
                 return Err(ClientError::Master(MasterError::InvalidArgument(text)));
             }
         };
-        let offset = offset.min(stored);
+        let offset = offset.min(stored_length);
         if offset < end {
             let hole = FileEdit::Hole { offset, length: end - offset };
             self.change(Vec::from([hole]), |_| {}).await?;
@@ -103,7 +103,7 @@ impl File {
     /// The end of the file counts as a hole. Returns `None` if there is no such offset.
     pub async fn seek(&self, offset: u64, is_hole: bool) -> Result<Option<u64>> {
         self.sync().await?;
-        for _ in 0..TRIES {
+        for _ in 0..MAX_RETRIES {
             match self.seek_stored(offset, is_hole).await {
                 Err(ClientError::Master(MasterError::NotFound(_)) | ClientError::Stale(_)) => {}
                 found => return found,
@@ -159,7 +159,7 @@ impl File {
 }
 
 async fn has_only_zeros(reader: &FileReader, mut from: u64, to: u64) -> Result<bool> {
-    let mut step = FIRST_BYTES;
+    let mut step = FIRST_PROBE_BYTES;
     while from < to {
         let length = step.min(to - from) as usize;
         if reader.read_at(from, length).await? != vec![0; length] {

@@ -13,15 +13,15 @@ use super::File;
 use super::failed_reads::FailedReads;
 use crate::{FileReader, Result};
 
-const BLOCK: u64 = 1 << 20;
+const BLOCK_BYTES: u64 = 1 << 20;
 /// The maximum number of blocks to prefetch.
-const AHEAD: u64 = 4;
+const MAX_BLOCKS_AHEAD: u64 = 4;
 /// A kernel that requests more than this does its own read-ahead. Also the distance by which sequential reads
 /// may be reordered.
-const SHORT: u64 = 256 << 10;
+const SHORT_READ_BYTES: u64 = 256 << 10;
 
 /// Limits the prefetched blocks of all files together.
-static BLOCKS: Semaphore = Semaphore::const_new(64);
+static BLOCK_PERMITS: Semaphore = Semaphore::const_new(64);
 
 #[derive(Debug)]
 struct Block {
@@ -32,7 +32,7 @@ struct Block {
 
 impl Block {
     async fn bytes(&self, source: &Source, number: u64) -> Option<&Bytes> {
-        let read = || async { source.read(number * BLOCK..(number + 1) * BLOCK).await.ok() };
+        let read = || async { source.read(number * BLOCK_BYTES..(number + 1) * BLOCK_BYTES).await.ok() };
         self.bytes.get_or_init(read).await.as_ref()
     }
 }
@@ -62,12 +62,17 @@ pub(super) struct ReadAhead {
 }
 
 /// Extends the sequential run with a read, or starts a new run. Returns the blocks to keep or prefetch.
-fn follow(run: &mut Range<u64>, read: Range<u64>) -> Range<u64> {
-    let follows = read.start.abs_diff(run.end) <= SHORT && read.end - read.start <= SHORT;
-    *run = if follows { run.start..run.end.max(read.end) } else { read.clone() };
+fn extend_run(run: &mut Range<u64>, read: Range<u64>) -> Range<u64> {
+    let is_sequential =
+        read.start.abs_diff(run.end) <= SHORT_READ_BYTES && read.end - read.start <= SHORT_READ_BYTES;
+    *run = if is_sequential { run.start..run.end.max(read.end) } else { read.clone() };
     // Never prefetch more than the run has already read.
-    let ahead = AHEAD.min((run.end - run.start) / BLOCK);
-    if follows && ahead > 0 { read.start / BLOCK..read.start / BLOCK + 1 + ahead } else { 0..0 }
+    let ahead = MAX_BLOCKS_AHEAD.min((run.end - run.start) / BLOCK_BYTES);
+    if is_sequential && ahead > 0 {
+        read.start / BLOCK_BYTES..read.start / BLOCK_BYTES + 1 + ahead
+    } else {
+        0..0
+    }
 }
 
 impl File {
@@ -113,11 +118,11 @@ impl File {
         if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
             return None;
         }
-        let wanted = follow(&mut ahead.run, read.clone());
+        let wanted = extend_run(&mut ahead.run, read.clone());
         ahead.blocks.retain(|number, _| (wanted.start.saturating_sub(1)..wanted.end).contains(number));
-        for number in wanted.take_while(|number| number * BLOCK < reader.len()) {
+        for number in wanted.take_while(|number| number * BLOCK_BYTES < reader.len()) {
             if !ahead.blocks.contains_key(&number)
-                && let Ok(permit) = BLOCKS.try_acquire()
+                && let Ok(permit) = BLOCK_PERMITS.try_acquire()
             {
                 let (block, source) =
                     (Arc::new(Block { bytes: OnceCell::new(), _permit: permit }), source.clone());
@@ -125,7 +130,7 @@ impl File {
                 tokio::spawn(async move { block.bytes(&source, number).await.is_some() });
             }
         }
-        let numbers = read.start / BLOCK..read.end.div_ceil(BLOCK);
+        let numbers = read.start / BLOCK_BYTES..read.end.div_ceil(BLOCK_BYTES);
         let found = numbers.map(|number| Some((number, ahead.blocks.get(&number)?.clone()))).collect();
         if read.end == reader.len() {
             // Free the blocks at the end of the file, which may stay open for a long time.
@@ -138,8 +143,8 @@ impl File {
 async fn assemble(source: &Source, blocks: Vec<(u64, Arc<Block>)>, read: Range<u64>) -> Option<Bytes> {
     let mut whole = BytesMut::new();
     for (number, block) in &blocks {
-        let (bytes, first) = (block.bytes(source, *number).await?, number * BLOCK);
-        let part = read.start.saturating_sub(first) as usize..(read.end - first).min(BLOCK) as usize;
+        let (bytes, first) = (block.bytes(source, *number).await?, number * BLOCK_BYTES);
+        let part = read.start.saturating_sub(first) as usize..(read.end - first).min(BLOCK_BYTES) as usize;
         if blocks.len() == 1 {
             return Some(bytes.slice(part));
         }
@@ -155,7 +160,7 @@ mod tests {
     /// Returns the largest read-ahead window, in blocks, for reads of this length at these positions.
     fn blocks_ahead(length: u64, indexes: impl Iterator<Item = u64>) -> Option<usize> {
         let mut run = 0..0;
-        indexes.map(|index| follow(&mut run, index * length..(index + 1) * length).count()).max()
+        indexes.map(|index| extend_run(&mut run, index * length..(index + 1) * length).count()).max()
     }
 
     #[test]

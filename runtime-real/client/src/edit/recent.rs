@@ -13,7 +13,7 @@ const MAX_BYTES: usize = 64 << 20;
 /// A larger batch is treated as streaming and is not cached, because it would evict everything else.
 const STREAM_BYTES: usize = 4 << 20;
 /// The memory overhead charged for each cached range.
-const PART_BYTES: usize = 512;
+const PART_OVERHEAD_BYTES: usize = 512;
 
 /// Keyed by content id. The oldest content is evicted first.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ impl Content {
         }
         // Copy the bytes, which may be a slice that keeps a larger buffer alive.
         self.parts.insert(offset, Bytes::copy_from_slice(bytes));
-        self.weight += bytes.len() + PART_BYTES;
+        self.weight += bytes.len() + PART_OVERHEAD_BYTES;
     }
 }
 
@@ -66,7 +66,8 @@ impl Recent {
         edits: &[FileEdit],
     ) {
         // If the content id changed, drop the earlier data: other clients may have written in between.
-        let known = self.take(before).filter(|known| before == content && known.user == user);
+        let cached_content =
+            self.take(before).filter(|cached_content| before == content && cached_content.user == user);
         let written = edits.iter().filter_map(|edit| match edit {
             FileEdit::Write { offset, data } => Some((*offset, data)),
             FileEdit::Append { data } => {
@@ -79,15 +80,15 @@ impl Recent {
         if written.iter().map(|(_, data)| data.len()).sum::<usize>() > STREAM_BYTES {
             return;
         }
-        let mut known = known.unwrap_or_else(|| Content {
+        let mut cached_content = cached_content.unwrap_or_else(|| Content {
             user: user.into(),
             parts: BTreeMap::new(),
-            weight: PART_BYTES,
+            weight: PART_OVERHEAD_BYTES,
         });
-        written.into_iter().for_each(|(offset, data)| known.put(offset, data));
+        written.into_iter().for_each(|(offset, data)| cached_content.put(offset, data));
         self.take(content);
-        self.weight += known.weight;
-        self.contents.insert(content, known);
+        self.weight += cached_content.weight;
+        self.contents.insert(content, cached_content);
         while self.weight > MAX_BYTES
             && let Some((_, oldest)) = self.contents.pop_first()
         {
@@ -103,10 +104,11 @@ impl Recent {
     pub(super) fn read(&self, user: &str, content: FileId, range: std::ops::Range<u64>) -> Option<Bytes> {
         let mut from = range.start;
         let to = range.end;
-        let known = self.contents.get(&content).filter(|known| known.user == user)?;
+        let cached_content =
+            self.contents.get(&content).filter(|cached_content| cached_content.user == user)?;
         let mut bytes = BytesMut::new();
         while from < to {
-            let (at, part) = known.parts.range(..=from).next_back()?;
+            let (at, part) = cached_content.parts.range(..=from).next_back()?;
             let end = Some(to.min(at + part.len() as u64)).filter(|end| *end > from)?;
             bytes.extend_from_slice(&part[(from - at) as usize..(end - at) as usize]);
             from = end;

@@ -35,19 +35,19 @@ impl File {
     async fn send_due(&self) -> Result<MutexGuard<'_, ()>> {
         let guard = self.send_lock.lock().await;
         self.state().check()?;
-        let (mut due, mut is_retry) = (self.state().held.due(), false);
+        let (mut due, mut is_retry) = (self.state().write_buffer.due(), false);
         while due > 0 {
             let edits = {
                 let mut state = self.state();
                 let length = state.stored.1;
-                state.held.batch(length)
+                state.write_buffer.batch(length)
             };
             let has_fixed_offsets = !has_appends(&edits);
-            let stored = |state: &mut State| {
-                due = due.saturating_sub(state.held.stored());
+            let on_stored = |state: &mut State| {
+                due = due.saturating_sub(state.write_buffer.stored());
                 state.update_unsent(false);
             };
-            let mut sent = self.change(edits, stored).await.map(drop);
+            let mut sent = self.change(edits, on_stored).await.map(drop);
             // Another client has truncated the file. A rejected batch can be resent, unless it has appends,
             // which could be duplicated.
             let may_be_truncated = matches!(&sent, Err(ClientError::Master(error @ MasterError::InvalidArgument(_))) if error.quota_violation().is_none());

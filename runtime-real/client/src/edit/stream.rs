@@ -23,9 +23,9 @@ fn flatten<T>(joined: std::result::Result<Result<T>, JoinError>) -> io::Result<T
 /// Waits for a task, if there is one, and clears it.
 fn poll_done<T>(slot: &mut Option<Task<T>>, cx: &mut Context<'_>) -> Poll<io::Result<Option<T>>> {
     let Some(task) = slot else { return Poll::Ready(Ok(None)) };
-    let ended = ready!(Pin::new(task).poll(cx));
+    let joined = ready!(Pin::new(task).poll(cx));
     *slot = None;
-    Poll::Ready(flatten(ended).map(Some))
+    Poll::Ready(flatten(joined).map(Some))
 }
 
 /// Wraps a [`File`] with a position, and implements tokio's read, write and seek traits. `flush` and

@@ -5,7 +5,7 @@ use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, Replaces, StorageOptions};
 
-use super::{CopyError, check_distinct};
+use super::{CopyError, check_not_into_itself};
 use crate::attributes::has_id;
 use crate::{Cluster, Result};
 
@@ -67,7 +67,7 @@ impl Task {
         match self {
             Task::Find { from, to } => {
                 let mut source = cluster.stat(&from).await?;
-                check_distinct(&from, &to)?;
+                check_not_into_itself(&from, &to)?;
                 source.path = from;
                 Ok(Outcome::Found(Entry { source, to }))
             }

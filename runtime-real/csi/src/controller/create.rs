@@ -203,17 +203,19 @@ impl Controller {
     /// Waits until the chunks that a copy shares with a volume in memory are as durable as its own class promises.
     async fn await_disks(&self, path: &str) -> RpcResult<()> {
         let mut after = None;
-        let mut last = (0, Instant::now());
+        let mut last_progress = (0, Instant::now());
         loop {
             let page = self.cluster.class_progress(path, after).await.map_err(to_status)?;
             let waiting = page.in_memory + page.missing;
-            if waiting != last.0 {
-                last = (waiting, Instant::now());
+            if waiting != last_progress.0 {
+                last_progress = (waiting, Instant::now());
             }
             match (waiting, page.next) {
                 (0, None) => return Ok(()),
                 (0, next) => after = next,
-                _ if last.1.elapsed() < MIGRATION_TIMEOUT => tokio::time::sleep(MIGRATION_POLL).await,
+                _ if last_progress.1.elapsed() < MIGRATION_TIMEOUT => {
+                    tokio::time::sleep(MIGRATION_POLL).await
+                }
                 _ => {
                     let text =
                         format!("{waiting} chunks of the source are not reaching a disk; see `cairn status`");
@@ -259,7 +261,7 @@ impl Controller {
 
     /// Gives the finished volume its name.
     async fn commit(&self, build: &Build<'_>, capacity: u64) -> RpcResult<u64> {
-        let Build { id, record, directory: hidden, .. } = build;
+        let Build { id, record, directory: build_directory, .. } = build;
         let raced = || Status::aborted(format!("another controller has changed volume {id}; retry"));
         let rename = async |from: &str, to: &str| match self.cluster.rename(from, to, false).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_) | MasterError::NotFound(_))) => {
@@ -269,12 +271,12 @@ impl Controller {
         };
         let directory = self.layout.directory(id);
         match self.find(id).await? {
-            VolumeState::Absent => rename(hidden, &directory).await?,
+            VolumeState::Absent => rename(build_directory, &directory).await?,
             // The snapshots of an earlier volume with this name stay where their ids say.
             VolumeState::Deleted => {
                 self.configure(&directory, record, capacity).await?;
-                rename(&format!("{hidden}/data"), &self.layout.data(id)).await?;
-                self.purge(hidden, false).await?;
+                rename(&format!("{build_directory}/data"), &self.layout.data(id)).await?;
+                self.purge(build_directory, false).await?;
             }
             VolumeState::Foreign | VolumeState::Volume(_) => return Err(raced()),
         }

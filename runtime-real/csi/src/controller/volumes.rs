@@ -160,11 +160,11 @@ impl Controller {
             return Err(missing("volume_capabilities"));
         }
         let unconfirmed = |message| Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message });
-        let found = match VolumeId::parse(&volume_id) {
+        let state = match VolumeId::parse(&volume_id) {
             Some(id) => self.find(&id).await?,
             None => VolumeState::Absent,
         };
-        let delegations = match found {
+        let delegations = match state {
             VolumeState::Volume(record) => {
                 if !parameters.is_empty() && Parameters::parse(&parameters)? != record.parameters {
                     return unconfirmed("the volume was created with other parameters".into());

@@ -50,7 +50,9 @@ impl Link {
             let mut keeper = first;
             while changes.has_changed().is_ok() {
                 if let Ok((channel, held)) = keeper {
-                    let Err(error) = follow(&channel, held, &mut changes, &confirm).await else { return };
+                    let Err(error) = sync_keeper(&channel, held, &mut changes, &confirm).await else {
+                        return;
+                    };
                     tracing::warn!(
                         "lost the keeper ({error}); until it is back, mounts end with this process"
                     );
@@ -86,16 +88,16 @@ impl Link {
     }
 }
 
-/// Connects, and passes the connections in the keeper's greeting to `take`.
+/// Connects, and passes the connections in the keeper's greeting to `on_inherited`.
 async fn connect(
     directory: &StateDir,
-    mut take: impl FnMut(String, Connection),
+    mut on_inherited: impl FnMut(String, Connection),
 ) -> io::Result<(Channel, Held)> {
     let keeper = Channel::connect(&directory.socket(SOCKET))?;
     let mut held = Held::new();
     while let Message::Hold(name, descriptor) = next(&keeper).await? {
         held.insert(name.clone(), None);
-        take(name, descriptor.into());
+        on_inherited(name, descriptor.into());
     }
     Ok((keeper, held))
 }
@@ -106,7 +108,7 @@ async fn next(keeper: &Channel) -> io::Result<Message> {
 }
 
 /// Sends all changes to a keeper, until it fails or the link is dropped.
-async fn follow(
+async fn sync_keeper(
     keeper: &Channel,
     mut held: Held,
     changes: &mut watch::Receiver<DesiredState>,

@@ -17,7 +17,7 @@ use super::Volume;
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The prefix of the names of a volume's files.
-const VOLUME: &str = "volume-";
+const VOLUME_PREFIX: &str = "volume-";
 
 /// A staged volume. Later releases read it, so new fields need defaults.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub(super) struct Record {
 /// Returns the name of a volume's files, and of its descriptor at the keeper. An id may be any text.
 pub(super) fn name_of(id: &str) -> String {
     let digits: String = Sha256::digest(id).iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-    format!("{VOLUME}{digits}")
+    format!("{VOLUME_PREFIX}{digits}")
 }
 
 /// Replaces a file, so that a reader sees all of it or none.
@@ -109,12 +109,12 @@ impl StateDir {
     pub(super) fn names(&self) -> io::Result<std::collections::BTreeSet<String>> {
         let files = fs::read_dir(&self.path)?.collect::<io::Result<Vec<_>>>()?;
         let names = files.iter().filter_map(|file| Some(file.path().file_stem()?.to_str()?.to_owned()));
-        Ok(names.filter(|name| name.starts_with(VOLUME)).collect())
+        Ok(names.filter(|name| name.starts_with(VOLUME_PREFIX)).collect())
     }
 
     /// Removes all files of a volume.
     pub(super) fn forget(&self, name: &str) -> io::Result<()> {
-        let kinds = ["state", "partial", "lock", "json"];
-        kinds.iter().try_for_each(|kind| remove(&self.path.join(format!("{name}.{kind}"))))
+        let extensions = ["state", "partial", "lock", "json"];
+        extensions.iter().try_for_each(|extension| remove(&self.path.join(format!("{name}.{extension}"))))
     }
 }

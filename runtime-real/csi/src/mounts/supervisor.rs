@@ -140,12 +140,12 @@ impl Supervisor {
             self.record.negotiated.is_some() && !self.node.directory.saved_state(&self.name).exists();
         if is_crashed && self.connection.is_connected() && *self.stop.borrow() != Some(Stop::Unstage) {
             self.connection = Arc::new(self.connection.fresh_clone()?);
-            self.deposit().await;
+            self.send_to_keeper().await;
         }
         Ok(())
     }
 
-    async fn deposit(&self) {
+    async fn send_to_keeper(&self) {
         self.node.keeper.hold(&self.name, Some(self.connection.clone()));
         self.node.keeper.sync(KEEPER_TIMEOUT, false).await;
     }
@@ -223,7 +223,7 @@ impl Supervisor {
             let record = Record { negotiated: Some(negotiated), ..self.record.clone() };
             self.node.directory.write_record(&self.name, &record)?;
             self.record = record;
-            self.deposit().await;
+            self.send_to_keeper().await;
         }
         Ok(())
     }

@@ -148,8 +148,8 @@ async fn renew_invitation(
     let mut secret = records.invitation().await?;
     let issued = secret.text(ISSUED).and_then(|text| text.parse().ok()).map(Duration::from_secs);
     let is_fresh = issued.is_some_and(|issued| now.abs_diff(issued) < INVITATION_TTL / 2);
-    let present = secret.text(INVITATION).and_then(|text| text.parse::<Invitation>().ok());
-    if is_fresh && present.is_some_and(|present| (present.masters, present.authority) == *issuer) {
+    let current = secret.text(INVITATION).and_then(|text| text.parse::<Invitation>().ok());
+    if is_fresh && current.is_some_and(|current| (current.masters, current.authority) == *issuer) {
         return Ok(());
     }
     let invitation =

@@ -32,10 +32,10 @@ pub(super) fn restrict_keys(data: &Path) -> Result<()> {
 
 /// Prepares a master's directory. Returns whether this master may create the cluster.
 pub(super) async fn master(records: &Records, data: &Path, is_first: bool) -> Result<bool> {
-    let own = Authority::load(&data.join(CA_FILE))?;
-    match import(records, data, own.as_ref(), is_first).await {
+    let local_authority = Authority::load(&data.join(CA_FILE))?;
+    match import(records, data, local_authority.as_ref(), is_first).await {
         // A master with a blank directory must not go on: it may be the one that has to create the cluster.
-        Err(error) if own.is_some() && MasterDaemon::is_formatted(data) => {
+        Err(error) if local_authority.is_some() && MasterDaemon::is_formatted(data) => {
             tracing::warn!("{error:#}; starting with the certificate authority on this disk");
             Ok(false)
         }
@@ -43,12 +43,17 @@ pub(super) async fn master(records: &Records, data: &Path, is_first: bool) -> Re
     }
 }
 
-async fn import(records: &Records, data: &Path, own: Option<&Authority>, is_first: bool) -> Result<bool> {
+async fn import(
+    records: &Records,
+    data: &Path,
+    local_authority: Option<&Authority>,
+    is_first: bool,
+) -> Result<bool> {
     let secret = records.authority().await?;
     ensure!(secret.exists(), "the {secret} does not exist; see the log of the setup pod");
     let authority = authority_in(&secret)?;
     ensure!(
-        own.is_none_or(|own| *own == authority),
+        local_authority.is_none_or(|local_authority| *local_authority == authority),
         "refusing the {secret}: this disk belongs to a cluster with another certificate authority"
     );
     let state = records.state().await?;
@@ -58,7 +63,7 @@ async fn import(records: &Records, data: &Path, own: Option<&Authority>, is_firs
         RootInvitation::new(root_secret, until).save(&data.join(ROOT_INVITATION))?;
     }
     let recorded = state.text(CLUSTER);
-    if own.is_none() {
+    if local_authority.is_none() {
         authority.save(&data.join(CA_FILE))?;
         if is_first && let Some(cluster) = recorded {
             tracing::warn!(

@@ -66,7 +66,7 @@ async fn volume_has_its_parameters_and_grows_online() {
 async fn invalid_requests_are_rejected_by_key_and_create_nothing() {
     let fixture = Fixture::start().await;
     let controller = fixture.controller().await;
-    let invalid = async |request: CreateVolumeRequest, text: &str| {
+    let assert_invalid = async |request: CreateVolumeRequest, text: &str| {
         controller.fails("CreateVolume", &request, Code::InvalidArgument, text).await;
     };
     for (key, value) in [
@@ -81,25 +81,30 @@ async fn invalid_requests_are_rejected_by_key_and_create_nothing() {
         ("storageClass", "warm"),
         ("delegations", "yes"),
     ] {
-        invalid(claim_with("a", &[(key, value)]), key).await;
+        assert_invalid(claim_with("a", &[(key, value)]), key).await;
     }
-    let with =
+    let with_capability =
         |capability| CreateVolumeRequest { volume_capabilities: vec![shared(), capability], ..claim("a") };
     let ext4 = MountVolume { fs_type: "ext4".into(), ..Default::default() };
-    invalid(with(block()), "Block").await;
-    invalid(with(capability(access::SINGLE_NODE_WRITER, ext4)), "fsType").await;
-    invalid(with(capability(99, MountVolume::default())), "access mode").await;
-    invalid(with(VolumeCapability { access_mode: None, ..shared() }), "access_mode").await;
+    assert_invalid(with_capability(block()), "Block").await;
+    assert_invalid(with_capability(capability(access::SINGLE_NODE_WRITER, ext4)), "fsType").await;
+    assert_invalid(with_capability(capability(99, MountVolume::default())), "access mode").await;
+    assert_invalid(with_capability(VolumeCapability { access_mode: None, ..shared() }), "access_mode").await;
     for (option, key) in [("hard", "hard"), ("actimeo=NaN", "actimeo"), ("writeback", "delegations")] {
-        invalid(with(with_option(option)), key).await;
+        assert_invalid(with_capability(with_option(option)), key).await;
     }
     let parameters = map(&[("delegations", "true")]);
-    invalid(CreateVolumeRequest { parameters, ..with(with_option("sync")) }, "sync").await;
-    invalid(claim(""), "name").await;
-    invalid(CreateVolumeRequest { volume_capabilities: Vec::new(), ..claim("a") }, "volume_capabilities")
+    assert_invalid(CreateVolumeRequest { parameters, ..with_capability(with_option("sync")) }, "sync").await;
+    assert_invalid(claim(""), "name").await;
+    assert_invalid(
+        CreateVolumeRequest { volume_capabilities: Vec::new(), ..claim("a") },
+        "volume_capabilities",
+    )
+    .await;
+    assert_invalid(CreateVolumeRequest { capacity_range: range(-1, 0), ..claim("a") }, "capacity_range")
         .await;
-    invalid(CreateVolumeRequest { capacity_range: range(-1, 0), ..claim("a") }, "capacity_range").await;
-    invalid(CreateVolumeRequest { mutable_parameters: map(&[("iops", "1")]), ..claim("a") }, "iops").await;
+    assert_invalid(CreateVolumeRequest { mutable_parameters: map(&[("iops", "1")]), ..claim("a") }, "iops")
+        .await;
     for capacity_range in [range(2, 1), range(i64::MAX, 0)] {
         let request = CreateVolumeRequest { capacity_range, ..claim("a") };
         controller.fails("CreateVolume", &request, Code::OutOfRange, "capacity_range").await;
@@ -224,10 +229,11 @@ async fn clones_and_restored_snapshots_equal_their_source_and_outlive_it() {
     controller.fails("CreateSnapshot", &snapshot_of("a", "t"), Code::NotFound, "\"a\"").await;
     assert_eq!(controller.snapshot("a", "s").await, snapshot);
     let restore = restore_of(&snapshot.snapshot_id, "restored");
-    let small = CreateVolumeRequest { capacity_range: range(snapshot.size_bytes - 1, 0), ..restore.clone() };
-    controller.fails("CreateVolume", &small, Code::OutOfRange, "capacity_range").await;
-    let few = CreateVolumeRequest { parameters: map(&[("inodes", "6")]), ..restore.clone() };
-    controller.fails("CreateVolume", &few, Code::InvalidArgument, "inodes").await;
+    let too_few_bytes =
+        CreateVolumeRequest { capacity_range: range(snapshot.size_bytes - 1, 0), ..restore.clone() };
+    controller.fails("CreateVolume", &too_few_bytes, Code::OutOfRange, "capacity_range").await;
+    let too_few_inodes = CreateVolumeRequest { parameters: map(&[("inodes", "6")]), ..restore.clone() };
+    controller.fails("CreateVolume", &too_few_inodes, Code::InvalidArgument, "inodes").await;
     let capacity_range = range(snapshot.size_bytes, 0);
     let parameters = map(&[("inodes", "7")]);
     controller.create(&CreateVolumeRequest { capacity_range, parameters, ..restore }).await;

@@ -113,11 +113,11 @@ async fn source(fixture: &Fixture, controller: &Controller) -> Vec<String> {
 async fn interrupted_creation_is_completed_by_the_next_controller() {
     let fixture = Fixture::start().await;
     let cluster = &fixture.cluster;
-    let next = fixture.controller().await;
+    let successor = fixture.controller().await;
     at_each_step(12, async |steps, name| {
         let request = claim_with(name, &[("mode", "0750"), ("inodes", "9"), ("storageClass", "hot")]);
         let is_finished = interrupt(&fixture, steps, "CreateVolume", &request).await;
-        let path = &next.create(&request).await.volume_context["path"];
+        let path = &successor.create(&request).await.volume_context["path"];
         assert_eq!(cluster.stat(path).await.unwrap().mode, 0o750);
         let limits = cluster.quotas_at(path).await.unwrap()[0].limits;
         assert_eq!((limits.bytes, limits.inodes), (Some(MIB as u64), Some(9)));
@@ -133,20 +133,20 @@ async fn interrupted_creation_is_completed_by_the_next_controller() {
 }
 
 /// Checks that a partial copy never shows, and that the next controller makes a whole one.
-async fn interrupt_copy(fixture: &Fixture, next: &Controller, request: CreateVolumeRequest) {
+async fn interrupt_copy(fixture: &Fixture, successor: &Controller, request: CreateVolumeRequest) {
     let cluster = &fixture.cluster;
     let path = format!("/volumes/{}/data", request.name);
     let original = describe_tree(cluster, "/volumes/source/data").await;
-    let snapshots = next.snapshot_ids(Default::default()).await;
+    let snapshots = successor.snapshot_ids(Default::default()).await;
     at_each_step(20, async |steps, _| {
         let is_finished = interrupt(fixture, steps, "CreateVolume", &request).await;
         if cluster.stat(&path).await.is_ok() {
             assert_eq!(describe_tree(cluster, &path).await, original);
         }
-        assert_eq!(next.create(&request).await.capacity_bytes, MIB);
+        assert_eq!(successor.create(&request).await.capacity_bytes, MIB);
         assert_eq!(describe_tree(cluster, &path).await, original);
-        assert_eq!(next.snapshot_ids(Default::default()).await, snapshots);
-        next.delete(&request.name).await;
+        assert_eq!(successor.snapshot_ids(Default::default()).await, snapshots);
+        successor.delete(&request.name).await;
         is_finished
     })
     .await;
@@ -155,45 +155,45 @@ async fn interrupt_copy(fixture: &Fixture, next: &Controller, request: CreateVol
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_clone_is_completed_by_the_next_controller() {
     let fixture = Fixture::start().await;
-    let next = fixture.controller().await;
-    source(&fixture, &next).await;
-    interrupt_copy(&fixture, &next, clone_of("source", "new")).await;
+    let successor = fixture.controller().await;
+    source(&fixture, &successor).await;
+    interrupt_copy(&fixture, &successor, clone_of("source", "new")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_restore_into_a_reused_name_is_completed_by_the_next_controller() {
     let fixture = Fixture::start().await;
-    let next = fixture.controller().await;
-    source(&fixture, &next).await;
-    next.snapshot("source", "s").await;
+    let successor = fixture.controller().await;
+    source(&fixture, &successor).await;
+    successor.snapshot("source", "s").await;
     // A name whose earlier volume has left a snapshot is committed in another way.
-    next.create(&claim("reused")).await;
-    next.snapshot("reused", "old").await;
-    next.delete("reused").await;
-    interrupt_copy(&fixture, &next, restore_of("source@s", "reused")).await;
+    successor.create(&claim("reused")).await;
+    successor.snapshot("reused", "old").await;
+    successor.delete("reused").await;
+    interrupt_copy(&fixture, &successor, restore_of("source@s", "reused")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_interrupted_calls_are_completed_by_the_next_controller() {
     let fixture = Fixture::start().await;
-    let next = fixture.controller().await;
+    let successor = fixture.controller().await;
     at_each_step(6, async |steps, name| {
-        next.create(&claim(name)).await;
+        successor.create(&claim(name)).await;
         let expand = expansion(name, 2 * MIB);
         let mut is_finished = interrupt(&fixture, steps, "ControllerExpandVolume", &expand).await;
-        next.ok::<Empty>("ControllerExpandVolume", &expand).await;
-        assert_eq!(next.create(&claim(name)).await.capacity_bytes, 2 * MIB);
+        successor.ok::<Empty>("ControllerExpandVolume", &expand).await;
+        assert_eq!(successor.create(&claim(name)).await.capacity_bytes, 2 * MIB);
         is_finished &= interrupt(&fixture, steps, "CreateSnapshot", &snapshot_of(name, "s")).await;
-        let snapshot = next.snapshot(name, "s").await.snapshot_id;
+        let snapshot = successor.snapshot(name, "s").await.snapshot_id;
         is_finished &= interrupt(&fixture, steps, "DeleteVolume", &id(name)).await;
-        next.delete(name).await;
+        successor.delete(name).await;
         assert_eq!(fixture.names(&format!("/volumes/{name}")).await, [""; 0]);
-        assert_eq!(next.snapshot_ids(Default::default()).await.0, [&*snapshot]);
+        assert_eq!(successor.snapshot_ids(Default::default()).await.0, [&*snapshot]);
         is_finished &= interrupt(&fixture, steps, "DeleteSnapshot", &id(&snapshot)).await;
-        next.ok::<Empty>("DeleteSnapshot", &id(&snapshot)).await;
-        next.create(&claim("plain")).await;
+        successor.ok::<Empty>("DeleteSnapshot", &id(&snapshot)).await;
+        successor.create(&claim("plain")).await;
         is_finished &= interrupt(&fixture, steps, "DeleteVolume", &id("plain")).await;
-        next.delete("plain").await;
+        successor.delete("plain").await;
         assert_eq!(fixture.names("/volumes").await, [".new"]);
         is_finished
     })

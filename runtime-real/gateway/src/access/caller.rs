@@ -170,8 +170,8 @@ impl Caller {
                     .fetch(&self.store.cluster, name)
                     .await
                     .map_err(|error| s3_error_for(error, ""))?;
-                let hidden = found.ok_or_else(|| s3_error_for(error, ""))?;
-                Some(Arc::new(Bucket { is_reachable: false, ..Bucket::clone(&hidden) }))
+                let unreachable_bucket = found.ok_or_else(|| s3_error_for(error, ""))?;
+                Some(Arc::new(Bucket { is_reachable: false, ..Bucket::clone(&unreachable_bucket) }))
             }
             found => found.map_err(|error| s3_error_for(error, ""))?,
         };

@@ -68,11 +68,11 @@ pub(crate) fn decide(
     bucket: Option<&Bucket>,
     target: Target<'_>,
 ) -> Verdict {
-    let live = match target {
+    let live_key = match target {
         Target::Object(key) | Target::Listing { prefix: key, .. } => outside_snapshots(key),
         _ => None,
     };
-    let action = &if live.is_some() { action.in_snapshot() } else { *action };
+    let action = &if live_key.is_some() { action.in_snapshot() } else { *action };
     let is_anonymous = requester.identity.is_none();
     // An anonymous client must not learn why it was refused, or whether the bucket exists.
     let refuse = |refusal| Verdict::Refuse(if is_anonymous { Refusal::NeedsKey } else { refusal });
@@ -87,7 +87,7 @@ pub(crate) fn decide(
         return Verdict::AsCaller;
     }
     let Some(bucket) = bucket else { return refuse(Refusal::NoSuchBucket) };
-    let is_allowed = match evaluate_policy(requester, action, bucket, target, live.as_deref()) {
+    let is_allowed = match evaluate_policy(requester, action, bucket, target, live_key.as_deref()) {
         // Otherwise one wrong policy would lock the bucket for good.
         Some(Effect::Deny) if action.is_on_policy() && owns(requester, bucket) => false,
         Some(Effect::Deny) => return refuse(Refusal::DeniedByPolicy),
@@ -148,13 +148,13 @@ fn evaluate_policy(
     action: &Action,
     bucket: &Bucket,
     target: Target<'_>,
-    live: Option<&str>,
+    live_key: Option<&str>,
 ) -> Option<Effect> {
     let (policy, grantor) = bucket.settings.policy.as_ref()?;
     let user = requester.identity.as_ref().map(|identity| &*identity.user);
     let effect = |target| policy.evaluate(&Query { user, action, target, source: requester.source });
     // A key in a snapshot is a second name for an object's data, so both names must be permitted.
-    let alias = live.map(|key| match target {
+    let alias = live_key.map(|key| match target {
         Target::Listing { delimiter, .. } => Target::Listing { prefix: key, delimiter },
         _ => Target::Object(key),
     });
@@ -170,15 +170,15 @@ fn evaluate_policy(
 /// Removes each `.snapshot/NAME/` from a key. Returns `None` if it has none.
 fn outside_snapshots(key: &str) -> Option<String> {
     key.split_inclusive('/').find(|name| *name == SNAPSHOTS)?;
-    let mut live = String::new();
+    let mut live_key = String::new();
     let mut names = key.split_inclusive('/');
     while let Some(name) = names.next() {
         match name {
             SNAPSHOTS => drop(names.next()),
-            name => live.push_str(name),
+            name => live_key.push_str(name),
         }
     }
-    Some(live)
+    Some(live_key)
 }
 
 #[cfg(test)]
@@ -246,11 +246,11 @@ mod tests {
 
     #[test]
     fn new_owner_keeps_deny_but_not_allow() {
-        let sold = bucket("eve", 0o700, "s3:DeleteObject", "bucket/*");
+        let transferred = bucket("eve", 0o700, "s3:DeleteObject", "bucket/*");
         let refused = Verdict::Refuse(Refusal::LacksPermission(Needs::Entry));
-        assert_eq!(verdict(&requester(Some("bob")), GET_OBJECT, &sold, "a"), refused);
+        assert_eq!(verdict(&requester(Some("bob")), GET_OBJECT, &transferred, "a"), refused);
         for action in [DELETE_OBJECT, DELETE_VERSION] {
-            assert_eq!(verdict(&requester(Some("eve")), action, &sold, "a"), DENIED);
+            assert_eq!(verdict(&requester(Some("eve")), action, &transferred, "a"), DENIED);
         }
     }
 

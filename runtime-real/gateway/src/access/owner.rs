@@ -96,8 +96,8 @@ impl User {
         }
         for (directory, positions) in denied {
             let Some(root) = self.overriding(directory).await else { continue };
-            let again: Vec<_> = positions.iter().map(|at| files[*at].clone()).collect();
-            for (at, result) in positions.into_iter().zip(root.cluster.delete_files(again).await?) {
+            let retried: Vec<_> = positions.iter().map(|at| files[*at].clone()).collect();
+            for (at, result) in positions.into_iter().zip(root.cluster.delete_files(retried).await?) {
                 results[at] = result;
             }
             Box::pin(root.prune(self.root.bucket_of(directory), directory)).await;

@@ -35,8 +35,8 @@ pub(crate) async fn create(
     }
     let bucket = store.root.bucket(&req.input.bucket);
     // Such a name is not a valid host name. Existing buckets with one are still served.
-    let is_odd = req.input.bucket.contains(".-") || req.input.bucket.contains("-.");
-    if is_odd && user.bucket(&req.input.bucket).await.is_err() {
+    let has_hyphen_by_dot = req.input.bucket.contains(".-") || req.input.bucket.contains("-.");
+    if has_hyphen_by_dot && user.bucket(&req.input.bucket).await.is_err() {
         return Err(s3_error!(InvalidBucketName, "a bucket name must not have a hyphen next to a dot"));
     }
     let acl = req.input.acl.as_ref().map(BucketCannedACL::as_str);

@@ -49,7 +49,7 @@ pub(crate) struct Buckets {
     cluster: Cluster,
     root: Root,
     /// Counts this gateway's changes. A cache entry is valid only if none happened after its lookup began.
-    changes: Arc<AtomicU64>,
+    generation: Arc<AtomicU64>,
     statuses: TtlCache<(u64, Option<FileStatus>)>,
     settings: TtlCache<(u64, Arc<Settings>)>,
 }
@@ -60,7 +60,7 @@ impl Buckets {
         Buckets {
             cluster,
             root,
-            changes: Arc::default(),
+            generation: Arc::default(),
             statuses: TtlCache::default(),
             settings: TtlCache::default(),
         }
@@ -68,25 +68,25 @@ impl Buckets {
 
     /// Returns a separate cache that reads through `cluster`, and that the same changes invalidate.
     pub(crate) fn through(&self, cluster: Cluster) -> Buckets {
-        Buckets { changes: self.changes.clone(), ..Buckets::new(cluster, self.root.clone()) }
+        Buckets { generation: self.generation.clone(), ..Buckets::new(cluster, self.root.clone()) }
     }
 
     /// Makes a change by this gateway visible at once.
     pub(crate) fn invalidate(&self) {
-        self.changes.fetch_add(1, Ordering::SeqCst);
+        self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
-    fn valid<T: Clone>(&self, cache: &TtlCache<(u64, T)>, name: &str) -> Option<T> {
+    fn get_current<T: Clone>(&self, cache: &TtlCache<(u64, T)>, name: &str) -> Option<T> {
         cache
             .get(name)
-            .filter(|(changes, _)| *changes == self.changes.load(Ordering::SeqCst))
+            .filter(|(generation, _)| *generation == self.generation.load(Ordering::SeqCst))
             .map(|(_, value)| value)
     }
 
     /// Returns a bucket if that needs no request.
     pub(crate) fn cached(&self, name: &str) -> Option<Arc<Bucket>> {
-        let status = self.valid(&self.statuses, name)??;
-        let settings = self.valid(&self.settings, &status.node.0.to_string())?;
+        let status = self.get_current(&self.statuses, name)??;
+        let settings = self.get_current(&self.settings, &status.node.0.to_string())?;
         Some(Arc::new(Bucket { status, is_reachable: true, settings }))
     }
 
@@ -103,7 +103,7 @@ impl Buckets {
 
     /// Returns the settings of the bucket that recently had this name.
     pub(crate) async fn settings_by_name(&self, name: &str) -> cairn_client::Result<Option<Arc<Settings>>> {
-        let status = match self.valid(&self.statuses, name) {
+        let status = match self.get_current(&self.statuses, name) {
             Some(status) => status,
             None => self.stat(&self.cluster, name).await?,
         };
@@ -112,23 +112,23 @@ impl Buckets {
     }
 
     async fn stat(&self, client: &Cluster, name: &str) -> cairn_client::Result<Option<FileStatus>> {
-        let changes = self.changes.load(Ordering::SeqCst);
+        let generation = self.generation.load(Ordering::SeqCst);
         let status = match client.stat(self.root.bucket(name)).await {
             Err(ClientError::Master(MasterError::NotFound(_))) => None,
             status => Some(status?).filter(|status| status.directory),
         };
-        self.statuses.put(name, (changes, status.clone()));
+        self.statuses.put(name, (generation, status.clone()));
         Ok(status)
     }
 
     pub(crate) async fn settings(&self, directory: FileId) -> cairn_client::Result<Arc<Settings>> {
         let name = directory.0.to_string();
-        let changes = self.changes.load(Ordering::SeqCst);
-        if let Some(settings) = self.valid(&self.settings, &name) {
+        let generation = self.generation.load(Ordering::SeqCst);
+        if let Some(settings) = self.get_current(&self.settings, &name) {
             return Ok(settings);
         }
         let settings = Arc::new(self.load(directory).await?);
-        self.settings.put(&name, (changes, settings.clone()));
+        self.settings.put(&name, (generation, settings.clone()));
         Ok(settings)
     }
 }

@@ -116,8 +116,8 @@ impl Admission {
         };
         // Clients such as rclone try to create the bucket before they use it, and go on if it exists.
         let Some(identity) = &caller.requester.identity else { return Err(refusal) };
-        let exists = Operation::named("HeadBucket").action;
-        let found = caller.bucket_for(exists, bucket, Target::Bucket).await.map_err(|_| refusal)?;
+        let head_bucket = Operation::named("HeadBucket").action;
+        let found = caller.bucket_for(head_bucket, bucket, Target::Bucket).await.map_err(|_| refusal)?;
         Err(bucket_exists(found.status.owner == identity.user))
     }
 }

@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn cors_allows_only_configured_origins() {
-        let known = Origins(vec!["https://photos.example".into()]);
+        let origins = Origins(vec!["https://photos.example".into()]);
         let request = |method, origin| {
             let preflight_headers =
                 [("access-control-request-method", "PUT"), ("access-control-request-headers", "x-a")];
@@ -105,12 +105,12 @@ mod tests {
         };
         let [allowed, refused] =
             ["https://photos.example", "https://photos.example.org"].map(|origin| request("OPTIONS", origin));
-        let headers = known.headers(&allowed, None);
+        let headers = origins.headers(&allowed, None);
         assert!(preflight(&allowed, &headers).is_ok() && headers["access-control-allow-headers"] == "x-a");
-        assert!(preflight(&refused, &known.headers(&refused, None)).is_err());
-        let read = known.headers(&request("GET", "https://photos.example"), None);
+        assert!(preflight(&refused, &origins.headers(&refused, None)).is_err());
+        let read = origins.headers(&request("GET", "https://photos.example"), None);
         assert_eq!(read["access-control-allow-origin"], "https://photos.example");
-        let other = known.headers(&request("GET", "https://other.example"), None);
+        let other = origins.headers(&request("GET", "https://other.example"), None);
         assert_eq!(other, HeaderMap::from_iter([(header::VARY, VARY)]));
         assert_eq!(Origins(vec!["*".into()]).headers(&request("GET", "null"), None).len(), 3);
     }

@@ -22,8 +22,8 @@ const MAX_LINE_BYTES: usize = 1024;
 const LINE_END: &[u8] = b"\r\n";
 
 pub(super) fn is_chunked(head: &Parts) -> bool {
-    let mut sent = head.headers.get_all("x-amz-content-sha256").iter();
-    sent.any(|sent| sent.as_bytes().starts_with(b"STREAMING-"))
+    let mut payload_hash = head.headers.get_all("x-amz-content-sha256").iter();
+    payload_hash.any(|payload_hash| payload_hash.as_bytes().starts_with(b"STREAMING-"))
 }
 
 /// Returns the body with its chunks split up. Errors go to `error_tx`, because `s3s` would replace them with
@@ -184,11 +184,11 @@ mod tests {
     const SIGNATURE: &str =
         ";chunk-signature=ad80c730a21e5b8d04586a2213dd63b9a0e99e0e2307b0ade35a65485a288648";
 
-    /// Returns the output for a body that arrives `pieces` bytes at a time.
-    fn split_in_pieces(pieces: usize, body: &[u8]) -> Result<Vec<u8>, String> {
+    /// Returns the output for a body that arrives `piece_bytes` bytes at a time.
+    fn split_in_pieces(piece_bytes: usize, body: &[u8]) -> Result<Vec<u8>, String> {
         let mut splitter = ChunkSplitter::default();
         let mut ready = VecDeque::new();
-        for piece in body.chunks(pieces) {
+        for piece in body.chunks(piece_bytes) {
             let result = splitter.take(Bytes::copy_from_slice(piece), &mut ready);
             result.map_err(|error| error.code().as_str().to_owned())?;
         }
@@ -199,7 +199,7 @@ mod tests {
     fn read(mut body: &[u8]) -> (Vec<u8>, usize, Vec<u8>) {
         let (mut bytes, mut longest) = (Vec::new(), 0);
         loop {
-            let end = body.windows(2).position(|two| two == b"\r\n").expect("a chunk header line");
+            let end = body.windows(2).position(|pair| pair == b"\r\n").expect("a chunk header line");
             let length = usize::from_str_radix(std::str::from_utf8(&body[..end]).unwrap(), 16).unwrap();
             body = &body[end + 2..];
             if length == 0 {
@@ -215,7 +215,7 @@ mod tests {
     fn unsigned_chunks_are_split_as_bytes_arrive() {
         let content: Vec<u8> = b"0\r\n\r\nab\r\n5\r\n".iter().copied().cycle().take(700).collect();
         let trailers = b"x-amz-checksum-crc32:AAAAAA==\r\n\r\n";
-        let sent = |chunks: &[usize]| {
+        let chunked_body = |chunks: &[usize]| {
             let mut body = Vec::new();
             let mut rest = &content[..];
             for length in chunks {
@@ -226,10 +226,13 @@ mod tests {
             assert!(rest.is_empty());
             [&*body, b"0\r\n", trailers].concat()
         };
-        for body in [sent(&[700]), sent(&[1, 16, 683]), sent(&[350, 350])] {
-            for pieces in 1..=body.len() {
-                let (bytes, longest, after) = read(&split_in_pieces(pieces, &body).unwrap());
-                assert!(bytes == content && longest <= pieces && after == trailers, "pieces of {pieces}");
+        for body in [chunked_body(&[700]), chunked_body(&[1, 16, 683]), chunked_body(&[350, 350])] {
+            for piece_bytes in 1..=body.len() {
+                let (bytes, longest, after) = read(&split_in_pieces(piece_bytes, &body).unwrap());
+                assert!(
+                    bytes == content && longest <= piece_bytes && after == trailers,
+                    "pieces of {piece_bytes}"
+                );
             }
         }
         // A chunk of the maximum object size, which is more than `s3s` can parse.
@@ -239,11 +242,11 @@ mod tests {
     #[test]
     fn signed_chunks_pass_unchanged_up_to_the_size_limit() {
         let body = format!("5{SIGNATURE}\r\na\r\nbc\r\n0{SIGNATURE}\r\n\r\n");
-        for pieces in 1..=body.len() {
+        for piece_bytes in 1..=body.len() {
             assert_eq!(
-                split_in_pieces(pieces, body.as_bytes()).as_deref(),
+                split_in_pieces(piece_bytes, body.as_bytes()).as_deref(),
                 Ok(body.as_bytes()),
-                "pieces of {pieces}"
+                "pieces of {piece_bytes}"
             );
         }
         assert!(split_in_pieces(7, format!("1000000{SIGNATURE}\r\nabc").as_bytes()).is_ok());
@@ -255,9 +258,9 @@ mod tests {
     fn malformed_chunked_body_is_rejected() {
         let long = "0".repeat(2_000);
         for body in ["xyz\r\n", "\r\n", "-1\r\n", "3\nabc\r\n", "3\r\nabcd\r\n", "3\r\nabc\rx", &long] {
-            for pieces in [1, 4, 10_000] {
-                let error = split_in_pieces(pieces, body.as_bytes()).err();
-                assert_eq!(error.as_deref(), Some("InvalidRequest"), "{body:?} in pieces of {pieces}");
+            for piece_bytes in [1, 4, 10_000] {
+                let error = split_in_pieces(piece_bytes, body.as_bytes()).err();
+                assert_eq!(error.as_deref(), Some("InvalidRequest"), "{body:?} in pieces of {piece_bytes}");
             }
         }
     }

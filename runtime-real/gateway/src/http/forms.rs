@@ -49,9 +49,14 @@ impl Form {
 
 /// Whether `s3s` might treat the request as a form upload.
 pub(crate) fn is_form(head: &Parts) -> bool {
-    let kind = head.headers.get(CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
-    let kind = kind.map(|kind| String::from_utf8_lossy(&kind).into_owned()).unwrap_or_default();
-    head.method == axum::http::Method::POST && kind.contains("multipart") && kind.contains("form-data")
+    let content_type =
+        head.headers.get(CONTENT_TYPE).map(|content_type| content_type.as_bytes().to_ascii_lowercase());
+    let content_type = content_type
+        .map(|content_type| String::from_utf8_lossy(&content_type).into_owned())
+        .unwrap_or_default();
+    head.method == axum::http::Method::POST
+        && content_type.contains("multipart")
+        && content_type.contains("form-data")
 }
 
 fn malformed() -> S3Error {
@@ -61,8 +66,12 @@ fn malformed() -> S3Error {
 /// Reads a form up to its file. Returns the form to pass to `s3s`, and puts the file's stream into the
 /// request's extensions.
 pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
-    let kind = head.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    let boundary = kind.split(';').find_map(|part| part.trim().strip_prefix("boundary="));
+    let content_type = head
+        .headers
+        .get(CONTENT_TYPE)
+        .and_then(|content_type| content_type.to_str().ok())
+        .unwrap_or_default();
+    let boundary = content_type.split(';').find_map(|part| part.trim().strip_prefix("boundary="));
     let (mut feed, mut parser) = Feed::new(body, boundary.ok_or_else(malformed)?.trim_matches('"'));
     let mut fields: Vec<(String, String)> = Vec::new();
     let (part, file_name) = loop {
@@ -111,7 +120,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
             _ => (min_bytes, max_bytes),
         });
     let form = RewrittenForm::new(&fields)?;
-    head.headers.insert(CONTENT_TYPE, form.kind);
+    head.headers.insert(CONTENT_TYPE, form.content_type);
     let file = stream::try_unfold(File { feed, part, length: 0, min_bytes, max_bytes }, File::next_piece);
     let posted = Posted { file: StreamingBlob::wrap(file), tagging, acl };
     head.extensions.insert(Form(Arc::new(Mutex::new(Some(posted)))));
@@ -128,7 +137,7 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
 /// The form, serialized again for `s3s`. The original cannot be passed on, because `s3s` recognizes other
 /// field terminators than this module, and uses only one of several fields with the same name.
 struct RewrittenForm {
-    kind: HeaderValue,
+    content_type: HeaderValue,
     /// Everything before the file's content.
     start: Bytes,
     end: Bytes,
@@ -141,9 +150,9 @@ impl RewrittenForm {
         let begin =
             |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
         let fields = fields.iter().map(|(name, value)| format!("{}{value}\r\n", begin(name)));
-        let kind = HeaderValue::from_str(&format!("multipart/form-data; boundary={boundary}"));
+        let content_type = HeaderValue::from_str(&format!("multipart/form-data; boundary={boundary}"));
         Ok(RewrittenForm {
-            kind: kind.map_err(|_| malformed())?,
+            content_type: content_type.map_err(|_| malformed())?,
             start: fields.chain([begin("file")]).collect::<String>().into(),
             end: format!("\r\n--{boundary}--\r\n").into(),
         })
@@ -203,8 +212,8 @@ impl Feed {
                     malformed()
                 });
             }
-            let more = self.body.next().await.and_then(Result::ok);
-            let piece = more.ok_or_else(|| s3_error!(IncompleteBody, "the form ended early"))?;
+            let next_piece = self.body.next().await.and_then(Result::ok);
+            let piece = next_piece.ok_or_else(|| s3_error!(IncompleteBody, "the form ended early"))?;
             self.received = self.received.saturating_add(piece.len());
             self.pieces.send(piece).map_err(|_| malformed())?;
         }
@@ -280,8 +289,8 @@ mod tests {
 
     /// Feeds a form in pieces. Returns what `s3s` receives and the file to be stored.
     async fn parse_form(form: &[u8], piece: usize) -> S3Result<(String, Result<Vec<u8>, String>)> {
-        let kind = ("content-type", "multipart/form-data; boundary=xyz");
-        let mut head = crate::tests::request("POST", "/b", &[kind]);
+        let content_type = ("content-type", "multipart/form-data; boundary=xyz");
+        let mut head = crate::tests::request("POST", "/b", &[content_type]);
         assert!(is_form(&head));
         let pieces: Vec<_> =
             form.chunks(piece).map(|piece| Ok::<_, S3Error>(Bytes::copy_from_slice(piece))).collect();
@@ -379,10 +388,10 @@ mod tests {
     #[tokio::test]
     async fn ambiguous_form_fields_cannot_bypass_the_policy() {
         let signed = [("x-amz-signature", "a"), ("policy", "b")];
-        let error_code = async |more: &[(&str, &str)], file: &str| {
-            let mut form = form(&[&signed[..], more].concat(), "");
-            if !file.is_empty() {
-                let text = String::from_utf8(form).unwrap().replace("a;b.jpg", file);
+        let error_code = async |extra_fields: &[(&str, &str)], file_name: &str| {
+            let mut form = form(&[&signed[..], extra_fields].concat(), "");
+            if !file_name.is_empty() {
+                let text = String::from_utf8(form).unwrap().replace("a;b.jpg", file_name);
                 form = text.into_bytes();
             }
             parse_form(&form, 7).await.err().map(|error| error.code().as_str().to_owned())

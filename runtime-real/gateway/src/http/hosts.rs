@@ -37,10 +37,10 @@ pub(crate) fn host_of<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> Option<&'a st
 impl Hosts {
     /// Returns `None` if any of the domains is not a valid host name.
     pub(crate) fn new(domains: &[String]) -> Option<Hosts> {
-        let is_word = |word: &str| {
-            !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        let is_label = |label: &str| {
+            !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         };
-        let is_name = |name: &String| name.split('.').all(is_word);
+        let is_name = |name: &String| name.split('.').all(is_label);
         let names =
             domains.iter().map(|domain| name_of(domain).filter(is_name).filter(|_| !domain.contains(':')));
         let mut names: Vec<String> = names.collect::<Option<_>>()?;
@@ -59,8 +59,9 @@ impl Hosts {
         if self.0.contains(&name) {
             return None;
         }
-        let below = |domain: &String| name.strip_suffix(&**domain)?.strip_suffix('.').map(str::to_owned);
-        self.0.iter().find_map(below).filter(|bucket| !bucket.is_empty())
+        let subdomain_of =
+            |domain: &String| name.strip_suffix(&**domain)?.strip_suffix('.').map(str::to_owned);
+        self.0.iter().find_map(subdomain_of).filter(|bucket| !bucket.is_empty())
     }
 
     /// Returns the request's path in path style, starting with the bucket.
@@ -101,10 +102,10 @@ impl Hosts {
 
 impl S3Host for Hosts {
     fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
-        let named = VirtualHost::new(host);
+        let virtual_host = VirtualHost::new(host);
         Ok(match self.bucket(host) {
-            Some(bucket) => named.with_bucket(bucket),
-            None => named,
+            Some(bucket) => virtual_host.with_bucket(bucket),
+            None => virtual_host,
         })
     }
 }

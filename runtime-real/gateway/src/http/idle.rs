@@ -88,12 +88,12 @@ mod tests {
         let requests = Requests::new();
         let begin = Instant::now();
         let request = requests.begin();
-        let long = 10 * IDLE_TIMEOUT;
-        let ends = async {
-            sleep(long).await;
+        let request_duration = 10 * IDLE_TIMEOUT;
+        let end_request = async {
+            sleep(request_duration).await;
             drop(request);
         };
-        tokio::join!(requests.until_idle(), ends);
-        assert_eq!(begin.elapsed(), long + IDLE_TIMEOUT);
+        tokio::join!(requests.until_idle(), end_request);
+        assert_eq!(begin.elapsed(), request_duration + IDLE_TIMEOUT);
     }
 }

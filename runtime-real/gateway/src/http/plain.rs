@@ -66,12 +66,11 @@ type BodyError = Arc<Mutex<Option<S3Error>>>;
 /// Wraps a body so that it ends with an error unless it matches its checksums and signature.
 fn checked(
     body: Body,
-    hashing: Option<Hashing>,
+    mut hashing: Option<Hashing>,
     trailers: Option<TrailingHeaders>,
     body_error: BodyError,
 ) -> Body {
     let mut body = StreamingBlob::from(body);
-    let mut hashing = hashing;
     let bytes = stream::poll_fn(move |cx| {
         body.poll_next_unpin(cx).map(|next| {
             let error = match next {
@@ -169,7 +168,7 @@ mod tests {
 
     #[test]
     fn only_a_single_valid_byte_range_is_kept() {
-        for (header, is_one) in [
+        for (header, is_kept) in [
             ("bytes=0-499", true),
             ("Bytes=-5", true),
             ("bytes=7-", true),
@@ -180,7 +179,7 @@ mod tests {
             ("nonsense", false),
         ] {
             let headers = HeaderMap::from_iter([(RANGE, HeaderValue::from_static(header))]);
-            assert_eq!(range(&headers).is_some(), is_one, "{header}");
+            assert_eq!(range(&headers).is_some(), is_kept, "{header}");
         }
         assert_eq!(range(&HeaderMap::new()), None);
     }

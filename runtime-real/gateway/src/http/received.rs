@@ -31,14 +31,14 @@ struct Reading {
     is_waiting: bool,
     /// Whether the client may still be waiting for `100 Continue`. `hyper` sends it when the body is first
     /// polled, unless the body is empty.
-    is_held_back: bool,
+    awaits_continue: bool,
 }
 
 impl Received {
-    /// Set `is_held_back` if the request has an `Expect` header.
-    pub(crate) fn new(body: Incoming, is_held_back: bool, logged: Arc<LoggedRequest>) -> Received {
+    /// Set `awaits_continue` if the request has an `Expect` header.
+    pub(crate) fn new(body: Incoming, awaits_continue: bool, logged: Arc<LoggedRequest>) -> Received {
         let reading =
-            Reading { body, timeout: Box::pin(sleep(BODY_TIMEOUT)), is_waiting: false, is_held_back };
+            Reading { body, timeout: Box::pin(sleep(BODY_TIMEOUT)), is_waiting: false, awaits_continue };
         Received(Arc::new(Mutex::new(reading)), logged)
     }
 
@@ -50,7 +50,7 @@ impl Received {
     /// It cannot if the client never got `100 Continue`: the client may still send the body, and boto3 would
     /// mistake the next response for this one.
     pub(crate) async fn drain_body(mut self) -> bool {
-        if self.lock().is_held_back {
+        if self.lock().awaits_continue {
             return false;
         }
         let mut drained = 0;
@@ -83,7 +83,7 @@ impl Body for Received {
         let mut reading = self.lock();
         if let Poll::Ready(frame) = Pin::new(&mut reading.body).poll_frame(cx) {
             reading.is_waiting = false;
-            reading.is_held_back &= frame.is_none();
+            reading.awaits_continue &= frame.is_none();
             self.1.record_progress();
             return Poll::Ready(frame.map(|frame| frame.map_err(StdError::from)));
         }

@@ -60,8 +60,8 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
         name.starts_with("x-amz-") && !name.starts_with("x-amz-checksum-") && !UNSIGNED_ALLOWED.contains(name)
     };
     // `Host` must be signed: it identifies the store and may name the bucket.
-    let sent = request.headers.keys().map(|name| name.as_str()).filter(must_be_signed);
-    match sent.chain(["host"]).find(|name| !is_signed(name)) {
+    let significant = request.headers.keys().map(|name| name.as_str()).filter(must_be_signed);
+    match significant.chain(["host"]).find(|name| !is_signed(name)) {
         Some(name) => Err(s3_error!(AccessDenied, "the header {name} was not signed")),
         None => Ok(()),
     }
@@ -84,11 +84,11 @@ mod tests {
         let link = |seconds: &str, signed: &str| {
             format!("/b/k?X-Amz-Expires={seconds}&X-Amz-SignedHeaders={signed}&X-Amz-Signature=a")
         };
-        let copies = ("x-amz-copy-source", "/others/secret");
-        let checked = ("x-amz-checksum-crc32", "AAAAAA==");
-        assert_eq!(error_code(&link("604800", "host"), &[checked, ("range", "bytes=0-1")]), None);
-        assert_eq!(error_code(&link("600", "host%3Bx-amz-copy-source"), &[copies]), None);
-        assert_eq!(error_code(&link("600", "host"), &[copies]), Some(S3ErrorCode::AccessDenied));
+        let copy_source = ("x-amz-copy-source", "/others/secret");
+        let checksum = ("x-amz-checksum-crc32", "AAAAAA==");
+        assert_eq!(error_code(&link("604800", "host"), &[checksum, ("range", "bytes=0-1")]), None);
+        assert_eq!(error_code(&link("600", "host%3Bx-amz-copy-source"), &[copy_source]), None);
+        assert_eq!(error_code(&link("600", "host"), &[copy_source]), Some(S3ErrorCode::AccessDenied));
         assert_eq!(error_code(&link("600", "range"), &[]), Some(S3ErrorCode::AccessDenied));
         let hostless = ("authorization", "AWS4-HMAC-SHA256 SignedHeaders=x-amz-date, Signature=c");
         assert_eq!(error_code("/b/k", &[hostless]), Some(S3ErrorCode::AccessDenied));
@@ -101,16 +101,19 @@ mod tests {
         {
             let header = ("authorization", &*format!("AWS4-HMAC-SHA256 {text}"));
             assert_eq!(error_code("/b/k", &[header, ("x-amz-date", "d")]), None);
-            assert_eq!(error_code("/b/k", &[header, copies]), Some(S3ErrorCode::AccessDenied));
+            assert_eq!(error_code("/b/k", &[header, copy_source]), Some(S3ErrorCode::AccessDenied));
         }
-        let old = Some(S3ErrorCode::InvalidRequest);
-        assert_eq!(error_code("/b/k?AWSAccessKeyId=a&Expires=9999999999&%53ignature=b", &[]), old);
-        assert_eq!(error_code("/b/k", &[("authorization", "AWS key:signature")]), old);
-        let page = "response-content-type=text%2Fhtml";
-        assert_eq!(error_code(&format!("/b/k?{page}"), &[]), Some(S3ErrorCode::InvalidRequest));
-        assert_eq!(error_code(&format!("{}&{page}", link("600", "host")), &[]), None);
+        let version_2_error = Some(S3ErrorCode::InvalidRequest);
         assert_eq!(
-            error_code("/b/k", &[copies]),
+            error_code("/b/k?AWSAccessKeyId=a&Expires=9999999999&%53ignature=b", &[]),
+            version_2_error
+        );
+        assert_eq!(error_code("/b/k", &[("authorization", "AWS key:signature")]), version_2_error);
+        let response_override = "response-content-type=text%2Fhtml";
+        assert_eq!(error_code(&format!("/b/k?{response_override}"), &[]), Some(S3ErrorCode::InvalidRequest));
+        assert_eq!(error_code(&format!("{}&{response_override}", link("600", "host")), &[]), None);
+        assert_eq!(
+            error_code("/b/k", &[copy_source]),
             None,
             "anonymous requests are rejected later, by admission"
         );

@@ -83,7 +83,7 @@ const LIST_PARAMS: &[&str] = &[
 
 /// Returns the known query parameters for a method and level: those that select an operation, which is then
 /// handled or rejected individually, and the arguments of those operations.
-fn known(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
+fn known_params(method: &Method, level: Level) -> &'static [&'static [&'static str]] {
     match (method.as_str(), level) {
         ("GET", Level::Root) => &[&["prefix", "max-buckets", "continuation-token", "bucket-region"]],
         ("GET", Level::Bucket) => &[
@@ -184,17 +184,17 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     let query = pairs(request.uri.query().unwrap_or_default());
     let level = Level::of(path);
     let method = &request.method;
-    let known = known(method, level);
-    let reads = method == Method::GET || method == Method::HEAD;
+    let known_params = known_params(method, level);
+    let is_read = method == Method::GET || method == Method::HEAD;
     for (name, value) in &query {
         let lower = name.to_ascii_lowercase();
-        let is_known = known.iter().any(|names| names.contains(&&**name))
+        let is_known = known_params.iter().any(|names| names.contains(&&**name))
             || is_signature_param(&lower)
             // S3 ignores these: they are meant for its access log, and `x-id` repeats the operation's name.
             || lower.starts_with("x-")
             // On reads, S3 also ignores other parameters, such as a cache-busting `v=2`. Parameters that
             // select an operation have no value.
-            || reads && !value.is_empty();
+            || is_read && !value.is_empty();
         if !is_known || is_unsupported(&lower, value) {
             return Err(s3_error!(
                 NotImplemented,
@@ -225,7 +225,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     if method == Method::PUT && has("partNumber") != has("uploadId") {
         return Err(s3_error!(InvalidRequest, "uploading a part requires both partNumber and uploadId"));
     }
-    if !reads
+    if !is_read
         && has("id")
         && !["analytics", "intelligent-tiering", "inventory", "metrics"].into_iter().any(has)
     {
@@ -330,10 +330,10 @@ mod tests {
             &X-Amz-SignedHeaders=host&X-Amz-Signature=c&X-Amz-Content-Sha256=UNSIGNED-PAYLOAD";
         let presigned =
             format!("/b/k?{signature}&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-meta-a=b&x-id=PutObject");
-        let page =
+        let presigned_get =
             format!("/b/k?{signature}&response-content-disposition=attachment&versionId=null&x-mine=1");
         let listing = "/b/?list-type=2&delimiter=%2F&encoding-type=url&fetch-owner=true&max-keys=2&prefix=&start-after=a";
-        let plain = [
+        let accepted = [
             ("GET", "/"),
             ("GET", "/?max-buckets=5&x-id=ListBuckets"),
             ("GET", listing),
@@ -343,7 +343,7 @@ mod tests {
             ("GET", "/b?uploads=&max-uploads=1000"),
             ("GET", "/b/k?v=2"),
             ("GET", "/b/k?partNumber=2"),
-            ("GET", &page),
+            ("GET", &presigned_get),
             ("HEAD", "/b/k?versionId="),
             ("PUT", &presigned),
             ("PUT", "/b/k?partNumber=1&uploadId=u&x-id=UploadPart"),
@@ -368,7 +368,7 @@ mod tests {
             ("x-amz-bypass-governance-retention", "true"),
             ("x-amz-optional-object-attributes", "RestoreStatus"),
         ];
-        for (method, target) in plain {
+        for (method, target) in accepted {
             check_request(method, target, &headers)
                 .unwrap_or_else(|error| panic!("{method} {target}: {error:?}"));
         }

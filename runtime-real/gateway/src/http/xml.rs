@@ -168,8 +168,8 @@ fn check_encoding(instruction: &str, is_ascii: bool) -> S3Result<()> {
     let Some((_, after)) = declaration.and_then(|text| text.split_once("encoding")) else { return Ok(()) };
     let name = after.split(['"', '\'']).nth(1).unwrap_or_default().to_ascii_lowercase();
     let extends_ascii = ["us-ascii", "ascii", "iso-8859-", "latin", "windows-125"];
-    let is_same = is_ascii && extends_ascii.iter().any(|prefix| name.starts_with(prefix));
-    if is_same || name == "utf-8" || name == "utf8" {
+    let is_compatible = is_ascii && extends_ascii.iter().any(|prefix| name.starts_with(prefix));
+    if is_compatible || name == "utf-8" || name == "utf8" {
         Ok(())
     } else {
         Err(malformed("it declares an encoding other than UTF-8"))
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     /// The key that `DeleteObjects` acts on, or `None` if the document is rejected.
-    fn deleted(prolog: &str, key: &str) -> Option<String> {
+    fn parsed_key(prolog: &str, key: &str) -> Option<String> {
         let document = format!("{prolog}<Delete xmlns='a>b'><Object><Key>{key}</Key></Object></Delete>");
         let document = normalize(document.as_bytes()).ok()?;
         let mut delete = Delete::deserialize(&mut Deserializer::new(document.as_bytes())).ok()?;
@@ -213,10 +213,10 @@ mod tests {
             ("&#x1F600;&#233;&#xD;&#10;", "\u{1f600}é\r\n"),
             (" a\r\nb\rc ", " a\nb\nc "),
         ] {
-            assert_eq!(deleted("", written).as_deref(), Some(key), "{written}");
+            assert_eq!(parsed_key("", written).as_deref(), Some(key), "{written}");
         }
-        assert_eq!(deleted("\u{feff}<?xml version='1.0' encoding='UTF-8'?>", "é").as_deref(), Some("é"));
-        assert_eq!(deleted("<?xml version='1.0' encoding='ISO-8859-1'?>", "e").as_deref(), Some("e"));
+        assert_eq!(parsed_key("\u{feff}<?xml version='1.0' encoding='UTF-8'?>", "é").as_deref(), Some("é"));
+        assert_eq!(parsed_key("<?xml version='1.0' encoding='ISO-8859-1'?>", "e").as_deref(), Some("e"));
     }
 
     #[test]
@@ -235,10 +235,10 @@ mod tests {
             "a</Key><s3:ETag>1</s3:ETag></Object><Object><Key>b",
             "a</Key><Size>1.5</Size></Object><Object><Key>b",
         ] {
-            assert_eq!(deleted("", key), None, "{key}");
+            assert_eq!(parsed_key("", key), None, "{key}");
         }
-        assert_eq!(deleted("<!DOCTYPE Delete [<!ENTITY lt 'x'>]>", "&lt;"), None);
-        assert_eq!(deleted("<?xml version='1.0' encoding='ISO-8859-1'?>", "é"), None);
+        assert_eq!(parsed_key("<!DOCTYPE Delete [<!ENTITY lt 'x'>]>", "&lt;"), None);
+        assert_eq!(parsed_key("<?xml version='1.0' encoding='ISO-8859-1'?>", "é"), None);
         assert!(normalize(b"<Key>\xe9</Key>").is_err());
     }
 
@@ -257,7 +257,7 @@ mod tests {
                 _ => format!("{}<!--x-->", text.replace('&', "&amp;").replace('<', "&lt;")),
             };
             let key: String = characters.iter().map(|(text, _)| text.as_str()).collect();
-            prop_assert_eq!(deleted("", &characters.iter().map(spell).collect::<String>()), Some(key));
+            prop_assert_eq!(parsed_key("", &characters.iter().map(spell).collect::<String>()), Some(key));
         }
 
         #[test]

@@ -61,7 +61,7 @@ fn is_none(member: &u64) -> bool {
 pub struct Keys {
     cluster: Cluster,
     root: Root,
-    known: TtlCache<Option<(AccessKey, Option<Scope>)>>,
+    cached: TtlCache<Option<(AccessKey, Option<Scope>)>>,
     /// The groups of principals, by name.
     groups: TtlCache<Option<Vec<String>>>,
     closed: TtlCache<bool>,
@@ -95,7 +95,7 @@ impl Keys {
         Keys {
             cluster,
             root: Root::new(root),
-            known: TtlCache::default(),
+            cached: TtlCache::default(),
             groups: TtlCache::default(),
             closed: TtlCache::default(),
             was_closed: None,
@@ -191,19 +191,19 @@ impl Keys {
 
     /// Returns a user with the groups that the user has now, or `None` if the user was revoked. An insecure
     /// cluster records neither.
-    pub(crate) async fn current(&self, known: &Identity) -> cairn_client::Result<Option<Identity>> {
-        if known.user == "root" || !self.is_closed().await? {
-            return Ok(Some(known.clone()));
+    pub(crate) async fn current(&self, identity: &Identity) -> cairn_client::Result<Option<Identity>> {
+        if identity.user == "root" || !self.is_closed().await? {
+            return Ok(Some(identity.clone()));
         }
-        let groups = match self.groups.get(&known.user) {
+        let groups = match self.groups.get(&identity.user) {
             Some(groups) => groups,
             None => {
-                let groups = self.member(&known.user).await?.map(|member| member.groups);
-                self.groups.put(&known.user, groups.clone());
+                let groups = self.member(&identity.user).await?.map(|member| member.groups);
+                self.groups.put(&identity.user, groups.clone());
                 groups
             }
         };
-        Ok(groups.map(|groups| Identity { user: known.user.clone(), groups }))
+        Ok(groups.map(|groups| Identity { user: identity.user.clone(), groups }))
     }
 
     /// Returns those of `users` that are not principals of a secure cluster, or have no key in an insecure one.
@@ -242,8 +242,8 @@ impl Keys {
     }
 
     async fn is_closed(&self) -> cairn_client::Result<bool> {
-        if let Some(known) = self.closed.get("") {
-            return Ok(known);
+        if let Some(cached) = self.closed.get("") {
+            return Ok(cached);
         }
         let is_closed = match &self.was_closed {
             None => self.cluster.is_closed().await?,
@@ -293,8 +293,8 @@ impl Keys {
         if !is_id(id) {
             return Err(unknown());
         }
-        if let Some(known) = self.known.get(id) {
-            return known.ok_or_else(unknown);
+        if let Some(cached) = self.cached.get(id) {
+            return cached.ok_or_else(unknown);
         }
         let found = async {
             let Some(found) = self.read(id).await? else { return Ok(None) };
@@ -302,7 +302,7 @@ impl Keys {
         };
         let found: cairn_client::Result<_> = found.await;
         let key = found.map_err(|error| s3_error!(ServiceUnavailable, "{error}"))?;
-        self.known.put(id, key.clone());
+        self.cached.put(id, key.clone());
         key.ok_or_else(unknown)
     }
 }

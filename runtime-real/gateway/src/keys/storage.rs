@@ -99,18 +99,21 @@ type Check = fn(&str, &FileStatus) -> cairn_client::Result<()>;
 impl Keys {
     /// The directories from `/` to the gateway's root.
     fn ancestors(&self) -> Vec<String> {
-        let own = self.own();
-        own.match_indices('/').map(|(at, _)| own[..at.max(1)].to_owned()).collect()
+        let internal_directory = self.internal_directory();
+        internal_directory
+            .match_indices('/')
+            .map(|(at, _)| internal_directory[..at.max(1)].to_owned())
+            .collect()
     }
 
     /// Returns the directories from `/` to the key directory, each with the mode to create it with and its
     /// check.
     fn required_directories(&self) -> Vec<(String, u16, Check)> {
-        let above = self.ancestors().into_iter().map(|path| (path, 0o755, check_directory as Check));
+        let ancestors = self.ancestors().into_iter().map(|path| (path, 0o755, check_directory as Check));
         // Users need access to the siblings of the key directory.
-        above
+        ancestors
             .chain([
-                (self.own(), 0o755, check_root_only as Check),
+                (self.internal_directory(), 0o755, check_root_only as Check),
                 (self.directory(), 0o700, check_root_only),
                 (self.scoped_directory(), 0o700, check_root_only),
                 (self.root.internal(buckets::storage::DIRECTORY), 0o700, check_root_only),
@@ -139,7 +142,7 @@ impl Keys {
     }
 
     /// Returns the path of the gateways' internal directory.
-    fn own(&self) -> String {
+    fn internal_directory(&self) -> String {
         self.root.internal("").trim_end_matches('/').to_owned()
     }
 
@@ -187,7 +190,7 @@ impl Keys {
     }
 
     async fn check_directories(&self, key: &str) -> cairn_client::Result<()> {
-        for path in [self.own(), crate::store::parent(key).to_owned()] {
+        for path in [self.internal_directory(), crate::store::parent(key).to_owned()] {
             check_root_only(&path, &self.cluster.stat(&path).await?)?;
         }
         Ok(())
@@ -262,7 +265,8 @@ impl Keys {
         let mut listing = self.cluster.list(self.directory());
         while let Some(page) = listing.next_page().await? {
             for name in page.iter().map(|status| &*status.path) {
-                let is_leftover = TEMP_SUFFIXES.iter().any(|end| name.strip_suffix(end).is_some_and(is_id));
+                let is_leftover =
+                    TEMP_SUFFIXES.iter().any(|suffix| name.strip_suffix(suffix).is_some_and(is_id));
                 if is_leftover {
                     purge(&self.cluster, &self.path(name), false).await?;
                 } else if is_id(name)
@@ -278,7 +282,7 @@ impl Keys {
 
     async fn replace(&self, key: &AccessKey, old: &FileStatus) -> cairn_client::Result<()> {
         let path = self.path(&key.id);
-        let [new, old_copy] = TEMP_SUFFIXES.map(|end| format!("{path}{end}"));
+        let [new, old_copy] = TEMP_SUFFIXES.map(|suffix| format!("{path}{suffix}"));
         self.write(&new, key, None).await?;
         self.cluster.publish(&new, &path, Replaces::File(old.id), text(key)).await?;
         // The replaced file is the newest trash entry for this path, unless the key was revoked concurrently.

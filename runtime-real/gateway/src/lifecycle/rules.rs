@@ -135,7 +135,7 @@ impl Rule {
 
     /// All parts of a filter must match. S3 wants several of them inside `And`, but they can mean nothing else.
     fn set_filter(&mut self, rule: &LifecycleRule) -> S3Result<()> {
-        fn one<T>(element: &str, values: impl IntoIterator<Item = Option<T>>) -> S3Result<Option<T>> {
+        fn at_most_one<T>(element: &str, values: impl IntoIterator<Item = Option<T>>) -> S3Result<Option<T>> {
             let mut values = values.into_iter().flatten();
             let first = values.next();
             values
@@ -144,12 +144,13 @@ impl Rule {
         }
         let filter = rule.filter.clone().unwrap_or_default();
         let and = filter.and.unwrap_or_default();
-        self.prefix = one("Prefix", [rule.prefix.clone(), filter.prefix, and.prefix])?.unwrap_or_default();
+        self.prefix =
+            at_most_one("Prefix", [rule.prefix.clone(), filter.prefix, and.prefix])?.unwrap_or_default();
         if self.prefix.len() > MAX_KEY {
             return Err(invalid(&format!("a Prefix can have at most {MAX_KEY} bytes")));
         }
         let size = |element, values| {
-            one(element, values)?.map(|size| at_least(Some::<i64>(size), 0, element)).transpose()
+            at_most_one(element, values)?.map(|size| at_least(Some::<i64>(size), 0, element)).transpose()
         };
         self.larger_than =
             size("ObjectSizeGreaterThan", [filter.object_size_greater_than, and.object_size_greater_than])?;
@@ -352,13 +353,14 @@ mod tests {
 
     #[test]
     fn invalid_and_unsupported_rules_are_rejected_by_element() {
-        let cold =
-            |more: &str| format!("<Transition><StorageClass>STANDARD_IA</StorageClass>{more}</Transition>");
+        let transition = |schedule: &str| {
+            format!("<Transition><StorageClass>STANDARD_IA</StorageClass>{schedule}</Transition>")
+        };
         let tagged = "<Filter><Tag><Key>k</Key></Tag></Filter>";
         let abort = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>\
             </AbortIncompleteMultipartUpload>";
-        rules(&[&cold("<Days>0</Days>"), abort]).unwrap();
-        for (rule, named) in [
+        rules(&[&transition("<Days>0</Days>"), abort]).unwrap();
+        for (rule, element) in [
             ("<Prefix>a</Prefix>", "Expiration"),
             ("<Expiration><Days>0</Days></Expiration>", "Days"),
             ("<Expiration><Date>2030-01-01T00:00:01Z</Date></Expiration>", "Date"),
@@ -368,13 +370,13 @@ mod tests {
             ),
             ("<Prefix>a</Prefix><Filter><Prefix>b</Prefix></Filter>", "Prefix"),
             (&format!("{tagged}{abort}"), "AbortIncompleteMultipartUpload"),
-            (&format!("{tagged}{}", cold("<Days>1</Days>")), "Filter"),
-            (&format!("<Prefix>a</Prefix>{}", cold("<Days>1</Days>")), "Filter"),
-            (&cold("<Date>2030-01-01T00:00:00Z</Date>"), "Date"),
-            (&cold("<Days>1</Days>").replace("STANDARD_IA", "GLACIER"), "GLACIER"),
+            (&format!("{tagged}{}", transition("<Days>1</Days>")), "Filter"),
+            (&format!("<Prefix>a</Prefix>{}", transition("<Days>1</Days>")), "Filter"),
+            (&transition("<Date>2030-01-01T00:00:00Z</Date>"), "Date"),
+            (&transition("<Days>1</Days>").replace("STANDARD_IA", "GLACIER"), "GLACIER"),
         ] {
             let error = rules(&[rule]).unwrap_err();
-            assert!(error.message().unwrap().contains(named), "{rule}: {error:?}");
+            assert!(error.message().unwrap().contains(element), "{rule}: {error:?}");
         }
     }
 }

@@ -91,7 +91,7 @@ impl Worker {
             .filter(|file| file.path.ends_with(SUFFIX))
             .filter_map(|file| Some((directory_of(&file.path)?, file)))
             .collect();
-        let (mut due, mut ends) = (BTreeSet::new(), Vec::new());
+        let (mut due, mut finish_times) = (BTreeSet::new(), Vec::new());
         for file in files.iter().filter(|file| !file.path.contains('.')) {
             let Some(directory) = directory_of(&file.path) else { continue };
             // One bucket's unreadable settings must not stop the others' passes.
@@ -103,15 +103,17 @@ impl Worker {
             };
             due.extend(is_due.then_some(directory));
             if settings.lifecycle.is_some() {
-                let end = progress.and_then(|(progress, _)| progress.last?.finished_ms);
-                ends.push((directory, end.unwrap_or(file.modified.0)));
+                let finished_ms = progress.and_then(|(progress, _)| progress.last?.finished_ms);
+                finish_times.push((directory, finished_ms.unwrap_or(file.modified.0)));
             }
         }
         let names = self.names_of(&due).await?;
         // A directory that was moved away or renamed is no longer a bucket, and gets no passes.
-        ends.retain(|(directory, _)| !due.contains(directory) || names.contains_key(directory));
-        self.metrics.oldest_pass_ms.store(ends.iter().map(|(_, end)| *end).min().unwrap_or(0), Relaxed);
-        if ends.is_empty() {
+        finish_times.retain(|(directory, _)| !due.contains(directory) || names.contains_key(directory));
+        self.metrics
+            .oldest_pass_ms
+            .store(finish_times.iter().map(|(_, finished_ms)| *finished_ms).min().unwrap_or(0), Relaxed);
+        if finish_times.is_empty() {
             self.metrics.clock_fault.store(0, Relaxed);
         }
         for name in names.into_values() {
@@ -239,10 +241,10 @@ impl Worker {
                 return Ok(false);
             }
             if !due.is_empty() {
-                let is_same = |now: Bucket| {
-                    now.status.node == bucket.status.node
-                        && now.lifecycle().is_some()
-                        && hash_of(&now.settings) == progress.rules
+                let is_same = |current: Bucket| {
+                    current.status.node == bucket.status.node
+                        && current.lifecycle().is_some()
+                        && hash_of(&current.settings) == progress.rules
                 };
                 if !self.current(name).await.map_err(to_s3_error)?.is_some_and(is_same) {
                     return Err(s3_error!(OperationAborted, "the bucket or its rules changed"));

@@ -152,8 +152,9 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
         let mode = requested_mode.map_or(NewMode::Copied(source_mode), NewMode::Requested);
         let to_s3_error = |error| s3_error_for(error, &to.bucket);
         let copied = if to.is_directory {
-            let is_usual = requested_mode.is_none() && (from == to || marker_mode(source_mode) == USUAL_MODE);
-            let marker_bits = if is_usual { None } else { Some(mode.bits()) };
+            let keeps_default_mode =
+                requested_mode.is_none() && (from == to || marker_mode(source_mode) == USUAL_MODE);
+            let marker_bits = if keeps_default_mode { None } else { Some(mode.bits()) };
             user.mark(&to, metadata, marker_bits).await?
         } else if status.directory {
             let mode = if requested_mode.is_some() { mode } else { NewMode::Copied(source_mode & 0o666) };

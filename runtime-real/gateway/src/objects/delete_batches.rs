@@ -93,8 +93,8 @@ impl User {
         }
         // One invalid name has caused the whole request to be rejected.
         let mut results = Vec::new();
-        for one in batch.chunks(1) {
-            results.extend(self.delete_paths(one).await);
+        for single in batch.chunks(1) {
+            results.extend(self.delete_paths(single).await);
         }
         results
     }

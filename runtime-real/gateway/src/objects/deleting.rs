@@ -224,7 +224,7 @@ impl User {
     /// Deletes a bucket that contains no objects.
     pub(crate) async fn delete_bucket(&self, bucket: &str) -> S3Result<()> {
         let to_s3_error = |error| s3_error_for(error, bucket);
-        let has_objects = || s3_error!(BucketNotEmpty, "the bucket is not empty");
+        let not_empty = || s3_error!(BucketNotEmpty, "the bucket is not empty");
         match self.cluster.delete(bucket, false).await {
             Err(ClientError::Master(MasterError::NotEmpty(_))) => {}
             deleted => return deleted.map(drop).map_err(to_s3_error),
@@ -235,12 +235,12 @@ impl User {
         while let Some(directory) = directories.get(at).cloned() {
             let mut listing = self.cluster.list(&*directory);
             // A directory that the user cannot list must be assumed to contain objects.
-            let hidden = |error| if is_denied(&error) { has_objects() } else { to_s3_error(error) };
-            while let Some(page) = listing.next_page().await.map_err(hidden)? {
+            let listing_error = |error| if is_denied(&error) { not_empty() } else { to_s3_error(error) };
+            while let Some(page) = listing.next_page().await.map_err(listing_error)? {
                 let has_no_object =
                     |status: &FileStatus| status.directory && !ObjectMetadata::of(status).marker;
                 if !page.iter().all(has_no_object) || directories.len() + page.len() > MAX_DIRECTORIES {
-                    return Err(has_objects());
+                    return Err(not_empty());
                 }
                 directories.extend(page.iter().map(|status| format!("{directory}/{}", status.path)));
             }
@@ -256,7 +256,7 @@ impl User {
             }
             match deleted {
                 // Another client stored an object there in the meantime.
-                Err(ClientError::Master(MasterError::NotEmpty(_))) => return Err(has_objects()),
+                Err(ClientError::Master(MasterError::NotEmpty(_))) => return Err(not_empty()),
                 Err(error) if is_missing(&error) => {}
                 deleted => drop(deleted.map_err(to_s3_error)?),
             }

@@ -49,7 +49,7 @@ impl User {
     /// request removes one of them, the caller finds it missing again.
     async fn make_directories(&self, object: &ObjectPath, path: &str, mode: u16) -> S3Result<()> {
         let to_s3_error = |error| s3_error_for(error, &object.bucket);
-        let first = match self.cluster.stat(path).await {
+        let first_missing = match self.cluster.stat(path).await {
             Err(ClientError::Master(MasterError::NotFound(missing)))
                 if missing.len() > object.bucket.len() =>
             {
@@ -61,7 +61,7 @@ impl User {
             found => return found.map(drop).map_err(to_s3_error),
         };
         let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);
-        for directory in ends.filter(|end| *end >= first.len()).map(|end| &path[..end]) {
+        for directory in ends.filter(|end| *end >= first_missing.len()).map(|end| &path[..end]) {
             // One at a time, because only that shows which of them this request created.
             let creation = async {
                 self.cluster
@@ -168,12 +168,12 @@ impl User {
         let path = &*object.path;
         let old = ObjectMetadata::of(directory);
         let fingerprint = fingerprint_if_removable(path, directory, is_as_created(path, directory, &old));
-        let remaining =
+        let unmarked_metadata =
             ObjectMetadata { requested_mode: old.requested_mode, fingerprint, ..ObjectMetadata::default() }
                 .text();
         let root = if self.owns(directory) { None } else { self.overriding(path).await };
         let user = root.as_ref().unwrap_or(self);
-        let result = user.cluster.publish(path, path, Replaces::File(directory.id), remaining).await;
+        let result = user.cluster.publish(path, path, Replaces::File(directory.id), unmarked_metadata).await;
         if_exists(result).map_err(|error| s3_error_for(error, &object.bucket))?;
         user.prune(&object.bucket, path).await;
         Ok(())

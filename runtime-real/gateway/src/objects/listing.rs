@@ -65,13 +65,13 @@ struct Level {
     is_exhausted: bool,
 }
 
-/// Lists the bucket whose directory is `bucket_path`, scanning about `max` keys at most. Also returns the key after
+/// Lists the bucket whose directory is `bucket_path`, scanning about `max_scanned` keys at most. Also returns the key after
 /// which to continue, if there may be more.
 pub(crate) async fn list(
     directories: &dyn Directories,
     bucket_path: &str,
     query: &ListQuery,
-    max: usize,
+    max_scanned: usize,
 ) -> S3Result<(Vec<Listed>, Option<String>)> {
     let mut found: Vec<Listed> = Vec::new();
     if query.limit == 0 {
@@ -106,7 +106,7 @@ pub(crate) async fn list(
             |common: &str| common <= &*query.after || found.last().is_some_and(|last| last.key() == common);
         if common.is_some_and(is_listed) {
             // When the listing resumes after this key, its common prefix again counts as already listed.
-            if scanned >= max && key > query.after {
+            if scanned >= max_scanned && key > query.after {
                 return Ok((found, Some(key)));
             }
             continue;
@@ -164,11 +164,11 @@ impl Walk<'_> {
     /// Starts reading the directory whose keys start with `key`.
     async fn enter(&mut self, key: String) -> S3Result<()> {
         let mut level = Level { key, pending: BTreeMap::new(), last: None, is_exhausted: false };
-        let first = |text: &str| {
+        let first_component = |text: &str| {
             text.strip_prefix(&*level.key).map(|rest| rest.split('/').next().unwrap_or(rest).to_owned())
         };
-        let first_name = first(&self.query.after).filter(|name| !name.is_empty());
-        let first_name = first_name.max(first(&self.query.prefix)).filter(|name| !name.is_empty());
+        let first_name = first_component(&self.query.after).filter(|name| !name.is_empty());
+        let first_name = first_name.max(first_component(&self.query.prefix)).filter(|name| !name.is_empty());
         if let Some(name) = first_name {
             // A directory whose name is a prefix of `name` may have keys that sort after it.
             for (at, _) in name.char_indices().filter(|(at, c)| *at > 0 && *c < '/') {
@@ -212,9 +212,9 @@ impl Walk<'_> {
                     level.pending.insert(format!("{directory}{}{slash}", entry.path), entry);
                 }
                 // Names are sorted, so no later name can match the prefix either.
-                let query = self.query.prefix.strip_prefix(&*directory).unwrap_or_default();
-                let is_past = |last: &String| !last.starts_with(query) && &**last > query;
-                level.is_exhausted |= !query.contains('/') && level.last.as_ref().is_some_and(is_past);
+                let name_prefix = self.query.prefix.strip_prefix(&*directory).unwrap_or_default();
+                let is_past = |last: &String| !last.starts_with(name_prefix) && &**last > name_prefix;
+                level.is_exhausted |= !name_prefix.contains('/') && level.last.as_ref().is_some_and(is_past);
                 continue;
             };
             let (key, status) = first.remove_entry();

@@ -116,9 +116,9 @@ impl Span {
 
     fn of_part(number: PartNumber, length: u64, metadata: &ObjectMetadata) -> S3Result<Span> {
         check_number(number)?;
-        let one = [(1, length)];
+        let single_part = [(1, length)];
         let (runs, parts) = match &*metadata.parts {
-            [] => (&one[..], None),
+            [] => (&single_part[..], None),
             runs => (runs, Some(runs.iter().map(|(count, _)| *count as i32).sum())),
         };
         let part_count = metadata.etag.rsplit_once('-').and_then(|(_, count)| count.parse::<u32>().ok());
@@ -253,7 +253,7 @@ impl Stream for Body {
 mod tests {
     use super::*;
 
-    fn spans(
+    fn span_of(
         length: u64,
         metadata: &ObjectMetadata,
         range: Option<&str>,
@@ -275,18 +275,18 @@ mod tests {
         let metadata = ObjectMetadata { length: 10, etag: "new".into(), ..ObjectMetadata::default() };
         let partial = |bytes| Ok(Span { bytes, is_whole: false, parts: None });
         let whole = |length| Ok(Span { bytes: 0..length, is_whole: true, parts: None });
-        let at = |range, if_range| spans(10, &metadata, Some(range), None, if_range);
-        assert_eq!(at("bytes=2-4", ""), partial(2..5));
-        assert_eq!(at("bytes=2-4", "\"new\""), partial(2..5));
-        assert_eq!(at("bytes=2-4", "\"old\""), whole(10));
-        assert_eq!(at("bytes=2-4", "W/\"new\""), whole(10));
-        assert_eq!(at("bytes=2-4", "Thu, 01 Jan 1970 00:00:00 GMT"), partial(2..5));
-        assert_eq!(at("bytes=2-4", "Thu, 01 Jan 1970 00:00:01 GMT"), whole(10));
-        assert_eq!(at("bytes=-3", ""), partial(7..10));
-        assert_eq!(at("bytes=10-", ""), Err("InvalidRange".into()));
-        assert_eq!(spans(0, &ObjectMetadata::default(), Some("bytes=-3"), None, ""), whole(0));
+        let span_for = |range, if_range| span_of(10, &metadata, Some(range), None, if_range);
+        assert_eq!(span_for("bytes=2-4", ""), partial(2..5));
+        assert_eq!(span_for("bytes=2-4", "\"new\""), partial(2..5));
+        assert_eq!(span_for("bytes=2-4", "\"old\""), whole(10));
+        assert_eq!(span_for("bytes=2-4", "W/\"new\""), whole(10));
+        assert_eq!(span_for("bytes=2-4", "Thu, 01 Jan 1970 00:00:00 GMT"), partial(2..5));
+        assert_eq!(span_for("bytes=2-4", "Thu, 01 Jan 1970 00:00:01 GMT"), whole(10));
+        assert_eq!(span_for("bytes=-3", ""), partial(7..10));
+        assert_eq!(span_for("bytes=10-", ""), Err("InvalidRange".into()));
+        assert_eq!(span_of(0, &ObjectMetadata::default(), Some("bytes=-3"), None, ""), whole(0));
         assert_eq!(
-            spans(0, &ObjectMetadata::default(), Some("bytes=0-"), None, ""),
+            span_of(0, &ObjectMetadata::default(), Some("bytes=0-"), None, ""),
             Err("InvalidRange".into())
         );
     }
@@ -299,18 +299,19 @@ mod tests {
             parts: vec![(3, 8), (1, 3)],
             ..ObjectMetadata::default()
         };
-        let part = |number| spans(27, &metadata, None, Some(number), "").map(|span| (span.bytes, span.parts));
+        let part =
+            |number| span_of(27, &metadata, None, Some(number), "").map(|span| (span.bytes, span.parts));
         assert_eq!(part(1), Ok((0..8, Some(4))));
         assert_eq!(part(3), Ok((16..24, Some(4))));
         assert_eq!(part(4), Ok((24..27, Some(4))));
         assert_eq!(part(5), Err("InvalidPartNumber".into()));
         assert_eq!(part(0), Err("InvalidArgument".into()));
         let in_one_piece = ObjectMetadata { length: 27, etag: "a".into(), ..ObjectMetadata::default() };
-        let single_part = |number| spans(27, &in_one_piece, None, Some(number), "");
+        let single_part = |number| span_of(27, &in_one_piece, None, Some(number), "");
         assert_eq!(single_part(1), Ok(Span { bytes: 0..27, is_whole: false, parts: None }));
         assert_eq!(single_part(2), Err("InvalidPartNumber".into()));
         let of_earlier_release = ObjectMetadata { parts: Vec::new(), ..metadata.clone() };
-        assert_eq!(spans(27, &of_earlier_release, None, Some(1), ""), Err("NotImplemented".into()));
-        assert_eq!(spans(27, &metadata, Some("bytes=0-1"), Some(1), ""), Err("InvalidRequest".into()));
+        assert_eq!(span_of(27, &of_earlier_release, None, Some(1), ""), Err("NotImplemented".into()));
+        assert_eq!(span_of(27, &metadata, Some("bytes=0-1"), Some(1), ""), Err("InvalidRequest".into()));
     }
 }

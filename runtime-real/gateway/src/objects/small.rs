@@ -55,9 +55,9 @@ impl RecentDirectories {
     fn get(&self, path: &str, identity: Identity) -> Arc<Directory> {
         let mut entries = self.lock();
         let is_valid =
-            |known: &&Arc<Directory>| known.identity == identity && known.since.elapsed() < CHECK_TTL;
-        if let Some(known) = entries.get(path).filter(is_valid) {
-            return known.clone();
+            |cached: &&Arc<Directory>| cached.identity == identity && cached.since.elapsed() < CHECK_TTL;
+        if let Some(cached) = entries.get(path).filter(is_valid) {
+            return cached.clone();
         }
         if entries.len() >= MAX_DIRECTORIES {
             entries.clear();

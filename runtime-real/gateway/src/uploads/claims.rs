@@ -20,8 +20,8 @@ fn checksum_mismatch(algorithm: &str) -> S3Error {
 }
 
 /// Compares two checksums. The client may omit the part count at the end of a composite one.
-fn is_same(claimed: &str, computed: &str) -> bool {
-    claimed == computed || computed.rsplit_once('-').is_some_and(|(sum, _)| sum == claimed)
+fn checksums_match(claimed: &str, computed: &str) -> bool {
+    claimed == computed || computed.rsplit_once('-').is_some_and(|(digest, _)| digest == claimed)
 }
 
 impl DeclaredObject {
@@ -45,7 +45,7 @@ impl DeclaredObject {
             ));
         }
         match named(&self.checksum).find(|(algorithm, _)| *algorithm == checksum.algorithm) {
-            Some((algorithm, claimed)) if !is_same(claimed, &checksum.value) => {
+            Some((algorithm, claimed)) if !checksums_match(claimed, &checksum.value) => {
                 Err(checksum_mismatch(algorithm))
             }
             _ => Ok(()),
@@ -106,13 +106,14 @@ impl User {
                 with_checksum.push(self.with_checksum(part, path, algorithm).await?);
             }
             // If no checksum type was specified, accept either.
-            let may_be = |is_full: &bool| kind.as_ref().is_none_or(|kind| *kind == checksum_type(*is_full));
+            let is_allowed_type =
+                |is_full: &bool| kind.as_ref().is_none_or(|kind| *kind == checksum_type(*is_full));
             let computed = |is_full| multipart_checksum(&with_checksum, Some(algorithm), is_full);
             if ![true, false]
                 .into_iter()
-                .filter(may_be)
+                .filter(is_allowed_type)
                 .filter_map(computed)
-                .any(|computed| is_same(claimed, &computed.value))
+                .any(|computed| checksums_match(claimed, &computed.value))
             {
                 return Err(checksum_mismatch(algorithm));
             }

@@ -94,16 +94,16 @@ fn runs(parts: &[Part]) -> Vec<(u32, u64)> {
     if runs.len() <= MAX_RUNS { runs } else { Vec::new() }
 }
 
-/// Calls `take` for each entry of a directory. A missing or unreadable directory counts as empty.
+/// Calls `visit` for each entry of a directory. A missing or unreadable directory counts as empty.
 async fn for_each_entry(
     cluster: &Cluster,
     directory: &str,
-    mut take: impl FnMut(FileStatus),
+    mut visit: impl FnMut(FileStatus),
 ) -> S3Result<()> {
     let mut listing = cluster.list(directory);
     loop {
         match listing.next_page().await {
-            Ok(Some(page)) => page.into_iter().for_each(&mut take),
+            Ok(Some(page)) => page.into_iter().for_each(&mut visit),
             Ok(None) => return Ok(()),
             Err(ClientError::Master(MasterError::NotFound(_) | MasterError::PermissionDenied { .. })) => {
                 return Ok(());
@@ -192,14 +192,14 @@ impl User {
     /// Lists the sender's uploads in progress to a bucket, by key and then by age. Root sees those of all users.
     pub(crate) async fn uploads(&self, bucket: &str) -> S3Result<Vec<(String, Upload, FileStatus)>> {
         let sender = self.sender();
-        let admitted = self.admitted_bucket()?;
+        let admitted_bucket = self.admitted_bucket()?;
         let mut homes = vec![ids::of_user(sender)];
         if sender == "root" {
             homes.clear();
             for_each_entry(&self.gateway, &self.root.internal("users"), |status| homes.push(status.path))
                 .await?;
-        } else if admitted.settings.policy.is_some() && admitted.status.owner != sender {
-            homes.push(ids::of_user(&admitted.status.owner));
+        } else if admitted_bucket.settings.policy.is_some() && admitted_bucket.status.owner != sender {
+            homes.push(ids::of_user(&admitted_bucket.status.owner));
         }
         let mut found = Vec::new();
         for home in homes.iter().map(String::as_str).chain([""]) {
@@ -446,8 +446,8 @@ impl User {
 
 /// Whether an object consists of the listed parts. Assumes so if the list omits an ETag.
 fn consists_of(metadata: &ObjectMetadata, listed_parts: &[CompletedPart]) -> bool {
-    let part = |listed_parts: &CompletedPart| {
-        let etag = listed_parts.e_tag.as_ref()?.value().to_owned();
+    let part = |listed: &CompletedPart| {
+        let etag = listed.e_tag.as_ref()?.value().to_owned();
         Some(Part { length: 0, etag, checksum: Default::default() })
     };
     let parts: Option<Vec<Part>> = listed_parts.iter().map(part).collect();
@@ -473,13 +473,13 @@ mod tests {
 
     #[test]
     fn repeated_completion_is_recognized_by_part_etags() {
-        let listed_parts =
+        let listed_part =
             |etag: &str| CompletedPart { e_tag: Some(ETag::Strong(etag.into())), ..Default::default() };
         let part =
             Part { length: 1, etag: "0cc175b9c0f1b6a831c399e269772661".into(), checksum: Default::default() };
         let metadata = ObjectMetadata { etag: multipart_etag(&[part]), ..ObjectMetadata::default() };
-        assert!(consists_of(&metadata, &[listed_parts("0cc175b9c0f1b6a831c399e269772661")]));
+        assert!(consists_of(&metadata, &[listed_part("0cc175b9c0f1b6a831c399e269772661")]));
         assert!(consists_of(&metadata, &[CompletedPart::default()]));
-        assert!(!consists_of(&metadata, &[listed_parts("92eb5ffee6ae2fec3ad71c777531578f")]));
+        assert!(!consists_of(&metadata, &[listed_part("92eb5ffee6ae2fec3ad71c777531578f")]));
     }
 }

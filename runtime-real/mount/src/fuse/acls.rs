@@ -20,7 +20,7 @@ use crate::locked;
 
 const MAX_CACHED: usize = 16_384;
 /// How many times to try an ACL that other clients keep changing.
-const TRIES: u32 = 10;
+const MAX_ATTEMPTS: u32 = 10;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum AclKind {
@@ -61,12 +61,12 @@ impl AclCache {
         if status.acl.is_none() && status.default_acl.is_none() {
             return;
         }
-        let mut all = locked(&self.0);
-        if all.len() >= MAX_CACHED {
-            all.clear();
+        let mut cache = locked(&self.0);
+        if cache.len() >= MAX_CACHED {
+            cache.clear();
         }
-        if is_fresh || all.get(&status.node).is_none_or(|(changed, _)| *changed <= status.changed_at()) {
-            all.insert(status.node, (status.changed_at(), status.acls()));
+        if is_fresh || cache.get(&status.node).is_none_or(|(changed, _)| *changed <= status.changed_at()) {
+            cache.insert(status.node, (status.changed_at(), status.acls()));
         }
     }
 }
@@ -128,11 +128,11 @@ impl FileSystem {
         }
         let acl = decode(value).await?;
         let known = self.known(number.0).ok_or(Errno::ESTALE)?;
-        let is_plain = !kind.exists_on(&known);
+        let has_no_acl = !kind.exists_on(&known);
         match &acl {
-            None if is_plain => return Ok(()),
+            None if has_no_acl => return Ok(()),
             // `cp -a` sets every mode in this way. As a `chmod`, it can be deferred or stay in a delegation.
-            Some(acl) if is_plain && kind == AclKind::Access && acl.extended.is_none() => {
+            Some(acl) if has_no_acl && kind == AclKind::Access && acl.extended.is_none() => {
                 // Cached set-ID bits may have been cleared since, and the master lacks those of a deferred `chmod`.
                 let mut mode = 0;
                 if known.mode > 0o777 {
@@ -173,7 +173,7 @@ impl FileSystem {
         }
         let file = self.file(number);
         let caller = self.cluster(context).await;
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let status = self.status_of(context, number).await?;
             // The master clears the set-group-ID bit for an owner outside the group. Linux keeps it if the ACL is only removed.
             let is_owners_removal = acl.is_none() && status.owner == caller.identity().user;

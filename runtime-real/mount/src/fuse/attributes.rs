@@ -162,7 +162,7 @@ impl FileSystem {
     }
 
     /// Rounds a time to what the masters can store.
-    fn storable(&self, time: SystemTime) -> UnixNs {
+    fn storable_time(&self, time: SystemTime) -> UnixNs {
         match self.masters.support_all_features() {
             true => UnixNs::from(time),
             false => UnixMs::from(time).min(UnixMs(NOW.0 - 1)).into(),
@@ -182,8 +182,8 @@ impl FileSystem {
         let modified = match changes.mtime {
             // A size change already sets the modification time.
             Some(TimeOrNow::Now) if changes.size.is_some() => None,
-            Some(TimeOrNow::Now) => Some(self.storable(SystemTime::from(self.masters.cluster.now()))),
-            Some(TimeOrNow::SpecificTime(at)) => Some(self.storable(at)),
+            Some(TimeOrNow::Now) => Some(self.storable_time(SystemTime::from(self.masters.cluster.now()))),
+            Some(TimeOrNow::SpecificTime(at)) => Some(self.storable_time(at)),
             None => None,
         };
         AttributeChanges { mode: changes.mode.map(|mode| mode.bits() & 0o7777), owner, group, modified }
@@ -262,8 +262,8 @@ impl FileSystem {
             self.settle(context, number.0).await?;
         }
         let file = self.file(number);
-        let mut set = self.status(context, requested.request(file)).await?;
-        let is_denied = matches!(set, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
+        let mut result = self.status(context, requested.request(file)).await?;
+        let is_denied = matches!(result, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
         if is_denied && is_touch && self.masters.support_file_numbers() {
             // `touch` only needs write permission, in which case the master's clock is used.
             let request = MasterRequest::SetAttributes {
@@ -273,10 +273,10 @@ impl FileSystem {
                 group: None,
                 modified: Some(NOW),
             };
-            set = self.status(context, request).await?;
+            result = self.status(context, request).await?;
         }
         Ok(self
-            .record_status(number.0, &set.map_err(|error| self.errno_for(context, &error, &[file]))?)
+            .record_status(number.0, &result.map_err(|error| self.errno_for(context, &error, &[file]))?)
             .await)
     }
 
@@ -293,8 +293,8 @@ impl FileSystem {
             // The writer may have lost its permission since it opened the file.
             let cluster = self.data_cluster(self.cluster(context).await);
             let file = self.file(number);
-            let set = self.await_result(context, cluster.file_status(requested.request(file))).await?;
-            self.record_status(number.0, &set.map_err(|error| self.errno_for(context, &error, &[file]))?)
+            let result = self.await_result(context, cluster.file_status(requested.request(file))).await?;
+            self.record_status(number.0, &result.map_err(|error| self.errno_for(context, &error, &[file]))?)
                 .await;
             self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
         }

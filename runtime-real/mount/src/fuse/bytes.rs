@@ -17,7 +17,7 @@ use crate::{CommitMode, delegations};
 
 /// The size of a page of memory, which is 4, 16 or 64 KiB depending on the kernel.
 // SAFETY: `sysconf` has no preconditions.
-static PAGE: LazyLock<u64> = LazyLock::new(|| unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64);
+static PAGE_BYTES: LazyLock<u64> = LazyLock::new(|| unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64);
 /// The kernel forwards at most 256 pages per request, so it splits an unaligned write of that size. A request
 /// of at least this many pages may have a remainder; the margin allows for the unaligned ends of eight buffers.
 const SPLIT_WRITE_PAGES: u64 = 256 - 16;
@@ -26,8 +26,10 @@ const SPLIT_WRITE_PAGES: u64 = 256 - 16;
 pub(super) fn buffered_kind(offset: Option<u64>, bytes: &[u8]) -> WriteKind {
     let may_have_remainder = match offset {
         // If the first page is not cached, the kernel sends the part in that page as a separate request.
-        Some(offset) => !offset.is_multiple_of(*PAGE) && (offset + bytes.len() as u64).is_multiple_of(*PAGE),
-        None => bytes.len() as u64 >= SPLIT_WRITE_PAGES * *PAGE,
+        Some(offset) => {
+            !offset.is_multiple_of(*PAGE_BYTES) && (offset + bytes.len() as u64).is_multiple_of(*PAGE_BYTES)
+        }
+        None => bytes.len() as u64 >= SPLIT_WRITE_PAGES * *PAGE_BYTES,
     };
     if may_have_remainder { WriteKind::Partial } else { WriteKind::Whole }
 }

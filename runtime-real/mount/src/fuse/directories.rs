@@ -205,29 +205,29 @@ impl FileSystem {
                         } else {
                             status
                         };
-                        let found = status.node.0;
+                        let entry_number = status.node.0;
                         self.acls.record(status, false);
                         let seen = Known::of(status, self.owners.of(status).await);
                         let known = if is_plus {
-                            self.refresh_cache(found, seen, Occasion::Stat).await
+                            self.refresh_cache(entry_number, seen, Occasion::Stat).await
                         } else {
                             seen
                         };
-                        let is_old = self.is_length_provisional(found, &known)
+                        let is_old = self.is_length_provisional(entry_number, &known)
                             || !is_contradicted && self.is_old(as_of);
                         let bytes = name::unescape(name);
                         if !add(Listed {
                             offset: next,
                             name: OsStr::from_bytes(&bytes),
-                            number: found,
+                            number: entry_number,
                             known,
                             is_old,
                         }) {
                             return Ok(());
                         }
                         match (is_plus, is_old) {
-                            (true, true) => self.names().met(found, number.0, name, seen),
-                            (true, false) => drop(self.names().found(found, number.0, name, seen)),
+                            (true, true) => self.names().met(entry_number, number.0, name, seen),
+                            (true, false) => drop(self.names().found(entry_number, number.0, name, seen)),
                             (false, _) => {}
                         }
                         cursor = next;

@@ -70,14 +70,14 @@ pub(super) struct Calls {
 #[derive(Default)]
 struct State {
     adapters: usize,
-    lock_waits: HashMap<u64, Blocking>,
+    lock_waits: HashMap<u64, BlockedLock>,
     /// The number of running notifications, and since when there have been any.
     notifications: Option<(usize, Instant)>,
     is_stopped: bool,
 }
 
 /// A call that may block on a lock.
-struct Blocking {
+struct BlockedLock {
     request: LockWait,
     interrupt: watch::Sender<bool>,
     /// It does nothing more in this process, unless it is interrupted.
@@ -132,7 +132,7 @@ impl Dispatcher {
         let mut state = locked(&self.file_system.calls.state);
         state.adapters += 1;
         if let Some(request) = wait {
-            let call = Blocking { request, interrupt: watch::Sender::new(false), is_parked: false };
+            let call = BlockedLock { request, interrupt: watch::Sender::new(false), is_parked: false };
             state.lock_waits.insert(request.request, call);
         }
         let served =
@@ -254,8 +254,9 @@ impl FileSystem {
     /// Returns when the kernel has interrupted the call.
     pub(super) async fn until_interrupted(&self, context: &RequestContext) {
         let request = context.request_id().0;
-        let own = locked(&self.calls.state).lock_waits.get(&request).map(|call| call.interrupt.subscribe());
-        match own {
+        let lock_interrupt =
+            locked(&self.calls.state).lock_waits.get(&request).map(|call| call.interrupt.subscribe());
+        match lock_interrupt {
             Some(mut interrupt) => drop(interrupt.wait_for(|is_interrupted| *is_interrupted).await),
             None => drop(context.interruptible(std::future::pending::<()>()).await),
         }

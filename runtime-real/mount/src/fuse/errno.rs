@@ -11,7 +11,7 @@ use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
 use super::FileSystem;
 use crate::locked;
 
-const BLOCK: u64 = 512;
+const BLOCK_BYTES: u64 = 512;
 
 /// Maps an error to an errno. Errors that the errno does not describe are also logged.
 pub(super) fn errno(error: &ClientError) -> Errno {
@@ -79,8 +79,8 @@ fn attributes(number: u64, known: &Known, accessed: Option<SystemTime>) -> FileA
             Known { directory: true, .. } => 0,
             // Holes that an earlier release made are not counted, and `cp` and `tar` only look for holes if
             // blocks are missing.
-            Known { is_sparse: true, holes: 0, .. } => (known.length / BLOCK).saturating_sub(1).max(1),
-            _ => known.length.saturating_sub(known.holes).div_ceil(BLOCK),
+            Known { is_sparse: true, holes: 0, .. } => (known.length / BLOCK_BYTES).saturating_sub(1).max(1),
+            _ => known.length.saturating_sub(known.holes).div_ceil(BLOCK_BYTES),
         },
         atime: accessed.unwrap_or(modified),
         mtime: modified,

@@ -45,9 +45,10 @@ impl FileSystem {
         let root = stat(INodeNo(ROOT)).await?;
         let status = stat(number).await?;
         // The master gives an id instead of a path that the caller may not see.
-        let below = status.path.strip_prefix(root.path.trim_end_matches('/'));
-        let is_inside =
-            status.names > 0 && status.node != root.node && below.is_some_and(|rest| rest.starts_with('/'));
+        let relative = status.path.strip_prefix(root.path.trim_end_matches('/'));
+        let is_inside = status.names > 0
+            && status.node != root.node
+            && relative.is_some_and(|rest| rest.starts_with('/'));
         if is_inside || number.0 == ROOT { Ok(status) } else { Err(Errno::ESTALE) }
     }
 

@@ -93,7 +93,7 @@ pub(crate) struct FileSystem {
 
 impl std::fmt::Debug for FileSystem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Kernel")
+        f.write_str("FileSystem")
     }
 }
 

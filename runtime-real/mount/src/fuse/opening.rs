@@ -21,7 +21,7 @@ use crate::{CommitMode, locked};
 /// The open flag that the kernel sets for a file that is being executed.
 const FMODE_EXEC: i32 = 0x20;
 /// How many times to try a name that other clients keep creating and removing.
-const TRIES: u32 = 10;
+const MAX_ATTEMPTS: u32 = 10;
 
 fn open_mode_of(flags: OpenFlags) -> OpenMode {
     OpenMode {
@@ -32,13 +32,13 @@ fn open_mode_of(flags: OpenFlags) -> OpenMode {
     }
 }
 
-fn needs(flags: OpenFlags) -> AccessFlags {
+fn required_access(flags: OpenFlags) -> AccessFlags {
     let open_mode = open_mode_of(flags);
-    let mut needs = AccessFlags::empty();
-    needs.set(AccessFlags::R_OK, open_mode.reads);
-    needs.set(AccessFlags::W_OK, open_mode.writes || flags.0 & libc::O_TRUNC != 0);
-    needs.set(AccessFlags::X_OK, flags.0 & FMODE_EXEC != 0);
-    needs
+    let mut required_access = AccessFlags::empty();
+    required_access.set(AccessFlags::R_OK, open_mode.reads);
+    required_access.set(AccessFlags::W_OK, open_mode.writes || flags.0 & libc::O_TRUNC != 0);
+    required_access.set(AccessFlags::X_OK, flags.0 & FMODE_EXEC != 0);
+    required_access
 }
 
 fn opened(id: u64, open_mode: OpenMode) -> OpenResponse {
@@ -98,12 +98,12 @@ impl FileSystem {
             None => self.status_of(context, number).await?,
         };
         self.stale.clear(context.pid());
-        let mut needs = needs(flags);
+        let mut required_access = required_access(flags);
         // Executing needs no read permission, but the master would refuse the reads of any user but root.
-        if needs.contains(AccessFlags::X_OK) && self.acts_as_root() {
-            needs.remove(AccessFlags::R_OK);
+        if required_access.contains(AccessFlags::X_OK) && self.acts_as_root() {
+            required_access.remove(AccessFlags::R_OK);
         }
-        self.check_access(context, &status, needs).await?;
+        self.check_access(context, &status, required_access).await?;
         let seen = self.record_status(number.0, &status).await;
         let handle = self.handle_for(context, &status, epoch, open_mode_of(flags)).await?;
         self.record_open(&handle);
@@ -197,7 +197,7 @@ impl FileSystem {
         mode: u16,
         flags: OpenFlags,
     ) -> Result<(FileStatus, bool)> {
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             match self.make_node(context, name, mode, FileKind::Regular, String::new()).await {
                 // Another client created it first.
                 Err(Errno::EEXIST) if flags.0 & libc::O_EXCL == 0 => {}
@@ -208,7 +208,10 @@ impl FileSystem {
                 // The kernel has to follow links itself.
                 Ok(status) if status.kind != FileKind::Regular => break,
                 Ok(status) => {
-                    return self.check_access(context, &status, needs(flags)).await.map(|()| (status, false));
+                    return self
+                        .check_access(context, &status, required_access(flags))
+                        .await
+                        .map(|()| (status, false));
                 }
                 Err(Errno::ENOENT) => {}
                 Err(error) => return Err(error),

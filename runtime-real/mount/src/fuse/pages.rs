@@ -105,7 +105,7 @@ impl FileSystem {
     /// This waits for locked pages, so it must not be called for requests during which the kernel holds some:
     /// reads, writes through the page cache, and size changes.
     pub(super) async fn refresh_cache(&self, number: u64, seen: Known, occasion: Occasion) -> Known {
-        self.prepare(number, seen, occasion, true).await
+        self.sync_page_cache(number, seen, occasion, true).await
     }
 
     /// Returns whether a length includes unsent appends. Another client may append first, and the length
@@ -120,7 +120,7 @@ impl FileSystem {
     }
 
     /// `may_send` is set if a read is about to follow, which would flush the appends anyway.
-    async fn prepare(&self, number: u64, seen: Known, occasion: Occasion, may_send: bool) -> Known {
+    async fn sync_page_cache(&self, number: u64, seen: Known, occasion: Occasion, may_send: bool) -> Known {
         let outdated = |known: &Known| {
             let mut nodes = locked(&self.nodes);
             let handles = nodes.handles(number);
@@ -154,7 +154,7 @@ impl FileSystem {
         }))
         .await;
         if has_grown && is_in_use {
-            self.extend(number, known.version(), may_send && self.is_appended_to(number)).await;
+            self.extend_cached_length(number, known.version(), may_send && self.is_appended_to(number)).await;
         }
         self.cached(number, |cached| cached.dropped(from, known.version()));
         let mut dropped = locked(&self.pages.dropped);
@@ -166,31 +166,32 @@ impl FileSystem {
     /// Like `refresh_cache`, but from cached attributes, so the kernel's next request still goes to the master.
     pub(super) async fn notify_from_cache(&self, number: u64) {
         let Some(known) = locked(&self.nodes).known(number) else { return };
-        self.prepare(number, known, Occasion::Stat, false).await;
+        self.sync_page_cache(number, known, Occasion::Stat, false).await;
         locked(&self.pages.dropped).remove(&number);
     }
 
     /// Stores a file's last byte in the page cache, which updates the kernel's length. Applications do see
     /// the reply that the kernel ignores, and their reads would otherwise end early.
-    async fn extend(&self, number: u64, version: (FileId, u64), may_send: bool) {
+    async fn extend_cached_length(&self, number: u64, version: (FileId, u64), may_send: bool) {
         let (content, length) = version;
         let Some(handle) = self.files.find(number, |handle| handle.open_mode.reads) else { return };
         // The kernel already knows about local positioned writes.
-        let is_same = || {
+        let is_unchanged = || {
             let sight = self.writes.state().sight(FileId(number), Default::default());
             sight.is_some_and(|sight| (may_send || sight.held.is_none()) && sight.stored.0 == content)
         };
-        if !is_same() {
+        if !is_unchanged() {
             return;
         }
         let files = self.files.clone();
         let reading = tokio::spawn(async move { files.read(&handle, 0, length - 1, 1).await });
-        let Ok(Ok(Ok((last, false)))) = tokio::time::timeout(LAST_BYTE_TIMEOUT, reading).await else {
+        let Ok(Ok(Ok((last_byte, false)))) = tokio::time::timeout(LAST_BYTE_TIMEOUT, reading).await else {
             return;
         };
         self.pages.await_idle(number).await;
-        if is_same() && !last.is_empty() {
-            self.notify(Box::new(move |notifier| notifier.store(INodeNo(number), length - 1, &last))).await;
+        if is_unchanged() && !last_byte.is_empty() {
+            self.notify(Box::new(move |notifier| notifier.store(INodeNo(number), length - 1, &last_byte)))
+                .await;
         }
     }
 

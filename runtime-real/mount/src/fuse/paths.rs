@@ -72,7 +72,7 @@ impl FileSystem {
     ) -> Result<Option<FileStatus>> {
         let route = self.names().route(number.0);
         let status = self.follow(context, &route).await?;
-        if status.is_none() || is_doubted(context, &route) {
+        if status.is_none() || is_ambiguous_route(context, &route) {
             self.require_fresh_walk(context, number)?;
         }
         if status.is_none() {
@@ -85,7 +85,7 @@ impl FileSystem {
     pub(super) async fn check_directory(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let route = self.names().route(number.0);
         let is_broken = !route.names.is_empty() && self.follow(context, &route).await?.is_none();
-        if is_broken || is_doubted(context, &route) {
+        if is_broken || is_ambiguous_route(context, &route) {
             self.require_fresh_walk(context, number)?;
         }
         if is_broken { self.find_broken_name(context, &route).await } else { Ok(()) }
@@ -93,8 +93,8 @@ impl FileSystem {
 
     /// Checks the path of a directory in which a name is about to be created. The lookup of that name has already asked the master.
     pub(super) fn check_parent(&self, context: &RequestContext, parent: INodeNo) -> Result<()> {
-        let is_doubted = is_doubted(context, &self.names().route(parent.0));
-        match is_doubted && !self.stale.is_create_retry(context.pid(), self.file(parent)) {
+        let is_ambiguous_route = is_ambiguous_route(context, &self.names().route(parent.0));
+        match is_ambiguous_route && !self.stale.is_create_retry(context.pid(), self.file(parent)) {
             true => Err(Errno::ESTALE),
             false => Ok(()),
         }
@@ -152,6 +152,6 @@ impl FileSystem {
 }
 
 /// Threads of other PID namespaces all have the id 0. Their retries cannot be told apart reliably, so a mere doubt causes none.
-fn is_doubted(context: &RequestContext, route: &Route) -> bool {
+fn is_ambiguous_route(context: &RequestContext, route: &Route) -> bool {
     route.is_ambiguous && context.pid() != 0
 }

@@ -99,9 +99,9 @@ impl FileSystem {
     /// Reads a small file from memory, if it was prefetched or has just been written here.
     pub(super) fn read_cached(&self, handle: &Handle, offset: u64, size: usize) -> Option<Bytes> {
         let version = self.small_version(handle)?;
-        let reader = handle.file.cluster.identity();
+        let identity = handle.file.cluster.identity();
         let now = self.prefetching.now();
-        let prefetched = locked(&self.prefetching.prefetcher).read(now, &reader, version, (offset, size));
+        let prefetched = locked(&self.prefetching.prefetcher).read(now, &identity, version, (offset, size));
         prefetched.or_else(|| handle.file.reader.recall(offset, size))
     }
 
@@ -117,20 +117,21 @@ impl FileSystem {
         }
         let (directory, name) = locked(&self.nodes).place(handle.file.number)?;
         let entries = locked(&self.nodes).known(directory)?.length;
-        let shared = &self.prefetching;
+        let prefetching = &self.prefetching;
         let path = self.path(INodeNo(directory)).ok()?;
-        let next = locked(&shared.prefetcher).on_miss(shared.now(), Miss { directory, entries, name: &name });
+        let next = locked(&prefetching.prefetcher)
+            .on_miss(prefetching.now(), Miss { directory, entries, name: &name });
         let is_expected = matches!(next, Prefetch::Wait | Prefetch::Start { after: None });
         if let Prefetch::Start { after } = next {
-            tokio::spawn(shared.clone().fetch(handle.file.cluster.clone(), directory, path, after));
+            tokio::spawn(prefetching.clone().fetch(handle.file.cluster.clone(), directory, path, after));
         }
         if is_expected
-            && tokio::time::timeout(BATCH_TIMEOUT, shared.await_batch(directory)).await.is_ok()
+            && tokio::time::timeout(BATCH_TIMEOUT, prefetching.await_batch(directory)).await.is_ok()
             && let Some(bytes) = self.read_cached(handle, offset, size)
         {
             return Some(bytes);
         }
-        locked(&shared.prefetcher).bypassed(shared.now(), content);
+        locked(&prefetching.prefetcher).bypassed(prefetching.now(), content);
         None
     }
 }

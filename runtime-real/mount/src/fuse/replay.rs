@@ -53,9 +53,9 @@ fn init_request(Negotiated { version, flags, .. }: Negotiated) -> Vec<u8> {
 fn lock_request(wait: &LockWait) -> Vec<u8> {
     let (first, last) = wait.range.unwrap_or((0, i64::MAX as u64));
     let flags = if wait.range.is_none() { FUSE_LK_FLOCK } else { 0 };
-    let wide = [wait.handle, wait.owner, first, last].map(u64::to_ne_bytes);
-    let narrow = [wait.kind as u32, wait.process, flags, 0].map(u32::to_ne_bytes);
-    let body = [wide.as_flattened(), narrow.as_flattened()].concat();
+    let u64_fields = [wait.handle, wait.owner, first, last].map(u64::to_ne_bytes);
+    let u32_fields = [wait.kind as u32, wait.process, flags, 0].map(u32::to_ne_bytes);
+    let body = [u64_fields.as_flattened(), u32_fields.as_flattened()].concat();
     request(FUSE_SETLKW, wait.request, wait.number, wait.caller.into(), &body)
 }
 

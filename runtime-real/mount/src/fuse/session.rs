@@ -136,9 +136,9 @@ impl FileSystem {
 pub(super) fn read_ahead(table: &[u8], mount_point: &Path) {
     let escaped = |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };
     let mount_point: String = mount_point.to_string_lossy().chars().map(escaped).collect();
-    let is_here = |line: &&str| line.split(' ').nth(4) == Some(&mount_point) && line.contains(SCHEME);
+    let is_this_mount = |line: &&str| line.split(' ').nth(4) == Some(&mount_point) && line.contains(SCHEME);
     let mounts = String::from_utf8_lossy(table);
-    if let Some(device) = mounts.lines().rev().find(is_here).and_then(|line| line.split(' ').nth(2)) {
+    if let Some(device) = mounts.lines().rev().find(is_this_mount).and_then(|line| line.split(' ').nth(2)) {
         let _ = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB);
     }
 }

@@ -68,7 +68,7 @@ impl StaleReplies {
         &self,
         thread: u32,
         file: FileId,
-        after: Option<Lookup>,
+        expected_lookup: Option<Lookup>,
         successor: Option<FileId>,
     ) -> bool {
         let call = system_call(thread);
@@ -76,9 +76,13 @@ impl StaleReplies {
         let mut replies = locked(&self.0);
         replies.retain(|_, reply| reply.at.elapsed() < RETRY_WINDOW);
         let is_retry = replies.get(&key).is_some_and(|reply| {
-            let is_same_call = reply.call.as_ref().zip(call.as_ref()).map(|(before, now)| before == now);
+            let is_same_call = reply
+                .call
+                .as_ref()
+                .zip(call.as_ref())
+                .map(|(earlier_call, current_call)| earlier_call == current_call);
             let is_fresh = reply.lookup.is_some_and(|(lookup, at)| {
-                Some(lookup) == after && (is_same_call.is_some() || at.elapsed() < LOOKUP_WINDOW)
+                Some(lookup) == expected_lookup && (is_same_call.is_some() || at.elapsed() < LOOKUP_WINDOW)
             });
             is_same_call != Some(false) && (reply.file == Some(file) || is_fresh)
         });
@@ -95,8 +99,10 @@ impl StaleReplies {
     /// of every call's end, and a later one can have the same arguments.
     fn update(&self, thread: u32, change: impl FnOnce(&mut StaleReply)) {
         let key = (thread, None);
-        let Some(before) = locked(&self.0).get(&key).map(|reply| reply.call.clone()) else { return };
-        if before.is_some_and(|before| system_call(thread).is_some_and(|now| now != before)) {
+        let Some(earlier_call) = locked(&self.0).get(&key).map(|reply| reply.call.clone()) else { return };
+        if earlier_call.is_some_and(|earlier_call| {
+            system_call(thread).is_some_and(|current_call| current_call != earlier_call)
+        }) {
             return self.clear(thread);
         }
         locked(&self.0).entry(key).and_modify(change);
@@ -167,9 +173,9 @@ pub(super) fn is_gone(error: &ClientError, file: FileId) -> bool {
 
 impl FileSystem {
     /// Returns the errno for a rejected request that named these files by id.
-    pub(super) fn errno_for(&self, context: &RequestContext, error: &ClientError, named: &[FileId]) -> Errno {
-        match named.iter().find(|file| is_gone(error, **file)) {
-            Some(gone) if !self.stale.is_retry(context.pid(), *gone) => Errno::ESTALE,
+    pub(super) fn errno_for(&self, context: &RequestContext, error: &ClientError, files: &[FileId]) -> Errno {
+        match files.iter().find(|file| is_gone(error, **file)) {
+            Some(deleted) if !self.stale.is_retry(context.pid(), *deleted) => Errno::ESTALE,
             // A request about names needs no chunkserver, unless it waits behind a write-back queue in a full cluster.
             _ if matches!(error, ClientError::Master(MasterError::NotEnoughServers { .. })) => Errno::ENOSPC,
             _ => errno(error),

@@ -21,9 +21,9 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// work afterwards.
 const EXIT_GRACE: Duration = Duration::from_secs(1);
 /// A thread that closes no file for this long has ended, and its id may be reused.
-const EXIT_MEMORY: Duration = Duration::from_secs(10);
+const EXIT_RECORD_TTL: Duration = Duration::from_secs(10);
 /// During a known outage a call waits for a tenth of the timeout, within these bounds.
-const SHORT_WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(6));
+const OUTAGE_PROBE_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(6));
 
 #[derive(Default)]
 pub(super) struct Waiting {
@@ -49,7 +49,7 @@ impl Waiting {
 
     fn exit_deadline(&self, thread: u32) -> Instant {
         let mut exiting = locked(&self.exiting);
-        exiting.retain(|_, since| since.elapsed() < EXIT_MEMORY);
+        exiting.retain(|_, since| since.elapsed() < EXIT_RECORD_TTL);
         *exiting.entry(thread).or_insert_with(Instant::now) + EXIT_GRACE
     }
 }
@@ -90,9 +90,9 @@ impl FileSystem {
             return self.until_masters_are_silent().await;
         }
         // Most flushes end within the first pause, and need no look at `/proc`.
-        let mut is_known = locked(&self.waiting.exiting).contains_key(&thread);
+        let mut is_already_exiting = locked(&self.waiting.exiting).contains_key(&thread);
         loop {
-            if !std::mem::take(&mut is_known) {
+            if !std::mem::take(&mut is_already_exiting) {
                 sleep(SIGNAL_POLL_INTERVAL).await;
             }
             if process::is_dying(thread) {
@@ -118,7 +118,7 @@ impl FileSystem {
     async fn until_outage(&self) {
         let cluster = &self.masters.cluster;
         let limit = Duration::from_millis(cluster.tuning().operation_deadline_ms);
-        let step = (limit / 10).clamp(SHORT_WAIT.0, SHORT_WAIT.1) / 2;
+        let step = (limit / 10).clamp(OUTAGE_PROBE_RANGE.0, OUTAGE_PROBE_RANGE.1) / 2;
         loop {
             sleep(step).await;
             let is_suspected =

@@ -82,9 +82,10 @@ impl FileSystem {
         if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {
             return Err(Errno::ENOSPC);
         }
-        let set = self.master_request(context, MasterRequest::SetXattr { file, name, value, exists }).await;
+        let result =
+            self.master_request(context, MasterRequest::SetXattr { file, name, value, exists }).await;
         self.just_opened.forget(number.0);
-        match set? {
+        match result? {
             Ok(_) => Ok(()),
             Err(error) if is_missing(&error) && !is_gone(&error, file) => Err(Errno::ENODATA),
             Err(ClientError::Master(MasterError::InvalidArgument(_))) => Err(Errno::ENOSPC),

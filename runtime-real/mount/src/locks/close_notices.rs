@@ -21,7 +21,7 @@ use crate::locked;
 /// The first byte beyond the largest file offset.
 const NOTICE_RANGE: LockPlace = LockPlace { whole: false, from: 1 << 63, to: 1 << 63 };
 /// How long a notice waits for the release. A flush in the first half of this time needs no new notice.
-const LIFETIME: Duration = Duration::from_millis(600);
+const NOTICE_LIFETIME: Duration = Duration::from_millis(600);
 /// The longest wait for one notice, which outlives its lifetime if its host is slow or has crashed.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
@@ -59,10 +59,13 @@ impl Locks {
 
     /// Leaves a notice if locks would end with this handle. The caller must hold the file's turn.
     pub(crate) async fn announce_close(self: &Arc<Self>, file: FileId, handle: u64) {
-        let is_needed = locked(&self.handles).get_mut(&(file, handle)).is_some_and(|used| {
-            used.owners.retain(|owner| self.writes.state().locks().has(*owner));
-            !used.owners.is_empty()
-                && used.notice.as_ref().is_none_or(|(since, _)| since.elapsed() >= LIFETIME / 2)
+        let is_needed = locked(&self.handles).get_mut(&(file, handle)).is_some_and(|handle_locks| {
+            handle_locks.owners.retain(|owner| self.writes.state().locks().has(*owner));
+            !handle_locks.owners.is_empty()
+                && handle_locks
+                    .notice
+                    .as_ref()
+                    .is_none_or(|(since, _)| since.elapsed() >= NOTICE_LIFETIME / 2)
         });
         if !is_needed {
             return;
@@ -74,16 +77,16 @@ impl Locks {
             file,
             lock: Lock { owner, process: 0, kind, place: NOTICE_RANGE },
         };
-        let open = self.open_notices.clone().read_owned().await;
+        let notice_guard = self.open_notices.clone().read_owned().await;
         // Without the notice, the locks still end a moment later.
         let _ = self.cluster.master(request(LockKind::Shared)).await;
         let (withdraw_on_drop, withdrawn) = oneshot::channel();
-        if let Some(used) = locked(&self.handles).get_mut(&(file, handle)) {
-            used.notice = Some((Instant::now(), withdraw_on_drop));
+        if let Some(handle_locks) = locked(&self.handles).get_mut(&(file, handle)) {
+            handle_locks.notice = Some((Instant::now(), withdraw_on_drop));
         }
         let locks = self.clone();
         tokio::spawn(async move {
-            let _ = tokio::time::timeout(LIFETIME, withdrawn).await;
+            let _ = tokio::time::timeout(NOTICE_LIFETIME, withdrawn).await;
             // A release that has begun holds the turn.
             drop(locks.lock_file(file).await);
             while locks.cluster.master(request(LockKind::Free)).await.is_err()
@@ -91,7 +94,7 @@ impl Locks {
             {
                 tokio::time::sleep(KEEPALIVE_INTERVAL).await;
             }
-            drop(open);
+            drop(notice_guard);
         });
     }
 
@@ -99,14 +102,18 @@ impl Locks {
     pub(crate) async fn test_after_closes(&self, file: FileId, lock: Lock) -> Result<Lock> {
         let probe = Lock { owner: 0, process: 0, kind: LockKind::Exclusive, place: NOTICE_RANGE };
         let began = Instant::now();
-        let mut first = None;
+        let mut first_owner = None;
         let mut pause = POLL_INTERVAL.0;
         loop {
             // In this order: a notice ends only after the locks that it announces.
             let notice = self.test(file, probe.clone()).await?;
             let conflict = self.test(file, lock.clone()).await?;
             // A holder that keeps closing duplicates of its descriptor keeps leaving new notices.
-            let limit = if *first.get_or_insert(notice.owner) == notice.owner { MAX_WAIT } else { LIFETIME };
+            let limit = if *first_owner.get_or_insert(notice.owner) == notice.owner {
+                MAX_WAIT
+            } else {
+                NOTICE_LIFETIME
+            };
             if conflict.kind == LockKind::Free || notice.kind == LockKind::Free || began.elapsed() >= limit {
                 return Ok(conflict);
             }

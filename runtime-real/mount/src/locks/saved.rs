@@ -17,8 +17,10 @@ impl Locks {
     /// Returns the state for a successor. No lock call may be running.
     pub(crate) async fn save(&self) -> (SavedLocks, LockingHandles) {
         let handles = std::mem::take(&mut *locked(&self.handles));
-        let handles =
-            handles.into_iter().map(|((file, handle), used)| (file, handle, used.into_owners())).collect();
+        let handles = handles
+            .into_iter()
+            .map(|((file, handle), handle_locks)| (file, handle, handle_locks.into_owners()))
+            .collect();
         // That has withdrawn the close notices. The successor would not know about any that remained.
         drop(self.open_notices.write().await);
         (self.writes.state().locks().save(), handles)

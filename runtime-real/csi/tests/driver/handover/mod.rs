@@ -48,14 +48,14 @@ fn blocked_on(path: &Path) -> JoinHandle<rustix::io::Result<()>> {
         sender.send(rustix::thread::gettid().as_raw_pid()).unwrap();
         flock(&file, FlockOperation::LockExclusive)
     });
-    await_call(receiver.recv().unwrap() as u32);
+    await_flock_call(receiver.recv().unwrap() as u32);
     // Requests are read in order, so the mount has the lock request once it has answered a later one.
     rustix::fs::statfs(path).unwrap();
     waiter
 }
 
 /// Waits until a thread is in `flock`.
-fn await_call(thread: u32) {
+fn await_flock_call(thread: u32) {
     let flock = if cfg!(target_arch = "x86_64") { "73" } else { "32" };
     let call = || fs::read_to_string(format!("/proc/{thread}/syscall")).unwrap();
     until("the thread waits for the lock", || call().split(' ').next() == Some(flock));
@@ -248,7 +248,7 @@ fn program_that_waits_for_a_lock_can_be_killed_after_a_handover() {
     let mut node = cluster.node(false);
     let _lock = locked(&node.path("lock"));
     let mut waiter = Process(Command::new("flock").arg(node.path("lock")).arg("true").spawn().unwrap());
-    await_call(waiter.0.id());
+    await_flock_call(waiter.0.id());
     node.roll();
     node.roll();
     assert!(waiter.0.try_wait().unwrap().is_none());
@@ -281,12 +281,12 @@ fn assert_survives_as_after_a_crash(crash: impl FnOnce(&mut Node)) {
     assert!(read == cluster.read("open") && read.ends_with(&"a".repeat(4096)));
 
     // Like a working directory, this is an inode that the new process has never looked up.
-    let at = |name, flags| {
+    let open_at = |name, flags| {
         File::from(rustix::fs::openat(&directory, name, flags | OFlags::CLOEXEC, Mode::RWXU).unwrap())
     };
-    assert_eq!(rustix::fs::Dir::new(at(".", OFlags::RDONLY)).unwrap().map(Result::unwrap).count(), 3);
-    assert_eq!(io::read_to_string(at("closed", OFlags::RDONLY)).unwrap(), "closed");
-    let mut new = at("new", OFlags::CREATE | OFlags::RDWR);
+    assert_eq!(rustix::fs::Dir::new(open_at(".", OFlags::RDONLY)).unwrap().map(Result::unwrap).count(), 3);
+    assert_eq!(io::read_to_string(open_at("closed", OFlags::RDONLY)).unwrap(), "closed");
+    let mut new = open_at("new", OFlags::CREATE | OFlags::RDWR);
     new.write_all(b"before ").unwrap();
     node.roll();
     new.write_all(b"and after").and_then(|()| new.sync_all()).unwrap();
@@ -318,26 +318,26 @@ fn unreadable_state_counts_as_a_crash() {
 #[ignore = "slow"]
 fn locks_outlive_a_handover_or_their_loss_is_reported() {
     let Some(cluster) = TestCluster::start() else { return };
-    let mut prompt = cluster.node(false);
-    let mut late = cluster.node(false);
-    let mut held = locked(&prompt.path("kept"));
-    prompt.roll();
+    let mut prompt_node = cluster.node(false);
+    let mut slow_node = cluster.node(false);
+    let mut held = locked(&prompt_node.path("kept"));
+    prompt_node.roll();
     // A child process has the files, because starting any program would wait for this process's.
     let script = "exec 3>lost 4>plain && flock 3 && echo locked && read _; echo a >&3 || echo failed; echo b >&4 && echo written";
     let mut holder = Command::new("sh");
-    holder.args(["-c", script]).current_dir(late.path("")).stderr(std::process::Stdio::null());
+    holder.args(["-c", script]).current_dir(slow_node.path("")).stderr(std::process::Stdio::null());
     let mut holder = Process(
         holder.stdin(std::process::Stdio::piped()).stdout(std::process::Stdio::piped()).spawn().unwrap(),
     );
     let mut output = holder.0.stdout.take().unwrap();
     output.read_exact(&mut [0; "locked\n".len()]).unwrap();
-    assert!(is_locked(&prompt.path("lost")));
+    assert!(is_locked(&prompt_node.path("lost")));
 
-    late.roll_slowly(|_| until("the lock has expired", || !is_locked(&prompt.path("lost"))));
+    slow_node.roll_slowly(|_| until("the lock has expired", || !is_locked(&prompt_node.path("lost"))));
     drop(holder.0.stdin.take());
     assert_eq!(io::read_to_string(output).unwrap(), "failed\nwritten\n");
     // Its first holder stopped earlier than the other one, so only renewals by the successor have kept it.
-    assert!(is_locked(&late.path("kept")));
+    assert!(is_locked(&slow_node.path("kept")));
     held.write_all(b"still locked").and_then(|()| held.sync_all()).unwrap();
 }
 

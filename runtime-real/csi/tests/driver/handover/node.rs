@@ -19,13 +19,13 @@ use crate::{Calls, Fixture, map, rig, shared};
 
 const DIRECTORY: &str = "/volume";
 /// Longer than a lock lasts without its holder.
-const LIMIT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[track_caller]
 pub(super) fn until(description: &str, mut is_true: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_true() {
-        assert!(began.elapsed() < LIMIT, "timed out: {description}");
+        assert!(began.elapsed() < TIMEOUT, "timed out: {description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -125,7 +125,7 @@ impl Node {
     }
 
     /// Runs `cause`, and waits until one of the node's processes has logged `text` once more.
-    fn expect<T>(&mut self, text: &str, cause: impl FnOnce(&mut Node) -> T) -> T {
+    fn run_until_logged<T>(&mut self, text: &str, cause: impl FnOnce(&mut Node) -> T) -> T {
         let before = self.log().matches(text).count();
         let result = cause(self);
         until(text, || self.log().matches(text).count() > before);
@@ -156,7 +156,7 @@ impl Node {
     }
 
     pub(super) fn start_plugin(&mut self) {
-        self.plugin = Some(self.expect("the node plugin listens", |node| node.spawn_plugin()));
+        self.plugin = Some(self.run_until_logged("the node plugin listens", |node| node.spawn_plugin()));
     }
 
     pub(super) fn stop_plugin(&mut self) {
@@ -165,10 +165,10 @@ impl Node {
         assert!(plugin.0.wait().unwrap().success());
     }
 
-    /// Starts a successor, lets `end` stop the plugin, and waits until the volume is served again.
-    fn start_successor(&mut self, end: impl FnOnce(&mut Node, &Process)) {
-        let successor = self.expect("release plugin.lock", |node| node.spawn_plugin());
-        self.expect("serves volume", |node| end(node, &successor));
+    /// Starts a successor, lets `end_predecessor` stop the plugin, and waits until the volume is served again.
+    fn start_successor(&mut self, end_predecessor: impl FnOnce(&mut Node, &Process)) {
+        let successor = self.run_until_logged("release plugin.lock", |node| node.spawn_plugin());
+        self.run_until_logged("serves volume", |node| end_predecessor(node, &successor));
         self.plugin = Some(successor);
     }
 
@@ -205,14 +205,16 @@ impl Node {
     pub(super) fn signal_mount_process(&mut self, signal: Signal) {
         let log = self.log();
         let id = log.rsplit_once(" serves volume").unwrap().0.rsplit(' ').next().unwrap().parse().unwrap();
-        self.expect("serves volume", |_| kill_process(Pid::from_raw(id).unwrap(), signal).unwrap());
+        self.run_until_logged("serves volume", |_| kill_process(Pid::from_raw(id).unwrap(), signal).unwrap());
     }
 
     /// Kills the keeper, and starts one with these flags.
     pub(super) fn replace_keeper(&mut self, flags: &[&str]) {
         self.keeper = None;
         self.keeper =
-            Some(self.expect("the keeper holds 1 mounts", |node| node.spawn(&[&["keep"], flags].concat())));
+            Some(self.run_until_logged("the keeper holds 1 mounts", |node| {
+                node.spawn(&[&["keep"], flags].concat())
+            }));
     }
 
     pub(super) fn kill_keeper(&mut self) {

@@ -105,24 +105,24 @@ impl Parser<'_> {
             condition.map(|condition| self.conditions(condition)).transpose()?.unwrap_or_default();
         let mut actions = BTreeSet::new();
         for pattern in texts(action, "Action")? {
-            let named = expand_action(&pattern)?;
-            let can_list = named.iter().any(|(_, action)| action.effect == actions::Effect::Lists)
+            let expanded = expand_action(&pattern)?;
+            let can_list = expanded.iter().any(|(_, action)| action.effect == actions::Effect::Lists)
                 && resources.iter().any(|name| name.can_match(false));
             mistake = mistake.or_else(|| {
                 conditions.iter().find_map(|condition| mistakes::in_condition(condition, &pattern, can_list))
             });
             // Otherwise a Deny would be accepted and protect nothing.
-            if !named
+            if !expanded
                 .iter()
                 .any(|(_, action)| resources.iter().any(|name| name.can_match(action.is_on_object())))
             {
                 let bucket = self.bucket;
-                let rest = if named[0].1.is_on_object() { "/*" } else { "" };
+                let suffix = if expanded[0].1.is_on_object() { "/*" } else { "" };
                 return Err(format!(
-                    "the Action {pattern:?} does not apply to any Resource: add {RESOURCE_ARN}{bucket}{rest}"
+                    "the Action {pattern:?} does not apply to any Resource: add {RESOURCE_ARN}{bucket}{suffix}"
                 ));
             }
-            actions.extend(named.into_iter().map(|(name, _)| name));
+            actions.extend(expanded.into_iter().map(|(name, _)| name));
         }
         Ok(Statement {
             effect,

@@ -92,12 +92,12 @@ struct Request {
     uses_tls: bool,
 }
 
-fn each(value: &Value) -> Vec<&Value> {
+fn as_list(value: &Value) -> Vec<&Value> {
     value.as_array().map_or(vec![value], |values| values.iter().collect())
 }
 
 fn any(value: &Value, test: impl Fn(&str) -> bool) -> bool {
-    each(value).into_iter().any(|value| value.as_str().map_or_else(|| test(&value.to_string()), &test))
+    as_list(value).into_iter().any(|value| value.as_str().map_or_else(|| test(&value.to_string()), &test))
 }
 
 /// Matches by trying every split.
@@ -122,7 +122,7 @@ fn like(pattern: &str, text: &str, user: Option<&str>, has_wildcards: bool) -> b
     }
 }
 
-fn is_in(network: &str, address: Ipv4Addr) -> bool {
+fn is_in_network(network: &str, address: Ipv4Addr) -> bool {
     let (base, bits) = network.split_once('/').unwrap_or((network, "32"));
     let high = |address: Ipv4Addr| u64::from(address.to_bits()) >> (32 - bits.parse::<u32>().unwrap());
     base.parse().is_ok_and(|base| high(base) == high(address))
@@ -131,20 +131,21 @@ fn is_in(network: &str, address: Ipv4Addr) -> bool {
 fn reference(policy: &Value, request: &Request) -> Option<Effect> {
     let holds = |operator: &str, key: &str, values: &Value| {
         let listed = request.listing.as_ref().map(|listing| &listing[usize::from(key == "s3:delimiter")]);
-        let string =
-            |wild| any(values, |value| listed.is_some_and(|text| like(value, text, request.user, wild)));
+        let string = |has_wildcards| {
+            any(values, |value| listed.is_some_and(|text| like(value, text, request.user, has_wildcards)))
+        };
         match operator {
             "StringEquals" => string(false),
             "StringNotEquals" => !string(false),
             "StringLike" => string(true),
             "StringNotLike" => !string(true),
-            "IpAddress" => any(values, |value| is_in(value, request.address)),
-            "NotIpAddress" => !any(values, |value| is_in(value, request.address)),
+            "IpAddress" => any(values, |value| is_in_network(value, request.address)),
+            "NotIpAddress" => !any(values, |value| is_in_network(value, request.address)),
             _ => any(values, |value| value == request.uses_tls.to_string()),
         }
     };
     let mut effect = None;
-    for statement in each(&policy["Statement"]) {
+    for statement in as_list(&policy["Statement"]) {
         let principal = statement["Principal"].get("AWS").unwrap_or(&statement["Principal"]);
         let mut operators = statement["Condition"].as_object().into_iter().flatten();
         let applies = any(principal, |name| name == "*" || name.split('/').nth(1) == request.user)
@@ -206,7 +207,7 @@ const VALID: &str = r#"{"Version": "2012-10-17", "Statement": [{"Effect": "Allow
 #[test]
 fn unsupported_elements_are_rejected_by_name() {
     Policy::parse(VALID, "bkt").unwrap();
-    for (valid, invalid, named) in [
+    for (valid, invalid, expected_text) in [
         ("Principal", "NotPrincipal", "NotPrincipal"),
         ("Action", "NotAction", "NotAction"),
         ("Resource", "NotResource", "NotResource"),
@@ -228,7 +229,7 @@ fn unsupported_elements_are_rejected_by_name() {
         (r#""Effect""#, r#""Effect": "Deny", "Effect""#, "\"Effect\" appears twice"),
     ] {
         let reason = Policy::parse(&VALID.replace(valid, invalid), "bkt").unwrap_err();
-        assert!(reason.contains(named), "{invalid}: {reason}");
+        assert!(reason.contains(expected_text), "{invalid}: {reason}");
     }
     let literal_variable = VALID.replace("2012", "2008").replace("bkt/", "bkt/${aws:username}");
     assert!(Policy::parse(&literal_variable, "bkt").unwrap_err().contains("Version"));
