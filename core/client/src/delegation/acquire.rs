@@ -230,7 +230,8 @@ impl Delegated {
 
     fn on_granted(&mut self, now: Time, pending: DelegationRequest, changed: Changed) {
         let Changed { numbers, clock, recall, .. } = changed;
-        let Some(delegation @ Delegation { holder, .. }) = changed.loan else {
+        let granted = changed.loan.filter(|delegation| delegation.holder != FileId(0));
+        let Some(delegation @ Delegation { holder, .. }) = granted else {
             let error =
                 MasterError::Protocol("the master neither granted nor rejected the delegation".into());
             return self.out.push_back(Out::Reply(pending.call.id, Err(ClientError::Master(error))));

@@ -188,6 +188,16 @@ fn failed_request_fails_the_call_unless_the_master_can_still_execute_it() {
 }
 
 #[test]
+fn delegation_without_a_holder_is_a_protocol_error() {
+    let mut fixture = Fixture::new();
+    fixture.holder = 0;
+    let call = fixture.call(make("5/top/"));
+    fixture.succeed("acquire");
+    assert!(matches!(fixture.result(call), Some(Err(ClientError::Master(MasterError::Protocol(_))))));
+    assert!(fixture.mount.holding.is_none());
+}
+
+#[test]
 fn master_without_delegations_is_not_asked_again_for_64_seconds() {
     for (wait, expected) in [(63_999, false), (64_000, true)] {
         let mut fixture = Fixture::new();
