@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::action::{Context, Origin};
-use super::retry::pause;
+use super::retry::backoff_delay;
 use super::suspects::{Suspects, suspects_after_timeout};
 use super::{ClientResponse, ClientResult, concatenate};
 use cairn_core_types::config::{ClientConfig, ms};
@@ -45,7 +45,7 @@ struct Batch {
     /// The file offset at which the batch must be placed, for a conditional append.
     expected: Option<u64>,
     /// Whether a primary may have received it.
-    sent: bool,
+    is_sent: bool,
     /// When it was last sent to the current primary.
     waiting_since: Time,
 }
@@ -57,11 +57,11 @@ enum Phase {
         due: Time,
         is_requested: bool,
     },
-    /// The primary accepts batches. The tail starts at file offset `base` and holds at least `filled` bytes.
+    /// The primary accepts batches. The tail starts at file offset `base` and holds at least `filled_bytes` bytes.
     Open {
         grant: Grant,
         base: u64,
-        filled: u64,
+        filled_bytes: u64,
         has_rejoined: bool,
         resend_at: Option<Time>,
     },
@@ -92,7 +92,7 @@ pub(super) struct Appender {
     completed_records: u64,
     /// Pending flushes, each with the number of records that must complete first.
     flushes: VecDeque<(u64, CallId)>,
-    number: u64,
+    last_batch_number: u64,
     batch: Option<Batch>,
     phase: Phase,
     attempt: u32,
@@ -104,7 +104,7 @@ pub(super) struct Appender {
     fatal_error: Option<ClientError>,
     /// The appender has finished and its handle can be removed.
     pub(super) is_finished: bool,
-    avoid: Suspects,
+    suspects: Suspects,
     /// When records were last committed, or the current batch was created.
     last_progress: Time,
     last_failure: Option<String>,
@@ -222,18 +222,24 @@ impl Appender {
             length += size;
         }
         let bytes = concatenate(parts);
-        self.number += 1;
+        self.last_batch_number += 1;
         self.last_progress = cx.now;
-        self.batch =
-            Some(Batch { number: self.number, records, bytes, expected, sent: false, waiting_since: cx.now });
+        self.batch = Some(Batch {
+            number: self.last_batch_number,
+            records,
+            bytes,
+            expected,
+            is_sent: false,
+            waiting_since: cx.now,
+        });
     }
 
     /// Sends the batch, or first opens or seals the tail.
     fn advance(&mut self, cx: &mut Context<'_>) {
-        if let (Phase::Open { grant, filled, .. }, Some(batch)) = (&self.phase, &self.batch)
-            && !batch.sent
+        if let (Phase::Open { grant, filled_bytes, .. }, Some(batch)) = (&self.phase, &self.batch)
+            && !batch.is_sent
             && batch.bytes.len() > cx.config.frame_bytes as usize
-            && *filled > grant.capacity.saturating_sub(batch.bytes.len() as u64)
+            && *filled_bytes > grant.capacity.saturating_sub(batch.bytes.len() as u64)
         {
             // The primary would only report this after receiving all frames.
             let reason = format!("{} is full", grant.chunk);
@@ -245,7 +251,7 @@ impl Appender {
         match &mut self.phase {
             Phase::Unlocated { due, is_requested } if is_needed && !*is_requested && *due <= cx.now => {
                 *is_requested = true;
-                let avoid = self.avoid.active(cx.now);
+                let avoid = self.suspects.active(cx.now);
                 let body = MasterRequest::OpenTail { file: self.target.file, term: self.target.term, avoid };
                 cx.request_master(body, Origin::Tail(self.target.handle), deadline);
             }
@@ -258,7 +264,7 @@ impl Appender {
             }
             Phase::Open { resend_at, .. } if resend_at.is_none_or(|at| at <= cx.now) => {
                 let is_resend = resend_at.take().is_some();
-                if self.batch.as_ref().is_some_and(|batch| is_resend || !batch.sent) {
+                if self.batch.as_ref().is_some_and(|batch| is_resend || !batch.is_sent) {
                     self.send_batch(cx);
                 }
             }
@@ -279,16 +285,16 @@ impl Appender {
         let number = batch.number;
         let primary = Peer::Dial(grant.addresses[0].clone());
         // An expected offset before the tail can never match. The primary then reports where the file ends.
-        let expected = batch.expected.map(|at| at.checked_sub(*base).unwrap_or(u64::MAX));
-        batch.sent = true;
+        let expected = batch.expected.map(|offset| offset.checked_sub(*base).unwrap_or(u64::MAX));
+        batch.is_sent = true;
         batch.waiting_since = cx.now;
         let length = batch.bytes.len() as u32;
         let frame_bytes = cx.config.frame_bytes.clamp(1, MAX_PAYLOAD) as usize;
         let mut rest = batch.bytes.clone();
-        let mut at = 0;
+        let mut offset = 0;
         while !rest.is_empty() {
-            let payload = Payload::new(at, rest.split_to(rest.len().min(frame_bytes)));
-            at = payload.end();
+            let payload = Payload::new(offset, rest.split_to(rest.len().min(frame_bytes)));
+            offset = payload.end();
             let frame = AppendMessage::Batch { chunk, version, writer, number, length, expected, payload };
             cx.send(primary.clone(), frame);
         }
@@ -297,7 +303,7 @@ impl Appender {
     /// Returns the error for records that failed for `reason`: a timeout if they may have been stored,
     /// otherwise a rejection.
     fn failure_error(&self, reason: String) -> ClientError {
-        let is_sent = self.batch.as_ref().is_some_and(|batch| batch.sent);
+        let is_sent = self.batch.as_ref().is_some_and(|batch| batch.is_sent);
         if is_sent || matches!(self.phase, Phase::Sealing { .. }) {
             ClientError::Timeout(format!("the last records may or may not have been appended: {reason}"))
         } else {
@@ -340,9 +346,9 @@ impl Appender {
         self.last_failure = None;
         self.empty_tails = 0;
         self.attempt = 0;
-        if let Phase::Open { has_rejoined, filled, .. } = &mut self.phase {
+        if let Phase::Open { has_rejoined, filled_bytes, .. } = &mut self.phase {
             *has_rejoined = false;
-            *filled = mark.end;
+            *filled_bytes = mark.end;
         }
     }
 
@@ -362,7 +368,7 @@ impl Appender {
             }
             // After the deadline, the seal shows whether an earlier attempt was stored.
             ChunkError::Busy(_) if cx.now < self.last_progress + cx.timeout() => {
-                *resend_at = Some(cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng));
+                *resend_at = Some(cx.now + backoff_delay(self.attempt, cx.config.retry_ms, cx.rng));
                 self.attempt += 1;
             }
             error => {
@@ -379,11 +385,11 @@ impl Appender {
             && self
                 .batch
                 .as_ref()
-                .is_some_and(|batch| batch.sent && cx.now >= batch.waiting_since + append_timeout)
+                .is_some_and(|batch| batch.is_sent && cx.now >= batch.waiting_since + append_timeout)
         {
             reached!("client.batch_timed_out");
             let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
-            self.avoid.add(cx, suspects_after_timeout(grant));
+            self.suspects.add(cx, suspects_after_timeout(grant));
             self.end_tail(cx, None, text);
         }
         self.pump(cx);
@@ -399,7 +405,7 @@ impl Appender {
             Phase::Sealing { due, is_requested: false, .. } => batch.map(|_| *due),
             Phase::Open { resend_at: Some(at), .. } => batch.map(|_| *at),
             Phase::Open { .. } => batch
-                .filter(|batch| batch.sent)
+                .filter(|batch| batch.is_sent)
                 .map(|batch| batch.waiting_since + ms(config.append_timeout_ms.max(1))),
             _ => None,
         }

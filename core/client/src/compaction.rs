@@ -13,7 +13,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 pub use self::background::Compactor;
-use self::moves::{ExtentCopy, commit, commit_all, fetch, read_chunk};
+use self::moves::{ExtentCopy, commit_all, commit_moves, fetch, read_chunk};
 use super::{Caller, ClientRequest, ClientResponse};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::ChunkId;
@@ -155,9 +155,9 @@ async fn read_batch<C: Caller>(
     let chunks = by_chunk().map(|parts| parts[0].chunk).collect();
     let located: Option<BTreeMap<ChunkId, ExtentPlan>> =
         match caller.call(ClientRequest::Master(MasterRequest::LocateChunks { chunks })).await {
-            Ok(ClientResponse::Master(MasterReply::Located(plan))) => {
-                Some(plan.extents.into_iter().map(|whole| (whole.chunk.chunk, whole)).collect())
-            }
+            Ok(ClientResponse::Master(MasterReply::Located(plan))) => Some(
+                plan.extents.into_iter().map(|whole_chunk| (whole_chunk.chunk.chunk, whole_chunk)).collect(),
+            ),
             Ok(other) => return Err(unexpected(&other)),
             Err(ClientError::Master(MasterError::Protocol(_))) => None,
             Err(error) => return Err(error),
@@ -168,7 +168,7 @@ async fn read_batch<C: Caller>(
         let read = match located.as_ref().map(|located| located.get(&chunk)) {
             _ if stuck_chunks.contains(&chunk) => continue,
             Some(None) => continue,
-            Some(Some(whole)) => read_chunk(caller, whole, parts).await,
+            Some(Some(whole_chunk)) => read_chunk(caller, whole_chunk, parts).await,
             None => read_through_files(caller, parts).await,
         };
         match read {
@@ -187,7 +187,7 @@ async fn read_through_files<C: Caller>(
 ) -> Result<Vec<ExtentCopy>, ClientError> {
     let mut copies = Vec::new();
     for part in parts {
-        let extents = match locate(caller, *part).await {
+        let extents = match locate_range(caller, *part).await {
             Err(ClientError::Master(MasterError::NotFound(_))) => continue,
             plan => plan?.extents,
         };
@@ -231,7 +231,7 @@ async fn defragment_range<C: Caller>(
     range: LivePart,
     keep: bool,
 ) -> Result<Cleaned, ClientError> {
-    let mut extents = locate(caller, range).await?.extents;
+    let mut extents = locate_range(caller, range).await?.extents;
     // Writes since the listing may have split extents, and those at either end may have become large ones.
     extents.truncate(PAGE_EXTENTS as usize);
     if extents.len() < 2 || extents.iter().map(|extent| extent.length).sum::<u64>() > MAX_BATCH_BYTES {
@@ -249,12 +249,12 @@ async fn defragment_range<C: Caller>(
         let shares = data.iter().any(|byte| *byte != 0);
         ExtentCopy { part: LivePart { place, chunk, at, length, ..range }, data, shares }
     };
-    commit(caller, &extents.iter().map(copy).collect::<Vec<ExtentCopy>>(), keep).await
+    commit_moves(caller, &extents.iter().map(copy).collect::<Vec<ExtentCopy>>(), keep).await
 }
 
 /// Returns the current locations of a range. Retries because the content id of a file that is being written
 /// keeps changing.
-async fn locate<C: Caller>(caller: &C, range: LivePart) -> Result<FilePlan, ClientError> {
+async fn locate_range<C: Caller>(caller: &C, range: LivePart) -> Result<FilePlan, ClientError> {
     let LivePart { place: PartPlace { file: node, offset }, mut content, length, .. } = range;
     let mut attempts = 0..MAX_LOCATE_ATTEMPTS;
     loop {

@@ -26,10 +26,10 @@ use serde::{Deserialize, Serialize};
 
 use self::acquire::{Burst, DelegationRequest};
 use self::backoff::Backoff;
-use self::blocked::Shortage;
+use self::blocked::SpaceShortage;
 use self::clock::ClockReading;
 use self::losses::{Losses, loss_error};
-use self::memory::{Answer, Dependency, Memory};
+use self::memory::{Dependency, LocalOutcome, Memory};
 use self::queue::{Queue, QueueCall, QueueRequest};
 use self::routes::RouteCheck;
 pub use self::unsent::{Location, Loss, Operation, QueueReport, Unsent, UnsentFile, describe_attributes};
@@ -111,7 +111,7 @@ enum Wait {
     Respond(u64, ClientResponse),
     Settle(u64),
     /// Room in the queue, or the return of the delegations.
-    Change,
+    Redispatch,
 }
 
 /// The purpose of an internal call.
@@ -139,7 +139,7 @@ struct Holding {
     clock: ClockReading,
     last_used: Time,
     state: State,
-    shortage: Shortage,
+    shortage: SpaceShortage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -169,14 +169,14 @@ pub struct Delegated {
     options: StorageOptions,
     /// Files with a change in flight to the master, and those that had one while the last delegation was
     /// requested. Its listing may show their old state.
-    changing: BTreeMap<CallId, FileId>,
-    changed_meanwhile: BTreeSet<FileId>,
+    changes_in_flight: BTreeMap<CallId, FileId>,
+    changed_during_request: BTreeSet<FileId>,
     /// The paths of deletions in flight that have overtaken a blocked queue.
-    deleting: BTreeMap<CallId, String>,
+    deletions_in_flight: BTreeMap<CallId, String>,
     /// The client's wall clock: see [`ClientRequest::SetClock`].
     pub host_clock: Option<(UnixNs, bool)>,
     /// The log is known to be at [`levels::SAFETY`], so it accepts precise times and escaped names.
-    is_upgraded: bool,
+    is_log_upgraded: bool,
     backoff: Backoff,
     losses: Losses,
     /// Alarms that the client has yet to raise.
@@ -213,7 +213,9 @@ impl Delegated {
     /// See [`Client::unsent`](crate::Client::unsent).
     pub fn unsent(&self) -> (u64, u64) {
         (
-            self.holding.as_ref().map_or(0, |holding| holding.queue.end() - holding.queue.committed_steps()),
+            self.holding
+                .as_ref()
+                .map_or(0, |holding| holding.queue.total_steps() - holding.queue.committed_steps()),
             self.losses.count,
         )
     }
@@ -249,7 +251,7 @@ impl Delegated {
         {
             return self.out.push_back(Out::Reply(call.id, Err(error)));
         }
-        let at = self.moment(now);
+        let moment = self.moment(now);
         let Some(holding) = &mut self.holding else { return self.forward_or_request_delegation(now, call) };
         if holding.is_blocked() {
             return self.dispatch_while_blocked(now, call);
@@ -258,17 +260,19 @@ impl Delegated {
             holding.stop_serving();
         }
         if holding.state == State::Serving && call.identity == holding.identity {
-            match holding.memory.answer(&call.request, holding.queue.next_free_id(), at) {
-                Some(Answer::Known(result)) => return self.out.push_back(Out::Reply(call.id, result)),
-                Some(Answer::Done { response, entry, removes_permissions }) => {
+            match holding.memory.execute(&call.request, holding.queue.next_free_id(), moment) {
+                Some(LocalOutcome::Known(result)) => return self.out.push_back(Out::Reply(call.id, result)),
+                Some(LocalOutcome::Applied { response, entry, removes_permissions }) => {
                     holding.last_used = now;
                     holding.queue.push(now, entry);
                     return match removes_permissions {
-                        true => self.waiting.push_back((call, Wait::Respond(holding.queue.end(), response))),
+                        true => self
+                            .waiting
+                            .push_back((call, Wait::Respond(holding.queue.total_steps(), response))),
                         false => self.out.push_back(Out::Reply(call.id, Ok(response))),
                     };
                 }
-                Some(Answer::NoRoom) => return self.waiting.push_back((call, Wait::Change)),
+                Some(LocalOutcome::QueueFull) => return self.waiting.push_back((call, Wait::Redispatch)),
                 None => {}
             }
         }
@@ -282,13 +286,15 @@ impl Delegated {
         let Some(holding) = &mut self.holding else { return self.forward_or_request_delegation(now, call) };
         match holding.memory.dependency(&call.request) {
             Dependency::Independent => self.forward_or_request_delegation(now, call),
-            Dependency::EarlierChanges => self.waiting.push_back((call, Wait::Forward(holding.queue.end()))),
+            Dependency::EarlierChanges => {
+                self.waiting.push_back((call, Wait::Forward(holding.queue.total_steps())))
+            }
             Dependency::DelegationReturn => {
                 if holding.state == State::Serving && holding.memory.is_delegation_removed_by(&call.request) {
                     self.burst.on_directory_removed(holding);
                 }
                 holding.stop_serving();
-                self.waiting.push_back((call, Wait::Change));
+                self.waiting.push_back((call, Wait::Redispatch));
             }
         }
     }
@@ -308,15 +314,15 @@ impl Delegated {
                 let holding = self
                     .holding
                     .as_ref()
-                    .filter(|holding| file.is_none_or(|file| holding.memory.may_have(file)));
-                let end = holding.map_or(0, |holding| holding.queue.end());
+                    .filter(|holding| file.is_none_or(|file| holding.memory.may_contain(file)));
+                let end = holding.map_or(0, |holding| holding.queue.total_steps());
                 return self.waiting.push_back((call, Wait::Settle(end)));
             }
             DelegationCall::Stop => self.stop(),
             DelegationCall::End => {
                 self.stop();
                 if self.holding.is_some() {
-                    return self.waiting.push_back((call, Wait::Change));
+                    return self.waiting.push_back((call, Wait::Redispatch));
                 }
                 result = self.losses.check().and(result);
             }
@@ -359,10 +365,10 @@ impl Delegated {
                 result,
                 Err(ClientError::Timeout(_) | ClientError::Master(MasterError::Unavailable(_)))
             );
-            if self.changing.remove(&id).is_some() && is_outcome_unknown {
+            if self.changes_in_flight.remove(&id).is_some() && is_outcome_unknown {
                 self.burst.on_unknown_outcome(now);
             }
-            if let Some((path, holding)) = self.deleting.remove(&id).zip(self.holding.as_mut())
+            if let Some((path, holding)) = self.deletions_in_flight.remove(&id).zip(self.holding.as_mut())
                 && result.is_ok()
             {
                 holding.memory.remove(&path);
@@ -375,12 +381,12 @@ impl Delegated {
             }
             (InternalCall::FeatureLevel, _) => {
                 if let Ok(ClientResponse::Master(MasterReply::FeatureLevel { level })) = result {
-                    self.is_upgraded |= level >= levels::SAFETY;
+                    self.is_log_upgraded |= level >= levels::SAFETY;
                 }
             }
             (InternalCall::Route(check), _) => self.on_route_checked(now, *check, result),
-            (InternalCall::Renew(holder, sent), Some(holding)) if holding.holder == holder => {
-                if holding.on_renewed(now, sent, result) {
+            (InternalCall::Renew(holder, sent_at), Some(holding)) if holding.holder == holder => {
+                if holding.on_renewed(now, sent_at, result) {
                     reached!("loans.recalled");
                     self.backoff.on_recall(now);
                 }
@@ -454,7 +460,7 @@ impl Delegated {
                     self.dispatch(now, call);
                     continue;
                 }
-                Wait::Change => {
+                Wait::Redispatch => {
                     self.dispatch(now, call);
                     continue;
                 }
@@ -471,8 +477,8 @@ impl Delegated {
     /// The error of a call that has waited for the queue for too long.
     fn timeout_error(&self) -> ClientError {
         let holding = self.holding.as_ref();
-        if let Some(full) = holding.and_then(|holding| holding.shortage.error.clone()) {
-            return ClientError::Master(full);
+        if let Some(no_space) = holding.and_then(|holding| holding.shortage.error.clone()) {
+            return ClientError::Master(no_space);
         }
         let last_failure = holding.and_then(|holding| holding.queue.last_failure());
         let reason = last_failure.as_deref().unwrap_or("the cluster has not responded");
@@ -495,7 +501,7 @@ impl Delegated {
                 Wait::Respond(end, _) if end > committed => {
                     self.out.push_back(Out::Reply(call.id, Err(loss_error())))
                 }
-                Wait::Forward(_) | Wait::Change if memory::depends_on_earlier_changes(&call.request) => {
+                Wait::Forward(_) | Wait::Redispatch if memory::depends_on_earlier_changes(&call.request) => {
                     self.out.push_back(Out::Reply(call.id, Err(loss_error())));
                 }
                 wait => self.waiting.push_back((call, wait)),
@@ -520,7 +526,7 @@ impl Delegated {
         let is_awaited = holding.state > State::Serving || !self.waiting.is_empty();
         let mut actions =
             if holding.state < State::Ended { holding.queue.actions(now, is_awaited) } else { Vec::new() };
-        if holding.state > State::Serving && holding.queue.has_committed(holding.queue.end()) {
+        if holding.state > State::Serving && holding.queue.has_committed(holding.queue.total_steps()) {
             holding.state = State::Returning;
             holder_request =
                 Some((MasterRequest::EndPack { pack: holder }, InternalCall::ReturnDelegation(holder)));
@@ -549,12 +555,12 @@ impl Holding {
     }
 
     /// Handles the response to a renewal. Returns whether the master has just recalled the delegations.
-    fn on_renewed(&mut self, now: Time, sent: Time, result: ClientResult) -> bool {
+    fn on_renewed(&mut self, now: Time, sent_at: Time, result: ClientResult) -> bool {
         self.renew_at = Some(now + RENEW_INTERVAL);
         self.shortage.error = None;
         match result {
             Ok(ClientResponse::Master(MasterReply::Renewed { back: false, clock })) => {
-                self.serves_until = sent + RENEWAL_TTL;
+                self.serves_until = sent_at + RENEWAL_TTL;
                 self.clock = self.clock.updated(clock, now);
                 false
             }
@@ -567,8 +573,8 @@ impl Holding {
                 self.state = self.state.max(State::Ended);
                 false
             }
-            Err(ClientError::Master(full @ MasterError::NotEnoughServers { .. })) => {
-                self.shortage.error = Some(full);
+            Err(ClientError::Master(no_space @ MasterError::NotEnoughServers { .. })) => {
+                self.shortage.error = Some(no_space);
                 self.stop_serving();
                 false
             }

@@ -23,7 +23,7 @@ use self::parts::{Part, parts_of};
 use self::small_files::became_secure;
 use super::action::{Origin, Requester, raise_alarm};
 use super::machine::{Client, ClientEffects, unexpected};
-use super::retry::pause;
+use super::retry::backoff_delay;
 use super::timers::TimerOwner;
 use super::{ClientResponse, ClientResult, FileEdit};
 use cairn_core_types::config::ms;
@@ -177,7 +177,7 @@ impl Packs {
         self.packs.len()
     }
 
-    pub(super) fn is_own(call: CallId) -> bool {
+    pub(super) fn is_internal_call(call: CallId) -> bool {
         call.0 >= FIRST_INTERNAL_CALL
     }
 
@@ -474,7 +474,7 @@ impl Client {
             pack.attempt = 0;
         } else {
             reached!("client.edit_waits");
-            pack.retry_at = Some(self.now + pause(pack.attempt, self.config.retry_ms, &mut self.rng));
+            pack.retry_at = Some(self.now + backoff_delay(pack.attempt, self.config.retry_ms, &mut self.rng));
             pack.attempt += 1;
             retries.append(&mut pack.jobs);
             pack.jobs = retries;

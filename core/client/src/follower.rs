@@ -11,7 +11,7 @@ use super::action::{Context, Origin, Requester};
 use super::machine::Reader;
 use super::reader::sources::Sources;
 use super::reader::{ByteRange, LOCATE_BYTES, ReadCall};
-use super::retry::pause;
+use super::retry::backoff_delay;
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
 use cairn_core_types::id::{CallId, ChunkId, ChunkVersion, FileId, HandleId, Peer};
 use cairn_core_types::message::{FilePlan, Identity, MasterReply, MasterRequest, ReadMessage, ReplicaPlace};
@@ -207,7 +207,7 @@ impl Follower {
 
     fn locate_again_later(&mut self, cx: &mut Context<'_>) {
         self.tail = None;
-        self.phase = Phase::Due(cx.now + pause(self.attempt, cx.config.retry_ms.min(20), cx.rng));
+        self.phase = Phase::Due(cx.now + backoff_delay(self.attempt, cx.config.retry_ms.min(20), cx.rng));
         self.attempt += 1;
     }
 

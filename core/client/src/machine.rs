@@ -54,7 +54,7 @@ pub struct Client {
     pub(super) packs: Packs,
     pub(super) timers: Timers,
     last_handle: HandleId,
-    recoveries: u64,
+    early_seals: u64,
 }
 
 /// A file open for reading. Its content id is fixed, so all reads see the same contents.
@@ -91,7 +91,7 @@ impl Client {
             packs: Packs::default(),
             timers: Timers::default(),
             last_handle: HandleId(0),
-            recoveries: 0,
+            early_seals: 0,
         }
     }
 
@@ -105,7 +105,8 @@ impl Client {
     pub fn metrics(&self) -> Metrics {
         use MetricKind::{Counter, Gauge};
         let mut metrics = Metrics::new();
-        let recoveries = self.recoveries + self.writers.values().map(|writer| writer.recoveries).sum::<u64>();
+        let early_seals =
+            self.early_seals + self.writers.values().map(|writer| writer.early_seals).sum::<u64>();
         let rows = [
             (Gauge, "cairn_client_requests", "Requests to the master in flight.", self.requests.len() as u64),
             (Gauge, "cairn_client_writers", "Files being written.", self.writers.len() as u64),
@@ -113,7 +114,7 @@ impl Client {
             (Gauge, "cairn_client_reads", "Reads in flight.", self.reads.len() as u64),
             (Gauge, "cairn_client_locations", "Cached extent locations.", self.sources.cache.len() as u64),
             (Counter, "cairn_client_requests_resent", "Requests that were resent.", self.requests.resent),
-            (Counter, "cairn_client_chunks_given_up", "Chunks sealed before they were full.", recoveries),
+            (Counter, "cairn_client_chunks_given_up", "Chunks sealed before they were full.", early_seals),
             (
                 Counter,
                 "cairn_client_read_failovers",
@@ -172,7 +173,7 @@ impl Client {
                     effects.push(Effect::Close { peer: peer.clone() });
                     self.on_peer_lost(&peer, effects);
                 }
-                Action::Reply { call, result } if Packs::is_own(call) => {
+                Action::Reply { call, result } if Packs::is_internal_call(call) => {
                     self.on_internal_reply(call, result, effects);
                 }
                 Action::Reply { call, result } => effects.reply(call, result),
@@ -199,7 +200,7 @@ impl Client {
         self.perform(actions, effects);
         if let Some(writer) = self.writers.get(&handle) {
             if writer.is_finished {
-                self.recoveries += writer.recoveries;
+                self.early_seals += writer.early_seals;
                 self.writers.remove(&handle);
                 self.timers.set(TimerOwner::Writer(handle), None);
             } else {
@@ -287,7 +288,7 @@ impl Client {
             return;
         };
         self.on_tail_message(from, version, &message, effects);
-        let has_chunk = |writer: &Writer| writer.find(chunk, version).is_some();
+        let has_chunk = |writer: &Writer| writer.find_stream(chunk, version).is_some();
         let Some((&handle, _)) = self.writers.iter().find(|(_, writer)| has_chunk(writer)) else { return };
         self.with_writer(handle, effects, |writer, cx| writer.on_chunk_message(cx, from, version, &message));
     }
@@ -430,7 +431,7 @@ impl Machine for Client {
 
     fn next_wake(&self) -> Option<(Time, WakeReason)> {
         let request = self.requests.next_wake().map(|at| (at, "a request is due"));
-        let component = self.timers.first().map(|(at, component)| match component {
+        let component = self.timers.first().map(|(at, owner)| match owner {
             TimerOwner::Writer(_) => (at, "a writer is due"),
             TimerOwner::Read(_) => (at, "a read is due"),
             TimerOwner::Appender(_) => (at, "an appender is due"),

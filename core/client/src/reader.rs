@@ -21,7 +21,7 @@ use self::piece::Piece;
 use self::sources::{ChunkRange, Flight, Sources};
 use super::ClientResponse;
 use super::action::{Action, Context, Origin, Requester};
-use super::retry::pause;
+use super::retry::backoff_delay;
 use cairn_core_types::config::{ClientConfig, ms};
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
 use cairn_core_types::id::{CallId, FileId, Peer, ServerId};
@@ -93,7 +93,7 @@ pub(super) struct ReadCall {
     /// The latest failure, for the error message.
     last_failure: Option<ClientError>,
     /// The master runs an older release that locates files only by path.
-    by_path: bool,
+    locates_by_path: bool,
     /// The extents to read, if they belong to no single file. They are neither cached nor located again.
     pub(super) fixed_extents: Option<Vec<Arc<ExtentPlan>>>,
     /// The read ends at the upper bound of an unknown length. It fails even if the file has grown that far
@@ -186,7 +186,7 @@ impl ReadCall {
     ) {
         // Earlier pieces may have failed since the request, so this is not always the lowest offset needed
         // now.
-        let Some(wanted) = self.locating.take() else { return };
+        let Some(needed_offset) = self.locating.take() else { return };
         let plan = match result {
             Ok(MasterReply::Located(plan)) => plan,
             Ok(reply) => {
@@ -197,8 +197,8 @@ impl ReadCall {
                 let error = self.last_failure.take().unwrap_or(ClientError::Timeout(text));
                 return self.fail(cx, sources, error);
             }
-            Err(ClientError::Master(MasterError::Protocol(_))) if !self.by_path => {
-                self.by_path = true;
+            Err(ClientError::Master(MasterError::Protocol(_))) if !self.locates_by_path => {
+                self.locates_by_path = true;
                 return self.locate(cx);
             }
             // The opened contents are gone. "Not found" would be misleading, because the path may have
@@ -211,14 +211,15 @@ impl ReadCall {
         if plan.file != self.file {
             return self.fail_stale(cx, sources);
         }
-        if wanted >= plan.length {
+        if needed_offset >= plan.length {
             reached!("client.end_was_unknown");
             return self.fail(cx, sources, unknown_length(&self.path));
         }
-        let covers =
-            |extent: &ExtentPlan| (extent.file_offset..extent.file_offset + extent.length).contains(&wanted);
+        let covers = |extent: &ExtentPlan| {
+            (extent.file_offset..extent.file_offset + extent.length).contains(&needed_offset)
+        };
         if !plan.extents.iter().any(covers) {
-            let text = format!("{}: the master returned no extent for offset {wanted}", self.path);
+            let text = format!("{}: the master returned no extent for offset {needed_offset}", self.path);
             return self.fail(cx, sources, ClientError::Master(MasterError::Protocol(text)));
         }
         sources.cache.insert(plan);
@@ -236,7 +237,7 @@ impl ReadCall {
             if !piece.is_waiting() {
                 continue;
             }
-            if let Some(extent) = sources.cache.lookup(self.file, piece.at)
+            if let Some(extent) = sources.cache.lookup(self.file, piece.file_offset)
                 && !Arc::ptr_eq(&extent, &piece.extent)
             {
                 piece.extent = extent;
@@ -245,7 +246,7 @@ impl ReadCall {
                 piece.degraded.iter_mut().for_each(|degraded| degraded.failed.clear());
             }
             let end = piece.extent.file_offset + piece.extent.length;
-            let room = end.saturating_sub(piece.at).min(u32::MAX.into()) as u32;
+            let room = end.saturating_sub(piece.file_offset).min(u32::MAX.into()) as u32;
             if room == 0 || room >= piece.length {
                 continue;
             }
@@ -335,7 +336,7 @@ impl ReadCall {
         self.pieces
             .iter()
             .filter(|piece| piece.is_waiting())
-            .map(|piece| piece.at)
+            .map(|piece| piece.file_offset)
             .min()
             .unwrap_or(self.cursor)
     }
@@ -344,7 +345,7 @@ impl ReadCall {
         let offset = self.first_needed_offset();
         self.locating = Some(offset);
         let length = LOCATE_BYTES.max(self.end - offset);
-        let body = if self.by_path {
+        let body = if self.locates_by_path {
             MasterRequest::Locate { path: String::from(&*self.path), offset, length }
         } else {
             MasterRequest::LocateFile { file: self.file, offset, length }
@@ -359,9 +360,9 @@ impl ReadCall {
     fn split_off_piece(&mut self, cx: &Context<'_>, extent: Arc<ExtentPlan>) {
         let max = u64::from(cx.config.read_bytes.clamp(1, MAX_PAYLOAD));
         let chunk_offset = extent.chunk_offset + (self.cursor - extent.file_offset);
-        let aligned = max - chunk_offset % max;
+        let bytes_to_boundary = max - chunk_offset % max;
         let end = (extent.file_offset + extent.length).min(self.end);
-        let length = aligned.min(end - self.cursor);
+        let length = bytes_to_boundary.min(end - self.cursor);
         self.pieces.push(Piece::new(self.cursor, length as u32, extent));
         self.cursor += length;
     }
@@ -372,9 +373,10 @@ impl ReadCall {
         let piece = &self.pieces[index];
         let replica = sources.choose(cx, &piece.extent.replicas, &piece.tried);
         // While a shard is searched for, every chunkserver that lacked the previous chunk is a suspect.
-        let is_search = piece.extent.decode.as_ref().is_some_and(|plan| !plan.ticket.is_located);
-        let prefers_degraded_read =
-            replica.as_ref().is_none_or(|replica| !is_search && sources.is_suspect(cx.now, replica.server));
+        let is_shard_unlocated = piece.extent.decode.as_ref().is_some_and(|plan| !plan.ticket.is_located);
+        let prefers_degraded_read = replica
+            .as_ref()
+            .is_none_or(|replica| !is_shard_unlocated && sources.is_suspect(cx.now, replica.server));
         if prefers_degraded_read
             && (!piece.was_busy || self.attempt > 1)
             && self.read_degraded(cx, sources, index)
@@ -487,7 +489,7 @@ impl ReadCall {
             let error = piece.extent.corruption().unwrap_or(error);
             return self.fail(cx, sources, error);
         }
-        let retry_at = cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng);
+        let retry_at = cx.now + backoff_delay(self.attempt, cx.config.retry_ms, cx.rng);
         self.retry_at = Some(retry_at.min(self.last_progress + cx.timeout()));
         self.attempt += 1;
     }

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use self::stale::Staleness;
 use super::action::{Context, Origin};
-use super::retry::pause;
+use super::retry::backoff_delay;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::{Address, ClientId, Peer, RequestId};
@@ -201,7 +201,7 @@ impl Requests {
             Err(error @ MasterError::Behind(age_ms)) => {
                 // Search long enough to try every master, even if one is silent.
                 self.stale.on_leaderless_reply(cx.now, master, age_ms, Span(silence_threshold(cx).0 * 3 / 2));
-                match self.stale.source(cx.now).is_some() && self.pending.contains_key(&request) {
+                match self.stale.usable_fallback(cx.now).is_some() && self.pending.contains_key(&request) {
                     true => self.send(cx, request),
                     false => self.on_rejected(cx, from, request, error),
                 }
@@ -366,9 +366,9 @@ impl Requests {
                 timed_out.extend(self.time_out(cx, request));
                 continue;
             }
-            if let Some((addressee, since)) = pending.sent_to.clone() {
-                if cx.now < since + request_timeout(cx) {
-                    self.hedge_to_another_master(cx, request, &addressee, since);
+            if let Some((addressee, sent_at)) = pending.sent_to.clone() {
+                if cx.now < sent_at + request_timeout(cx) {
+                    self.hedge_to_another_master(cx, request, &addressee, sent_at);
                     continue;
                 }
                 reached!("client.request_timed_out");
@@ -409,7 +409,7 @@ impl Requests {
         pending.is_redirected = false;
         // Another master may be the leader, so the backoff only grows after a full round.
         let round = pending.attempt / (self.masters.len().max(1) as u32);
-        let at = (cx.now + pause(round, cx.config.retry_ms, cx.rng)).min(pending.deadline);
+        let at = (cx.now + backoff_delay(round, cx.config.retry_ms, cx.rng)).min(pending.deadline);
         pending.attempt += 1;
         if rotate {
             self.rotate_from(&addressee);
@@ -431,10 +431,10 @@ impl Requests {
 
     fn send(&mut self, cx: &mut Context<'_>, request: RequestId) {
         if self.pending.get(&request).is_some_and(|pending| pending.may_be_stale(cx)) {
-            let source = self.stale.source(cx.now).map(|(master, _)| master);
+            let fallback_master = self.stale.usable_fallback(cx.now).map(|(master, _)| master);
             // Spread stale reads over all masters.
             let random_master = || cx.rng.pick(&self.masters.iter().collect::<Vec<_>>()).copied();
-            self.current = source.or(self.current.as_ref()).or_else(random_master).cloned();
+            self.current = fallback_master.or(self.current.as_ref()).or_else(random_master).cloned();
         }
         let Some(master) = self.current.clone().or_else(|| self.masters.iter().next().cloned()) else {
             // No master is known, so the request will time out.
@@ -489,9 +489,9 @@ impl Requests {
     }
 
     /// Sets a request's timer to its timeout, or to `hedge_at` if that is earlier and there are other masters.
-    fn set_response_timer(&mut self, cx: &Context<'_>, request: RequestId, since: Time, hedge_at: Time) {
+    fn set_response_timer(&mut self, cx: &Context<'_>, request: RequestId, sent_at: Time, hedge_at: Time) {
         let Some(pending) = self.pending.get(&request) else { return };
-        let mut at = (since + request_timeout(cx)).min(pending.deadline);
+        let mut at = (sent_at + request_timeout(cx)).min(pending.deadline);
         if self.masters.len() > 1 {
             at = at.min(hedge_at);
         }

@@ -9,9 +9,9 @@ const MAX_DOUBLINGS: u32 = 4;
 
 /// Returns the pause after failure number `attempt`, counted from 0. `first_ms` doubles up to 16-fold, and
 /// the result is a random value between half and all of that.
-pub(super) fn pause(attempt: u32, first_ms: u64, rng: &mut Rng) -> Span {
-    let longest = ms(first_ms.max(1)).0.saturating_mul(1 << attempt.min(MAX_DOUBLINGS));
-    Span(rng.between(longest / 2, longest))
+pub(super) fn backoff_delay(attempt: u32, first_ms: u64, rng: &mut Rng) -> Span {
+    let max_delay = ms(first_ms.max(1)).0.saturating_mul(1 << attempt.min(MAX_DOUBLINGS));
+    Span(rng.between(max_delay / 2, max_delay))
 }
 
 #[cfg(test)]
@@ -23,7 +23,7 @@ mod tests {
         let mut rng = Rng::new(7);
         for (attempt, high) in [(0, 100), (1, 200), (3, 800), (4, 1_600), (60, 1_600)] {
             for _ in 0..50 {
-                let span = pause(attempt, 100, &mut rng).0;
+                let span = backoff_delay(attempt, 100, &mut rng).0;
                 assert!(span >= ms(high / 2).0 && span <= ms(high).0, "attempt {attempt}: {span} ns");
             }
         }

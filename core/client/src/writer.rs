@@ -18,7 +18,7 @@ use bytes::Bytes;
 use self::buffer::SendBuffer;
 use self::chunk_stream::{ChunkStream, Phase};
 use super::action::{Context, Origin};
-use super::retry::pause;
+use super::retry::backoff_delay;
 use super::suspects::{Suspects, suspects_after_timeout};
 use super::{ClientResponse, ClientResult};
 use cairn_core_types::config::{ClientConfig, ms};
@@ -55,7 +55,7 @@ pub(super) struct Writer {
     fatal_error: Option<ClientError>,
     /// The writer has finished and its handle can be removed.
     pub(super) is_finished: bool,
-    avoid: Suspects,
+    suspects: Suspects,
     /// When bytes were last committed, or work started.
     last_progress: Time,
     /// The number of consecutive chunks that failed without progress.
@@ -65,7 +65,7 @@ pub(super) struct Writer {
     /// Every request that refers to the upload renews it.
     last_renewed: Time,
     /// The number of chunks abandoned before they were full.
-    pub(super) recoveries: u64,
+    pub(super) early_seals: u64,
 }
 
 impl Writer {
@@ -219,7 +219,7 @@ impl Writer {
         self.last_failure = Some(error.to_string());
         let stream = &mut self.streams[index];
         stream.is_requested = false;
-        stream.due = cx.now + pause(stream.attempt, cx.config.retry_ms, cx.rng);
+        stream.due = cx.now + backoff_delay(stream.attempt, cx.config.retry_ms, cx.rng);
         stream.attempt += 1;
     }
 
@@ -275,7 +275,7 @@ impl Writer {
         version: ChunkVersion,
         message: &AppendMessage,
     ) {
-        let Some(index) = self.find(message.chunk(), version) else { return };
+        let Some(index) = self.find_stream(message.chunk(), version) else { return };
         if !self.streams[index].is_primary(from) {
             return;
         }
@@ -288,13 +288,13 @@ impl Writer {
         }
     }
 
-    fn on_committed(&mut self, cx: &mut Context<'_>, index: usize, end: u64, everywhere: u64) {
+    fn on_committed(&mut self, cx: &mut Context<'_>, index: usize, end: u64, fully_replicated: u64) {
         let stream = &mut self.streams[index];
         if end > stream.sent {
             return;
         }
-        stream.everywhere = stream.everywhere.max(everywhere.min(end));
-        if stream.everywhere == stream.sent {
+        stream.fully_replicated = stream.fully_replicated.max(fully_replicated.min(end));
+        if stream.fully_replicated == stream.sent {
             stream.seal_without_delay(cx.now);
         }
         if stream.phase != Phase::Writing {
@@ -396,7 +396,7 @@ impl Writer {
     }
 
     /// Returns the index of a chunk in `streams`.
-    pub(super) fn find(&self, chunk: ChunkId, version: ChunkVersion) -> Option<usize> {
+    pub(super) fn find_stream(&self, chunk: ChunkId, version: ChunkVersion) -> Option<usize> {
         let matches = |grant: &Grant| grant.chunk == chunk && grant.version == version;
         self.streams.iter().position(|stream| stream.grant.as_ref().is_some_and(matches))
     }
@@ -420,10 +420,10 @@ impl Writer {
             return self.abandon(cx, violation!("{} is writing a chunk without a grant", self.upload));
         };
         cx.note(Level::Warn, format!("sealing {} early: {reason}", grant.chunk));
-        self.avoid.add(cx, suspects);
+        self.suspects.add(cx, suspects);
         stream.seal(cx.now);
         self.consecutive_failures += 1;
-        self.recoveries += 1;
+        self.early_seals += 1;
         let stream = &self.streams[index];
         if stream.base.unwrap_or(0) + stream.committed == self.buffer.end()
             && self.buffer.buffered_bytes() == 0
@@ -466,11 +466,11 @@ impl Writer {
         self.respond_to_close(cx, Err(error), true);
     }
 
-    fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult, abort: bool) {
+    fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult, aborts_upload: bool) {
         if let Some(call) = self.close_call.take() {
             cx.reply(call, result);
             self.is_finished = true;
-            if abort {
+            if aborts_upload {
                 self.abort_upload(cx);
             }
         }

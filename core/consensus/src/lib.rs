@@ -64,27 +64,27 @@ pub fn describe(peer_message: &[u8]) -> Option<String> {
 pub struct Member {
     /// Seeds the randomized election timeout.
     seed: u64,
-    alone: Alone,
+    single_master: Alone,
     raft: Option<RaftNode>,
 }
 
 impl Member {
     /// Creates a member. `seed` determines its randomized election timeouts.
     pub fn new(seed: u64) -> Member {
-        Member { seed, alone: Alone::default(), raft: None }
+        Member { seed, single_master: Alone::default(), raft: None }
     }
 
     fn inner(&self) -> &dyn Consensus {
         match &self.raft {
             Some(raft) => raft,
-            None => &self.alone,
+            None => &self.single_master,
         }
     }
 
     fn inner_mut(&mut self) -> &mut dyn Consensus {
         match &mut self.raft {
             Some(raft) => raft,
-            None => &mut self.alone,
+            None => &mut self.single_master,
         }
     }
 }
@@ -93,7 +93,7 @@ impl Consensus for Member {
     fn begin(&mut self, start: Start) {
         self.raft = None;
         if start.members.is_empty() {
-            self.alone.begin(start);
+            self.single_master.begin(start);
         } else {
             self.raft = Some(RaftNode::new(self.seed, start));
         }
@@ -177,7 +177,7 @@ impl Consensus for Member {
 
     /// Returns a copy without the Raft state: the model checker does not explore Raft groups.
     fn copied(&self) -> Box<dyn Consensus> {
-        Box::new(Member { seed: self.seed, alone: self.alone.clone(), raft: None })
+        Box::new(Member { seed: self.seed, single_master: self.single_master.clone(), raft: None })
     }
 
     fn fingerprint(&self, state: &mut dyn Hasher) {

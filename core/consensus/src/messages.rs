@@ -50,7 +50,7 @@ const KINDS: [MessageType; 9] = [
 
 pub(crate) fn encode(message: &Message) -> Vec<u8> {
     let entry = |entry: &eraftpb::Entry| {
-        let Entry { term, op, payload, .. } = record::read(entry);
+        let Entry { term, op, payload, .. } = record::from_raft_entry(entry);
         (term, op, payload)
     };
     codec::encode(&PeerMessage {
@@ -89,7 +89,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Message> {
     (message.reject, message.reject_hint, message.context) =
         (peer_message.reject, peer_message.reject_hint, peer_message.context);
     let entries = peer_message.entries.into_iter().zip(peer_message.index.saturating_add(1)..);
-    let entry = |((term, op, payload), index)| record::write(&Entry { index, term, op, payload });
+    let entry = |((term, op, payload), index)| record::to_raft_entry(&Entry { index, term, op, payload });
     message.entries = entries.map(entry).collect::<Vec<eraftpb::Entry>>().into();
     Some(message)
 }

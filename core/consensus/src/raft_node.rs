@@ -29,7 +29,7 @@ pub(crate) struct RaftNode {
     seed: u64,
     committed: Vec<Entry>,
     /// Number of [`Work`] items that were handed out and are not durable yet.
-    in_flight: u64,
+    pending_writes: u64,
     confirmed: u64,
     pub(crate) has_lost_entries: bool,
     pub(crate) is_confirmed: bool,
@@ -55,11 +55,11 @@ impl RaftNode {
     pub(crate) fn new(seed: u64, start: Start) -> RaftNode {
         let Start { me, members, ballot, applied: checkpoint, entries, decided, vouched } = start;
         let mut log_tail = LogTail { compacted: checkpoint, applied: checkpoint, ..LogTail::default() };
-        log_tail.append(&entries.iter().map(record::write).collect::<Vec<_>>());
-        let ids_with_vote =
-            |votes| members.iter().filter(move |member| member.1 == votes).map(|member| member.0);
-        log_tail.members.voters = ids_with_vote(true).collect();
-        log_tail.members.learners = ids_with_vote(false).collect();
+        log_tail.append(&entries.iter().map(record::to_raft_entry).collect::<Vec<_>>());
+        let member_ids =
+            |is_voter| members.iter().filter(move |member| member.1 == is_voter).map(|member| member.0);
+        log_tail.members.voters = member_ids(true).collect();
+        log_tail.members.learners = member_ids(false).collect();
         let is_sole_voter = log_tail.members.voters == [me];
         let last_term = entries.last().map_or(checkpoint.1, |entry| entry.term);
         // A log entry proves that this master has reached the entry's term. Everything in the checkpoint is
@@ -69,7 +69,7 @@ impl RaftNode {
         // committed, even if the log does not record that. Without the last one, any two majorities still
         // overlap.
         let mut changes =
-            entries.iter().rev().filter(|entry| record::change(entry.op, &entry.payload).is_some());
+            entries.iter().rev().filter(|entry| record::conf_change(entry.op, &entry.payload).is_some());
         let commit = changes.nth(1).map_or(checkpoint.0, |entry| entry.index).max(decided);
         let commit = commit.min(entries.last().map_or(checkpoint.0, |entry| entry.index));
         log_tail.hard_state = HardState::default();
@@ -94,7 +94,7 @@ impl RaftNode {
             node,
             seed,
             committed: Vec::new(),
-            in_flight: 0,
+            pending_writes: 0,
             confirmed: 0,
             has_lost_entries: false,
             is_confirmed: vouched,
@@ -164,7 +164,7 @@ impl Consensus for RaftNode {
 
     fn tick(&mut self) {
         // A sole voter must not elect itself while a write is in flight.
-        let may_lead = self.trust.stands && (self.in_flight == 0 || !self.is_sole_voter());
+        let may_lead = self.trust.stands && (self.pending_writes == 0 || !self.is_sole_voter());
         if self.is_leader() || may_lead {
             self.node.tick();
         } else {
@@ -226,10 +226,10 @@ impl Consensus for RaftNode {
         if !self.is_leader() {
             return None;
         }
-        let result = match record::change(op, &payload) {
+        let result = match record::conf_change(op, &payload) {
             Some(_) if self.node.raft.has_pending_conf() => return None,
             Some(change) => self.node.propose_conf_change(Vec::new(), change),
-            None => self.node.propose(Vec::new(), record::data(op, &payload)),
+            None => self.node.propose(Vec::new(), record::entry_data(op, &payload)),
         };
         result.ok().map(|()| self.node.raft.raft_log.last_index())
     }
@@ -248,18 +248,18 @@ impl Consensus for RaftNode {
             let number = confirmed.request_ctx.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
             self.confirmed = self.confirmed.max(number);
         }
-        self.committed.extend(ready.take_committed_entries().iter().map(record::read));
+        self.committed.extend(ready.take_committed_entries().iter().map(record::from_raft_entry));
         let entries = ready.take_entries();
         let number = ready.number();
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
-        self.in_flight += 1;
-        let entries = entries.iter().map(record::read).collect();
+        self.pending_writes += 1;
+        let entries = entries.iter().map(record::from_raft_entry).collect();
         Some(Work { number, ballot, entries, peer_messages, promises, lacking })
     }
 
     fn done(&mut self, number: u64) {
-        self.in_flight = self.in_flight.saturating_sub(1);
+        self.pending_writes = self.pending_writes.saturating_sub(1);
         self.node.on_persist_ready(number);
         self.release_unanimous();
     }
@@ -267,7 +267,7 @@ impl Consensus for RaftNode {
     fn decided(&mut self) -> Vec<Entry> {
         let committed = std::mem::take(&mut self.committed);
         for entry in &committed {
-            if let Some(change) = record::change(entry.op, &entry.payload)
+            if let Some(change) = record::conf_change(entry.op, &entry.payload)
                 && let Ok(members) = self.node.apply_conf_change(&change)
             {
                 self.node.mut_store().members = members;

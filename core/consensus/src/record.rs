@@ -8,11 +8,11 @@ use protobuf::Message;
 use raft::eraftpb::{self, ConfChange, ConfChangeType, EntryType};
 
 /// Concatenates op code and payload. The first entry of a term has neither.
-fn join(op: u8, payload: &[u8]) -> Vec<u8> {
+fn encode_record(op: u8, payload: &[u8]) -> Vec<u8> {
     if op == 0 { Vec::new() } else { [&[op], payload].concat() }
 }
 
-fn split(data: &Bytes) -> (u8, Bytes) {
+fn decode_record(data: &Bytes) -> (u8, Bytes) {
     match data.split_first() {
         Some((op, _)) => (*op, data.slice(1..)),
         None => (0, Bytes::new()),
@@ -21,49 +21,49 @@ fn split(data: &Bytes) -> (u8, Bytes) {
 
 /// Returns the configuration change for a record that changes the membership. Its context holds the record
 /// itself.
-pub(crate) fn change(op: u8, payload: &[u8]) -> Option<ConfChange> {
+pub(crate) fn conf_change(op: u8, payload: &[u8]) -> Option<ConfChange> {
     let (kind, master) = match membership_change(op, payload)? {
         MembershipChange::Seated { master, votes: true } => (ConfChangeType::AddNode, master),
         MembershipChange::Seated { master, votes: false } => (ConfChangeType::AddLearnerNode, master),
         MembershipChange::Gone { master } => (ConfChangeType::RemoveNode, master),
     };
     let mut change = ConfChange::default();
-    (change.node_id, change.context) = (master, join(op, payload).into());
+    (change.node_id, change.context) = (master, encode_record(op, payload).into());
     change.set_change_type(kind);
     Some(change)
 }
 
 /// Returns the configuration change in an entry, if it has one.
-pub(crate) fn change_in(entry: &eraftpb::Entry) -> Option<ConfChange> {
+pub(crate) fn conf_change_in(entry: &eraftpb::Entry) -> Option<ConfChange> {
     let is_change = entry.get_entry_type() == EntryType::EntryConfChange;
     // These bytes always come from `write` below, never from the network.
     if is_change { ConfChange::parse_from_bytes(&entry.data).ok() } else { None }
 }
 
-pub(crate) fn read(entry: &eraftpb::Entry) -> Entry {
-    let (op, payload) = match change_in(entry) {
-        Some(change) => split(&change.context),
-        None => split(&entry.data),
+pub(crate) fn from_raft_entry(entry: &eraftpb::Entry) -> Entry {
+    let (op, payload) = match conf_change_in(entry) {
+        Some(change) => decode_record(&change.context),
+        None => decode_record(&entry.data),
     };
     Entry { index: entry.index, term: entry.term, op, payload }
 }
 
-pub(crate) fn write(entry: &Entry) -> eraftpb::Entry {
-    let mut written = eraftpb::Entry::default();
-    (written.index, written.term) = (entry.index, entry.term);
-    match change(entry.op, &entry.payload) {
+pub(crate) fn to_raft_entry(entry: &Entry) -> eraftpb::Entry {
+    let mut raft_entry = eraftpb::Entry::default();
+    (raft_entry.index, raft_entry.term) = (entry.index, entry.term);
+    match conf_change(entry.op, &entry.payload) {
         Some(change) => {
-            written.set_entry_type(EntryType::EntryConfChange);
-            written.data = change.write_to_bytes().expect("a membership change can be encoded").into();
+            raft_entry.set_entry_type(EntryType::EntryConfChange);
+            raft_entry.data = change.write_to_bytes().expect("a membership change can be encoded").into();
         }
-        None => written.data = data(entry.op, &entry.payload).into(),
+        None => raft_entry.data = entry_data(entry.op, &entry.payload).into(),
     }
-    written
+    raft_entry
 }
 
 /// Returns the entry data for a record that does not change the membership.
-pub(crate) fn data(op: u8, payload: &[u8]) -> Vec<u8> {
-    join(op, payload)
+pub(crate) fn entry_data(op: u8, payload: &[u8]) -> Vec<u8> {
+    encode_record(op, payload)
 }
 
 #[cfg(test)]
@@ -85,12 +85,12 @@ mod tests {
         ] {
             let (op, payload) = Command { origin: None, at: UnixMs(3), change, time: None }.encode();
             let entry = Entry { index: 4, term: 5, op, payload: payload.into() };
-            let written = write(&entry);
-            assert_eq!(read(&written), entry);
-            let found = change_in(&written).map(|change| (change.node_id, change.get_change_type()));
+            let raft_entry = to_raft_entry(&entry);
+            assert_eq!(from_raft_entry(&raft_entry), entry);
+            let found = conf_change_in(&raft_entry).map(|change| (change.node_id, change.get_change_type()));
             assert_eq!(found, kind.map(|kind| (7, kind)));
         }
         let first = Entry { index: 1, term: 2, op: 0, payload: Bytes::new() };
-        assert_eq!(read(&write(&first)), first);
+        assert_eq!(from_raft_entry(&to_raft_entry(&first)), first);
     }
 }

@@ -32,10 +32,10 @@ impl RaftNode {
         if self.withheld.term != raft.term {
             self.withheld = Withheld { term: raft.term, ..Withheld::default() };
         }
-        let agrees =
+        let is_voter_approval =
             !message.reject && message.term == raft.term && raft.prs().conf().voters().contains(message.from);
         match message.get_msg_type() {
-            MessageType::MsgRequestVoteResponse if agrees => {
+            MessageType::MsgRequestVoteResponse if is_voter_approval => {
                 let is_new = self.withheld.granted.insert(message.from);
                 if !needs_unanimity {
                     self.validate_and_step(message);
@@ -43,19 +43,21 @@ impl RaftNode {
                     self.withheld.votes.push(message);
                 }
             }
-            MessageType::MsgAppendResponse if agrees && needs_unanimity => {
-                let known = self.withheld.acknowledgements.get(&message.from);
-                if known.is_none_or(|known| known.index < message.index) {
+            MessageType::MsgAppendResponse if is_voter_approval && needs_unanimity => {
+                let previous = self.withheld.acknowledgements.get(&message.from);
+                if previous.is_none_or(|previous| previous.index < message.index) {
                     self.withheld.acknowledgements.insert(message.from, message);
                 }
             }
-            MessageType::MsgHeartbeatResponse if agrees && needs_unanimity => {
+            MessageType::MsgHeartbeatResponse if is_voter_approval && needs_unanimity => {
                 // Without its context, the response cannot confirm a read.
                 message.context.clear();
                 self.withheld.responded.insert(message.from);
                 self.withheld.heartbeats.insert(message.from, message);
             }
-            MessageType::MsgHeartbeatResponse if agrees && !self.withheld.heartbeats.is_empty() => {
+            MessageType::MsgHeartbeatResponse
+                if is_voter_approval && !self.withheld.heartbeats.is_empty() =>
+            {
                 self.withheld.responded.insert(message.from);
                 self.validate_and_step(message);
             }

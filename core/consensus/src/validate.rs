@@ -50,8 +50,8 @@ impl RaftNode {
 
     /// Records that the leader's log diverges after index `same`, at an entry that this master knows to be
     /// committed.
-    fn mark_diverged(&mut self, from: &Message, same: u64) {
-        self.diverged_leader = Some(DivergedLeader { leader: from.from, term: from.term, same });
+    fn mark_diverged(&mut self, message: &Message, same: u64) {
+        self.diverged_leader = Some(DivergedLeader { leader: message.from, term: message.term, same });
     }
 
     /// Handles a heartbeat. Its commit index never exceeds what this master has acknowledged to the leader.
@@ -70,7 +70,7 @@ impl RaftNode {
         if message.commit_term == 0 && !self.is_confirmed && !log.match_term(commit, message.term) {
             message.commit = commit.min(log.committed);
         }
-        self.follow(message);
+        self.step_as_follower(message);
     }
 
     /// Handles an append message. If it starts before the local commit index, the `raft` crate would
@@ -79,21 +79,24 @@ impl RaftNode {
     fn on_append(&mut self, mut message: Message) {
         let committed = self.node.raft.raft_log.committed;
         let first = [(message.index, message.log_term)];
-        let all = first.into_iter().chain(message.entries.iter().map(|entry| (entry.index, entry.term)));
-        let mut known = all.take_while(|(index, _)| *index <= committed);
-        if let Some((index, _)) = known.find(|(index, term)| self.has_other_term_at(*index, *term)) {
+        let positions =
+            first.into_iter().chain(message.entries.iter().map(|entry| (entry.index, entry.term)));
+        let mut committed_positions = positions.take_while(|(index, _)| *index <= committed);
+        if let Some((index, _)) =
+            committed_positions.find(|(index, term)| self.has_other_term_at(*index, *term))
+        {
             return self.mark_diverged(&message, index.saturating_sub(1));
         }
         let last_index = message.index + message.entries.len() as u64;
         if message.index >= committed {
-            return self.follow(message);
+            return self.step_as_follower(message);
         }
         if last_index >= committed {
             let rest = message.entries.iter().skip((committed - message.index) as usize).cloned().collect();
             message.entries = rest;
             message.log_term = self.node.raft.raft_log.term(committed).unwrap_or(message.log_term);
             message.index = committed;
-            return self.follow(message);
+            return self.step_as_follower(message);
         }
         // Entries that were compacted into a checkpoint can no longer be compared. The leader gets past them
         // in `on_heartbeat_response`.
@@ -107,7 +110,7 @@ impl RaftNode {
         message.set_msg_type(MessageType::MsgHeartbeat);
         (message.commit, message.entries) = (message.commit.min(last_index), Vec::new().into());
         let queued = self.node.raft.msgs.len();
-        self.follow(message);
+        self.step_as_follower(message);
         // A heartbeat response would make the leader resend these entries at once, without end.
         self.node.raft.msgs.truncate(queued);
         if is_known {
@@ -129,7 +132,7 @@ impl RaftNode {
     }
 
     /// Passes on a leader's message that is consistent with the local log.
-    fn follow(&mut self, message: Message) {
+    fn step_as_follower(&mut self, message: Message) {
         let (from, term, commit) = (message.from, message.term, message.commit);
         self.step(message);
         let raft = &self.node.raft;

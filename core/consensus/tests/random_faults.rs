@@ -159,27 +159,27 @@ impl World {
 
     /// Models the startup quorum check: if all masters are present, those with the newest log may lead.
     fn check_startup_quorum(&mut self) {
-        let standings: Vec<_> = self
+        let statuses: Vec<_> = self
             .masters
             .iter()
             .filter(|master| !master.is_partitioned)
             .filter_map(|master| master.raft.as_ref())
             .collect();
-        let standings: Vec<_> = standings.into_iter().map(Consensus::standing).collect();
-        let are_all_present = standings.len() == self.masters.len();
+        let statuses: Vec<_> = statuses.into_iter().map(Consensus::standing).collect();
+        let are_all_present = statuses.len() == self.masters.len();
         if !are_all_present
-            || standings.iter().any(|standing| standing.leads)
-            || standings.iter().all(|standing| standing.vouched)
+            || statuses.iter().any(|standing| standing.leads)
+            || statuses.iter().all(|standing| standing.vouched)
         {
             return;
         }
-        let newest = standings.iter().map(|standing| standing.end).max().unwrap_or_default();
-        let term = standings.iter().map(|standing| standing.term).max().unwrap_or_default();
+        let newest = statuses.iter().map(|standing| standing.end).max().unwrap_or_default();
+        let term = statuses.iter().map(|standing| standing.term).max().unwrap_or_default();
         // A master whose term differs missed the last jump in terms, so jump again.
-        let have_same_term = standings.iter().all(|standing| standing.term == term);
+        let have_same_term = statuses.iter().all(|standing| standing.term == term);
         let term =
             if have_same_term && term > 1 << 20 { term } else { term + (1 << 20) + self.rng.below(1 << 20) };
-        let ids = standings.iter().zip(1..).filter(|(standing, _)| standing.end == newest).map(|(_, id)| id);
+        let ids = statuses.iter().zip(1..).filter(|(standing, _)| standing.end == newest).map(|(_, id)| id);
         let votes_for: Vec<u64> = ids.collect();
         let count = self.masters.len() as u64;
         for (master, id) in self.masters.iter_mut().zip(1..) {

@@ -202,8 +202,9 @@ impl Listing {
             fingerprints: entries.iter().map(|entry| fingerprint(&entry.path)).collect(),
         };
         // An unchanged page keeps its positions, so that rereading a directory takes no more memory. Skipping must advance, so it takes new ones.
-        let known = follows.and_then(|_| self.pages.iter().rev().find(|(_, known)| **known == page));
-        let base = match known {
+        let existing_page =
+            follows.and_then(|_| self.pages.iter().rev().find(|(_, existing_page)| **existing_page == page));
+        let base = match existing_page {
             Some((base, _)) => *base,
             None => self.assign_positions(page),
         };
@@ -238,9 +239,9 @@ impl Listing {
         for entry in entries.into_iter().take_while(|entry| entry.path <= page.last) {
             // Both lists are ordered by name, so the search resumes behind the previous match.
             let matched = found.last().map_or(base, |(position, _)| *position);
-            let wanted = fingerprint(&entry.path);
+            let name_fingerprint = fingerprint(&entry.path);
             let unmatched = &page.fingerprints[(matched - base) as usize..];
-            if let Some(index) = unmatched.iter().position(|other| *other == wanted) {
+            if let Some(index) = unmatched.iter().position(|other| *other == name_fingerprint) {
                 found.push((matched + index as u64 + 1, entry));
             }
         }

@@ -129,9 +129,9 @@ impl Prefetcher {
         if let Some(after) = self.in_flight.get(&directory) {
             return if after.as_deref() < Some(name) { Prefetch::Wait } else { Prefetch::Nothing };
         }
-        let earned = now.since(self.credited_until).0 / CREDIT_INTERVAL.0;
-        self.spent_credit = self.spent_credit.saturating_sub(earned);
-        self.credited_until = self.credited_until + Span(earned * CREDIT_INTERVAL.0);
+        let earned_credit = now.since(self.credited_until).0 / CREDIT_INTERVAL.0;
+        self.spent_credit = self.spent_credit.saturating_sub(earned_credit);
+        self.credited_until = self.credited_until + Span(earned_credit * CREDIT_INTERVAL.0);
         if self.consecutive_misses < MIN_STREAK
             || now < self.paused_until
             || self.spent_credit + BATCH_COST > MAX_CREDIT
@@ -142,12 +142,12 @@ impl Prefetcher {
         }
         self.spent_credit += BATCH_COST;
         // A directory that fits into one batch is fetched whole, which serves any order of reading.
-        let is_whole = entries <= u64::from(SmallFiles::MAX_ENTRIES)
+        let fetches_whole_directory = entries <= u64::from(SmallFiles::MAX_ENTRIES)
             && !self.fetched_directories.iter().any(|(_, other)| *other == directory);
-        if is_whole {
+        if fetches_whole_directory {
             self.fetched_directories.push_back((now, directory));
         }
-        let after = (!is_whole).then(|| String::from(name));
+        let after = (!fetches_whole_directory).then(|| String::from(name));
         self.in_flight.insert(directory, after.clone());
         Prefetch::Start { after }
     }

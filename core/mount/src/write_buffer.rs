@@ -33,7 +33,7 @@ pub struct WriteBuffer {
     spare: Option<Bytes>,
 }
 
-fn follows(previous: &(WriteOffset, BytesMut), position: WriteOffset) -> bool {
+fn is_contiguous(previous: &(WriteOffset, BytesMut), position: WriteOffset) -> bool {
     let (at, data) = previous;
     at.map(|at| at + data.len() as u64) == position
 }
@@ -46,7 +46,7 @@ impl WriteBuffer {
     /// Buffers a write, or the remainder of a partial one.
     pub fn write(&mut self, position: WriteOffset, bytes: &[u8]) {
         self.bytes += bytes.len();
-        match self.partial.take_if(|partial| follows(partial, position)) {
+        match self.partial.take_if(|partial| is_contiguous(partial, position)) {
             Some((at, mut whole)) => {
                 whole.extend_from_slice(bytes);
                 self.push(at, &whole);
@@ -90,7 +90,7 @@ impl WriteBuffer {
     fn push(&mut self, position: WriteOffset, bytes: &[u8]) {
         match self.waiting.back_mut() {
             _ if bytes.is_empty() => {}
-            Some(last) if follows(last, position) && last.1.len() + bytes.len() <= BATCH_BYTES => {
+            Some(last) if is_contiguous(last, position) && last.1.len() + bytes.len() <= BATCH_BYTES => {
                 last.1.extend_from_slice(bytes);
             }
             _ => {
@@ -397,11 +397,11 @@ mod tests {
                 }
                 prop_assert_eq!(buffer.end(stored.len() as u64), model.len() as u64);
                 let overlay = buffer.overlay(5, 10_000, Some(stored.len() as u64));
-                let mut below = stored.get(5..).unwrap_or_default();
-                if overlay.covers(below.len()) {
-                    below = &[];
+                let mut stored_part = stored.get(5..).unwrap_or_default();
+                if overlay.covers(stored_part.len()) {
+                    stored_part = &[];
                 }
-                prop_assert_eq!(overlay.apply(Bytes::copy_from_slice(below)), model.get(5..).unwrap_or_default());
+                prop_assert_eq!(overlay.apply(Bytes::copy_from_slice(stored_part)), model.get(5..).unwrap_or_default());
             }
         }
     }

@@ -53,7 +53,7 @@ impl Masters {
 
     /// Returns all addresses without duplicates, the learned ones first.
     pub fn iter(&self) -> impl Iterator<Item = &Address> {
-        self.learned.iter().chain(self.seeds.iter().filter(|seeds| !self.learned.contains(seeds)))
+        self.learned.iter().chain(self.seeds.iter().filter(|seed| !self.learned.contains(seed)))
     }
 
     /// Returns the number of addresses.

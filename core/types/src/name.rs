@@ -157,8 +157,8 @@ pub fn fuzz(input: &[u8]) {
         assert_eq!(from_input(printable(&text).as_bytes()), text);
     }
     if let Ok(text) = core::str::from_utf8(input) {
-        let special = |bytes: &[u8]| bytes.iter().filter(|byte| b"/.\0".contains(byte)).count();
-        assert_eq!(special(&unescape(text)), special(input));
+        let count_special = |bytes: &[u8]| bytes.iter().filter(|byte| b"/.\0".contains(byte)).count();
+        assert_eq!(count_special(&unescape(text)), count_special(input));
     }
 }
 

@@ -32,6 +32,6 @@ pub struct Metric {
 pub type Metrics = Vec<Metric>;
 
 /// Adds a metric without a label.
-pub fn put(into: &mut Metrics, kind: MetricKind, name: &str, help: &str, value: u64) {
-    into.push(Metric { name: name.into(), label: None, kind, help: help.into(), value: value as f64 });
+pub fn put(metrics: &mut Metrics, kind: MetricKind, name: &str, help: &str, value: u64) {
+    metrics.push(Metric { name: name.into(), label: None, kind, help: help.into(), value: value as f64 });
 }

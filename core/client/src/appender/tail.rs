@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use super::{Appender, Phase, Target};
 use crate::ClientResponse;
 use crate::action::Context;
-use crate::retry::pause;
+use crate::retry::backoff_delay;
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
 use cairn_core_types::id::{Peer, ServerId};
 use cairn_core_types::machine::Level;
@@ -51,7 +51,7 @@ impl Appender {
     /// nothing, for example because all chunkservers run a release without record append.
     fn on_batch_not_in_tail(&mut self, cx: &mut Context<'_>) {
         let Some(batch) = &mut self.batch else { return };
-        batch.sent = false;
+        batch.is_sent = false;
         if cx.now >= self.last_progress + cx.timeout()
             && let Some(reason) = self.last_failure.take()
         {
@@ -59,7 +59,7 @@ impl Appender {
                 .fail(cx, ClientError::WriteRefused(format!("no chunkserver accepts the append: {reason}")));
         }
         if let Some(attempt) = self.empty_tails.checked_sub(1) {
-            let due = cx.now + pause(attempt, cx.config.retry_ms, cx.rng);
+            let due = cx.now + backoff_delay(attempt, cx.config.retry_ms, cx.rng);
             self.phase = Phase::Unlocated { due, is_requested: false };
         }
         self.empty_tails += 1;
@@ -76,9 +76,9 @@ impl Appender {
         }
         let join = AppendMessage::Join { grant: grant.clone(), writer: self.target.writer };
         cx.send(Peer::Dial(grant.addresses[0].clone()), join);
-        self.phase = Phase::Open { grant, base, filled: 0, has_rejoined: false, resend_at: None };
+        self.phase = Phase::Open { grant, base, filled_bytes: 0, has_rejoined: false, resend_at: None };
         if let Some(batch) = &mut self.batch {
-            batch.sent = false;
+            batch.is_sent = false;
         }
     }
 
@@ -103,7 +103,7 @@ impl Appender {
             cx.note(Level::Info, error.to_string());
         }
         self.last_failure = Some(error.to_string());
-        let retry_at = cx.now + pause(self.attempt, cx.config.retry_ms, cx.rng);
+        let retry_at = cx.now + backoff_delay(self.attempt, cx.config.retry_ms, cx.rng);
         self.attempt += 1;
         if let Phase::Unlocated { due, is_requested } | Phase::Sealing { due, is_requested, .. } =
             &mut self.phase
@@ -129,7 +129,7 @@ impl Appender {
     pub(super) fn end_tail(&mut self, cx: &mut Context<'_>, suspect: Option<ServerId>, reason: String) {
         let unlocated = Phase::Unlocated { due: cx.now, is_requested: false };
         let Phase::Open { grant, .. } = core::mem::replace(&mut self.phase, unlocated) else { return };
-        self.avoid.add(cx, suspect);
+        self.suspects.add(cx, suspect);
         if self.batch.is_some() {
             cx.note(Level::Debug, format!("{}: sealing tail {}: {reason}", self.target.path, grant.chunk));
             self.last_failure = Some(reason);

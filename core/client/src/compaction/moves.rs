@@ -78,7 +78,7 @@ pub(super) async fn read_chunk<C: Caller>(
 }
 
 /// Moves extents of one file into one pack, with one log record. An extent that has changed is skipped.
-pub(super) async fn commit<C: Caller>(
+pub(super) async fn commit_moves<C: Caller>(
     caller: &C,
     copies: &[ExtentCopy],
     keep: bool,
@@ -126,7 +126,7 @@ pub(super) async fn commit_all<C: Caller>(
     for run in copies.chunk_by(|previous, next| key(previous) == key(next)) {
         calls.extend(run.chunks(MAX_MOVES_PER_CALL));
     }
-    let moves: Vec<_> = calls.iter().map(|call| commit(caller, call, keep)).collect();
+    let moves: Vec<_> = calls.iter().map(|call| commit_moves(caller, call, keep)).collect();
     for (result, call) in join_all(moves.into_iter()).await.into_iter().zip(calls) {
         match result {
             Ok(moved) => total.add(moved),

@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::backoff::MAX_RECALL_BACKOFF;
-use super::blocked::Shortage;
+use super::blocked::SpaceShortage;
 use super::clock::ClockReading;
 use super::memory::{self, Memory};
 use super::queue::Queue;
@@ -47,7 +47,7 @@ pub(super) struct Burst {
 
 impl Burst {
     /// Counts a change. Returns whether to request a delegation on its directory.
-    fn count(&mut self, now: Time) -> bool {
+    fn record_change(&mut self, now: Time) -> bool {
         if now >= self.since + BURST_WINDOW {
             self.since = now;
             self.changes = 0;
@@ -70,15 +70,17 @@ impl Burst {
 
     /// Adjusts the threshold after the delegations were returned.
     pub(super) fn on_returned(&mut self, holding: &Holding) {
-        if let Some(listed) = holding.memory.listed() {
-            self.adjust_threshold(holding.queue.end() >= BREAK_EVEN_STEPS + listed / NAMES_PER_STEP);
+        if let Some(listed_ids) = holding.memory.listed_ids() {
+            self.adjust_threshold(
+                holding.queue.total_steps() >= BREAK_EVEN_STEPS + listed_ids / NAMES_PER_STEP,
+            );
         }
     }
 
     /// Records the removal of a delegated directory. A program that has emptied it is likely to continue with
     /// its siblings.
     pub(super) fn on_directory_removed(&mut self, holding: &Holding) {
-        self.requests_on_next_change = holding.queue.end() >= BREAK_EVEN_STEPS;
+        self.requests_on_next_change = holding.queue.total_steps() >= BREAK_EVEN_STEPS;
     }
 }
 
@@ -88,7 +90,7 @@ pub(super) struct DelegationRequest {
     /// The call that is waiting for it.
     call: Call,
     holder: FileId,
-    sent: Time,
+    sent_at: Time,
     is_new: bool,
     /// Whether the delegations that the mount holds have served no call since the previous change.
     are_held_trees_unused: bool,
@@ -125,14 +127,14 @@ impl Delegated {
         let host = String::from(host);
         let are_held_trees_unused =
             self.holding.as_ref().is_some_and(|holding| holding.last_used < self.burst.last_change);
-        if self.burst.count(now) {
+        if self.burst.record_change(now) {
             // Delegations never nest.
             if let Some(holding) =
                 self.holding.as_mut().filter(|holding| holding.memory.has_delegations_in(directory))
             {
                 holding.stop_serving();
                 self.burst.requests_on_next_change = true;
-                return self.waiting.push_back((call, Wait::Change));
+                return self.waiting.push_back((call, Wait::Redispatch));
             }
             self.burst.changes = 0;
             self.burst.requests_on_next_change = false;
@@ -156,13 +158,13 @@ impl Delegated {
 
     pub(super) fn forward(&mut self, call: Call) {
         self.backoff.on_sent(call.id, &call.request);
-        if let Some(file) = memory::changed_file(&call.request) {
-            self.changing.insert(call.id, file);
+        if let Some(file) = memory::file_changed_by(&call.request) {
+            self.changes_in_flight.insert(call.id, file);
             if self.is_requesting {
-                self.changed_meanwhile.insert(file);
+                self.changed_during_request.insert(file);
             }
             // The file may have been delegated while the call waited.
-            self.holding.iter_mut().for_each(|holding| holding.memory.forget(file));
+            self.holding.iter_mut().for_each(|holding| holding.memory.invalidate_status(file));
         }
         self.out.push_back(Out::Call(call.id, call.identity, call.request));
     }
@@ -181,13 +183,13 @@ impl Delegated {
         let request =
             MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options: self.options };
         self.is_requesting = true;
-        self.changed_meanwhile = self.changing.values().copied().collect();
+        self.changed_during_request = self.changes_in_flight.values().copied().collect();
         let identity = call.identity.clone();
-        if !self.is_upgraded {
+        if !self.is_log_upgraded {
             let request = ClientRequest::Master(MasterRequest::FeatureLevel);
             self.call(identity.clone(), request, InternalCall::FeatureLevel);
         }
-        let pending = DelegationRequest { call, holder, sent: now, is_new, are_held_trees_unused };
+        let pending = DelegationRequest { call, holder, sent_at: now, is_new, are_held_trees_unused };
         self.call(
             identity,
             ClientRequest::Master(request),
@@ -219,7 +221,7 @@ impl Delegated {
                 {
                     holding.stop_serving();
                     self.burst.requests_on_next_change = true;
-                    return self.waiting.push_back((pending.call, Wait::Change));
+                    return self.waiting.push_back((pending.call, Wait::Redispatch));
                 }
                 self.burst.adjust_threshold(false);
                 self.forward(pending.call);
@@ -249,12 +251,12 @@ impl Delegated {
                 identity: pending.call.identity.clone(),
                 memory: Memory::new(&delegation, self.options),
                 queue: Queue::new(holder, numbers, delegation.options),
-                serves_until: pending.sent + RENEWAL_TTL,
+                serves_until: pending.sent_at + RENEWAL_TTL,
                 renew_at: Some(now + RENEW_INTERVAL),
                 clock: ClockReading(clock, now),
                 last_used: now,
                 state: State::Serving,
-                shortage: Shortage::default(),
+                shortage: SpaceShortage::default(),
             });
         }
         if let Some(holding) = self.holding.as_mut().filter(|holding| holding.holder == holder) {
@@ -262,7 +264,7 @@ impl Delegated {
             if !holding.memory.add_tree(self.options, delegation, pending.is_new) || recall {
                 holding.stop_serving();
             }
-            self.changed_meanwhile.iter().for_each(|file| holding.memory.forget(*file));
+            self.changed_during_request.iter().for_each(|file| holding.memory.invalidate_status(*file));
         }
         if pending.is_new {
             let response = ClientResponse::Master(MasterReply::Status(status));

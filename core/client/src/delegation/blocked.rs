@@ -3,7 +3,7 @@
 //! Normally every request waits behind the queue. That would leave no way to free space through this mount, so reads and deletions overtake a blocked
 //! queue. A deletion that overtakes a write departs from the prefix guarantee, which is why the mount saves the queue on a local disk first.
 
-use super::memory::{self, Answer};
+use super::memory::{self, LocalOutcome};
 use super::{Call, Delegated, Holding, Out, Wait};
 use crate::{ClientRequest, FileEdit};
 use cairn_core_types::error::MasterError;
@@ -13,7 +13,7 @@ use cairn_core_types::violation;
 
 /// Whether a lack of space is blocking the queue.
 #[derive(Debug, Default)]
-pub(super) struct Shortage {
+pub(super) struct SpaceShortage {
     /// The master's response to the last renewal, if it says that the cluster is full.
     pub(super) error: Option<MasterError>,
     /// The queue has fallen behind since the cluster became full.
@@ -23,13 +23,13 @@ pub(super) struct Shortage {
 }
 
 impl Holding {
-    /// Brings [`Shortage`] up to date.
+    /// Brings [`SpaceShortage`] up to date.
     pub(super) fn update_shortage(&mut self, now: Time) {
         let is_out_of_space = self.shortage.error.is_some() && !self.queue.is_empty();
         let is_behind = is_out_of_space && (self.shortage.is_behind || self.queue.is_late(now));
         if is_behind && !self.shortage.is_behind {
             // The requests that invalidated these files in memory are still waiting behind the queue.
-            self.queue.changed_files().for_each(|file| self.memory.remember(file));
+            self.queue.changed_files().for_each(|file| self.memory.revalidate_status(file));
         }
         self.shortage.is_behind = is_behind;
     }
@@ -47,7 +47,7 @@ impl Delegated {
     /// Serves a call from memory, forwards it ahead of the queue, rejects it, or makes it wait for free
     /// space.
     pub(super) fn dispatch_while_blocked(&mut self, now: Time, mut call: Call) {
-        let at = self.moment(now);
+        let moment = self.moment(now);
         let Some(Holding { memory, queue, identity, shortage, .. }) = &mut self.holding else {
             return self.abandon(&call, violation!("a mount without delegations has a blocked queue"));
         };
@@ -55,17 +55,17 @@ impl Delegated {
         let may_overtake = match &call.request {
             ClientRequest::Master(MasterRequest::Unlink { path, keep_ms, .. }) => {
                 let Some(node) = memory.node_at(path).filter(|node| queue.mentions(*node)) else {
-                    self.deleting.insert(call.id, path.clone());
+                    self.deletions_in_flight.insert(call.id, path.clone());
                     return self.forward(call);
                 };
                 let is_permanent = keep_ms.is_some();
-                let answer = if is_holder {
-                    memory.answer(&call.request, Some(queue.next_number()), at)
+                let outcome = if is_holder {
+                    memory.execute(&call.request, Some(queue.next_id()), moment)
                 } else {
                     None
                 };
-                match answer {
-                    Some(Answer::Done { response, entry, .. }) => {
+                match outcome {
+                    Some(LocalOutcome::Applied { response, entry, .. }) => {
                         // A file that goes to the trash needs its data.
                         if is_permanent {
                             queue.discard_data(node);
@@ -73,7 +73,9 @@ impl Delegated {
                         queue.push(now, entry);
                         return self.out.push_back(Out::Reply(call.id, Ok(response)));
                     }
-                    Some(Answer::Known(result)) => return self.out.push_back(Out::Reply(call.id, result)),
+                    Some(LocalOutcome::Known(result)) => {
+                        return self.out.push_back(Out::Reply(call.id, result));
+                    }
                     _ => false,
                 }
             }
@@ -94,9 +96,9 @@ impl Delegated {
                 };
                 edits.iter().all(needs_no_space) && !queue.mentions(*file)
             }
-            request if memory::changes(request) => false,
+            request if memory::is_change(request) => false,
             request => {
-                if is_holder && let Some(Answer::Known(result)) = memory.read(request, true) {
+                if is_holder && let Some(LocalOutcome::Known(result)) = memory.read(request, true) {
                     return self.out.push_back(Out::Reply(call.id, result));
                 }
                 // The master may not know the name yet.
@@ -105,9 +107,9 @@ impl Delegated {
                 {
                     call.request = ClientRequest::Master(MasterRequest::StatFile { file });
                 }
-                memory::read_file(&call.request).is_none_or(|file| {
-                    !memory.may_have(file)
-                        || memory.has(file) && !queue.changed_files().any(|changed| changed == file)
+                memory::file_read_by(&call.request).is_none_or(|file| {
+                    !memory.may_contain(file)
+                        || memory.contains(file) && !queue.changed_files().any(|changed| changed == file)
                 })
             }
         };
@@ -118,7 +120,7 @@ impl Delegated {
             Some(no_space) if memory::depends_on_earlier_changes(&call.request) && !is_deletion => {
                 self.out.push_back(Out::Reply(call.id, Err(no_space.into())));
             }
-            _ => self.waiting.push_back((call, Wait::Change)),
+            _ => self.waiting.push_back((call, Wait::Redispatch)),
         }
     }
 }

@@ -25,7 +25,7 @@ impl ClockReading {
 pub(super) struct Moment {
     pub(super) time: UnixNs,
     /// The log accepts precise times and escaped names, and updates `ctime` on renames.
-    pub(super) is_upgraded: bool,
+    pub(super) is_log_upgraded: bool,
 }
 
 /// Whether the master accepts `time` from a client when its own clock shows `now`.
@@ -39,9 +39,9 @@ impl Delegated {
         let master_time = self.holding.as_ref().map_or(UnixNs::EPOCH, |holding| holding.clock.at(now).into());
         let host_time = self.host_clock.map(|(at_zero, is_precise)| {
             let time = UnixNs::from_nanos(at_zero.as_nanos() + i128::from(now.0));
-            if is_precise && self.is_upgraded { time } else { time.to_ms().into() }
+            if is_precise && self.is_log_upgraded { time } else { time.to_ms().into() }
         });
         let time = host_time.filter(|host_time| is_plausible(*host_time, master_time)).unwrap_or(master_time);
-        Moment { time, is_upgraded: self.is_upgraded }
+        Moment { time, is_log_upgraded: self.is_log_upgraded }
     }
 }

@@ -36,7 +36,7 @@ struct Node {
     /// `path` holds only the name.
     status: FileStatus,
     /// False once the file was changed through the master. Only its name is then valid.
-    is_known: bool,
+    is_status_current: bool,
     parent: FileId,
     names: BTreeMap<String, FileId>,
     /// For a directory, how many more bytes a path below it may have. For a file, how many more edits it
@@ -62,17 +62,17 @@ pub(super) struct Memory {
     preexisting: BTreeSet<FileId>,
 }
 
-pub(super) enum Answer {
+pub(super) enum LocalOutcome {
     /// The result of a call that changes nothing.
     Known(ClientResult),
-    Done {
+    Applied {
         response: ClientResponse,
         entry: Entry,
         /// The change removes permissions, which must not reappear after a crash, so the caller waits for the
         /// commit.
         removes_permissions: bool,
     },
-    NoRoom,
+    QueueFull,
 }
 
 /// What a call must wait for if it cannot be served from memory.
@@ -85,7 +85,7 @@ pub(super) enum Dependency {
 }
 
 /// Whether a call may change something.
-pub(super) fn changes(request: &ClientRequest) -> bool {
+pub(super) fn is_change(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Master(request) => request.rules().changes,
         ClientRequest::Edit { .. } => true,
@@ -96,7 +96,7 @@ pub(super) fn changes(request: &ClientRequest) -> bool {
 /// Whether a call may depend on earlier changes. Locks, holds and their packs must still be taken and released after a loss.
 pub(super) fn depends_on_earlier_changes(request: &ClientRequest) -> bool {
     use MasterRequest::{BeginPack, EndPack, HoldFiles, SetLock};
-    changes(request)
+    is_change(request)
         && !matches!(
             request,
             ClientRequest::Master(SetLock { .. } | HoldFiles { .. } | BeginPack { .. } | EndPack { .. })
@@ -104,7 +104,7 @@ pub(super) fn depends_on_earlier_changes(request: &ClientRequest) -> bool {
 }
 
 /// The file or content that a call reads by its id.
-pub(super) fn read_file(request: &ClientRequest) -> Option<FileId> {
+pub(super) fn file_read_by(request: &ClientRequest) -> Option<FileId> {
     match request {
         ClientRequest::OpenFile { file }
         | ClientRequest::Master(
@@ -118,7 +118,7 @@ pub(super) fn read_file(request: &ClientRequest) -> Option<FileId> {
 }
 
 /// Returns the file whose data or attributes a call changes.
-pub(super) fn changed_file(request: &ClientRequest) -> Option<FileId> {
+pub(super) fn file_changed_by(request: &ClientRequest) -> Option<FileId> {
     match request {
         ClientRequest::Edit { file, .. }
         | ClientRequest::Master(
@@ -141,8 +141,8 @@ fn is_plain_name(name: &str) -> bool {
     name != ".snapshot" && name::is_valid(name)
 }
 
-fn rejected(error: MasterError) -> Option<Answer> {
-    Some(Answer::Known(Err(ClientError::Master(error))))
+fn rejected(error: MasterError) -> Option<LocalOutcome> {
+    Some(LocalOutcome::Known(Err(ClientError::Master(error))))
 }
 
 /// The position of the next step in the queue.
@@ -155,8 +155,8 @@ struct NextStep {
 
 impl NextStep {
     fn with(self, change: DelegatedChange) -> Step {
-        let Moment { time, is_upgraded } = self.at;
-        let precise = is_upgraded.then_some(StepTimes { at: time, modified: None });
+        let Moment { time, is_log_upgraded } = self.at;
+        let precise = is_log_upgraded.then_some(StepTimes { at: time, modified: None });
         Step { number: self.first_id, at: time.to_ms(), change, precise }
     }
 }
@@ -171,14 +171,14 @@ fn applied(
     next_step: NextStep,
     change: DelegatedChange,
     files: &[FileId],
-) -> Option<Answer> {
+) -> Option<LocalOutcome> {
     let entry = Entry {
         numbers: change.numbers(),
         step: next_step.with(change),
         bytes: Vec::new(),
         files: files.into(),
     };
-    Some(Answer::Done { response, entry, removes_permissions: false })
+    Some(LocalOutcome::Applied { response, entry, removes_permissions: false })
 }
 
 impl Memory {
@@ -204,20 +204,20 @@ impl Memory {
     }
 
     /// Returns whether a step may refer to the file or content with this id.
-    pub(super) fn may_have(&self, number: FileId) -> bool {
+    pub(super) fn may_contain(&self, number: FileId) -> bool {
         number >= self.first_new_id || self.preexisting.contains(&number)
     }
 
     /// Invalidates a file's attributes because it is being changed through the master.
-    pub(super) fn forget(&mut self, file: FileId) {
+    pub(super) fn invalidate_status(&mut self, file: FileId) {
         if let Some(node) = self.nodes.get_mut(&file) {
-            node.is_known = false;
+            node.is_status_current = false;
         }
     }
 
-    /// Undoes [`Memory::forget`] for a file whose change was never sent.
-    pub(super) fn remember(&mut self, file: FileId) {
-        self.nodes.entry(file).and_modify(|node| node.is_known = true);
+    /// Undoes [`Memory::invalidate_status`] for a file whose change was never sent.
+    pub(super) fn revalidate_status(&mut self, file: FileId) {
+        self.nodes.entry(file).and_modify(|node| node.is_status_current = true);
     }
 
     fn is_root(&self) -> bool {
@@ -262,17 +262,17 @@ impl Memory {
 
     /// Serves a call from memory if possible. A change allocates ids from `number` onwards, and has to wait
     /// if that is `None`.
-    pub(super) fn answer(
+    pub(super) fn execute(
         &mut self,
         request: &ClientRequest,
         number: Option<FileId>,
         at: Moment,
-    ) -> Option<Answer> {
-        if !changes(request) {
+    ) -> Option<LocalOutcome> {
+        if !is_change(request) {
             return self.read(request, false);
         }
         let Some(next_step) = number.map(|first_id| NextStep { first_id, at }) else {
-            return self.is_named_by(request).then_some(Answer::NoRoom);
+            return self.is_addressed_by(request).then_some(LocalOutcome::QueueFull);
         };
         match request {
             ClientRequest::Edit { file, storage: (replication, quorum), edits, .. }
@@ -297,7 +297,7 @@ impl Memory {
                 self.set_attributes(next_step, *file, NewAttributes { mode: *mode, owner, group, modified })
             }
             ClientRequest::Master(MasterRequest::SetAttributesNs { file, mode, owner, group, modified })
-                if at.is_upgraded =>
+                if at.is_log_upgraded =>
             {
                 self.set_attributes(
                     next_step,
@@ -310,17 +310,21 @@ impl Memory {
     }
 
     /// With `allows_outdated_listing`, a listing shows forgotten files with their last known attributes, because the master's would lack queued names.
-    pub(super) fn read(&self, request: &ClientRequest, allows_outdated_listing: bool) -> Option<Answer> {
+    pub(super) fn read(
+        &self,
+        request: &ClientRequest,
+        allows_outdated_listing: bool,
+    ) -> Option<LocalOutcome> {
         let is_lenient =
             allows_outdated_listing && matches!(request, ClientRequest::Master(MasterRequest::List { .. }));
         let status = |node: &Node, path: String| {
-            (node.is_known || is_lenient).then(|| node.status.clone().with_path(path))
+            (node.is_status_current || is_lenient).then(|| node.status.clone().with_path(path))
         };
         let ClientRequest::Master(request) = request else { return None };
         let reply = match request {
             MasterRequest::Stat { path } => {
-                let top = self.delegation_at(path).map(|top| Some(top.status.node));
-                match top.or_else(|| self.resolve(path))? {
+                let tree_root = self.delegation_at(path).map(|tree_root| Some(tree_root.status.node));
+                match tree_root.or_else(|| self.resolve(path))? {
                     Some(id) => MasterReply::Status(status(self.nodes.get(&id)?, path.clone())?),
                     None => {
                         return rejected(MasterError::NotFound(
@@ -344,7 +348,7 @@ impl Memory {
             }
             _ => return None,
         };
-        Some(Answer::Known(Ok(ClientResponse::Master(reply))))
+        Some(LocalOutcome::Known(Ok(ClientResponse::Master(reply))))
     }
 
     pub(super) fn is_delegation_removed_by(&self, request: &ClientRequest) -> bool {
@@ -352,9 +356,9 @@ impl Memory {
     }
 
     /// Returns whether a change refers to anything in the delegated trees.
-    fn is_named_by(&self, request: &ClientRequest) -> bool {
+    fn is_addressed_by(&self, request: &ClientRequest) -> bool {
         let has = |id: &FileId| self.nodes.contains_key(id);
-        let enters = |path: &str| {
+        let is_inside = |path: &str| {
             split_numbered(path).is_some_and(|(id, _)| has(&id)) || self.delegation_at(path).is_some()
         };
         match request {
@@ -362,13 +366,13 @@ impl Memory {
                 MasterRequest::MakeNode { path, .. }
                 | MasterRequest::Unlink { path, .. }
                 | MasterRequest::MakeUnnamed { directory: path, .. },
-            ) => enters(path.trim_end_matches('/')),
+            ) => is_inside(path.trim_end_matches('/')),
             ClientRequest::Master(
                 MasterRequest::Move { from, to, .. } | MasterRequest::Exchange { first: from, second: to },
-            ) => enters(from) || enters(to),
+            ) => is_inside(from) || is_inside(to),
             ClientRequest::Master(MasterRequest::SetAcl { file, .. }) => has(file),
-            ClientRequest::Master(MasterRequest::Link { file, to }) => has(file) || enters(to),
-            _ => changed_file(request).is_some_and(|file| has(&file)),
+            ClientRequest::Master(MasterRequest::Link { file, to }) => has(file) || is_inside(to),
+            _ => file_changed_by(request).is_some_and(|file| has(&file)),
         }
     }
 
@@ -381,24 +385,24 @@ impl Memory {
         };
         match request {
             request
-                if let Some(file) = changed_file(request)
+                if let Some(file) = file_changed_by(request)
                     && self.nodes.get(&file).is_some_and(|node| !node.status.directory) =>
             {
-                self.forget(file);
+                self.invalidate_status(file);
                 Dependency::EarlierChanges
             }
-            request if self.is_named_by(request) => Dependency::DelegationReturn,
-            request if let Some(file) = read_file(request) => behind_queue_if(self.may_have(file)),
+            request if self.is_addressed_by(request) => Dependency::DelegationReturn,
+            request if let Some(file) = file_read_by(request) => behind_queue_if(self.may_contain(file)),
             ClientRequest::Master(MasterRequest::Stat { path } | MasterRequest::List { path, .. }) => {
                 let is_delegated = |(id, rest): (FileId, &str)| {
                     let shows_delegations = rest.is_empty() && self.delegations.contains_key(&id)
                         || self.delegation_at(path).is_some();
-                    self.may_have(id) || shows_delegations || self.may_enter(path)
+                    self.may_contain(id) || shows_delegations || self.may_enter(path)
                 };
                 behind_queue_if(split_numbered(path).is_none_or(is_delegated))
             }
             ClientRequest::Master(MasterRequest::HoldFiles { hold, .. }) => {
-                behind_queue_if(hold.iter().any(|hold| self.may_have(hold.file)))
+                behind_queue_if(hold.iter().any(|hold| self.may_contain(hold.file)))
             }
             // Prefetched bytes are used only if their content id turns out to be current.
             ClientRequest::Master(MasterRequest::LocateSmallFiles { .. }) | ClientRequest::Fetch(_) => {

@@ -114,7 +114,7 @@ pub(super) struct Queue {
     /// The data of a deleted file was dropped from some steps.
     has_discarded: bool,
     numbers: Vec<Numbers>,
-    next_number: u64,
+    next_id: u64,
     pack: PackState,
     /// Calls that end a pack.
     end_pack_actions: Vec<QueueAction>,
@@ -139,7 +139,7 @@ impl Queue {
             return None;
         }
         let first_free = |range: &Numbers| {
-            Some(range.from.max(self.next_number)).filter(|from| from + MAX_IDS_PER_STEP <= range.to)
+            Some(range.from.max(self.next_id)).filter(|from| from + MAX_IDS_PER_STEP <= range.to)
         };
         self.numbers.iter().find_map(first_free).map(FileId)
     }
@@ -149,15 +149,15 @@ impl Queue {
     }
 
     pub(super) fn push(&mut self, now: Time, entry: Entry) {
-        invariant!(entry.step.number.0 >= self.next_number, "a step reuses the id {}", entry.step.number);
-        self.next_number = entry.step.number.0 + entry.numbers;
+        invariant!(entry.step.number.0 >= self.next_id, "a step reuses the id {}", entry.step.number);
+        self.next_id = entry.step.number.0 + entry.numbers;
         self.bytes += entry.bytes.iter().map(Bytes::len).sum::<usize>();
         self.entries.push_back(Queued { unstored_pieces: entry.bytes.len(), entry, since: now });
     }
 
     /// Returns the id for a step that allocates none.
-    pub(super) fn next_number(&self) -> FileId {
-        FileId(self.next_number)
+    pub(super) fn next_id(&self) -> FileId {
+        FileId(self.next_id)
     }
 
     /// The steps that are not known to be committed, oldest first.
@@ -201,7 +201,7 @@ impl Queue {
     }
 
     /// Returns the total number of steps, committed or queued.
-    pub(super) fn end(&self) -> u64 {
+    pub(super) fn total_steps(&self) -> u64 {
         self.committed_steps + self.entries.len() as u64
     }
 
@@ -267,7 +267,7 @@ impl Queue {
     /// waiting.
     pub(super) fn actions(&mut self, now: Time, is_awaited: bool) -> Vec<QueueAction> {
         if is_awaited || self.batch_deadline().is_some_and(|until| now >= until) {
-            self.due_steps = self.end();
+            self.due_steps = self.total_steps();
         }
         self.is_late = self.is_late(now);
         let is_pack_used_up = self.is_pack_full() && self.entries.is_empty();

@@ -47,12 +47,12 @@ impl LocationCache {
 
     /// Caches a plan. If it has more extents than fit, keeps the first ones, because those were requested.
     pub(crate) fn insert(&mut self, plan: FilePlan) {
-        let wanted: Vec<ExtentPlan> =
+        let new_extents: Vec<ExtentPlan> =
             plan.extents.into_iter().filter(|extent| extent.length > 0).take(self.capacity).collect();
-        if let (Some(first), Some(last)) = (wanted.first(), wanted.last()) {
+        if let (Some(first), Some(last)) = (new_extents.first(), new_extents.last()) {
             self.forget_within(plan.file, first.file_offset..last.file_offset + last.length);
         }
-        for extent in wanted.into_iter().rev() {
+        for extent in new_extents.into_iter().rev() {
             let key = (plan.file, extent.file_offset);
             self.clock += 1;
             self.entries.insert(key, (Arc::new(extent), self.clock));
@@ -124,8 +124,8 @@ mod tests {
             cache.insert(part(at, 10, chunk));
         }
         cache.insert(part(5, 18, 9));
-        let found =
-            [0, 4, 5, 22, 23, 29, 30].map(|at| cache.lookup(FileId(7), at).map(|entry| entry.chunk.chunk.0));
+        let found = [0, 4, 5, 22, 23, 29, 30]
+            .map(|at| cache.lookup(FileId(7), at).map(|extent| extent.chunk.chunk.0));
         assert_eq!(found, [None, None, Some(9), Some(9), None, None, Some(4)]);
         assert_eq!((cache.len(), cache.by_last_use.len()), (2, 2));
     }
@@ -152,7 +152,7 @@ mod tests {
                     }
                     1 => {
                         let offset = u64::from(index) * 10 + u64::from(count);
-                        let found = cache.lookup(FileId(file), offset).map(|entry| entry.index);
+                        let found = cache.lookup(FileId(file), offset).map(|extent| extent.index);
                         let expected = model.iter().position(|entry| *entry == (file, index));
                         prop_assert_eq!(found, expected.map(|_| index));
                         if let Some(at) = expected {

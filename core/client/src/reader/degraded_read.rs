@@ -78,13 +78,13 @@ impl DegradedRead {
         }
         cx.rng.shuffle(&mut candidates);
         candidates.sort_by_key(|(_, replica)| sources.rank(cx.now, replica));
-        let lacking = usize::from(stripe.code.data)
+        let missing_shards = usize::from(stripe.code.data)
             .saturating_sub(self.available_shards(stripe).count() + self.flights.len());
         // A late read may still succeed, but another shard is read in its place.
-        let late = self.flights().filter(|flight| flight.is_late()).count();
-        let expected = self.available_shards(stripe).count() + self.flights.len() - late;
-        let wanted = usize::from(stripe.code.data).saturating_sub(expected);
-        let count = if candidates.len() >= lacking { wanted } else { 0 };
+        let late_reads = self.flights().filter(|flight| flight.is_late()).count();
+        let punctual_shards = self.available_shards(stripe).count() + self.flights.len() - late_reads;
+        let needed_reads = usize::from(stripe.code.data).saturating_sub(punctual_shards);
+        let count = if candidates.len() >= missing_shards { needed_reads } else { 0 };
         let late_at = Some(cx.now + sources.late_after(cx.config));
         for (shard, replica) in candidates.into_iter().take(count) {
             let length = length.min((shard.length - offset).min(u32::MAX.into()) as u32);

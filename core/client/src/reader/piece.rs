@@ -16,7 +16,7 @@ use cairn_core_types::reached;
 /// Consecutive bytes of one extent. A piece with no read in flight is waiting for a fresh location.
 #[derive(Debug)]
 pub(super) struct Piece {
-    pub(super) at: u64,
+    pub(super) file_offset: u64,
     pub(super) length: u32,
     pub(super) extent: Arc<ExtentPlan>,
     pub(super) tried: Vec<ServerId>,
@@ -32,9 +32,9 @@ pub(super) struct Piece {
 }
 
 impl Piece {
-    pub(super) fn new(at: u64, length: u32, extent: Arc<ExtentPlan>) -> Piece {
+    pub(super) fn new(file_offset: u64, length: u32, extent: Arc<ExtentPlan>) -> Piece {
         Piece {
-            at,
+            file_offset,
             length,
             extent,
             tried: Vec::new(),
@@ -55,7 +55,7 @@ impl Piece {
     }
 
     pub(super) fn chunk_offset(&self) -> u64 {
-        self.extent.chunk_offset + (self.at - self.extent.file_offset)
+        self.extent.chunk_offset + (self.file_offset - self.extent.file_offset)
     }
 
     pub(super) fn chunk_range(&self) -> ByteRange {

@@ -51,7 +51,7 @@ impl ReadCall {
                 }
                 self.last_progress = cx.now;
                 self.attempt = 0;
-                self.received.insert(piece.at, payload.bytes);
+                self.received.insert(piece.file_offset, payload.bytes);
             }
             Ok(payload) => {
                 let text =
@@ -114,7 +114,7 @@ impl ReadCall {
         let piece = self.pieces.swap_remove(index);
         piece.abandon_others(cx, sources, &shard_read);
         self.attempt = 0;
-        self.received.insert(piece.at, bytes);
+        self.received.insert(piece.file_offset, bytes);
     }
 
     /// Records that a piece's replica failed. [`ReadCall::pump`] then tries another one.

@@ -48,11 +48,11 @@ impl Staleness {
         age_ms: u64,
         search_time: Span,
     ) {
-        let known = self.fallback.take().filter(|fallback| now < fallback.usable_from + FALLBACK_TTL);
-        let usable_from = known.as_ref().map_or(now + search_time, |fallback| fallback.usable_from);
-        let newer = known.filter(|fallback| fallback.master != *master && fallback.age_ms(now) <= age_ms);
+        let current = self.fallback.take().filter(|fallback| now < fallback.usable_from + FALLBACK_TTL);
+        let usable_from = current.as_ref().map_or(now + search_time, |fallback| fallback.usable_from);
+        let fresher = current.filter(|fallback| fallback.master != *master && fallback.age_ms(now) <= age_ms);
         self.fallback =
-            newer.or_else(|| Some(Fallback { master: master.clone(), age_ms, at: now, usable_from }));
+            fresher.or_else(|| Some(Fallback { master: master.clone(), age_ms, at: now, usable_from }));
     }
 
     /// Drops the fallback: after a sufficiently fresh response (`None`), or if it is `master`, which stopped
@@ -62,7 +62,7 @@ impl Staleness {
     }
 
     /// Returns the fallback master, if one is in use, and the age of its catalog.
-    pub(super) fn source(&self, now: Time) -> Option<(&Address, u64)> {
+    pub(super) fn usable_fallback(&self, now: Time) -> Option<(&Address, u64)> {
         let fallback = self.fallback.as_ref()?;
         (fallback.usable_from..fallback.usable_from + FALLBACK_TTL)
             .contains(&now)
@@ -72,8 +72,10 @@ impl Staleness {
     /// Returns the `stale_ms` for a request to `master`, given the configured limit. For the fallback master,
     /// also returns the age of its catalog.
     pub(super) fn staleness_for(&self, now: Time, master: &Address, permitted_ms: u64) -> (u64, Option<u64>) {
-        match self.source(now) {
-            Some((source, age_ms)) if source == master => (UNBOUNDED_STALENESS, Some(age_ms)),
+        match self.usable_fallback(now) {
+            Some((fallback_master, age_ms)) if fallback_master == master => {
+                (UNBOUNDED_STALENESS, Some(age_ms))
+            }
             _ => (
                 self.last_change
                     .map_or(UNBOUNDED_STALENESS, |at| now.since(at).as_ms())

@@ -18,7 +18,7 @@ pub(super) const REFUSED: u64 = 999;
 
 /// What happens to one message of the client.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Fate {
+pub(super) enum Delivery {
     /// It is executed and gets a response.
     Delivered,
     /// It is silently lost.
@@ -39,7 +39,7 @@ pub(super) enum Fate {
     Failed(ChunkError),
 }
 
-type Script = Box<dyn FnMut(&Address, &Message) -> Fate>;
+type Script = Box<dyn FnMut(&Address, &Message) -> Delivery>;
 
 #[derive(Debug, Default)]
 struct FakeChunk {
@@ -93,7 +93,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(
         config: ClientConfig,
-        script: impl FnMut(&Address, &Message) -> Fate + 'static,
+        script: impl FnMut(&Address, &Message) -> Delivery + 'static,
     ) -> Cluster {
         Cluster {
             client: client(config, 1, &["m1", "m2"]),
@@ -121,16 +121,16 @@ impl Cluster {
         }
     }
 
-    pub(super) fn scripted(script: impl FnMut(&Address, &Message) -> Fate + 'static) -> Cluster {
+    pub(super) fn scripted(script: impl FnMut(&Address, &Message) -> Delivery + 'static) -> Cluster {
         Cluster::new(Cluster::config(), script)
     }
 
     /// Creates a cluster without faults.
     pub(super) fn healthy() -> Cluster {
-        Cluster::scripted(|_, _| Fate::Delivered)
+        Cluster::scripted(|_, _| Delivery::Delivered)
     }
 
-    pub(super) fn set_script(&mut self, script: impl FnMut(&Address, &Message) -> Fate + 'static) {
+    pub(super) fn set_script(&mut self, script: impl FnMut(&Address, &Message) -> Delivery + 'static) {
         self.script = Box::new(script);
     }
 
@@ -279,47 +279,48 @@ impl Cluster {
 
     fn deliver(&mut self, to: Peer, message: Message) {
         let Peer::Dial(address) = &to else { panic!("a client only uses outgoing connections") };
-        let fate = if self.dead.contains(address) { Fate::Lost } else { (self.script)(address, &message) };
+        let delivery =
+            if self.dead.contains(address) { Delivery::Lost } else { (self.script)(address, &message) };
         self.sent.push((address.clone(), message.clone()));
-        if matches!(fate, Fate::Broken | Fate::BrokenAfter) {
-            if fate == Fate::BrokenAfter {
-                self.execute(address, &message, &fate);
+        if matches!(delivery, Delivery::Broken | Delivery::BrokenAfter) {
+            if delivery == Delivery::BrokenAfter {
+                self.execute(address, &message, &delivery);
             }
             if address.0.starts_with('s') {
                 self.chunks.values_mut().for_each(|chunk| chunk.dead = true);
             }
             return self.feed(Input::PeerLost { peer: to });
         }
-        if fate == Fate::Lost {
+        if delivery == Delivery::Lost {
             return;
         }
-        let Some(response) = self.execute(address, &message, &fate) else { return };
-        if fate == Fate::DuplicateResponse {
+        let Some(response) = self.execute(address, &message, &delivery) else { return };
+        if delivery == Delivery::DuplicateResponse {
             self.feed(Input::Message { from: to.clone(), message: response.clone() });
         }
-        if fate != Fate::Unanswered {
+        if delivery != Delivery::Unanswered {
             self.feed(Input::Message { from: to, message: response });
         }
     }
 
-    fn execute(&mut self, address: &Address, message: &Message, fate: &Fate) -> Option<Message> {
+    fn execute(&mut self, address: &Address, message: &Message, delivery: &Delivery) -> Option<Message> {
         match message {
             Message::MasterRequest { request, body, .. } => {
-                let result = match fate {
-                    Fate::Refused(error) => Err(error.clone()),
-                    Fate::Misreported(error) => {
+                let result = match delivery {
+                    Delivery::Refused(error) => Err(error.clone()),
+                    Delivery::Misreported(error) => {
                         self.execute_once(*request, body).map_or_else(Err, |_| Err(error.clone()))
                     }
                     _ => self.execute_once(*request, body),
                 };
                 Some(Message::MasterReply { request: *request, result })
             }
-            Message::Append(append) => self.append(address, append, fate).map(Message::Append),
+            Message::Append(append) => self.append(address, append, delivery).map(Message::Append),
             Message::Read(ReadMessage::Request { read, chunk, offset, length, .. }) => {
                 let data = &self.chunks[&chunk.0].staged;
                 let range = *offset as usize..*offset as usize + *length as usize;
-                let result = match (fate, data.get(range)) {
-                    (Fate::Failed(error), _) => Err(error.clone()),
+                let result = match (delivery, data.get(range)) {
+                    (Delivery::Failed(error), _) => Err(error.clone()),
                     (_, Some(bytes)) => Ok(Payload::new(*offset, Bytes::copy_from_slice(bytes))),
                     (_, None) => Err(ChunkError::BeyondEnd { chunk: *chunk, length: data.len() as u64 }),
                 };
@@ -329,12 +330,17 @@ impl Cluster {
         }
     }
 
-    fn append(&mut self, address: &Address, message: &AppendMessage, fate: &Fate) -> Option<AppendMessage> {
+    fn append(
+        &mut self,
+        address: &Address,
+        message: &AppendMessage,
+        delivery: &Delivery,
+    ) -> Option<AppendMessage> {
         match message {
             AppendMessage::Open { grant, position, .. } => {
                 assert_eq!((*position, address), (0, &grant.addresses[0]));
                 let (chunk, version) = (grant.chunk, grant.version);
-                let Fate::Failed(error) = fate else { return None };
+                let Delivery::Failed(error) = delivery else { return None };
                 self.chunks.get_mut(&chunk.0)?.dead = true;
                 let server = grant.members[0].server;
                 Some(AppendMessage::Failed { chunk, version, server, error: error.clone() })
@@ -354,12 +360,12 @@ impl Cluster {
                 assert_eq!(payload.offset, state.staged.len() as u64);
                 state.records = record;
                 state.staged.extend_from_slice(&payload.bytes);
-                if let Fate::Failed(error) = fate {
+                if let Delivery::Failed(error) = delivery {
                     state.dead = true;
                     let server = ServerId(2);
                     return Some(AppendMessage::Failed { chunk, version, server, error: error.clone() });
                 }
-                if !matches!(fate, Fate::Unanswered | Fate::BrokenAfter) {
+                if !matches!(delivery, Delivery::Unanswered | Delivery::BrokenAfter) {
                     state.committed = state.staged.len();
                 }
                 Some(AppendMessage::Committed {

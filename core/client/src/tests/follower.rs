@@ -77,11 +77,11 @@ fn follower_returns_to_the_master_with_a_growing_backoff_when_the_primary_fails(
         |fixture, next| fixture.deliver(next, 0, bytes(9)),
     ];
     let (mut fixture, _, call, mut next) = waiting();
-    for (fail, longest) in failures.into_iter().zip([20, 40, 80, 160]) {
+    for (fail, max_ms) in failures.into_iter().zip([20, 40, 80, 160]) {
         fail(&mut fixture, &next);
         assert_eq!(fixture.table_size("reads of chunkservers"), 0);
         let (request, waited) = fixture.wait_for_message();
-        assert_backoff(waited, longest);
+        assert_backoff(waited, max_ms);
         fixture.locate(&request, &with_tail(0));
         next = fixture.expect_one();
     }

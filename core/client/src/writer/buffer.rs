@@ -60,10 +60,10 @@ impl SendBuffer {
         if data.len() < self.frame_bytes / 4 {
             self.tail.extend_from_slice(&data);
             if self.tail.len() >= self.frame_bytes {
-                self.close_small_writes(self.end);
+                self.freeze_tail(self.end);
             }
         } else {
-            self.close_small_writes(start);
+            self.freeze_tail(start);
             self.segments.push_back((start, data));
         }
     }
@@ -75,7 +75,7 @@ impl SendBuffer {
             if !flush || self.tail.is_empty() {
                 return None;
             }
-            self.close_small_writes(self.end);
+            self.freeze_tail(self.end);
         }
         let limit = limit.min(self.frame_bytes as u64) as usize;
         let after = self.segments.partition_point(|(start, _)| *start <= self.sent);
@@ -119,7 +119,7 @@ impl SendBuffer {
         self.sent = self.end;
     }
 
-    fn close_small_writes(&mut self, end: u64) {
+    fn freeze_tail(&mut self, end: u64) {
         if !self.tail.is_empty() {
             let tail = core::mem::take(&mut self.tail);
             self.segments.push_back((end - tail.len() as u64, Bytes::from(tail)));

@@ -29,7 +29,7 @@ pub(super) struct ChunkStream {
     pub(super) sent: u64,
     pub(super) committed: u64,
     /// The length that every replica has acknowledged as READY.
-    pub(super) everywhere: u64,
+    pub(super) fully_replicated: u64,
     /// When the oldest uncommitted record was sent, or the last commit arrived.
     pub(super) waiting_since: Time,
     /// When to send the next request to the master.

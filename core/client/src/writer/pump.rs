@@ -5,7 +5,7 @@ use super::Writer;
 use super::chunk_stream::{ChunkStream, Phase};
 use crate::ClientResponse;
 use crate::action::{Context, Origin};
-use crate::retry::pause;
+use crate::retry::backoff_delay;
 use cairn_core_types::config::ms;
 use cairn_core_types::id::Peer;
 use cairn_core_types::message::{AppendMessage, Grant, MasterRequest};
@@ -102,7 +102,7 @@ impl Writer {
             self.close_call.is_some() && self.buffer.buffered_bytes() == 0 && self.waiting.is_empty();
         for stream in &mut self.streams {
             if stream.is_full() || is_all_committed && stream.phase == Phase::Writing {
-                let has_lagging_replica = stream.everywhere < stream.sent;
+                let has_lagging_replica = stream.fully_replicated < stream.sent;
                 stream.seal(if has_lagging_replica { cx.now + ms(cx.config.settle_ms) } else { cx.now });
             }
         }
@@ -118,7 +118,7 @@ impl Writer {
         }
         let mut due = cx.now;
         if self.consecutive_failures > 1 {
-            due = due + pause(self.consecutive_failures - 2, cx.config.retry_ms, cx.rng);
+            due = due + backoff_delay(self.consecutive_failures - 2, cx.config.retry_ms, cx.rng);
         }
         self.streams.push_back(ChunkStream::new(self.next_ordinal, due));
         self.next_ordinal += 1;
@@ -135,7 +135,7 @@ impl Writer {
             }
             let body = match (stream.phase, &stream.grant) {
                 (Phase::Opening, _) => {
-                    let avoid = self.avoid.active(cx.now);
+                    let avoid = self.suspects.active(cx.now);
                     MasterRequest::OpenChunk { upload: self.upload, ordinal: stream.ordinal, avoid }
                 }
                 (Phase::Sealing, Some(grant)) => MasterRequest::SealChunk {
@@ -170,9 +170,9 @@ impl Writer {
 
     /// Makes the file visible once all its bytes are sealed.
     fn complete_if_sealed(&mut self, cx: &mut Context<'_>) {
-        let is_all_committed =
+        let is_all_sealed =
             self.buffer.buffered_bytes() == 0 && self.waiting.is_empty() && self.streams.is_empty();
-        if self.close_call.is_none() || !is_all_committed {
+        if self.close_call.is_none() || !is_all_sealed {
             return;
         }
         self.request_completion(cx, self.sealed_bytes);

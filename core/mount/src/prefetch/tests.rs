@@ -94,29 +94,33 @@ impl DataSet {
 #[test]
 fn small_directories_cost_one_batch_each_in_any_order() {
     for step in [1, 997] {
-        let mut set = DataSet::new(12, 8_000);
-        (0..2_040).for_each(|index| set.read(index * step % 2_040));
-        assert_eq!((set.batches, set.misses, set.fetched_bytes), (170, 2, 2_038 * 8_000));
-        assert!(set.reads <= 172, "{}", set.reads);
-        assert_eq!(set.prefetcher.unread_bytes, 0);
+        let mut data_set = DataSet::new(12, 8_000);
+        (0..2_040).for_each(|index| data_set.read(index * step % 2_040));
+        assert_eq!((data_set.batches, data_set.misses, data_set.fetched_bytes), (170, 2, 2_038 * 8_000));
+        assert!(data_set.reads <= 172, "{}", data_set.reads);
+        assert_eq!(data_set.prefetcher.unread_bytes, 0);
     }
 }
 
 #[test]
 fn scan_of_a_large_directory_keeps_prefetching() {
-    let mut set = DataSet::new(1_000_000, 10_000);
-    (0..40_000).for_each(|file| set.read(file));
-    assert_eq!((set.batches, set.reads, set.misses), (156, 156, 158));
+    let mut data_set = DataSet::new(1_000_000, 10_000);
+    (0..40_000).for_each(|file| data_set.read(file));
+    assert_eq!((data_set.batches, data_set.reads, data_set.misses), (156, 156, 158));
 }
 
 #[test]
 fn random_access_to_a_large_data_set_wastes_little() {
     for (per_directory, length) in [(1_300, 100_000), (10, 100)] {
-        let (mut set, mut rng) = (DataSet::new(per_directory, length), Rng::new(1));
-        (0..60_000).for_each(|_| set.read(rng.below(100_000_000)));
+        let (mut data_set, mut rng) = (DataSet::new(per_directory, length), Rng::new(1));
+        (0..60_000).for_each(|_| data_set.read(rng.below(100_000_000)));
         // In one minute the cache fills twice and time earns 240 credits. A batch that brings the file being read earns one back.
-        assert!(set.fetched_bytes <= 2 * (MAX_UNREAD_BYTES + SmallFiles::MAX_BYTES), "{}", set.fetched_bytes);
-        assert!(set.batches <= (MAX_CREDIT + 300) / (BATCH_COST - 1), "{}", set.batches);
+        assert!(
+            data_set.fetched_bytes <= 2 * (MAX_UNREAD_BYTES + SmallFiles::MAX_BYTES),
+            "{}",
+            data_set.fetched_bytes
+        );
+        assert!(data_set.batches <= (MAX_CREDIT + 300) / (BATCH_COST - 1), "{}", data_set.batches);
     }
 }
 
@@ -151,8 +155,8 @@ fn old_master_is_asked_once_a_minute() {
 
 #[test]
 fn files_that_the_plan_does_not_cover_are_dropped() {
-    let set = DataSet::new(9, 10);
-    let mut located = SmallFiles::from_extents((1..5).map(|file| set.extent(file)));
+    let data_set = DataSet::new(9, 10);
+    let mut located = SmallFiles::from_extents((1..5).map(|file| data_set.extent(file)));
     located.plan.extents[0].length = 35;
     let selected = located.retain(|file| file != FileId(2));
     let ranges: Vec<_> = selected

@@ -73,12 +73,12 @@ impl WritePath {
         {
             return Admission::WaitForFlush;
         }
-        let is_behind = match inode.failure {
+        let is_backlogged = match inode.failure {
             // Mapped pages would block their program for the whole outage.
             Some(_) => !is_mapped,
             None => inode.buffer.weight() >= MAX_BATCHES,
         };
-        if is_behind && !is_remainder {
+        if is_backlogged && !is_remainder {
             return Admission::Wait;
         }
         let is_synchronous =
@@ -145,9 +145,9 @@ impl WritePath {
             return true;
         }
         let needed = growth + inode.pending_growth() + self.room_epoch.0.wrapping_sub(inode.access_epoch.0);
-        let Some(spare) = inode.access.room.checked_sub(needed) else { return false };
-        self.pending_growth <= spare
-            || self.competitors(inode).map(Inode::pending_growth).sum::<u64>() <= spare
+        let Some(spare_room) = inode.access.room.checked_sub(needed) else { return false };
+        self.pending_growth <= spare_room
+            || self.competitors(inode).map(Inode::pending_growth).sum::<u64>() <= spare_room
     }
 
     fn competitors<'a>(&'a self, inode: &'a Inode) -> impl Iterator<Item = &'a Inode> {
@@ -168,7 +168,7 @@ impl WritePath {
 
     /// Returns the room that other files under the same quota need for buffers whose flush has failed. Synchronous growth does not wait for
     /// those, so the master must admit it together with them.
-    pub(super) fn blocked_growth_beside(&self, inode: &Inode) -> u64 {
+    pub(super) fn blocked_growth_of_competitors(&self, inode: &Inode) -> u64 {
         if inode.access.quota == FileId(0) {
             return 0;
         }

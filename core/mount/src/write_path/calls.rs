@@ -130,8 +130,8 @@ impl Task {
     /// Drops the steps that only the caller needed. Locks are still released, after the data is stored.
     fn detach(&mut self) {
         let in_flight = if self.sent.is_some() { self.steps.pop_front() } else { None };
-        let unlocks = self.steps.iter().any(Step::is_unlock);
-        self.steps.retain(|step| unlocks && (step.is_unlock() || matches!(step, Step::Await(_))));
+        let has_unlock = self.steps.iter().any(Step::is_unlock);
+        self.steps.retain(|step| has_unlock && (step.is_unlock() || matches!(step, Step::Await(_))));
         self.prepend(in_flight.into_iter().collect());
         self.reply = None;
     }
@@ -478,12 +478,12 @@ impl Inode {
 
     /// Ends a released descriptor, unless it is the last one that holds the file for the buffer's writer.
     fn try_drain(&mut self, handle: u64) -> bool {
-        let holders = self.descriptors.iter().filter(|(_, descriptor)| {
+        let writer_descriptors = self.descriptors.iter().filter(|(_, descriptor)| {
             descriptor.writes
                 && descriptor.state != DescriptorState::Drained
                 && descriptor.identity == self.writer
         });
-        let is_needed = self.is_dirty() && holders.map(|(id, _)| *id).eq([handle]);
+        let is_needed = self.is_dirty() && writer_descriptors.map(|(id, _)| *id).eq([handle]);
         if !is_needed {
             self.set_state(handle, DescriptorState::Drained);
         }

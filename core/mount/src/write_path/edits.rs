@@ -74,7 +74,7 @@ impl WritePath {
     }
 
     /// Returns the edit that sets the modification time, as precisely as the masters allow.
-    pub(super) fn stamp(&self, modified: UnixNs) -> Option<FileEdit> {
+    pub(super) fn mtime_edit(&self, modified: UnixNs) -> Option<FileEdit> {
         match self.level {
             levels::SAFETY.. => Some(FileEdit::StampNs { modified }),
             levels::JOINED => Some(FileEdit::Stamp { modified: modified.to_ms() }),
@@ -216,9 +216,9 @@ impl WritePath {
         if let FileEdit::Batch { admit: Some((end, appended)), .. } = &mut edits[0]
             && (*end > inode.stored.1 || *appended > 0)
         {
-            *appended += self.blocked_growth_beside(inode);
+            *appended += self.blocked_growth_of_competitors(inode);
         }
-        edits.extend(changes.into_iter().chain(self.stamp(modified)));
+        edits.extend(changes.into_iter().chain(self.mtime_edit(modified)));
         let sent = self.send_edits(inode, inode.identity_of(task.target.handle), edits, modified);
         inode.request = Some(InFlight::Direct(task.id, sent));
         Progress::Sent

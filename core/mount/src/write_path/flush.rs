@@ -110,12 +110,12 @@ impl WritePath {
         {
             return;
         }
-        let is_wanted =
+        let should_flush =
             !inode.has_reached(inode.flush_barrier) || inode.buffer.weight() > 0 || inode.failure.is_some();
         if inode.attributes.is_due() && inode.has_reached(inode.attributes.barrier) {
             let (creator, request) = inode.attributes.request(inode.file);
             self.send_to_master(inode, InFlight::Attributes, creator, request);
-        } else if is_wanted && inode.buffer.due() > 0 {
+        } else if should_flush && inode.buffer.due() > 0 {
             self.send_batch(inode);
         }
     }
@@ -123,11 +123,11 @@ impl WritePath {
     fn send_to_master(
         &mut self,
         inode: &mut Inode,
-        kind: InFlight,
+        in_flight: InFlight,
         identity: Arc<Identity>,
         request: MasterRequest,
     ) {
-        inode.request = Some(kind);
+        inode.request = Some(in_flight);
         self.request(Requester::Inode(inode.file), Some(&identity), ClientRequest::Master(request));
     }
 
@@ -144,7 +144,7 @@ impl WritePath {
             return;
         }
         let is_last = data_bytes(&data) == inode.buffer.len();
-        edits.extend(data.into_iter().chain(self.stamp(inode.modified)));
+        edits.extend(data.into_iter().chain(self.mtime_edit(inode.modified)));
         // A delegation batches its steps anyway, and cannot serve that edit from memory.
         if is_last && self.level >= levels::SAFETY && !self.settings.is_write_back {
             edits.extend(inode.attributes.edit_for(&writer));

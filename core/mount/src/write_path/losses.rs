@@ -37,13 +37,13 @@ pub struct LostFile {
     pub unsent: Unsent,
 }
 
-fn has_expired(error: &ClientError) -> bool {
+fn is_expiry_error(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::Taken { term: 0, .. }))
 }
 
 /// Returns whether the error of a whole request rules out another attempt.
 pub(super) fn is_permanent(error: &ClientError) -> bool {
-    has_expired(error)
+    is_expiry_error(error)
         || matches!(
             error,
             ClientError::Master(MasterError::NotAdmitted(_) | MasterError::PermissionDenied { .. })
@@ -154,10 +154,10 @@ impl WritePath {
             self.reply(task, Err(cause.clone()));
         }
         inode.clear_changes();
-        if has_expired(&cause) {
+        if is_expiry_error(&cause) {
             self.renew_locks();
         }
-        let blocks_io = !has_expired(&cause);
+        let blocks_io = !is_expiry_error(&cause);
         self.record_loss(inode, cause, unsent, blocks_io);
     }
 

@@ -219,25 +219,26 @@ fn older_masters_supply_the_room_on_request_and_a_partly_stored_append_is_not_re
 fn files_under_one_quota_share_its_room_and_overwrites_need_none() {
     let mut mount = Fixture::at_level(levels::LATEST);
     let write_access = WriteAccess { quota: FileId(2), room: 6, ..WriteAccess::default() };
-    let [one, other] =
+    let [first_file, second_file] =
         [FILE, FileId(8)].map(|file| mount.open(&FileStatus { write_access, length: 9, ..status(file) }));
-    assert_eq!(mount.result(one, append("data")), DONE);
-    let refused = mount.call(other, append("more"));
+    assert_eq!(mount.result(first_file, append("data")), DONE);
+    let refused = mount.call(second_file, append("more"));
     assert_eq!((mount.requests.len(), mount.store(13)), (1, b"data".to_vec()));
     assert_eq!(mount.edits()[0], FileEdit::Batch { is_buffered: false, admit: Some((0, 4)) });
     mount.apply(0, None, Some(over_quota()));
     assert_eq!(mount.reply(refused), Some(Err(over_quota().into())));
-    assert_eq!(mount.result(other, FileCall::Sync), DONE);
-    assert_eq!(mount.result(other, write(Some(0), "overwrite", WriteKind::Whole)), DONE);
+    assert_eq!(mount.result(second_file, FileCall::Sync), DONE);
+    assert_eq!(mount.result(second_file, write(Some(0), "overwrite", WriteKind::Whole)), DONE);
 }
 
 #[test]
 fn synchronous_growth_leaves_room_for_a_buffer_that_cannot_be_flushed() {
     let mut mount = Fixture::at_level(levels::LATEST);
     let write_access = WriteAccess { quota: FileId(2), room: 6, ..WriteAccess::default() };
-    let [one, other] = [FILE, FileId(8)].map(|file| mount.open(&FileStatus { write_access, ..status(file) }));
-    assert_eq!(mount.result(one, append("data")), DONE);
-    mount.call(other, append("abc"));
+    let [first_file, second_file] =
+        [FILE, FileId(8)].map(|file| mount.open(&FileStatus { write_access, ..status(file) }));
+    assert_eq!(mount.result(first_file, append("data")), DONE);
+    mount.call(second_file, append("abc"));
     mount.apply(0, None, Some(MasterError::Taken { path: "/one".into(), term: 1 }));
     assert_eq!(mount.edits()[0], FileEdit::Batch { is_buffered: false, admit: Some((0, 3 + 4)) });
 }

@@ -141,9 +141,10 @@ impl FileStatus {
 
     /// Sets the precise and the rounded times. `changed` is `None` if the last change was a write.
     pub fn set_times(&mut self, modified: UnixNs, changed: Option<UnixNs>) {
-        let if_rounded = |time: &UnixNs| !time.is_whole_ms();
-        (self.modified, self.modified_ns) = (modified.to_ms(), Some(modified).filter(if_rounded));
-        (self.changed, self.changed_ns) = (changed.unwrap_or_default().to_ms(), changed.filter(if_rounded));
+        let needs_nanoseconds = |time: &UnixNs| !time.is_whole_ms();
+        (self.modified, self.modified_ns) = (modified.to_ms(), Some(modified).filter(needs_nanoseconds));
+        (self.changed, self.changed_ns) =
+            (changed.unwrap_or_default().to_ms(), changed.filter(needs_nanoseconds));
     }
 
     /// Marks the file as growing if `is_open`.

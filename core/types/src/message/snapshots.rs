@@ -80,7 +80,7 @@ impl PeriodKind {
 
     /// Returns how long before the Unix epoch period 0 began. The epoch was a Thursday, and weeks begin on
     /// Monday.
-    fn shift(self) -> u64 {
+    fn epoch_offset_ms(self) -> u64 {
         if self == PeriodKind::Weekly { 72 * HOUR_MS } else { 0 }
     }
 }
@@ -97,12 +97,12 @@ pub struct Period {
 impl Period {
     /// Returns the period that contains `at`.
     pub fn of(kind: PeriodKind, at: UnixMs) -> Period {
-        Period { kind, number: at.0.saturating_add(kind.shift()) / kind.ms() }
+        Period { kind, number: at.0.saturating_add(kind.epoch_offset_ms()) / kind.ms() }
     }
 
     /// Returns the start of the period.
     pub fn begins(self) -> UnixMs {
-        UnixMs(self.number.saturating_mul(self.kind.ms()).saturating_sub(self.kind.shift()))
+        UnixMs(self.number.saturating_mul(self.kind.ms()).saturating_sub(self.kind.epoch_offset_ms()))
     }
 }
 

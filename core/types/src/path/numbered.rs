@@ -8,16 +8,16 @@ use crate::id::FileId;
 
 /// An ordinary path cannot contain NUL, and no application can pass one. Older masters reject such a path as
 /// invalid.
-const START: &str = "\0file-";
+const PREFIX: &str = "\0file-";
 
 /// Returns the numbered path of a directory. Names can be appended after slashes, as usual.
 pub fn numbered(directory: FileId) -> String {
-    format!("{START}{}", directory.0)
+    format!("{PREFIX}{}", directory.0)
 }
 
 /// Splits a numbered path into its starting directory and the rest. Returns `None` for an ordinary path.
 pub fn split_numbered(path: &str) -> Option<(FileId, &str)> {
-    let path = path.strip_prefix(START)?;
+    let path = path.strip_prefix(PREFIX)?;
     let (number, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
     Some((FileId(number.parse().ok()?), rest))
 }

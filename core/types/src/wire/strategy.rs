@@ -25,8 +25,8 @@ pub(super) fn control() -> impl Strategy<Value = Message> {
             let mut message = generator.any();
             match &mut message {
                 Message::Append(_) | Message::Read(_) => continue,
-                Message::MasterReply { result: Ok(reply), .. } => generator.fit_reply(reply),
-                Message::ToServer(order) => fit_order(order),
+                Message::MasterReply { result: Ok(reply), .. } => generator.make_reply_valid(reply),
+                Message::ToServer(command) => make_command_valid(command),
                 _ => {}
             }
             return message;
@@ -52,10 +52,10 @@ impl RandomDeserializer {
         let mut message = self.any();
         match &mut message {
             AppendMessage::Open { grant, position, .. } | AppendMessage::OpenTail { grant, position } => {
-                self.fit_grant(grant);
+                self.make_grant_valid(grant);
                 *position %= grant.members.len() as u8;
             }
-            AppendMessage::Join { grant, .. } => self.fit_grant(grant),
+            AppendMessage::Join { grant, .. } => self.make_grant_valid(grant),
             AppendMessage::Data { payload, .. }
             | AppendMessage::Batch { payload, .. }
             | AppendMessage::Merged { payload, .. } => *payload = self.payload(max_payload),
@@ -74,7 +74,7 @@ impl RandomDeserializer {
             ReadMessage::Decode { offset, length, ticket, .. } => {
                 *offset %= 1 << 40;
                 *length %= MAX_PAYLOAD + 1;
-                self.fit_ticket(ticket);
+                self.make_ticket_valid(ticket);
             }
             ReadMessage::Reply { result: Ok(payload), .. } => *payload = self.payload(max_payload),
             ReadMessage::Reply { result: Err(_), .. } => {}
@@ -88,17 +88,17 @@ impl RandomDeserializer {
         Payload::new(self.0.below(1 << 40), bytes)
     }
 
-    fn fit_reply(&mut self, reply: &mut MasterReply) {
+    fn make_reply_valid(&mut self, reply: &mut MasterReply) {
         match reply {
-            MasterReply::Grant(grant) | MasterReply::Tail { grant, .. } => self.fit_grant(grant),
-            MasterReply::Status(status) => self.fit_status(status),
+            MasterReply::Grant(grant) | MasterReply::Tail { grant, .. } => self.make_grant_valid(grant),
+            MasterReply::Status(status) => self.make_status_valid(status),
             MasterReply::Entries { entries, .. } => {
-                entries.iter_mut().for_each(|entry| self.fit_status(entry))
+                entries.iter_mut().for_each(|entry| self.make_status_valid(entry))
             }
             MasterReply::Edited { edits } => {
                 for edit in edits {
                     if let Edited::Made(status) = edit {
-                        self.fit_status(status);
+                        self.make_status_valid(status);
                     }
                 }
             }
@@ -109,13 +109,18 @@ impl RandomDeserializer {
                         .below
                         .iter_mut()
                         .chain([&mut delegation.status])
-                        .for_each(|status| self.fit_status(status));
+                        .for_each(|status| self.make_status_valid(status));
                 }
             }
             MasterReply::Located(plan) | MasterReply::SmallFiles(crate::message::SmallFiles { plan, .. }) => {
-                plan.extents.iter_mut().chain(&mut plan.tail).for_each(|extent| self.fit_extent(extent));
+                plan.extents
+                    .iter_mut()
+                    .chain(&mut plan.tail)
+                    .for_each(|extent| self.make_extent_valid(extent));
             }
-            MasterReply::Users(users) => users.group.iter_mut().for_each(|group| self.fit_stripe(group)),
+            MasterReply::Users(users) => {
+                users.group.iter_mut().for_each(|group| self.make_stripe_valid(group))
+            }
             MasterReply::Cluster(status) => {
                 let codes =
                     status.cold.iter_mut().flat_map(|cold| cold.code.iter_mut().chain(&mut cold.codes));
@@ -129,7 +134,7 @@ impl RandomDeserializer {
         }
     }
 
-    fn fit_grant(&mut self, grant: &mut Grant) {
+    fn make_grant_valid(&mut self, grant: &mut Grant) {
         let members = self.0.between(1, MAX_REPLICATION.into());
         grant.members.resize_with(members as usize, || self.any());
         grant.addresses.resize_with(members as usize, || self.any());
@@ -137,23 +142,23 @@ impl RandomDeserializer {
         grant.quorum = self.0.between(1, members) as u8;
     }
 
-    fn fit_status(&mut self, status: &mut FileStatus) {
+    fn make_status_valid(&mut self, status: &mut FileStatus) {
         (status.notes, status.node, status.kind, status.changed, status.names) = self.any();
         status.unsummed = !status.growing && self.any();
         (status.acl, status.default_acl) = self.any();
     }
 
-    fn fit_extent(&mut self, extent: &mut ExtentPlan) {
+    fn make_extent_valid(&mut self, extent: &mut ExtentPlan) {
         // Halve the values so that their sums cannot overflow.
         extent.file_offset /= 2;
         extent.chunk_offset /= 2;
         extent.length /= 2;
         extent.chunk.length = extent.chunk.length.max(extent.chunk_offset + extent.length);
-        extent.group.iter_mut().for_each(|group| self.fit_stripe(group));
-        extent.decode.iter_mut().for_each(|plan| self.fit_ticket(&mut plan.ticket));
+        extent.group.iter_mut().for_each(|group| self.make_stripe_valid(group));
+        extent.decode.iter_mut().for_each(|plan| self.make_ticket_valid(&mut plan.ticket));
     }
 
-    fn fit_ticket(&mut self, ticket: &mut Ticket) {
+    fn make_ticket_valid(&mut self, ticket: &mut Ticket) {
         ticket.code = self.code();
         ticket.wanted %= ticket.code.width() as u8;
         ticket.shards.resize_with(ticket.code.width(), || self.any());
@@ -163,7 +168,7 @@ impl RandomDeserializer {
         }
     }
 
-    fn fit_stripe(&mut self, stripe: &mut GroupPlan) {
+    fn make_stripe_valid(&mut self, stripe: &mut GroupPlan) {
         stripe.code = self.code();
         stripe.place %= stripe.code.width() as u8;
         if !stripe.members.is_empty() {
@@ -178,9 +183,9 @@ impl RandomDeserializer {
 }
 
 /// Normalizes token lists: a list without any token must be empty.
-fn fit_order(order: &mut ToServer) {
+fn make_command_valid(command: &mut ToServer) {
     let collect = |tokens: &mut Tokens| *tokens = (0..tokens.len()).map(|index| tokens.at(index)).collect();
-    match order {
+    match command {
         ToServer::Complete { tokens, .. } | ToServer::Copy { tokens, .. } => collect(tokens),
         ToServer::Derive { terms, .. } | ToServer::Try { terms, .. } => {
             terms.iter_mut().for_each(|term| collect(&mut term.tokens));

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::{Answer, Memory, NextStep, applied, stored_change_time};
+use super::{LocalOutcome, Memory, NextStep, applied, stored_change_time};
 use crate::delegation::clock::is_plausible;
 use crate::delegation::queue::{Entry, MAX_IDS_PER_STEP, MAX_STEP_BYTES};
 use crate::{ClientResponse, FileEdit};
@@ -53,17 +53,22 @@ impl EditedFile {
     }
 
     /// Sets the time of a write. `before` is the change time before the call.
-    fn stamp(&mut self, modified: UnixNs, before: UnixNs) {
+    fn stamp(&mut self, modified: UnixNs, previous_change_time: UnixNs) {
         let now = self.next_step.at.time;
         let modified = if is_plausible(modified, now) { modified } else { now };
-        self.status.set_times(modified, Some(before).filter(|before| *before > modified));
+        self.status.set_times(modified, Some(previous_change_time).filter(|time| *time > modified));
     }
 }
 
 impl Memory {
-    pub(super) fn edit(&mut self, next_step: NextStep, file: FileId, changes: &[FileEdit]) -> Option<Answer> {
+    pub(super) fn edit(
+        &mut self,
+        next_step: NextStep,
+        file: FileId,
+        changes: &[FileEdit],
+    ) -> Option<LocalOutcome> {
         let node = self.reachable(file).filter(|node| {
-            node.is_known && !node.status.directory && node.status.kind == FileKind::Regular
+            node.is_status_current && !node.status.directory && node.status.kind == FileKind::Regular
         })?;
 
         // The master decides which set-ID bits a write clears.
@@ -81,10 +86,10 @@ impl Memory {
             let (offset, data) = match change {
                 FileEdit::Write { offset, data } if *offset <= length => (*offset, data),
                 FileEdit::Append { data } => (length, data),
-                FileEdit::Cut { length: wanted } => {
-                    first_offset.get_or_insert(length.min(*wanted));
-                    editing.splice(length.min(*wanted)..length, 0);
-                    editing.edits.push(Edit::Cut { file, length: *wanted });
+                FileEdit::Cut { length: new_length } => {
+                    first_offset.get_or_insert(length.min(*new_length));
+                    editing.splice(length.min(*new_length)..length, 0);
+                    editing.edits.push(Edit::Cut { file, length: *new_length });
                     continue;
                 }
                 FileEdit::Stamp { modified } => {
@@ -92,7 +97,7 @@ impl Memory {
                     editing.edits.push(Edit::Stamp { file, modified: *modified });
                     continue;
                 }
-                FileEdit::StampNs { modified } if next_step.at.is_upgraded => {
+                FileEdit::StampNs { modified } if next_step.at.is_log_upgraded => {
                     editing.stamp(*modified, previous_change_time);
                     editing.edits.push(Edit::StampNs { file, modified: *modified });
                     continue;
@@ -129,7 +134,7 @@ impl Memory {
         };
         node.status = status;
         let step = next_step.with(DelegatedChange::Edits { edits });
-        Some(Answer::Done {
+        Some(LocalOutcome::Applied {
             response,
             entry: Entry { step, bytes, numbers, files: Vec::from([file]) },
             removes_permissions: false,
@@ -141,10 +146,10 @@ impl Memory {
         next_step: NextStep,
         file: FileId,
         attributes: NewAttributes<'_>,
-    ) -> Option<Answer> {
+    ) -> Option<LocalOutcome> {
         let NewAttributes { mode, owner, group, modified } = attributes;
         let at = next_step.at;
-        let old = &self.reachable(file).filter(|node| node.is_known)?.status;
+        let old = &self.reachable(file).filter(|node| node.is_status_current)?.status;
         let is_name =
             |name: &String| (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(char::is_control);
         let may_chown = self.is_root() && owner.iter().chain(group).all(is_name);
@@ -179,13 +184,13 @@ impl Memory {
             group: group.clone(),
             modified: modified.map(UnixNs::to_ms),
         };
-        let mut answer = applied(response, next_step, change, &[file]);
-        if let Some(Answer::Done { removes_permissions, entry, .. }) = &mut answer {
+        let mut outcome = applied(response, next_step, change, &[file]);
+        if let Some(LocalOutcome::Applied { removes_permissions, entry, .. }) = &mut outcome {
             *removes_permissions = restricts_access;
             if let Some(times) = &mut entry.step.precise {
                 times.modified = modified.filter(|at| !at.is_whole_ms());
             }
         }
-        answer
+        outcome
     }
 }

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::{Answer, Memory, Moment, NextStep, Node, applied, contents, rejected, stored_change_time};
+use super::{LocalOutcome, Memory, Moment, NextStep, Node, applied, contents, rejected, stored_change_time};
 use crate::ClientResponse;
 use cairn_core_types::access::acl::{self, NewNode, NodeKind, Parent, SET_GROUP_ID};
 use cairn_core_types::config::MAX_PATH_BYTES;
@@ -37,11 +37,11 @@ pub(super) struct Rename<'a> {
 
 /// Whether the log accepts a new entry with this name.
 fn is_storable(name: &str, at: Moment) -> bool {
-    at.is_upgraded || !name::is_escaped(name)
+    at.is_log_upgraded || !name::is_escaped(name)
 }
 
 impl Memory {
-    pub(super) fn create(&mut self, next_step: NextStep, entry: NewEntry<'_>) -> Option<Answer> {
+    pub(super) fn create(&mut self, next_step: NextStep, entry: NewEntry<'_>) -> Option<LocalOutcome> {
         let NewEntry { path, mode, kind, target } = entry;
         let NextStep { first_id: number, at } = next_step;
         let directory_path = if kind == FileKind::Regular { path.strip_suffix('/') } else { None };
@@ -94,7 +94,8 @@ impl Memory {
         status.set_times(at.time, None);
         let room = if directory { parent_node.room - name.len() - 1 } else { contents::MAX_EDITS };
         let response = ClientResponse::Master(MasterReply::Status(status.clone().with_path(path.into())));
-        self.nodes.insert(number, Node { status, is_known: true, parent, names: BTreeMap::new(), room });
+        self.nodes
+            .insert(number, Node { status, is_status_current: true, parent, names: BTreeMap::new(), room });
         self.set_entry(parent, name, Some(number), at);
         let change = DelegatedChange::Make { path: path.into(), mode, kind, target: target.into() };
         applied(response, next_step, change, &[number, parent])
@@ -115,7 +116,7 @@ impl Memory {
         };
         status.length = names.len() as u64;
         let changed =
-            stored_change_time(status).map(|previous| if at.is_upgraded { at.time } else { previous });
+            stored_change_time(status).map(|previous| if at.is_log_upgraded { at.time } else { previous });
         status.set_times(at.time, changed);
         previous
     }
@@ -126,7 +127,7 @@ impl Memory {
         path: &str,
         directory: bool,
         keep_ms: Option<u64>,
-    ) -> Option<Answer> {
+    ) -> Option<LocalOutcome> {
         let (parent, name, existing) = self.entry_at(path)?;
         let existing = existing
             .filter(|existing| existing.status.directory == directory && keep_ms <= Some(MAX_KEEP_MS))?;
@@ -140,7 +141,7 @@ impl Memory {
     }
 
     /// Renames a file. Directories are left to the master, because paths below them could become too long.
-    pub(super) fn rename(&mut self, next_step: NextStep, rename: Rename<'_>) -> Option<Answer> {
+    pub(super) fn rename(&mut self, next_step: NextStep, rename: Rename<'_>) -> Option<LocalOutcome> {
         let Rename { from, to, replace, keep_ms } = rename;
         let at = next_step.at;
         let (old_parent, name, moved) = self.entry_at(from)?;
@@ -163,7 +164,7 @@ impl Memory {
         let node = self.nodes.get_mut(&moved)?;
         node.parent = new_parent;
         node.status.path = new_name.into();
-        if at.is_upgraded {
+        if at.is_log_upgraded {
             node.status.set_times(node.status.modified_at(), Some(at.time));
         }
         let change = DelegatedChange::Move { from: from.into(), to: to.into(), keep_ms };

@@ -9,7 +9,7 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::path::split_numbered;
 
 impl Memory {
-    pub(in crate::delegation) fn has(&self, node: FileId) -> bool {
+    pub(in crate::delegation) fn contains(&self, node: FileId) -> bool {
         self.nodes.contains_key(&node)
     }
 

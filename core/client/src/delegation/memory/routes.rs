@@ -9,8 +9,8 @@ use cairn_core_types::path::split_numbered;
 
 impl Memory {
     /// The master has confirmed that `path` leads to this delegated directory.
-    pub(in crate::delegation) fn add_route(&mut self, top: FileId, path: String) {
-        self.routes.insert(top, path);
+    pub(in crate::delegation) fn add_route(&mut self, tree_root: FileId, path: String) {
+        self.routes.insert(tree_root, path);
     }
 
     /// Splits a path into a directory in memory and the names that follow it.
@@ -19,9 +19,9 @@ impl Memory {
         if self.nodes.contains_key(&start) {
             return Some((start, rest));
         }
-        self.routes.iter().find_map(|(top, route)| {
+        self.routes.iter().find_map(|(tree_root, route)| {
             let rest = path.strip_prefix(route.as_str())?;
-            (rest.is_empty() || rest.starts_with('/')).then_some((*top, rest))
+            (rest.is_empty() || rest.starts_with('/')).then_some((*tree_root, rest))
         })
     }
 
@@ -69,9 +69,9 @@ impl Memory {
         let mut end = path.len() - rest.len();
         rest.split('/').skip(1).find_map(|name| {
             end += 1 + name.len();
-            let tops: Vec<FileId> =
-                self.delegations.values().filter_map(|tops| tops.get(name)).copied().collect();
-            (end > checked && !tops.is_empty()).then(|| (&path[..end], tops))
+            let tree_roots: Vec<FileId> =
+                self.delegations.values().filter_map(|tree_roots| tree_roots.get(name)).copied().collect();
+            (end > checked && !tree_roots.is_empty()).then(|| (&path[..end], tree_roots))
         })
     }
 

@@ -18,14 +18,14 @@ impl Memory {
         is_new: bool,
     ) -> bool {
         let Delegation { status, parent, name, below, room, .. } = delegation;
-        let top = status.node;
+        let tree_root = status.node;
         let mut below = below.into_iter();
         if is_new {
-            self.first_new_id = self.first_new_id.min(top);
+            self.first_new_id = self.first_new_id.min(tree_root);
         }
         // The only route that needs no confirmation. It is the whole path if the parent is the mounted directory.
-        self.routes.insert(top, format!("{}/{name}", numbered(parent)));
-        self.delegations.entry(parent).or_default().insert(name.clone(), top);
+        self.routes.insert(tree_root, format!("{}/{name}", numbered(parent)));
+        self.delegations.entry(parent).or_default().insert(name.clone(), tree_root);
         let mut unvisited = VecDeque::from([(status.with_path(name), parent, room as usize)]);
         while let Some((status, parent, room)) = unvisited.pop_front() {
             let id = status.node;
@@ -43,7 +43,7 @@ impl Memory {
             if !is_new {
                 self.preexisting.extend([id, status.id]);
             }
-            self.nodes.insert(id, Node { status, is_known: true, parent, names, room });
+            self.nodes.insert(id, Node { status, is_status_current: true, parent, names, room });
             if !is_complete {
                 return false;
             }
@@ -54,8 +54,8 @@ impl Memory {
     }
 
     /// Returns roughly how many names were listed, if any directory existed before its delegation.
-    pub(in crate::delegation) fn listed(&self) -> Option<u64> {
-        Some(self.preexisting.len() as u64).filter(|listed| *listed > 0)
+    pub(in crate::delegation) fn listed_ids(&self) -> Option<u64> {
+        Some(self.preexisting.len() as u64).filter(|listed_ids| *listed_ids > 0)
     }
 
     /// Returns whether a directory is the parent of a delegated directory.

@@ -2,26 +2,27 @@
 
 use super::*;
 
-fn borrow_request(holder: u64, change: DelegatedChange, options: StorageOptions) -> ClientRequest {
+fn delegation_request(holder: u64, change: DelegatedChange, options: StorageOptions) -> ClientRequest {
     let steps = vec![Step { number: Step::KNOWS_QUOTAS_AND_ACLS, at: UnixMs(0), change, precise: None }];
     master(MasterRequest::Changes { holder: FileId(holder), pack: FileId(0), first: 0, steps, options })
 }
 
 /// Whether a new directory is requested as a delegation now.
 fn requests_delegation(fixture: &mut Fixture) -> bool {
-    fixture.call(make("6/next/"));
+    fixture.call(create("6/next/"));
     fixture.is_in_flight("acquire")
 }
 
 #[test]
 fn new_directory_is_created_by_one_request_for_a_delegation() {
     let mut fixture = Fixture::new();
-    fixture.call_ok(control(DelegationCall::Begin { host: "other".into(), options: STORED }));
-    let call = fixture.call(make("5/top/"));
+    fixture
+        .call_ok(delegation_call(DelegationCall::Begin { host: "other".into(), options: STORAGE_OPTIONS }));
+    let call = fixture.call(create("5/top/"));
     fixture.expect(&["level", "acquire new for 0"]);
     let change = DelegatedChange::Borrow { path: path("5/top/"), mode: 0o755, host: "other".into() };
-    assert_eq!(fixture.request("acquire"), borrow_request(0, change, STORED));
-    fixture.call(make("5/concurrent/"));
+    assert_eq!(fixture.request("acquire"), delegation_request(0, change, STORAGE_OPTIONS));
+    fixture.call(create("5/concurrent/"));
     fixture.expect(&["call"]);
     fixture.succeed("acquire");
     assert_eq!(fixture.result(call), Some(reply(MasterReply::Status(fixture.entry("top", 101, Some(0))))));
@@ -33,36 +34,37 @@ fn further_directories_join_the_holder_and_the_level_is_requested_until_it_suffi
     let rows: [(_, &[_]); 2] =
         [(levels::SAFETY, &["acquire new for 100"]), (levels::JOINED, &["level", "acquire new for 100"])];
     for (level, expected) in rows {
-        let mut fixture = Fixture::new().with_top(level, |_| {});
+        let mut fixture = Fixture::new().with_new_directory(level, |_| {});
         fixture.advance_ms(4_000);
-        fixture.call(make("6/next/"));
+        fixture.call(create("6/next/"));
         fixture.expect(expected);
         fixture.succeed("acquire");
         fixture.status(stat("5/top"));
         assert_eq!(fixture.status(stat("6/next")).node, FileId(102));
-        assert_eq!(fixture.time_to("end 100"), Some(5_000), "a new delegation counts as use");
+        assert_eq!(fixture.ms_until_sent("end 100"), Some(5_000), "a new delegation counts as use");
     }
 }
 
 #[test]
 fn other_calls_request_no_delegation() {
-    let fifo = make_node("5/fifo/", 0o644, FileKind::Fifo, "");
-    for request in [make("5/file"), make("/ordinary/"), fifo, unlink("5/a"), stat("5/a"), chmod(5, 0o700)] {
+    let fifo = create_node("5/fifo/", 0o644, FileKind::Fifo, "");
+    for request in [create("5/file"), create("/ordinary/"), fifo, unlink("5/a"), stat("5/a"), chmod(5, 0o700)]
+    {
         let mut fixture = Fixture::new();
         let call = fixture.call(request.clone());
         fixture.expect(&["call"]);
         assert_eq!(fixture.request("call"), request);
         fixture.respond("call", DONE);
-        assert_eq!((fixture.result(call), fixture.mount.next_wake()), (Some(DONE), None));
+        assert_eq!((fixture.result(call), fixture.delegated.next_wake()), (Some(DONE), None));
     }
-    assert_eq!(Fixture::holding().fate(as_bob(make("6/next/"))), Fate::AtOnce);
+    assert_eq!(Fixture::holding().handling(as_bob(create("6/next/"))), Handling::ForwardedAtOnce);
 }
 
 #[test]
 fn third_change_within_a_second_requests_the_existing_directory() {
     for (gap, expected) in [(999, true), (1_000, false)] {
         let mut fixture = Fixture::new();
-        fixture.call(make("10/x"));
+        fixture.call(create("10/x"));
         fixture.call(unlink("10/y"));
         fixture.expect(&["call", "call"]);
         fixture.advance_ms(gap);
@@ -70,7 +72,7 @@ fn third_change_within_a_second_requests_the_existing_directory() {
         assert_eq!(fixture.is_in_flight("acquire"), expected, "{gap}");
         if expected {
             let change = DelegatedChange::BorrowTree { directory: FileId(10), host: "host".into() };
-            assert_eq!(fixture.request("acquire"), borrow_request(0, change, StorageOptions::default()));
+            assert_eq!(fixture.request("acquire"), delegation_request(0, change, StorageOptions::default()));
             fixture.succeed("acquire");
             assert!(
                 matches!(fixture.result(call), Some(Ok(_))),
@@ -85,7 +87,7 @@ fn third_change_within_a_second_requests_the_existing_directory() {
 fn threshold_doubles_with_each_rejection_up_to_a_limit() {
     let mut fixture = Fixture::new();
     for expected in [3, 6, 12, 24, 48, 96, 96] {
-        assert_eq!(fixture.burst(), Some(expected));
+        assert_eq!(fixture.changes_until_acquire(), Some(expected));
         fixture.respond("acquire", Err(denied().into()));
         fixture.expect(&["call"]);
         fixture.succeed("call");
@@ -96,38 +98,38 @@ fn threshold_doubles_with_each_rejection_up_to_a_limit() {
 fn threshold_resets_only_after_a_delegation_that_paid_for_its_listing() {
     for (names, steps, expected) in [(0, 7, 12), (0, 8, 3), (94, 8, 3), (95, 8, 12), (95, 9, 3)] {
         let mut fixture = Fixture::new();
-        fixture.burst();
+        fixture.changes_until_acquire();
         fixture.respond("acquire", Err(denied().into()));
-        fixture.burst();
+        fixture.changes_until_acquire();
         let more: Vec<_> = (0..names).map(|n| fixture.entry(&format!("old{n}"), 300 + n, None)).collect();
-        fixture.changed("acquire", |changed| {
+        fixture.respond_with_changed("acquire", |changed| {
             let below = &mut changed.loan.as_mut().unwrap().below;
             below[1].length += names;
             below.extend(more);
         });
-        (0..steps).for_each(|n| drop(fixture.call_ok(make(&format!("10/new{n}")))));
+        (0..steps).for_each(|n| drop(fixture.call_ok(create(&format!("10/new{n}")))));
         fixture.commit();
-        fixture.time_to("end 100");
+        fixture.ms_until_sent("end 100");
         fixture.succeed("end 100");
-        assert_eq!(fixture.burst(), Some(expected), "{names} names, {steps} steps");
+        assert_eq!(fixture.changes_until_acquire(), Some(expected), "{names} names, {steps} steps");
     }
     let mut fixture = Fixture::holding();
-    fixture.time_to("end 100");
+    fixture.ms_until_sent("end 100");
     fixture.succeed("end 100");
-    assert_eq!(fixture.burst(), Some(3), "a new directory costs no listing");
+    assert_eq!(fixture.changes_until_acquire(), Some(3), "a new directory costs no listing");
 }
 
 #[test]
 fn burst_in_the_parent_returns_the_delegations_and_then_requests_the_parent() {
     let mut fixture = Fixture::holding();
     fixture.advance_ms(1_000);
-    ["5/a", "5/b", "5/c"].into_iter().for_each(|at| _ = fixture.call(make(at)));
+    ["5/a", "5/b", "5/c"].into_iter().for_each(|path_text| _ = fixture.call(create(path_text)));
     fixture.expect(&["call", "call", "end 100"]);
     fixture.advance_ms(1_000);
     fixture.succeed("end 100");
     fixture.expect(&["acquire 5 for 0"]);
     fixture.respond("acquire", Err(denied().into()));
-    fixture.call(make("5/d"));
+    fixture.call(create("5/d"));
     fixture.expect(&["call", "call"]);
 }
 
@@ -150,14 +152,14 @@ fn rejection_returns_the_delegations_only_if_the_program_has_left_them() {
     for (uses_old, next) in [(false, "end 100"), (true, "call")] {
         let mut fixture = Fixture::holding();
         fixture.advance_ms(1_000);
-        fixture.call(make("10/x"));
-        fixture.call(make("10/y"));
+        fixture.call(create("10/x"));
+        fixture.call(create("10/y"));
         if uses_old {
-            fixture.call_ok(make("101/a"));
+            fixture.call_ok(create("101/a"));
         }
-        fixture.call(make("10/z"));
+        fixture.call(create("10/z"));
         fixture.serve_queue();
-        assert_eq!(fixture.sent().last().unwrap(), "acquire 10 for 100");
+        assert_eq!(fixture.take_sent().last().unwrap(), "acquire 10 for 100");
         fixture.respond("acquire", Err(denied().into()));
         fixture.expect(&[next]);
         if !uses_old {
@@ -178,8 +180,8 @@ fn failed_request_fails_the_call_unless_the_master_can_still_execute_it() {
     ];
     for (response, expected) in rows {
         let mut fixture = Fixture::new();
-        let call = fixture.call(make("5/top/"));
-        fixture.sent();
+        let call = fixture.call(create("5/top/"));
+        fixture.take_sent();
         fixture.respond("acquire", response);
         fixture.expect(&[]);
         assert_eq!(fixture.result(call), Some(expected));
@@ -191,19 +193,19 @@ fn failed_request_fails_the_call_unless_the_master_can_still_execute_it() {
 fn delegation_without_a_holder_is_a_protocol_error() {
     let mut fixture = Fixture::new();
     fixture.holder = 0;
-    let call = fixture.call(make("5/top/"));
+    let call = fixture.call(create("5/top/"));
     fixture.succeed("acquire");
     assert!(matches!(fixture.result(call), Some(Err(ClientError::Master(MasterError::Protocol(_))))));
-    assert!(fixture.mount.holding.is_none());
+    assert!(fixture.delegated.holding.is_none());
 }
 
 #[test]
 fn master_without_delegations_is_not_asked_again_for_64_seconds() {
     for (wait, expected) in [(63_999, false), (64_000, true)] {
         let mut fixture = Fixture::new();
-        fixture.call(make("5/top/"));
+        fixture.call(create("5/top/"));
         fixture.respond("acquire", Err(MasterError::Protocol("unknown request".into()).into()));
-        assert_eq!(fixture.request("call"), make("5/top/"));
+        assert_eq!(fixture.request("call"), create("5/top/"));
         fixture.advance_ms(wait);
         assert_eq!(requests_delegation(&mut fixture), expected);
     }
@@ -223,29 +225,34 @@ fn change_with_an_unknown_outcome_suspends_requests_for_existing_directories() {
         fixture.call(request.clone());
         fixture.respond("call", result);
         fixture.advance_ms(wait);
-        assert_eq!(fixture.burst(), expected, "{request:?} {wait}");
+        assert_eq!(fixture.changes_until_acquire(), expected, "{request:?} {wait}");
     }
 }
 
 #[test]
 fn listing_is_not_trusted_for_a_file_that_changed_while_it_was_requested() {
-    for (sent_before, done_before, expected) in
-        [(true, true, Fate::Served), (true, false, Fate::AtOnce), (false, false, Fate::AtOnce)]
-    {
+    for (sent_before, done_before, expected) in [
+        (true, true, Handling::Served),
+        (true, false, Handling::ForwardedAtOnce),
+        (false, false, Handling::ForwardedAtOnce),
+    ] {
         let mut fixture = Fixture::new();
         let change = sent_before.then(|| fixture.call(write(11, 0, "x")));
         if done_before {
             fixture.succeed("call");
         }
-        fixture.call(make("10/x"));
-        fixture.call(make("10/y"));
-        fixture.call(make("10/a"));
+        fixture.call(create("10/x"));
+        fixture.call(create("10/y"));
+        fixture.call(create("10/a"));
         let change = change.unwrap_or_else(|| fixture.call(write(11, 0, "x")));
         while fixture.result(change).is_none() {
             fixture.succeed("call");
         }
         fixture.succeed("acquire");
-        assert_eq!((fixture.fate(stat_file(11)), fixture.fate(stat_file(13))), (expected, Fate::Served));
+        assert_eq!(
+            (fixture.handling(stat_file(11)), fixture.handling(stat_file(13))),
+            (expected, Handling::Served)
+        );
     }
 }
 
@@ -260,9 +267,9 @@ fn unusable_delegation_is_returned_at_once() {
     ];
     for (name, flaw) in rows {
         let mut fixture = Fixture::holding();
-        let call = fixture.call(make("6/next/"));
-        fixture.changed("acquire", flaw);
-        assert_eq!(fixture.sent(), ["acquire new for 100", "end 100"], "{name}");
+        let call = fixture.call(create("6/next/"));
+        fixture.respond_with_changed("acquire", flaw);
+        assert_eq!(fixture.take_sent(), ["acquire new for 100", "end 100"], "{name}");
         assert!(matches!(fixture.result(call), Some(Ok(_))), "{name}");
     }
 }
@@ -272,8 +279,8 @@ fn delegations_are_returned_when_there_are_256() {
     let mut fixture = Fixture::holding();
     for count in 2..=256 {
         // Not a burst, which would request an existing directory.
-        fixture.mount.burst = Burst::default();
-        fixture.call(make(&format!("6/d{count}/")));
+        fixture.delegated.burst = Burst::default();
+        fixture.call(create(&format!("6/d{count}/")));
         fixture.succeed("acquire");
         assert_eq!(fixture.is_in_flight("end 100"), count == 256, "{count}");
     }
@@ -283,13 +290,13 @@ fn delegations_are_returned_when_there_are_256() {
 fn recall(fixture: &mut Fixture, by_steps: bool) {
     fixture.call_ok(chmod(101, 0o755));
     fixture.renewal = None;
-    fixture.time_to("renew");
+    fixture.ms_until_sent("renew");
     if !by_steps {
         fixture.respond("renew", renewed(true));
         // The master repeats the recall until the delegations are returned.
-        fixture.time_to("renew");
+        fixture.ms_until_sent("renew");
     }
-    fixture.changed("steps", |changed| changed.recall = true);
+    fixture.respond_with_changed("steps", |changed| changed.recall = true);
     fixture.respond("renew", renewed(true));
     fixture.succeed("end 100");
 }
@@ -314,13 +321,15 @@ fn pause_doubles_unless_a_delegation_was_returned_undisturbed() {
         fixture.advance_ms(1_000);
         fixture.renewal = Some(renewed(false));
         if is_undisturbed {
-            fixture.call(make("5/idle/"));
+            fixture.call(create("5/idle/"));
             fixture.succeed("acquire");
-            fixture.time_to("end 100");
+            fixture.ms_until_sent("end 100");
             fixture.succeed("end 100");
         }
-        fixture.call(make("5/again/"));
-        fixture.changed("acquire", |changed| changed.loan.as_mut().unwrap().status.node = FileId(101));
+        fixture.call(create("5/again/"));
+        fixture.respond_with_changed("acquire", |changed| {
+            changed.loan.as_mut().unwrap().status.node = FileId(101)
+        });
         recall(&mut fixture, true);
         fixture.advance_ms(1_000);
         assert_eq!(requests_delegation(&mut fixture), expected);

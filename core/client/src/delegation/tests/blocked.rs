@@ -1,23 +1,23 @@
 //! Calls while the queue is blocked because the cluster is full.
 
-use super::Fate::*;
+use super::Handling::*;
 use super::*;
 
 /// The committed `a` (1000), and `b` (1001), whose data has just been queued and finds no space.
 fn short_of_space() -> Fixture {
     let mut fixture = Fixture::with_file();
-    fixture.call_ok(make("101/b"));
+    fixture.call_ok(create("101/b"));
     fixture.commit();
     fixture.advance_ms(50);
     fixture.call_ok(write(1001, 0, "abc"));
-    fixture.renewal = Some(Err(FULL.into()));
+    fixture.renewal = Some(Err(NO_SPACE.into()));
     fixture
 }
 
 fn block(fixture: &mut Fixture) {
     fixture.advance_ms(5_000);
-    fixture.call_ok(control(DelegationCall::Saved));
-    fixture.sent();
+    fixture.call_ok(delegation_call(DelegationCall::Saved));
+    fixture.take_sent();
 }
 
 fn blocked() -> Fixture {
@@ -45,7 +45,7 @@ fn calls_overtake_the_queue_only_once_it_is_late_and_saved() {
     fixture.advance_ms(1);
     assert!(matches!(fixture.poll(false), QueueReport::Copy(_)));
     fixture.expect(&["begin"]);
-    fixture.call_ok(control(DelegationCall::Saved));
+    fixture.call_ok(delegation_call(DelegationCall::Saved));
     assert_eq!((fixture.request("call"), fixture.result(read)), (open(1000), None));
     assert_eq!(fixture.poll(false), QueueReport::Pending);
 }
@@ -53,7 +53,7 @@ fn calls_overtake_the_queue_only_once_it_is_late_and_saved() {
 #[test]
 fn copy_that_was_saved_while_changes_were_still_queued_does_not_count() {
     let mut fixture = short_of_space();
-    fixture.call_ok(control(DelegationCall::Saved));
+    fixture.call_ok(delegation_call(DelegationCall::Saved));
     fixture.advance_ms(5_000);
     assert!(matches!(fixture.poll(false), QueueReport::Copy(_)));
 }
@@ -63,7 +63,7 @@ fn late_queue_is_not_blocked_while_the_cluster_has_space() {
     let mut fixture = blocked();
     fixture.renewal = Some(renewed(false));
     fixture.advance_ms(100);
-    assert_eq!(fixture.fate(open(1000)), AfterCommit);
+    assert_eq!(fixture.handling(open(1000)), ForwardedAfterCommit);
     let mut fixture = short_of_space();
     fixture.renewal = Some(renewed(false));
     fixture.advance_ms(6_000);
@@ -72,44 +72,47 @@ fn late_queue_is_not_blocked_while_the_cluster_has_space() {
 
 #[test]
 fn reads_and_calls_that_free_space_overtake_and_other_changes_fail() {
-    let frees = [
+    let freeing_edits = [
         FileEdit::Guard { holder: FileId(1) },
         FileEdit::Hole { offset: 0, length: 1 },
         FileEdit::Stamp { modified: UnixMs(1) },
         FileEdit::StampNs { modified: UnixNs::EPOCH },
     ];
-    let full = || Failed(FULL.into());
+    let no_space = || Failed(NO_SPACE.into());
     let rows = vec![
         (stat("101/b"), Served),
         (list("101"), Served),
-        (stat("6/x"), AtOnce),
-        (open(99), AtOnce),
-        (open(1000), AtOnce),
-        (as_bob(stat("101/a")), AtOnce),
-        (unlink("101/a"), AtOnce),
-        (unlink("6/x"), AtOnce),
+        (stat("6/x"), ForwardedAtOnce),
+        (open(99), ForwardedAtOnce),
+        (open(1000), ForwardedAtOnce),
+        (as_bob(stat("101/a")), ForwardedAtOnce),
+        (unlink("101/a"), ForwardedAtOnce),
+        (unlink("6/x"), ForwardedAtOnce),
         (unlink("101/b"), Served),
-        (unlink_keeping("101/b", Some(60_001)), AfterReturn),
-        (as_bob(unlink("101/b")), AfterReturn),
-        (master(MasterRequest::PurgeTrash { entries: Vec::new() }), AtOnce),
-        (hold(1001), AtOnce),
-        (cut(1000, 0), AtOnce),
-        (edit(1000, &frees), AtOnce),
-        (cut(1001, 0), full()),
-        (edit(1000, &[FileEdit::Cut { length: 0 }, data_at(0, "x")]), full()),
-        (make("101/c"), full()),
-        (chmod(99, 0o600), full()),
+        (unlink_keeping("101/b", Some(60_001)), ForwardedAfterReturn),
+        (as_bob(unlink("101/b")), ForwardedAfterReturn),
+        (master(MasterRequest::PurgeTrash { entries: Vec::new() }), ForwardedAtOnce),
+        (hold(1001), ForwardedAtOnce),
+        (truncate(1000, 0), ForwardedAtOnce),
+        (edit(1000, &freeing_edits), ForwardedAtOnce),
+        (truncate(1001, 0), no_space()),
+        (edit(1000, &[FileEdit::Cut { length: 0 }, data_at(0, "x")]), no_space()),
+        (create("101/c"), no_space()),
+        (chmod(99, 0o600), no_space()),
     ];
-    assert_fates(blocked, rows);
+    assert_handling(blocked, rows);
     for request in [open(1001), open(2000), as_bob(stat("101/b")), set_lock(1000)] {
-        assert!(matches!(blocked().fate(request.clone()), AfterCommit | AfterReturn), "{request:?}");
+        assert!(
+            matches!(blocked().handling(request.clone()), ForwardedAfterCommit | ForwardedAfterReturn),
+            "{request:?}"
+        );
     }
 }
 
 #[test]
 fn lookup_that_goes_to_the_master_names_the_file_by_id() {
     let mut fixture = blocked();
-    fixture.call(cut(1000, 0));
+    fixture.call(truncate(1000, 0));
     fixture.succeed("call");
     assert_eq!(names(&mut fixture), ["a", "b"], "the master's listing would lack queued names");
     fixture.call(stat("101/a"));
@@ -121,7 +124,7 @@ fn file_whose_change_never_left_is_served_from_memory_again() {
     let mut fixture = short_of_space();
     let change = fixture.call(set_xattr(1001));
     block(&mut fixture);
-    assert_eq!(fixture.result(change), Some(Err(FULL.into())));
+    assert_eq!(fixture.result(change), Some(Err(NO_SPACE.into())));
     assert_eq!(fixture.status(stat("101/b")).length, 3);
 }
 
@@ -135,12 +138,12 @@ fn deletion_that_overtook_the_queue_removes_the_name_only_if_it_succeeded() {
         assert_eq!(names(&mut fixture), expected);
         assert_eq!(fixture.status(stat_file(101)).length, expected.len() as u64);
         assert_eq!(fixture.call_now(stat_file(1000)).is_some(), expected.len() == 2);
-        assert!(fixture.mount.deleting.is_empty());
+        assert!(fixture.delegated.deletions_in_flight.is_empty());
     }
     let mut fixture = blocked();
     fixture.call(rmdir("5/top"));
     fixture.succeed("call");
-    assert_eq!(fixture.fate(stat("5/top")), AtOnce);
+    assert_eq!(fixture.handling(stat("5/top")), ForwardedAtOnce);
 }
 
 #[test]
@@ -156,7 +159,7 @@ fn permanent_deletion_drops_the_queued_data_and_so_unblocks_the_queue() {
     let edits = vec![Edit::Stamp { file: FileId(1001), modified: written }];
     assert_eq!(fixture.steps()[0].change, DelegatedChange::Edits { edits });
     assert_eq!(fixture.steps()[1].number, FileId(1002));
-    fixture.respond("begin", Err(FULL.into()));
+    fixture.respond("begin", Err(NO_SPACE.into()));
     fixture.advance_ms(1_000);
     fixture.expect(&[]);
 }
@@ -169,19 +172,19 @@ fn emptied_file_is_not_committed_while_its_deletion_waits_behind_other_data() {
     fixture.call_ok(unlink_keeping("101/b", Some(0)));
     fixture.expect(&[]);
     fixture.serve_queue();
-    assert_eq!(fixture.sent()[..3], ["open 200", "append 2 to 200", "steps 2..5 in 200"]);
+    assert_eq!(fixture.take_sent()[..3], ["open 200", "append 2 to 200", "steps 2..5 in 200"]);
 }
 
 #[test]
 fn queue_stays_blocked_when_its_oldest_step_is_committed() {
     let mut fixture = Fixture::with_file();
     fixture.advance_ms(75);
-    fixture.call_ok(make("101/b"));
+    fixture.call_ok(create("101/b"));
     fixture.advance_ms(4_000);
     fixture.call_ok(write(1001, 0, "abc"));
-    fixture.renewal = Some(Err(FULL.into()));
+    fixture.renewal = Some(Err(NO_SPACE.into()));
     fixture.advance_ms(1_000);
-    fixture.call_ok(control(DelegationCall::Saved));
+    fixture.call_ok(delegation_call(DelegationCall::Saved));
     fixture.succeed("steps 1..2");
-    assert_eq!(fixture.fate(open(1000)), AtOnce);
+    assert_eq!(fixture.handling(open(1000)), ForwardedAtOnce);
 }

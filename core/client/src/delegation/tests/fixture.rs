@@ -6,7 +6,7 @@
 use super::*;
 
 pub(super) const TIMEOUT_MS: u64 = 30_000;
-pub(super) const STORED: StorageOptions =
+pub(super) const STORAGE_OPTIONS: StorageOptions =
     StorageOptions { replication: 3, quorum: 2, chunk_bytes: 1 << 20, durability: Durability::Async };
 /// The master's wall clock at time zero.
 const CLOCK_MS: u64 = 1_700_000_000_000;
@@ -18,7 +18,7 @@ struct InFlight {
 }
 
 pub(super) struct Fixture {
-    pub(super) mount: Delegated,
+    pub(super) delegated: Delegated,
     pub(super) now: Time,
     /// The immediate response to every renewal. With `None`, renewals stay in flight like other requests.
     pub(super) renewal: Option<ClientResult>,
@@ -60,9 +60,9 @@ fn label(id: CallId, request: &ClientRequest) -> String {
 }
 
 impl Fixture {
-    pub(super) fn of(user: &str) -> Fixture {
+    pub(super) fn as_user(user: &str) -> Fixture {
         Fixture {
-            mount: Delegated::new("host".into(), Span::from_ms(TIMEOUT_MS), StorageOptions::default()),
+            delegated: Delegated::new("host".into(), Span::from_ms(TIMEOUT_MS), StorageOptions::default()),
             now: Time::ZERO + Span::from_ms(10_000),
             renewal: Some(renewed(false)),
             holder: 100,
@@ -78,26 +78,26 @@ impl Fixture {
     }
 
     pub(super) fn new() -> Fixture {
-        Fixture::of("ann")
+        Fixture::as_user("ann")
     }
 
-    /// Holds the new directory 101, which is `top` in directory 5.
+    /// Holds the new directory 101, which is `delegation` in directory 5.
     pub(super) fn holding() -> Fixture {
-        Fixture::new().with_top(levels::SAFETY, |_| {})
+        Fixture::new().with_new_directory(levels::SAFETY, |_| {})
     }
 
-    pub(super) fn with_top(mut self, level: u32, change: impl FnOnce(&mut Delegation)) -> Fixture {
-        self.call(make("5/top/"));
+    pub(super) fn with_new_directory(mut self, level: u32, change: impl FnOnce(&mut Delegation)) -> Fixture {
+        self.call(create("5/top/"));
         self.respond("level", reply(MasterReply::FeatureLevel { level }));
-        self.changed("acquire", |changed| change(changed.loan.as_mut().unwrap()));
-        self.sent();
+        self.respond_with_changed("acquire", |changed| change(changed.loan.as_mut().unwrap()));
+        self.take_sent();
         self
     }
 
     /// Holds directory 101 with the committed, empty file 1000, named `a`.
     pub(super) fn with_file() -> Fixture {
         let mut fixture = Fixture::holding();
-        fixture.call_ok(make("101/a"));
+        fixture.call_ok(create("101/a"));
         fixture.commit();
         fixture
     }
@@ -106,7 +106,7 @@ impl Fixture {
     /// `sub` (12) and `sub/b` (13).
     pub(super) fn with_tree() -> Fixture {
         let mut fixture = Fixture::new();
-        fixture.burst();
+        fixture.changes_until_acquire();
         fixture.succeed("level");
         fixture.succeed("acquire");
         fixture
@@ -114,15 +114,15 @@ impl Fixture {
 
     /// Repeats a creation in directory 10 that fails because the name exists. Returns how many it takes until a
     /// delegation is requested.
-    pub(super) fn burst(&mut self) -> Option<u32> {
-        self.sent();
+    pub(super) fn changes_until_acquire(&mut self) -> Option<u32> {
+        self.take_sent();
         (1..=200).find(|_| {
-            self.call(make("10/a"));
-            let is_passed_on = self.sent() == ["call"];
-            if is_passed_on {
+            self.call(create("10/a"));
+            let is_forwarded = self.take_sent() == ["call"];
+            if is_forwarded {
                 self.respond("call", Err(MasterError::AlreadyExists("a".into()).into()));
             }
-            !is_passed_on
+            !is_forwarded
         })
     }
 
@@ -131,7 +131,7 @@ impl Fixture {
     }
 
     fn collect(&mut self) {
-        while let Some(out) = self.mount.next_action() {
+        while let Some(out) = self.delegated.next_action() {
             let (id, identity, label, request) = match out {
                 Out::Reply(id, result) => {
                     assert!((1..=self.calls).contains(&id.0), "{id} is not a call of the mount");
@@ -144,7 +144,7 @@ impl Fixture {
             assert!(label == "call" || identity == self.user, "{label} is sent as {identity:?}");
             assert!(self.in_flight.iter().all(|other| other.id != id), "{id} is in flight twice");
             if let Some(result) = self.renewal.clone().filter(|_| label.starts_with("renew")) {
-                self.mount.on_reply(self.now, id, result);
+                self.delegated.on_reply(self.now, id, result);
                 continue;
             }
             self.log.push(label.clone());
@@ -154,7 +154,7 @@ impl Fixture {
 
     pub(super) fn call(&mut self, request: ClientRequest) -> CallId {
         self.calls += 1;
-        self.mount.on_call(self.now, CallId(self.calls), self.user.clone(), request);
+        self.delegated.on_call(self.now, CallId(self.calls), self.user.clone(), request);
         self.collect();
         CallId(self.calls)
     }
@@ -184,20 +184,20 @@ impl Fixture {
     }
 
     pub(super) fn poll(&mut self, copy: bool) -> QueueReport {
-        match self.call_ok(control(DelegationCall::Poll { copy })) {
+        match self.call_ok(delegation_call(DelegationCall::Poll { copy })) {
             ClientResponse::Queue(report) => report,
             other => panic!("a report, not {other:?}"),
         }
     }
 
     /// Takes the labels of the requests sent since the last call.
-    pub(super) fn sent(&mut self) -> Vec<String> {
+    pub(super) fn take_sent(&mut self) -> Vec<String> {
         core::mem::take(&mut self.log)
     }
 
     #[track_caller]
     pub(super) fn expect(&mut self, labels: &[&str]) {
-        assert_eq!(self.sent(), labels);
+        assert_eq!(self.take_sent(), labels);
     }
 
     fn find(&self, prefix: &str) -> Option<usize> {
@@ -225,7 +225,7 @@ impl Fixture {
     #[track_caller]
     pub(super) fn respond(&mut self, prefix: &str, result: ClientResult) {
         let id = self.in_flight.remove(self.find(prefix).expect(prefix)).id;
-        self.mount.on_reply(self.now, id, result);
+        self.delegated.on_reply(self.now, id, result);
         self.collect();
     }
 
@@ -237,7 +237,7 @@ impl Fixture {
 
     /// Responds to steps, or to a request for a delegation, with a variation of success.
     #[track_caller]
-    pub(super) fn changed(&mut self, prefix: &str, change: impl FnOnce(&mut Changed)) {
+    pub(super) fn respond_with_changed(&mut self, prefix: &str, change: impl FnOnce(&mut Changed)) {
         let mut result = self.success(self.find(prefix).expect(prefix));
         let Ok(ClientResponse::Master(MasterReply::Changed(changed))) = &mut result else {
             panic!("{prefix}")
@@ -314,7 +314,7 @@ impl Fixture {
             name: status.path.clone(),
             status,
             group: "staff".into(),
-            options: STORED,
+            options: STORAGE_OPTIONS,
             room: 100,
             user: self.user.user.clone(),
             parent,
@@ -334,21 +334,21 @@ impl Fixture {
     pub(super) fn commit(&mut self) {
         self.advance_ms(25);
         self.serve_queue();
-        assert_eq!(self.mount.unsent().0, 0);
-        self.sent();
+        assert_eq!(self.delegated.unsent().0, 0);
+        self.take_sent();
     }
 
     /// Fires timers for at most `ms`. Returns the time that it takes until `is_done` holds.
     fn run(&mut self, ms: u64, is_done: impl Fn(&Fixture) -> bool) -> Option<u64> {
         let (start, end) = (self.now, self.now + Span::from_ms(ms));
         while !is_done(self) {
-            let Some(at) = self.mount.next_wake().filter(|at| *at <= end) else {
+            let Some(at) = self.delegated.next_wake().filter(|at| *at <= end) else {
                 self.now = end;
                 return None;
             };
             assert!(at > self.now, "the timer is set to a time that has already been handled");
             self.now = at;
-            self.mount.go_on(at);
+            self.delegated.go_on(at);
             self.collect();
         }
         Some(self.now.since(start).as_ms())
@@ -358,49 +358,49 @@ impl Fixture {
         self.run(ms, |_| false);
     }
 
-    pub(super) fn time_to(&mut self, prefix: &str) -> Option<u64> {
+    pub(super) fn ms_until_sent(&mut self, prefix: &str) -> Option<u64> {
         self.run(100_000, |fixture| fixture.is_in_flight(prefix))
     }
 
-    pub(super) fn time_to_result(&mut self, call: CallId) -> Option<u64> {
+    pub(super) fn ms_until_result(&mut self, call: CallId) -> Option<u64> {
         self.run(100_000, |fixture| fixture.replies.contains_key(&call))
     }
 
     /// Makes a call and finds out what it has to wait for. No timer fires meanwhile.
-    pub(super) fn fate(&mut self, request: ClientRequest) -> Fate {
+    pub(super) fn handling(&mut self, request: ClientRequest) -> Handling {
         let call = self.call(request);
         let is_sent = |fixture: &Fixture| fixture.in_flight.iter().any(|request| request.id == call);
         match self.result(call) {
-            Some(Ok(_)) => return Fate::Served,
-            Some(Err(error)) => return Fate::Failed(error),
-            None if is_sent(self) => return Fate::AtOnce,
+            Some(Ok(_)) => return Handling::Served,
+            Some(Err(error)) => return Handling::Failed(error),
+            None if is_sent(self) => return Handling::ForwardedAtOnce,
             None => self.serve_queue(),
         }
         match self.result(call) {
-            Some(Ok(_)) => return Fate::ServedAfterCommit,
-            _ if is_sent(self) => return Fate::AfterCommit,
+            Some(Ok(_)) => return Handling::ServedAfterCommit,
+            _ if is_sent(self) => return Handling::ForwardedAfterCommit,
             _ => self.succeed("end 100"),
         }
         assert!(is_sent(self) || self.is_in_flight("acquire"), "the call is stuck");
-        Fate::AfterReturn
+        Handling::ForwardedAfterReturn
     }
 }
 
 /// How a call is served from memory, or when it goes to the master.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Fate {
+pub(super) enum Handling {
     Served,
     ServedAfterCommit,
     Failed(ClientError),
-    AtOnce,
-    AfterCommit,
-    AfterReturn,
+    ForwardedAtOnce,
+    ForwardedAfterCommit,
+    ForwardedAfterReturn,
 }
 
 /// Checks the fate of each request on a fixture of its own.
 #[track_caller]
-pub(super) fn assert_fates(fixture: impl Fn() -> Fixture, rows: Vec<(ClientRequest, Fate)>) {
-    for (row, (request, fate)) in rows.into_iter().enumerate() {
-        assert_eq!(fixture().fate(request.clone()), fate, "row {row}: {request:.200?}");
+pub(super) fn assert_handling(fixture: impl Fn() -> Fixture, rows: Vec<(ClientRequest, Handling)>) {
+    for (row, (request, handling)) in rows.into_iter().enumerate() {
+        assert_eq!(fixture().handling(request.clone()), handling, "row {row}: {request:.200?}");
     }
 }

@@ -9,12 +9,12 @@ fn times(fixture: &mut Fixture, file: u64) -> (UnixNs, UnixNs) {
 }
 
 /// Lets a millisecond pass and returns the master's clock.
-fn later(fixture: &mut Fixture) -> UnixNs {
+fn advance_clock(fixture: &mut Fixture) -> UnixNs {
     fixture.advance_ms(1);
     fixture.clock().into()
 }
 
-fn plus(time: UnixNs, nanos: i128) -> UnixNs {
+fn add_nanos(time: UnixNs, nanos: i128) -> UnixNs {
     UnixNs::from_nanos(time.as_nanos() + nanos)
 }
 
@@ -33,22 +33,22 @@ fn new_nodes_get_consecutive_ids_and_the_attributes_of_their_kind() {
         ..node(&fixture, "101/a", 1000, None)
     };
     let masked = CreationMode::encode(0o666, 0o027);
-    assert_eq!(fixture.status(make_node("101/a", masked, FileKind::Regular, "")), file);
+    assert_eq!(fixture.status(create_node("101/a", masked, FileKind::Regular, "")), file);
     assert_eq!(fixture.status(stat("101/a")), file);
-    assert_eq!(fixture.status(make("101/d/")), node(&fixture, "101/d/", 1001, Some(0)));
+    assert_eq!(fixture.status(create("101/d/")), node(&fixture, "101/d/", 1001, Some(0)));
     let link = FileStatus {
         kind: FileKind::Link,
         notes: "a".into(),
         mode: 0o777,
         ..node(&fixture, "101/l", 1002, None)
     };
-    assert_eq!(fixture.status(make_node("101/l", 0o777, FileKind::Link, "a")), link);
+    assert_eq!(fixture.status(create_node("101/l", 0o777, FileKind::Link, "a")), link);
 }
 
 #[test]
 fn listing_is_paged_in_name_order() {
     let mut fixture = Fixture::holding();
-    ["101/c", "101/a", "101/b"].into_iter().for_each(|at| drop(fixture.call_ok(make(at))));
+    ["101/c", "101/a", "101/b"].into_iter().for_each(|at| drop(fixture.call_ok(create(at))));
     for (after, limit, names, has_more) in
         [(None, 3, "abc", false), (None, 2, "ab", true), (None, 0, "a", true), (Some("a"), 9, "bc", false)]
     {
@@ -68,19 +68,19 @@ fn listing_is_paged_in_name_order() {
 fn changes_of_names_update_their_directories_and_drop_removed_files() {
     let mut fixture = Fixture::with_file();
     let created = times(&mut fixture, 1000).0;
-    fixture.call_ok(make("101/d/"));
-    fixture.call_ok(make("1001/b"));
+    fixture.call_ok(create("101/d/"));
+    fixture.call_ok(create("1001/b"));
     let lengths =
         |fixture: &mut Fixture| [101, 1001].map(|directory| fixture.status(stat_file(directory)).length);
     assert_eq!(lengths(&mut fixture), [2, 1]);
-    let moved = later(&mut fixture);
+    let moved = advance_clock(&mut fixture);
     fixture.call_ok(rename("101/a", "1001/b"));
     assert_eq!((lengths(&mut fixture), fixture.status(stat("1001/b")).node), ([1, 1], FileId(1000)));
     assert_eq!(
         [101, 1001, 1000].map(|node| times(&mut fixture, node)),
         [(moved, moved), (moved, moved), (created, moved)]
     );
-    let removed = later(&mut fixture);
+    let removed = advance_clock(&mut fixture);
     fixture.call_ok(unlink("1001/b"));
     assert_eq!((lengths(&mut fixture), times(&mut fixture, 1001)), ([1, 0], (removed, removed)));
     fixture.call_ok(rmdir("101/d"));
@@ -90,15 +90,15 @@ fn changes_of_names_update_their_directories_and_drop_removed_files() {
 #[test]
 fn change_time_follows_changes_of_names_only_in_an_upgraded_log() {
     for level in [levels::JOINED, levels::SAFETY] {
-        let mut fixture = Fixture::new().with_top(level, |_| {});
+        let mut fixture = Fixture::new().with_new_directory(level, |_| {});
         let first = fixture.clock();
-        fixture.call_ok(make("101/a"));
+        fixture.call_ok(create("101/a"));
         fixture.call_ok(chmod(101, 0o777));
         fixture.advance_ms(1);
         fixture.call_ok(rename("101/a", "101/b"));
         let expected = if level == levels::SAFETY { [fixture.clock(); 2] } else { [first, UnixMs(0)] };
         assert_eq!([101, 1000].map(|node| fixture.status(stat_file(node)).changed), expected);
-        fixture.time_to("steps");
+        fixture.ms_until_sent("steps");
         assert!(fixture.steps().iter().all(|step| step.precise.is_some() == (level == levels::SAFETY)));
     }
 }
@@ -117,7 +117,7 @@ fn only_an_edit_that_replaces_bytes_takes_a_new_content_id() {
         (vec![cut_to(3), data_at(3, "x")], 3, 4, 1004, true),
         (vec![cut_to(0)], 0, 0, 1005, true),
     ] {
-        let (now, content) = (later(&mut fixture), FileId(content));
+        let (now, content) = (advance_clock(&mut fixture), FileId(content));
         assert_eq!(
             fixture.call_ok(edit(1000, &edits)),
             ClientResponse::Edited { offset, length, content },
@@ -128,13 +128,14 @@ fn only_an_edit_that_replaces_bytes_takes_a_new_content_id() {
         assert_eq!((status.id, status.length, status.extents), (content, length, u32::from(length > 0)));
         assert_eq!(status.modified_at(), modified, "{edits:?}");
     }
-    assert_eq!(fixture.status(make("101/b")).node, FileId(1006));
+    assert_eq!(fixture.status(create("101/b")).node, FileId(1006));
 }
 
 #[test]
 fn write_is_split_into_pieces_that_fit_a_chunk() {
-    let mut fixture = Fixture::new().with_top(levels::SAFETY, |top| top.options.chunk_bytes = 4);
-    fixture.call_ok(make("101/a"));
+    let mut fixture =
+        Fixture::new().with_new_directory(levels::SAFETY, |delegation| delegation.options.chunk_bytes = 4);
+    fixture.call_ok(create("101/a"));
     fixture.commit();
     fixture.call_ok(write(1000, 0, "abcdefghi"));
     fixture.advance_ms(25);
@@ -152,11 +153,11 @@ fn write_is_split_into_pieces_that_fit_a_chunk() {
 fn file_leaves_memory_beyond_4_mib_or_1000_edits() {
     let mut fixture = Fixture::with_file();
     let large = FileEdit::Append { data: vec![0; 4 << 20].into() };
-    assert_eq!(fixture.fate(edit(1000, &[large])), Fate::Served);
-    assert_eq!(fixture.fate(write(1000, 4 << 20, "x")), Fate::AfterCommit);
+    assert_eq!(fixture.handling(edit(1000, &[large])), Handling::Served);
+    assert_eq!(fixture.handling(write(1000, 4 << 20, "x")), Handling::ForwardedAfterCommit);
     let mut fixture = Fixture::with_file();
     (0..20).for_each(|_| drop(fixture.call_ok(edit(1000, &vec![FileEdit::Cut { length: 0 }; 50]))));
-    assert_eq!(fixture.fate(cut(1000, 0)), Fate::AfterCommit);
+    assert_eq!(fixture.handling(truncate(1000, 0)), Handling::ForwardedAfterCommit);
 }
 
 #[test]
@@ -165,9 +166,10 @@ fn time_of_a_write_is_taken_if_plausible_and_never_moves_the_change_time_back() 
     for (offset, is_taken) in [(5, true), (-skew, true), (-skew - 1, false), (skew, true), (skew + 1, false)]
     {
         let mut fixture = Fixture::with_file();
-        let (created, now) = (times(&mut fixture, 1000).1, later(&mut fixture));
-        fixture.call_ok(edit(1000, &[data_at(0, "x"), FileEdit::StampNs { modified: plus(now, offset) }]));
-        let modified = if is_taken { plus(now, offset) } else { now };
+        let (created, now) = (times(&mut fixture, 1000).1, advance_clock(&mut fixture));
+        fixture
+            .call_ok(edit(1000, &[data_at(0, "x"), FileEdit::StampNs { modified: add_nanos(now, offset) }]));
+        let modified = if is_taken { add_nanos(now, offset) } else { now };
         assert_eq!(times(&mut fixture, 1000), (modified, modified.max(created)), "{offset}");
     }
     let mut fixture = Fixture::with_file();
@@ -180,21 +182,21 @@ fn time_of_a_write_is_taken_if_plausible_and_never_moves_the_change_time_back() 
 
 #[test]
 fn attributes_change_only_as_requested_and_precise_times_travel_with_the_step() {
-    let mut fixture = Fixture::of("root").with_top(levels::SAFETY, |_| {});
-    let created = fixture.status(make("101/a")).modified_at();
+    let mut fixture = Fixture::as_user("root").with_new_directory(levels::SAFETY, |_| {});
+    let created = fixture.status(create("101/a")).modified_at();
     fixture.commit();
-    let now = later(&mut fixture);
-    let status = fixture.status(set(1000, Some(0o666), Some("bob"), Some("audit")));
+    let now = advance_clock(&mut fixture);
+    let status = fixture.status(set_attributes(1000, Some(0o666), Some("bob"), Some("audit")));
     assert_eq!((status.mode, &*status.owner, &*status.group), (0o666, "bob", "audit"));
     assert_eq!((fixture.status(stat_file(1000)), times(&mut fixture, 1000)), (status, (created, now)));
-    let precise = plus(created, 5);
-    for (given, expected) in
+    let precise = add_nanos(created, 5);
+    for (requested, expected) in
         [(precise, precise), (created, created), (cairn_core_types::time::NOW.into(), now)]
     {
-        let status = fixture.status(set_mtime(1000, given));
+        let status = fixture.status(set_mtime(1000, requested));
         assert_eq!((status.mode, status.modified_at(), status.changed_at()), (0o666, expected, now));
     }
-    fixture.time_to("steps");
+    fixture.ms_until_sent("steps");
     let sent: Vec<_> = fixture.steps().iter().map(|step| step.precise.unwrap().modified).collect();
     assert_eq!(sent, [None, Some(precise), None, None]);
 }
@@ -208,22 +210,27 @@ fn host_clock_is_used_if_the_master_would_accept_it() {
         (levels::JOINED, true, 2_000_005, 2_000_000),
         (levels::SAFETY, true, skew + 1, 0),
     ] {
-        let mut fixture = Fixture::new().with_top(level, |_| {});
-        let masters = later(&mut fixture);
-        fixture.mount.host_clock = Some((plus(masters, ahead - i128::from(fixture.now.0)), is_precise));
-        assert_eq!(fixture.status(make("101/a")).modified_at(), plus(masters, expected), "{level} {ahead}");
+        let mut fixture = Fixture::new().with_new_directory(level, |_| {});
+        let master_time = advance_clock(&mut fixture);
+        fixture.delegated.host_clock =
+            Some((add_nanos(master_time, ahead - i128::from(fixture.now.0)), is_precise));
+        assert_eq!(
+            fixture.status(create("101/a")).modified_at(),
+            add_nanos(master_time, expected),
+            "{level} {ahead}"
+        );
     }
 }
 
 #[test]
 fn renewal_moves_the_clock_only_forward() {
-    for (shown, expected) in [(50, 50), (-50, 0)] {
+    for (clock_skew_ms, expected) in [(50, 50), (-50, 0)] {
         let mut fixture = Fixture::holding();
         fixture.renewal = None;
-        fixture.time_to("renew");
-        let clock = UnixMs(fixture.clock().0.saturating_add_signed(shown));
+        fixture.ms_until_sent("renew");
+        let clock = UnixMs(fixture.clock().0.saturating_add_signed(clock_skew_ms));
         fixture.respond("renew", reply(MasterReply::Renewed { back: false, clock }));
         fixture.advance_ms(10);
-        assert_eq!(fixture.status(make("101/a")).modified.0, fixture.clock().0 + expected);
+        assert_eq!(fixture.status(create("101/a")).modified.0, fixture.clock().0 + expected);
     }
 }

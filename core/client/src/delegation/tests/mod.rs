@@ -2,11 +2,11 @@
 
 mod acquire;
 mod blocked;
+mod dependencies;
 mod fixture;
 mod lifetime;
 mod memory;
 mod queue;
-mod reach;
 mod unsent;
 
 use alloc::string::ToString;
@@ -32,55 +32,55 @@ fn master(request: MasterRequest) -> ClientRequest {
     ClientRequest::Master(request)
 }
 
-fn make_node(at: &str, mode: u16, kind: FileKind, target: &str) -> ClientRequest {
+fn create_node(path_text: &str, mode: u16, kind: FileKind, target: &str) -> ClientRequest {
     let (target, options) = (target.into(), StorageOptions::default());
-    master(MasterRequest::MakeNode { path: path(at), mode, kind, target, options })
+    master(MasterRequest::MakeNode { path: path(path_text), mode, kind, target, options })
 }
 
 /// Creates a file, or a directory if the path ends in a slash.
-fn make(at: &str) -> ClientRequest {
-    make_node(at, if at.ends_with('/') { 0o755 } else { 0o644 }, FileKind::Regular, "")
+fn create(path_text: &str) -> ClientRequest {
+    create_node(path_text, if path_text.ends_with('/') { 0o755 } else { 0o644 }, FileKind::Regular, "")
 }
 
-fn unlink_keeping(at: &str, keep_ms: Option<u64>) -> ClientRequest {
-    master(MasterRequest::Unlink { path: path(at), directory: false, keep_ms })
+fn unlink_keeping(path_text: &str, keep_ms: Option<u64>) -> ClientRequest {
+    master(MasterRequest::Unlink { path: path(path_text), directory: false, keep_ms })
 }
 
-fn unlink(at: &str) -> ClientRequest {
-    unlink_keeping(at, None)
+fn unlink(path_text: &str) -> ClientRequest {
+    unlink_keeping(path_text, None)
 }
 
-fn rmdir(at: &str) -> ClientRequest {
-    master(MasterRequest::Unlink { path: path(at), directory: true, keep_ms: None })
+fn rmdir(path_text: &str) -> ClientRequest {
+    master(MasterRequest::Unlink { path: path(path_text), directory: true, keep_ms: None })
 }
 
 fn rename(from: &str, to: &str) -> ClientRequest {
     master(MasterRequest::Move { from: path(from), to: path(to), replace: true, keep_ms: None })
 }
 
-fn stat(at: &str) -> ClientRequest {
-    master(MasterRequest::Stat { path: path(at) })
+fn stat(path_text: &str) -> ClientRequest {
+    master(MasterRequest::Stat { path: path(path_text) })
 }
 
 fn stat_file(file: u64) -> ClientRequest {
     master(MasterRequest::StatFile { file: FileId(file) })
 }
 
-fn list(at: &str) -> ClientRequest {
-    master(MasterRequest::List { path: path(at), after: None, limit: 100 })
+fn list(path_text: &str) -> ClientRequest {
+    master(MasterRequest::List { path: path(path_text), after: None, limit: 100 })
 }
 
 fn open(file: u64) -> ClientRequest {
     ClientRequest::OpenFile { file: FileId(file) }
 }
 
-fn set(file: u64, mode: Option<u16>, owner: Option<&str>, group: Option<&str>) -> ClientRequest {
+fn set_attributes(file: u64, mode: Option<u16>, owner: Option<&str>, group: Option<&str>) -> ClientRequest {
     let (owner, group) = (owner.map(String::from), group.map(String::from));
     master(MasterRequest::SetAttributes { file: FileId(file), mode, owner, group, modified: None })
 }
 
 fn chmod(file: u64, mode: u16) -> ClientRequest {
-    set(file, Some(mode), None, None)
+    set_attributes(file, Some(mode), None, None)
 }
 
 fn set_mtime(file: u64, modified: UnixNs) -> ClientRequest {
@@ -113,7 +113,7 @@ fn write(file: u64, offset: u64, data: &'static str) -> ClientRequest {
     edit(file, &[data_at(offset, data)])
 }
 
-fn cut(file: u64, length: u64) -> ClientRequest {
+fn truncate(file: u64, length: u64) -> ClientRequest {
     edit(file, &[FileEdit::Cut { length }])
 }
 
@@ -122,7 +122,7 @@ fn as_bob(request: ClientRequest) -> ClientRequest {
     ClientRequest::As { identity, request: Box::new(request) }
 }
 
-fn control(call: DelegationCall) -> ClientRequest {
+fn delegation_call(call: DelegationCall) -> ClientRequest {
     ClientRequest::Delegations(call)
 }
 
@@ -138,7 +138,7 @@ fn timed_out() -> ClientResult {
     Err(ClientError::Timeout("no master".into()))
 }
 
-fn gone() -> MasterError {
+fn holder_gone() -> MasterError {
     MasterError::UploadGone(UploadId(100))
 }
 
@@ -146,5 +146,5 @@ fn denied() -> MasterError {
     MasterError::PermissionDenied { path: "/d".into(), needs: "write".into() }
 }
 
-const FULL: MasterError = MasterError::NotEnoughServers { needed: 3, live: 0 };
+const NO_SPACE: MasterError = MasterError::NotEnoughServers { needed: 3, live: 0 };
 const DONE: ClientResult = Ok(ClientResponse::Done);

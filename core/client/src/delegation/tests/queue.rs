@@ -25,11 +25,11 @@ fn with_pack() -> Fixture {
 fn steps_are_batched_for_25_ms_and_one_request_is_in_flight() {
     let mut fixture = Fixture::holding();
     let first = fixture.clock();
-    fixture.call_ok(make("101/a"));
+    fixture.call_ok(create("101/a"));
     fixture.advance_ms(24);
     fixture.call_ok(unlink("101/a"));
     fixture.expect(&[]);
-    assert_eq!(fixture.time_to("steps"), Some(1));
+    assert_eq!(fixture.ms_until_sent("steps"), Some(1));
     let step = |number, ms: u64, change| {
         let at = UnixMs(first.0 + ms);
         let precise = Some(cairn_core_types::message::StepTimes { at: at.into(), modified: None });
@@ -43,26 +43,26 @@ fn steps_are_batched_for_25_ms_and_one_request_is_in_flight() {
     let (holder, pack) = (FileId(100), FileId(0));
     assert_eq!(
         fixture.request("steps"),
-        master(MasterRequest::Changes { holder, pack, first: 0, steps, options: STORED })
+        master(MasterRequest::Changes { holder, pack, first: 0, steps, options: STORAGE_OPTIONS })
     );
-    fixture.call_ok(make("101/b"));
+    fixture.call_ok(create("101/b"));
     fixture.advance_ms(30);
-    fixture.call_ok(make("101/c"));
+    fixture.call_ok(create("101/c"));
     fixture.expect(&["steps 0..2 in 0"]);
     fixture.succeed("steps");
     fixture.expect(&["steps 2..3 in 0"]);
     fixture.succeed("steps");
-    assert_eq!(fixture.time_to("steps 3..4"), Some(25));
+    assert_eq!(fixture.ms_until_sent("steps 3..4"), Some(25));
 }
 
 #[test]
 fn steps_follow_in_order_once_their_data_is_in_a_durable_pack() {
     let mut fixture = Fixture::holding();
-    fixture.call_ok(make("101/a"));
+    fixture.call_ok(create("101/a"));
     fixture.call_ok(edit(1000, &[data_at(0, "abc"), data_at(3, "de")]));
-    fixture.call_ok(make("101/b"));
+    fixture.call_ok(create("101/b"));
     fixture.expect(&["begin"]);
-    let options = StorageOptions { durability: Durability::Sync, ..STORED };
+    let options = StorageOptions { durability: Durability::Sync, ..STORAGE_OPTIONS };
     assert_eq!(fixture.request("begin"), master(MasterRequest::BeginPack { options }));
     fixture.succeed("begin");
     fixture.succeed("open");
@@ -93,13 +93,13 @@ fn failed_request_is_retried_after_200_ms() {
         fixture.call_ok(write(1000, 0, "abc"));
         fixture.advance_ms(26);
         before.iter().for_each(|request| fixture.succeed(request));
-        fixture.sent();
+        fixture.take_sent();
         fixture.respond(failing, timed_out());
         fixture.expect(at_once);
-        assert_eq!(fixture.time_to(retry), Some(200), "{failing}");
+        assert_eq!(fixture.ms_until_sent(retry), Some(200), "{failing}");
         fixture.expect(&[retry]);
         fixture.commit();
-        assert_eq!(fixture.mount.holding.unwrap().queue.last_failure(), None);
+        assert_eq!(fixture.delegated.holding.unwrap().queue.last_failure(), None);
     }
 }
 
@@ -112,16 +112,18 @@ fn data_is_written_again_when_its_pack_is_lost() {
         fixture.call_ok(write(1000, 6, "ghij"));
         fixture.advance_ms(25);
         fixture.succeed("append 1");
-        fixture.sent();
+        fixture.take_sent();
         match is_expired {
-            true => fixture.changed("steps", |changed| (changed.done, changed.refusal) = (2, Some(gone()))),
+            true => fixture.respond_with_changed("steps", |changed| {
+                (changed.done, changed.refusal) = (2, Some(holder_gone()))
+            }),
             false => {
                 fixture.respond("append 2", timed_out());
                 fixture.respond("steps", timed_out());
             }
         }
         fixture.expect(&["close 200", "end 200"]);
-        assert_eq!(fixture.time_to("begin"), Some(200));
+        assert_eq!(fixture.ms_until_sent("begin"), Some(200));
         fixture.succeed("begin");
         fixture.succeed("open");
         // The old pack's responses say nothing about the new one.
@@ -146,11 +148,11 @@ fn step_that_was_committed_with_the_old_pack_ignores_its_second_append() {
     fixture.advance_ms(25);
     fixture.succeed("append 1");
     fixture.respond("append 2", timed_out());
-    fixture.time_to("begin");
+    fixture.ms_until_sent("begin");
     fixture.succeed("begin");
     fixture.succeed("open");
     fixture.succeed("steps 2..3 in 200");
-    fixture.sent();
+    fixture.take_sent();
     fixture.succeed("append 1 to 201");
     fixture.expect(&[]);
     fixture.succeed("append 2 to 201");
@@ -161,11 +163,11 @@ fn step_that_was_committed_with_the_old_pack_ignores_its_second_append() {
 #[test]
 fn changes_wait_while_the_oldest_step_is_5_seconds_old() {
     let mut fixture = Fixture::holding();
-    fixture.call_ok(make("101/a"));
+    fixture.call_ok(create("101/a"));
     fixture.advance_ms(4_999);
-    fixture.call_ok(make("101/b"));
+    fixture.call_ok(create("101/b"));
     fixture.advance_ms(1);
-    let call = fixture.call(make("101/c"));
+    let call = fixture.call(create("101/c"));
     fixture.status(stat("101/a"));
     assert_eq!(fixture.result(call), None);
     fixture.serve_queue();
@@ -176,12 +178,14 @@ fn changes_wait_while_the_oldest_step_is_5_seconds_old() {
 #[test]
 fn change_waits_for_ids_and_skips_a_range_that_is_too_short() {
     let mut fixture = Fixture::new();
-    fixture.call(make("5/top/"));
-    fixture.changed("acquire", |changed| changed.numbers = vec![Numbers { from: 1_000, to: 1_065 }]);
-    assert_eq!(["101/a", "101/b"].map(|at| fixture.status(make(at)).node.0), [1000, 1001]);
-    let call = fixture.call(make("101/c"));
+    fixture.call(create("5/top/"));
+    fixture.respond_with_changed("acquire", |changed| {
+        changed.numbers = vec![Numbers { from: 1_000, to: 1_065 }]
+    });
+    assert_eq!(["101/a", "101/b"].map(|at| fixture.status(create(at)).node.0), [1000, 1001]);
+    let call = fixture.call(create("101/c"));
     assert_eq!(fixture.result(call), None);
-    fixture.changed("steps 0..2", |changed| {
+    fixture.respond_with_changed("steps 0..2", |changed| {
         changed.numbers = vec![Numbers { from: 1_000, to: 1_065 }, Numbers { from: 5_000, to: 6_000 }];
     });
     assert_eq!(fixture.status(stat("101/c")).node, FileId(5000));
@@ -194,7 +198,7 @@ fn entry(name_bytes: usize, data: Option<Bytes>) -> Entry {
 }
 
 fn empty_queue() -> Queue {
-    Queue::new(FileId(100), vec![Numbers { from: 1_000, to: 2_000 }], STORED)
+    Queue::new(FileId(100), vec![Numbers { from: 1_000, to: 2_000 }], STORAGE_OPTIONS)
 }
 
 fn commit_up_to(queue: &mut Queue, done: u64) {
@@ -208,10 +212,10 @@ fn queue_is_limited_in_steps_and_bytes() {
     let data = Bytes::from(vec![0; MAX_QUEUED_BYTES / 16]);
     for (data, limit) in [(None, 10_000), (Some(data), 16)] {
         let mut queue = empty_queue();
-        while queue.next_free_id().is_some() && queue.end() <= limit {
+        while queue.next_free_id().is_some() && queue.total_steps() <= limit {
             queue.push(Time::ZERO, entry(1, data.clone()));
         }
-        assert_eq!(queue.end(), limit);
+        assert_eq!(queue.total_steps(), limit);
         commit_up_to(&mut queue, 1);
         assert_eq!(queue.next_free_id(), Some(FileId(1_000)));
     }

@@ -11,14 +11,14 @@ fn copy(fixture: &mut Fixture) -> Unsent {
 
 #[test]
 fn operations_are_described_in_order_with_their_current_locations() {
-    let mut fixture = Fixture::of("root").with_top(levels::SAFETY, |_| {});
+    let mut fixture = Fixture::as_user("root").with_new_directory(levels::SAFETY, |_| {});
     let masked = cairn_core_types::message::CreationMode::encode(0o666, 0o027);
     let (file, modified) = (FileId(1001), Some(UnixMs(2)));
     let touch = master(MasterRequest::SetAttributes { file, mode: None, owner: None, group: None, modified });
     let rows = [
-        (make("101/d/"), "create with mode 0755: 5/top/d/"),
-        (make_node("101/a", masked, FileKind::Regular, ""), "create with mode 0640: 5/top/a"),
-        (make_node("1000/l", 0o777, FileKind::Link, "../a"), "create symbolic link to \"../a\": 5/top/d/l"),
+        (create("101/d/"), "create with mode 0755: 5/top/d/"),
+        (create_node("101/a", masked, FileKind::Regular, ""), "create with mode 0640: 5/top/a"),
+        (create_node("1000/l", 0o777, FileKind::Link, "../a"), "create symbolic link to \"../a\": 5/top/d/l"),
         (chmod(1002, 0o777), "set mode=0777: 1002"),
         (unlink("1000/l"), "delete: 5/top/d/l"),
         (
@@ -28,7 +28,10 @@ fn operations_are_described_in_order_with_their_current_locations() {
         (edit(1001, &[FileEdit::Stamp { modified: fixture.clock() }]), "set mtime: 5/top/d/b"),
         (touch, "set mtime_ns=2000000: 5/top/d/b"),
         (set_mtime(1001, UnixNs::from_nanos(2_000_005)), "set mtime_ns=2000005: 5/top/d/b"),
-        (set(1001, None, Some("bob"), Some("audit")), "set owner=\"bob\" group=\"audit\": 5/top/d/b"),
+        (
+            set_attributes(1001, None, Some("bob"), Some("audit")),
+            "set owner=\"bob\" group=\"audit\": 5/top/d/b",
+        ),
         (rename("101/a", "1000/b"), "rename: 5/top/a 5/top/d/b"),
     ];
     let expected = rows.map(|(request, text)| {
@@ -36,8 +39,8 @@ fn operations_are_described_in_order_with_their_current_locations() {
         text
     });
     let describe = |operation: &Operation| {
-        let places = operation.locations.iter().map(|at| format!("{}{}", at.base.0, at.path));
-        format!("{}: {}", operation.action, places.collect::<Vec<_>>().join(" "))
+        let locations = operation.locations.iter().map(|at| format!("{}{}", at.base.0, at.path));
+        format!("{}: {}", operation.action, locations.collect::<Vec<_>>().join(" "))
     };
     assert_eq!(copy(&mut fixture).operations.iter().map(describe).collect::<Vec<_>>(), expected);
 }
@@ -48,7 +51,7 @@ fn copy_holds_only_uncommitted_data_that_no_truncation_has_removed() {
     fixture.call_ok(write(1000, 0, "ab"));
     fixture.commit();
     assert_eq!(fixture.poll(true), QueueReport::Empty);
-    for request in [write(1000, 2, "cde"), write(1000, 5, "fg"), cut(1000, 4), write(1000, 1, "x")] {
+    for request in [write(1000, 2, "cde"), write(1000, 5, "fg"), truncate(1000, 4), write(1000, 1, "x")] {
         fixture.call_ok(request);
     }
     let location = Location { base: FileId(5), path: "/top/a".into() };
@@ -79,8 +82,8 @@ fn file_is_complete_if_its_writes_cover_every_byte() {
 fn lost_rename_affects_both_directories_and_the_replaced_file() {
     let mut fixture = Fixture::with_tree();
     fixture.call_ok(rename("10/a", "12/b"));
-    fixture.time_to("steps");
-    fixture.respond("steps", Err(gone().into()));
+    fixture.ms_until_sent("steps");
+    fixture.respond("steps", Err(holder_gone().into()));
     let QueueReport::Lost(loss) = fixture.poll(false) else { panic!("no loss") };
     assert_eq!(loss.affected, [10, 11, 12, 13].map(FileId).into());
 }

@@ -76,7 +76,7 @@ pub(super) fn decline(fixture: &mut Fixture, number: u64, error: ChunkError) -> 
 }
 
 /// Returns a client that has requested exclusive access.
-fn taking() -> Fixture {
+fn requesting_exclusive_access() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.call(0, open(true));
     assert_eq!(
@@ -137,7 +137,7 @@ fn content_id_names_the_file_if_the_master_reports_no_node_id() {
 #[test]
 fn exclusive_writer_opens_at_the_fenced_length_and_releases_the_file_on_close() {
     for result in [Ok(MasterReply::Done), Err(denied())] {
-        let mut fixture = taking();
+        let mut fixture = requesting_exclusive_access();
         assert_eq!(fixture.respond(MasterReply::Taken(TERM)), [open_exclusive_tail()]);
         assert_eq!(fixture.reject(NO_QUORUM), [Log(Level::Info)]);
         assert_eq!(fixture.after_pause(100), [open_exclusive_tail()]);
@@ -162,9 +162,9 @@ fn exclusive_writer_opens_at_the_fenced_length_and_releases_the_file_on_close() 
 
 #[test]
 fn failed_exclusive_open_leaves_no_handle() {
-    assert_eq!(taking().reject(denied()), [error(0, denied())]);
-    assert_protocol_error(&taking().respond(MasterReply::Done), 0);
-    let mut fixture = taking();
+    assert_eq!(requesting_exclusive_access().reject(denied()), [error(0, denied())]);
+    assert_protocol_error(&requesting_exclusive_access().respond(MasterReply::Done), 0);
+    let mut fixture = requesting_exclusive_access();
     fixture.respond(MasterReply::Taken(TERM));
     assert_eq!(fixture.reject(denied()), [error(0, denied())]);
     fixture.assert_released();
@@ -263,13 +263,13 @@ fn flush_waits_only_for_earlier_records_and_close_for_all() {
 #[test]
 fn messages_about_another_batch_writer_or_tail_are_ignored() {
     let mut fixture = in_flight();
-    let own = fixture.writer(1);
+    let own_writer = fixture.writer(1);
     for (from, chunk, version, writer, number) in [
-        ("s2", 1, 1, own, 1),
-        (PRIMARY, 2, 1, own, 1),
-        (PRIMARY, 1, 2, own, 1),
+        ("s2", 1, 1, own_writer, 1),
+        (PRIMARY, 2, 1, own_writer, 1),
+        (PRIMARY, 1, 2, own_writer, 1),
         (PRIMARY, 1, 1, WriterId(2), 1),
-        (PRIMARY, 1, 1, own, 2),
+        (PRIMARY, 1, 1, own_writer, 2),
     ] {
         let (chunk, version, mark) =
             (ChunkId(chunk), ChunkVersion(version), WriterMark { writer, number, end: 10 });

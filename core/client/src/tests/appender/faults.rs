@@ -281,8 +281,8 @@ fn suspect_is_listed_once_until_a_timeout_after_its_last_failure() {
 fn append_is_rejected_when_chunkservers_do_not_support_it() {
     // A release without record append closes the connection on such a message.
     let mut cluster = Cluster::scripted(|_, message| match message {
-        Message::Append(_) => Fate::Broken,
-        _ => Fate::Delivered,
+        Message::Append(_) => Delivery::Broken,
+        _ => Delivery::Delivered,
     });
     let mode = crate::AppendMode { create: Some((0o644, StorageOptions::default())), exclusive: false };
     let opened = cluster.call_and_wait(ClientRequest::OpenAppend { path: "/log".into(), mode });

@@ -20,11 +20,11 @@ fn lengths(edits: &[Edit]) -> Vec<u32> {
 }
 
 /// Whether a message writes `length` bytes first.
-fn writes(message: &Message, length: u32) -> bool {
+fn is_write_of_length(message: &Message, length: u32) -> bool {
     matches!(body(message), Some(MasterRequest::Edit { edits, .. }) if lengths(edits)[0] == length)
 }
 
-fn is_end(message: &Message) -> bool {
+fn is_end_pack(message: &Message) -> bool {
     matches!(body(message), Some(MasterRequest::EndPack { .. }))
 }
 
@@ -41,11 +41,11 @@ fn is_timeout(result: &ClientResult) -> bool {
 fn dropping_edits(first_delivered_end: usize) -> Cluster {
     let mut ends = 0;
     Cluster::scripted(move |_, message| {
-        ends += usize::from(is_end(message));
-        if writes(message, 5) || is_end(message) && ends < first_delivered_end {
-            Fate::Lost
+        ends += usize::from(is_end_pack(message));
+        if is_write_of_length(message, 5) || is_end_pack(message) && ends < first_delivered_end {
+            Delivery::Lost
         } else {
-            Fate::Delivered
+            Delivery::Delivered
         }
     })
 }
@@ -57,7 +57,8 @@ fn timed_out_edit_is_not_applied_when_it_arrives_late() {
     assert!(is_timeout(&older), "{older:?}");
     let newer = cluster.call_and_wait(write(b"newer one"));
     assert!(is_done(&newer), "{newer:?}");
-    let (_, late) = cluster.sent.iter().find(|(_, message)| writes(message, 5)).cloned().expect("an edit");
+    let (_, late) =
+        cluster.sent.iter().find(|(_, message)| is_write_of_length(message, 5)).cloned().expect("an edit");
     let result = cluster.deliver_late(&late);
     assert_eq!(lengths(&cluster.edited), [9], "{result:?}");
 }
@@ -77,18 +78,18 @@ fn edits_queued_behind_a_timed_out_edit_are_applied() {
 
 #[test]
 fn client_does_not_spin_while_waiting_for_a_pack() {
-    let mut begun = 0;
+    let mut begin_requests = 0;
     let mut cluster = Cluster::scripted(move |_, message| {
-        let begins = matches!(body(message), Some(MasterRequest::BeginPack { .. }));
-        begun += usize::from(begins);
-        if begins && begun < 40 { Fate::Lost } else { Fate::Delivered }
+        let is_begin = matches!(body(message), Some(MasterRequest::BeginPack { .. }));
+        begin_requests += usize::from(is_begin);
+        if is_begin && begin_requests < 40 { Delivery::Lost } else { Delivery::Delivered }
     });
     let calls = [&b"one"[..], b"two"].map(|data| cluster.call(write(data)));
-    let mut turns = 0;
+    let mut steps = 0;
     while calls.iter().any(|call| !cluster.results.contains_key(call)) {
         cluster.step();
-        turns += 1;
-        assert!(turns < 300, "the client is spinning at {}", cluster.now);
+        steps += 1;
+        assert!(steps < 300, "the client is spinning at {}", cluster.now);
     }
     assert!(cluster.now.0 > 6_000_000_000, "{}", cluster.now);
     assert_eq!(lengths(&cluster.edited), [3, 3]);
@@ -105,8 +106,8 @@ fn edit_times_out_when_the_master_is_unreachable() {
 #[test]
 fn expired_packs_are_not_reported_as_a_missing_file() {
     let mut cluster = Cluster::scripted(|_, message| match body(message) {
-        Some(MasterRequest::OpenTail { .. }) => Fate::Refused(MasterError::NotFound("file-7".into())),
-        _ => Fate::Delivered,
+        Some(MasterRequest::OpenTail { .. }) => Delivery::Refused(MasterError::NotFound("file-7".into())),
+        _ => Delivery::Delivered,
     });
     let result = cluster.call_and_wait(write(b"data"));
     assert!(matches!(result, Err(ClientError::Master(MasterError::UploadGone(_)))), "{result:?}");
@@ -121,8 +122,8 @@ fn batched_calls_get_their_own_results_when_others_are_rejected() {
     let mut cluster = Cluster::scripted(move |_, message| {
         let is_edit = matches!(body(message), Some(MasterRequest::Edit { .. }));
         match is_edit && core::mem::take(&mut is_first) {
-            true => Fate::Refused(MasterError::Busy("one moment".into())),
-            false => Fate::Delivered,
+            true => Delivery::Refused(MasterError::Busy("one moment".into())),
+            false => Delivery::Delivered,
         }
     });
     let write = |offset| FileEdit::Write { offset, data: Bytes::from_static(b"bytes") };
@@ -226,7 +227,7 @@ fn append(cluster: &mut Cluster, file: u64, length: usize) -> FileId {
 
 #[test]
 fn large_files_get_their_own_packs_and_idle_ones_are_limited() {
-    let mut cluster = Cluster::new(ClientConfig::default(), |_, _| Fate::Delivered);
+    let mut cluster = Cluster::new(ClientConfig::default(), |_, _| Delivery::Delivered);
     cluster.capacity = 64 << 20;
     let shared = append(&mut cluster, 1, 5);
     let own = append(&mut cluster, 1, 8 << 20);
@@ -235,7 +236,7 @@ fn large_files_get_their_own_packs_and_idle_ones_are_limited() {
     for file in 3..7 {
         assert!(![shared, own].contains(&append(&mut cluster, file, 8 << 20)));
     }
-    assert_eq!(cluster.count(is_end), 2);
+    assert_eq!(cluster.count(is_end_pack), 2);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::packs::*;
 use super::*;
 
-const GONE: MasterError = MasterError::UploadGone(UploadId(PACK));
+const PACK_GONE: MasterError = MasterError::UploadGone(UploadId(PACK));
 
 fn busy() -> Edited {
     Edited::Refused(MasterError::Busy("fill".into()))
@@ -82,20 +82,23 @@ fn call_behind_a_rejected_edit_of_the_same_file_is_retried() {
 
 #[test]
 fn calls_of_an_expired_pack_move_to_a_new_one_three_times() {
-    for gone in [GONE, MasterError::NotFound("pack".into())] {
+    for expiry_error in [PACK_GONE, MasterError::NotFound("pack".into())] {
         let mut fixture = batched(Cluster::config(), &[(2, 0), (3, 0)]);
         fixture.call(4, truncate(4, 0));
-        assert_eq!(fixture.reject(gone), [begin_pack(), end_pack(PACK)]);
+        assert_eq!(fixture.reject(expiry_error), [begin_pack(), end_pack(PACK)]);
         for id in 91..=93 {
             assert_eq!(
                 fixture.respond_to(begin_pack(), Ok(pack(id, 100))),
                 [truncations(id, &[(2, 0), (3, 0), (4, 0)])]
             );
             if id < 93 {
-                assert_eq!(fixture.reject(GONE), [begin_pack(), end_pack(id)]);
+                assert_eq!(fixture.reject(PACK_GONE), [begin_pack(), end_pack(id)]);
             }
         }
-        assert_eq!(fixture.reject(GONE), [error(2, GONE), error(3, GONE), error(4, GONE), end_pack(93)]);
+        assert_eq!(
+            fixture.reject(PACK_GONE),
+            [error(2, PACK_GONE), error(3, PACK_GONE), error(4, PACK_GONE), end_pack(93)]
+        );
         fixture.assert_released();
     }
 }
@@ -105,10 +108,10 @@ fn call_whose_packs_end_during_its_append_moves_on_three_times() {
     let mut fixture = with_pack(100);
     fixture.call(2, append_call(1, slice(0..10)));
     for next in 91..94 {
-        assert!(fixture.reject(GONE).contains(&begin_pack()));
+        assert!(fixture.reject(PACK_GONE).contains(&begin_pack()));
         fixture.respond_to(begin_pack(), Ok(pack(next, 100)));
     }
-    assert!(fixture.reject(GONE).contains(&error(2, GONE)));
+    assert!(fixture.reject(PACK_GONE).contains(&error(2, PACK_GONE)));
 }
 
 #[test]
@@ -116,7 +119,7 @@ fn call_that_moves_to_another_pack_stores_its_data_again() {
     let mut fixture = with_pack(100);
     let out = fixture.call(2, append_call(1, slice(0..10)));
     fixture.store(out);
-    fixture.reject(GONE);
+    fixture.reject(PACK_GONE);
     let out = fixture.respond_to(begin_pack(), Ok(pack(91, 100)));
     assert!(matches!(out[..], [Request(MasterRequest::OpenTail { file: FileId(91), .. })]), "{out:?}");
     let append = Edit::Append { file: FileId(1), piece: piece(1_000, &bytes(10)) };
@@ -132,7 +135,7 @@ fn call_that_moves_to_another_pack_goes_before_newer_calls_there() {
     assert_eq!(fixture.call(3, truncate(3, 0)), [begin_pack()]);
     assert_eq!(fixture.respond(pack(91, 100)), [truncations(91, &[(3, 0)])]);
     assert_eq!(fixture.call(4, truncate(1, 5)), []);
-    assert_eq!(fixture.respond_to(truncations(PACK, &[(1, 0)]), Err(GONE)), [end_pack(PACK)]);
+    assert_eq!(fixture.respond_to(truncations(PACK, &[(1, 0)]), Err(PACK_GONE)), [end_pack(PACK)]);
     assert_eq!(
         fixture.respond_to(truncations(91, &[(3, 0)]), Ok(applied(1))),
         [edited(3), truncations(91, &[(1, 0), (1, 5)])]

@@ -335,7 +335,7 @@ fn new_pack_ends_the_oldest_idle_packs_of_large_files_but_two() {
 
 #[test]
 fn files_get_separate_packs_for_a_second_after_the_master_forbids_sharing() {
-    let alone = |file| MasterReply::Pack(Pack { file: FileId(file), chunk_bytes: 100, alone: true });
+    let unshared_pack = |file| MasterReply::Pack(Pack { file: FileId(file), chunk_bytes: 100, alone: true });
     let make = FileEdit::Make { path: "/a".into(), replace: false, mode: 0, data: Bytes::new() };
     for (ms, expected) in [(999, vec![begin_pack(); 2]), (1_000, vec![begin_pack()])] {
         let mut fixture = Fixture::new();
@@ -346,10 +346,10 @@ fn files_get_separate_packs_for_a_second_after_the_master_forbids_sharing() {
         }
         let text = "authentication was just enabled on the cluster; store the file again";
         assert_eq!(
-            fixture.respond(alone(PACK)),
+            fixture.respond(unshared_pack(PACK)),
             [error(1, MasterError::Busy(text.into())), begin_pack(), truncations(PACK, &[(1, 0), (1, 5)])]
         );
-        assert_eq!(fixture.respond_to(begin_pack(), Ok(alone(91))), [truncations(91, &[(2, 0)])]);
+        assert_eq!(fixture.respond_to(begin_pack(), Ok(unshared_pack(91))), [truncations(91, &[(2, 0)])]);
         assert_eq!(fixture.call(5, truncate(1, 6)), [], "file 1 keeps its pack");
         fixture.jump(ms);
         assert_eq!([fixture.call(6, truncate(3, 0)), fixture.call(7, truncate(4, 0))].concat(), expected);

@@ -85,8 +85,8 @@ fn second_file_opens_a_pack_for_the_later_ones() {
 
 #[test]
 fn files_are_not_packed_for_a_while_after_the_master_offers_no_shared_pack() {
-    let alone = MasterReply::Pack(Pack { file: FileId(PACK), chunk_bytes: 100, alone: true });
-    for (result, ms) in [(Err(denied()), 60_000), (Ok(alone), 1_000)] {
+    let unshared_pack = MasterReply::Pack(Pack { file: FileId(PACK), chunk_bytes: 100, alone: true });
+    for (result, ms) in [(Err(denied()), 60_000), (Ok(unshared_pack), 1_000)] {
         let mut fixture = Fixture::new();
         fixture.call(1, create(PATH));
         fixture.call(2, create(PATH));

@@ -53,7 +53,7 @@ fn long_read_uses_the_configured_parallelism() {
     let mut cluster = cluster_with_file(90);
     let (handle, _) = cluster.open("/a");
     cluster.read(handle, 89, 1).unwrap();
-    cluster.set_script(|_, message| if is_read(message) { Fate::Lost } else { Fate::Delivered });
+    cluster.set_script(|_, message| if is_read(message) { Delivery::Lost } else { Delivery::Delivered });
     let before = cluster.count(is_read);
     cluster.call(ClientRequest::Read { handle, offset: 0, length: 80 });
     cluster.drain();
@@ -62,15 +62,14 @@ fn long_read_uses_the_configured_parallelism() {
 
 #[test]
 fn a_dead_replica_costs_one_failure_and_no_data() {
-    for fate in [Fate::Broken, Fate::Lost, Fate::Failed(ChunkError::UnknownChunk(ChunkId(1)))] {
+    for delivery in [Delivery::Broken, Delivery::Lost, Delivery::Failed(ChunkError::UnknownChunk(ChunkId(1)))]
+    {
         let mut cluster = cluster_with_file(300);
-        let label = fate.clone();
-        cluster.set_script(
-            move |to, message| {
-                if &*to.0 == "s2" && is_read(message) { fate.clone() } else { Fate::Delivered }
-            },
-        );
-        assert_eq!(cluster.get("/a").unwrap(), bytes(300), "{label:?}");
+        let fault = delivery.clone();
+        cluster.set_script(move |to, message| {
+            if &*to.0 == "s2" && is_read(message) { delivery.clone() } else { Delivery::Delivered }
+        });
+        assert_eq!(cluster.get("/a").unwrap(), bytes(300), "{fault:?}");
     }
 }
 
@@ -79,7 +78,7 @@ fn a_corrupt_replica_is_reported_and_another_serves() {
     let mut cluster = cluster_with_file(40);
     cluster.set_script(|to, message| {
         let error = ChunkError::DataCorrupt { chunk: ChunkId(3), offset: 0 };
-        if &*to.0 == "s1" && is_read(message) { Fate::Failed(error) } else { Fate::Delivered }
+        if &*to.0 == "s1" && is_read(message) { Delivery::Failed(error) } else { Delivery::Delivered }
     });
     assert_eq!(cluster.get("/a").unwrap(), bytes(40));
     cluster.drain();
@@ -95,7 +94,7 @@ fn replicas_that_come_back_are_found_again() {
     let mut failures = 0;
     cluster.set_script(move |_, message| {
         failures += usize::from(is_read(message));
-        if is_read(message) && failures <= 12 { Fate::Broken } else { Fate::Delivered }
+        if is_read(message) && failures <= 12 { Delivery::Broken } else { Delivery::Delivered }
     });
     assert_eq!(cluster.get("/a").unwrap(), bytes(300));
     assert!(cluster.count(|message| matches!(body(message), Some(MasterRequest::LocateFile { .. }))) > 0);
@@ -104,7 +103,7 @@ fn replicas_that_come_back_are_found_again() {
 #[test]
 fn unreadable_chunk_fails_at_the_deadline() {
     let mut cluster = cluster_with_file(40);
-    cluster.set_script(|_, message| if is_read(message) { Fate::Broken } else { Fate::Delivered });
+    cluster.set_script(|_, message| if is_read(message) { Delivery::Broken } else { Delivery::Delivered });
     let error = cluster.get("/a").unwrap_err();
     assert!(error.contains("replicas could be read"), "{error}");
     assert!((60..70).contains(&(cluster.now.0 / 1_000_000_000)), "gave up at {}", cluster.now);
@@ -121,7 +120,7 @@ fn silently_dead_connections_are_replaced_before_the_deadline() {
 #[test]
 fn late_and_duplicate_read_responses_are_ignored() {
     let mut cluster = cluster_with_file(300);
-    cluster.set_script(|_, _| Fate::DuplicateResponse);
+    cluster.set_script(|_, _| Delivery::DuplicateResponse);
     assert_eq!(cluster.get("/a").unwrap(), bytes(300));
 }
 
@@ -130,7 +129,7 @@ fn fail_reads_until_relocated(cluster: &mut Cluster) {
     let mut located = false;
     cluster.set_script(move |_, message| {
         located |= matches!(body(message), Some(MasterRequest::LocateFile { .. }));
-        if is_read(message) && !located { Fate::Broken } else { Fate::Delivered }
+        if is_read(message) && !located { Delivery::Broken } else { Delivery::Delivered }
     });
 }
 
@@ -166,13 +165,13 @@ fn locate_falls_back_to_the_path_on_an_older_master() {
     let (handle, _) = cluster.open("/a");
     let mut located = false;
     cluster.set_script(move |_, message| match body(message) {
-        Some(MasterRequest::LocateFile { .. }) => Fate::Refused(MasterError::Protocol("unknown".into())),
+        Some(MasterRequest::LocateFile { .. }) => Delivery::Refused(MasterError::Protocol("unknown".into())),
         Some(MasterRequest::Locate { .. }) => {
             located = true;
-            Fate::Delivered
+            Delivery::Delivered
         }
-        _ if is_read(message) && !located => Fate::Broken,
-        _ => Fate::Delivered,
+        _ if is_read(message) && !located => Delivery::Broken,
+        _ => Delivery::Delivered,
     });
     assert_eq!(cluster.read(handle, 0, 40).unwrap(), bytes(40));
     assert!(cluster.count(|message| matches!(body(message), Some(MasterRequest::Locate { .. }))) > 1);
@@ -220,9 +219,9 @@ fn open_retries_while_the_master_is_unavailable() {
         let located = matches!(body(message), Some(MasterRequest::Locate { .. }));
         if located && failures_left > 0 {
             failures_left -= 1;
-            return Fate::Refused(MasterError::Unavailable("restarting".into()));
+            return Delivery::Refused(MasterError::Unavailable("restarting".into()));
         }
-        Fate::Delivered
+        Delivery::Delivered
     });
     assert_eq!(cluster.get("/a").unwrap(), bytes(40));
 }

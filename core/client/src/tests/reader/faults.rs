@@ -80,12 +80,12 @@ fn reader_backs_off_before_each_new_location_request_until_data_arrives() {
         Fixture::reading_with(ClientConfig { parallel_reads: 1, ..read_config() }, &plan);
     let call = fixture.read(handle, 16, 32);
     for (offset, pauses) in [(16, &[100, 200, 400, 800, 1_600, 1_600][..]), (32, &[100, 200])] {
-        for longest in pauses {
+        for max_ms in pauses {
             let read = fixture.expect_one();
             fixture.reject_read(&read, busy());
             assert_eq!(fixture.table_size("locations"), 0);
             let (request, waited) = fixture.wait_for_message();
-            assert_backoff(waited, *longest);
+            assert_backoff(waited, *max_ms);
             assert_eq!(located_offset(&request), offset);
             fixture.locate(&request, &plan);
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::*;
 
-struct Masters {
+struct FakeMasters {
     client: Client,
     now: Time,
     queue: VecDeque<Input<ClientRequest>>,
@@ -14,13 +14,13 @@ struct Masters {
     stopped: Vec<&'static str>,
     advertised: Vec<Address>,
     contacted: Vec<Address>,
-    answers: BTreeMap<CallId, ClientResult>,
+    results: BTreeMap<CallId, ClientResult>,
     calls: u64,
 }
 
-impl Masters {
-    fn new() -> Masters {
-        Masters {
+impl FakeMasters {
+    fn new() -> FakeMasters {
+        FakeMasters {
             client: client(ClientConfig::default(), 7, &["m1", "m2", "m3"]),
             now: Time(1_000_000_000),
             queue: VecDeque::new(),
@@ -30,7 +30,7 @@ impl Masters {
             stopped: Vec::new(),
             advertised: Vec::new(),
             contacted: Vec::new(),
-            answers: BTreeMap::new(),
+            results: BTreeMap::new(),
             calls: 0,
         }
     }
@@ -51,9 +51,9 @@ impl Masters {
     fn finish(&mut self, call: CallId) -> u64 {
         let waited = (0..60_000).find(|_| {
             self.step();
-            self.answers.contains_key(&call)
+            self.results.contains_key(&call)
         });
-        assert_eq!(self.answers[&call], Ok(ClientResponse::Master(MasterReply::Done)));
+        assert_eq!(self.results[&call], Ok(ClientResponse::Master(MasterReply::Done)));
         waited.unwrap()
     }
 
@@ -74,7 +74,7 @@ impl Masters {
         while let Some(input) = self.queue.pop_front() {
             for effect in effects_of(&mut self.client, self.now, input) {
                 match effect {
-                    Effect::Reply { call, response } => drop(self.answers.insert(call, response)),
+                    Effect::Reply { call, response } => drop(self.results.insert(call, response)),
                     Effect::Send { to: Peer::Dial(master), message } => self.respond(master, message),
                     _ => {}
                 }
@@ -103,7 +103,7 @@ impl Masters {
 
 #[test]
 fn follower_redirects_the_client_without_delay() {
-    let mut masters = Masters::new();
+    let mut masters = FakeMasters::new();
     masters.elect("m3");
     assert_eq!(masters.call_and_wait(), 0);
     assert_eq!(masters.contacted, addresses(&["m1", "m3"]));
@@ -113,7 +113,7 @@ fn follower_redirects_the_client_without_delay() {
 
 #[test]
 fn silent_leader_delays_calls_only_until_the_next_election() {
-    let mut masters = Masters::new();
+    let mut masters = FakeMasters::new();
     masters.call_and_wait();
     masters.advance(3_000);
     masters.silent.push("m1");
@@ -132,7 +132,7 @@ fn silent_leader_delays_calls_only_until_the_next_election() {
 
 #[test]
 fn slow_response_from_the_leader_is_accepted() {
-    let mut masters = Masters::new();
+    let mut masters = FakeMasters::new();
     masters.call_and_wait();
     masters.silent.push("m1");
     let call = masters.start();
@@ -146,7 +146,7 @@ fn slow_response_from_the_leader_is_accepted() {
 
 #[test]
 fn client_survives_replacement_of_all_configured_masters() {
-    let mut masters = Masters::new();
+    let mut masters = FakeMasters::new();
     masters.advertised = addresses(&["m3", "m4"]);
     masters.call_and_wait();
     masters.advance(6_000);

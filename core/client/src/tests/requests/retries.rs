@@ -75,7 +75,7 @@ fn kind_of_rejection_decides_where_and_when_the_request_goes_next() {
         (Some(redirect("m9")), "m9", 0),
         (None, "m2", 100),
     ];
-    for (error, to, longest) in rows {
+    for (error, to, max_ms) in rows {
         let (mut fixture, call, request) = started();
         match error.clone() {
             Some(error) => fixture.reply(&request, Err(error)),
@@ -83,7 +83,7 @@ fn kind_of_rejection_decides_where_and_when_the_request_goes_next() {
         }
         let (retry, waited) = fixture.wait_for_message();
         assert_eq!((&*retry.to, retry.request()), (to, request.request()), "{error:?}");
-        assert_backoff(waited, longest);
+        assert_backoff(waited, max_ms);
         fixture.reply(&retry, Ok(MasterReply::Done));
         assert!(fixture.results[&call].is_ok());
         assert_eq!(fixture.metric("cairn_client_requests_resent"), 1);
@@ -345,7 +345,7 @@ fn changes_in_flight_stay_within_the_deduplication_window() {
     let mut seen = 0;
     let mut cluster = Cluster::scripted(move |_, _| {
         seen += 1;
-        if seen <= 48 { Fate::Lost } else { Fate::Delivered }
+        if seen <= 48 { Delivery::Lost } else { Delivery::Delivered }
     });
     let calls: Vec<_> = (0..200).map(|n| cluster.call(mkdir(n))).collect();
     let is_mkdir = |message: &Message| matches!(body(message), Some(MasterRequest::Mkdir { .. }));

@@ -43,21 +43,21 @@ fn permitted_staleness_never_reaches_back_before_the_clients_own_change() {
 
 /// Runs a read while no master is the leader and `m2` has the newest catalog. Returns the request that
 /// accepts any age.
-fn search(fixture: &mut Fixture) -> Sent {
-    let began = fixture.elapsed_ms();
+fn find_fallback_master(fixture: &mut Fixture) -> Sent {
+    let start_ms = fixture.elapsed_ms();
     fixture.start(stat());
     loop {
         let (sent, _) = fixture.wait_for_message();
         if stale_ms(&sent) == UNBOUNDED_STALENESS {
             assert!(
-                (1_500..3_200).contains(&(sent.at - began)),
-                "the search took from {began} until {}",
+                (1_500..3_200).contains(&(sent.at - start_ms)),
+                "the search took from {start_ms} until {}",
                 sent.at
             );
             assert_eq!(sent.to, "m2");
             return sent;
         }
-        assert!(fixture.elapsed_ms() < began + 4_000);
+        assert!(fixture.elapsed_ms() < start_ms + 4_000);
         fixture
             .reply(&sent, Err(MasterError::Behind(sent.at + if sent.to == "m2" { 10_000 } else { 20_000 })));
     }
@@ -66,7 +66,7 @@ fn search(fixture: &mut Fixture) -> Sent {
 #[test]
 fn newest_catalog_serves_for_thirty_seconds_and_its_age_is_reported() {
     let mut fixture = stale_client();
-    let fallback = search(&mut fixture);
+    let fallback = find_fallback_master(&mut fixture);
     fixture.reply(&fallback, Ok(MasterReply::Done));
     assert_eq!(oldest_response(&mut fixture).map(|age| age.abs_diff(10_000 + fallback.at) <= 1), Some(true));
     fixture.advance(31_498 - fixture.elapsed_ms());
@@ -74,7 +74,7 @@ fn newest_catalog_serves_for_thirty_seconds_and_its_age_is_reported() {
     assert_eq!((&*last.to, stale_ms(&last)), ("m2", UNBOUNDED_STALENESS));
     assert!(oldest_response(&mut fixture) >= Some(41_497));
     fixture.advance(2);
-    search(&mut fixture);
+    find_fallback_master(&mut fixture);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn fallback_ends_when_a_leader_responds_or_its_master_fails() {
     ];
     for event in events {
         let mut fixture = stale_client();
-        let fallback = search(&mut fixture);
+        let fallback = find_fallback_master(&mut fixture);
         fixture.reply(&fallback, Ok(MasterReply::Done));
         event(&mut fixture);
         fixture.start(stat());
@@ -106,7 +106,7 @@ fn fallback_ends_when_a_leader_responds_or_its_master_fails() {
 #[test]
 fn read_that_another_master_rejects_during_the_fallback_is_resent_at_once() {
     let mut fixture = stale_client();
-    search(&mut fixture);
+    find_fallback_master(&mut fixture);
     let (probe, _) = fixture.wait_for_message();
     assert_eq!((&*probe.to, stale_ms(&probe)), ("m3", 2_000));
     fixture.reply(&probe, Err(MasterError::Behind(50_000)));

@@ -29,7 +29,7 @@ fn a_file_spans_chunks_and_is_read_back() {
 #[test]
 fn upload_uses_the_configured_replication_and_quorum() {
     let config = ClientConfig { replication: 5, quorum: 4, ..Cluster::config() };
-    let mut cluster = Cluster::new(config, |_, _| Fate::Delivered);
+    let mut cluster = Cluster::new(config, |_, _| Delivery::Delivered);
     assert_closed_with(cluster.put("/a", b"bytes", 5), 5);
     let has_options = |message: &Message| match body(message) {
         Some(MasterRequest::BeginUpload { options, .. }) => (options.replication, options.quorum) == (5, 4),
@@ -48,21 +48,25 @@ fn an_empty_file_has_no_chunk() {
 
 #[test]
 fn a_lost_primary_is_avoided_and_the_writer_goes_on_at_the_sealed_length() {
-    for keeps in [0, 40, 100] {
+    for sealed_percent in [0, 40, 100] {
         let data = bytes(250);
         let mut data_messages = 0;
-        let mut breaks = nth(6, is_data);
+        let mut is_breaking_message = nth(6, is_data);
         let mut cluster = Cluster::scripted(move |_, message| {
             data_messages += usize::from(is_data(message));
             match (is_data(message), data_messages) {
-                _ if breaks(message) => Fate::BrokenAfter,
-                (true, 3..=5) => Fate::Unanswered,
-                _ => Fate::Delivered,
+                _ if is_breaking_message(message) => Delivery::BrokenAfter,
+                (true, 3..=5) => Delivery::Unanswered,
+                _ => Delivery::Delivered,
             }
         });
-        cluster.sealed_percent = keeps;
+        cluster.sealed_percent = sealed_percent;
         assert_closed_with(cluster.put("/a", &data, 64), 250);
-        assert_eq!(cluster.stored("/a"), data, "a seal that retains {keeps} % of the uncommitted bytes");
+        assert_eq!(
+            cluster.stored("/a"),
+            data,
+            "a seal that retains {sealed_percent} % of the uncommitted bytes"
+        );
         assert!(avoids(&cluster, 1));
     }
 }
@@ -70,10 +74,10 @@ fn a_lost_primary_is_avoided_and_the_writer_goes_on_at_the_sealed_length() {
 #[test]
 fn a_lost_replica_downstream_ends_the_chunk_and_is_avoided() {
     let data = bytes(150);
-    let mut fails = nth(2, is_data);
+    let mut is_failing_message = nth(2, is_data);
     let mut cluster = Cluster::scripted(move |_, message| {
         let error = ChunkError::ReplicaLost { chunk: ChunkId(3), server: ServerId(3) };
-        if fails(message) { Fate::Failed(error) } else { Fate::Delivered }
+        if is_failing_message(message) { Delivery::Failed(error) } else { Delivery::Delivered }
     });
     assert_closed_with(cluster.put("/a", &data, 50), 150);
     assert_eq!(cluster.stored("/a"), data);
@@ -86,7 +90,7 @@ fn append_timeout_avoids_every_server_that_could_have_caused_it_alone() {
         let mut is_sealed = false;
         let mut cluster = Cluster::scripted(move |_, message| {
             is_sealed |= matches!(body(message), Some(MasterRequest::SealChunk { .. }));
-            if !is_sealed && is_data(message) { Fate::Lost } else { Fate::Delivered }
+            if !is_sealed && is_data(message) { Delivery::Lost } else { Delivery::Delivered }
         });
         cluster.quorum = quorum;
         assert_closed_with(cluster.put("/a", &bytes(20), 20), 20);
@@ -98,13 +102,13 @@ fn append_timeout_avoids_every_server_that_could_have_caused_it_alone() {
 #[test]
 fn a_silent_primary_is_given_up_after_the_append_timeout() {
     let data = bytes(60);
-    let mut lost = nth(2, is_data);
+    let mut is_lost_message = nth(2, is_data);
     let mut dead = false;
     let mut cluster = Cluster::scripted(move |_, message| {
-        dead |= lost(message);
+        dead |= is_lost_message(message);
         let sealing = matches!(body(message), Some(MasterRequest::SealChunk { .. }));
         dead &= !sealing;
-        if dead && is_data(message) { Fate::Lost } else { Fate::Delivered }
+        if dead && is_data(message) { Delivery::Lost } else { Delivery::Delivered }
     });
     assert_closed_with(cluster.put("/a", &data, 20), 60);
     assert_eq!(cluster.stored("/a"), data);
@@ -122,22 +126,22 @@ fn upload_survives_an_unavailable_master_in_every_phase() {
     ];
     for phase in phases {
         let unavailable = MasterError::Unavailable("restarting".into());
-        for fate in [
-            Fate::Refused(unavailable.clone()),
-            Fate::Misreported(unavailable),
-            Fate::Unanswered,
-            Fate::BrokenAfter,
+        for delivery in [
+            Delivery::Refused(unavailable.clone()),
+            Delivery::Misreported(unavailable),
+            Delivery::Unanswered,
+            Delivery::BrokenAfter,
         ] {
             let data = bytes(130);
             let mut attempts = 0;
-            let label = fate.clone();
+            let fault = delivery.clone();
             let mut cluster = Cluster::scripted(move |_, message| {
                 let is_in_phase = body(message).is_some_and(phase);
                 attempts += usize::from(is_in_phase);
-                if is_in_phase && attempts <= 3 { fate.clone() } else { Fate::Delivered }
+                if is_in_phase && attempts <= 3 { delivery.clone() } else { Delivery::Delivered }
             });
             assert_closed_with(cluster.put("/a", &data, 40), 130);
-            assert_eq!(cluster.stored("/a"), data, "{label:?}");
+            assert_eq!(cluster.stored("/a"), data, "{fault:?}");
             assert!(cluster.sent.iter().any(|(to, _)| &*to.0 == "m2"), "the other master was asked too");
         }
     }
@@ -146,7 +150,7 @@ fn upload_survives_an_unavailable_master_in_every_phase() {
 #[test]
 fn duplicate_responses_do_not_affect_an_upload() {
     let data = bytes(350);
-    let mut cluster = Cluster::scripted(|_, _| Fate::DuplicateResponse);
+    let mut cluster = Cluster::scripted(|_, _| Delivery::DuplicateResponse);
     assert_closed_with(cluster.put("/a", &data, 30), 350);
     assert_eq!(cluster.stored("/a"), data);
     assert_eq!(cluster.get("/a").unwrap(), data);
@@ -155,14 +159,16 @@ fn duplicate_responses_do_not_affect_an_upload() {
 #[test]
 fn writes_wait_for_the_window_and_complete_in_order() {
     let mut cluster =
-        Cluster::scripted(|_, message| if is_data(message) { Fate::Unanswered } else { Fate::Delivered });
+        Cluster::scripted(
+            |_, message| if is_data(message) { Delivery::Unanswered } else { Delivery::Delivered },
+        );
     let handle = cluster.create("/a");
     let calls: Vec<_> =
         (0..5).map(|_| cluster.call(ClientRequest::Write { handle, data: Bytes::from(bytes(30)) })).collect();
     cluster.drain();
-    let answered: Vec<bool> = calls.iter().map(|call| cluster.results.contains_key(call)).collect();
-    assert_eq!(answered, [true, true, false, false, false], "a window of 64 bytes takes two writes of 30");
-    cluster.set_script(|_, _| Fate::Delivered);
+    let completed: Vec<bool> = calls.iter().map(|call| cluster.results.contains_key(call)).collect();
+    assert_eq!(completed, [true, true, false, false, false], "a window of 64 bytes takes two writes of 30");
+    cluster.set_script(|_, _| Delivery::Delivered);
     assert_closed_with(cluster.call_and_wait(ClientRequest::Close { handle }), 150);
     assert_eq!(cluster.stored("/a"), bytes(30).repeat(5));
 }
@@ -183,9 +189,9 @@ fn small_writes_are_coalesced_while_data_is_in_flight() {
 fn upload_without_enough_servers_fails_with_the_masters_message() {
     let mut cluster = Cluster::scripted(|_, message| match body(message) {
         Some(MasterRequest::OpenChunk { .. }) => {
-            Fate::Refused(MasterError::NotEnoughServers { needed: 2, live: 1 })
+            Delivery::Refused(MasterError::NotEnoughServers { needed: 2, live: 1 })
         }
-        _ => Fate::Delivered,
+        _ => Delivery::Delivered,
     });
     let handle = cluster.create("/a");
     assert_eq!(cluster.write(handle, &bytes(10)), Ok(ClientResponse::Done));
@@ -202,8 +208,8 @@ fn upload_without_enough_servers_fails_with_the_masters_message() {
 #[test]
 fn upload_is_rejected_when_no_grant_works() {
     let mut cluster = Cluster::scripted(|_, message| match message {
-        Message::Append(AppendMessage::Open { .. }) => Fate::Broken,
-        _ => Fate::Delivered,
+        Message::Append(AppendMessage::Open { .. }) => Delivery::Broken,
+        _ => Delivery::Delivered,
     });
     let refused = cluster.put("/a", &bytes(10), 10);
     assert!(matches!(refused, Err(ClientError::WriteRefused(_))), "{refused:?}");
@@ -214,8 +220,8 @@ fn upload_is_rejected_when_no_grant_works() {
 #[test]
 fn an_unknown_outcome_is_a_timeout() {
     let mut cluster = Cluster::scripted(|_, message| match body(message) {
-        Some(MasterRequest::CompleteUpload { .. }) => Fate::Unanswered,
-        _ => Fate::Delivered,
+        Some(MasterRequest::CompleteUpload { .. }) => Delivery::Unanswered,
+        _ => Delivery::Delivered,
     });
     let result = cluster.put("/a", &bytes(10), 10);
     assert!(matches!(result, Err(ClientError::Timeout(_))), "{result:?}");
@@ -234,8 +240,8 @@ fn idle_upload_is_kept_alive_and_its_expiry_is_reported() {
     let renewals = cluster.count(|message| matches!(body(message), Some(MasterRequest::KeepUpload { .. })));
     assert!(renewals >= 3, "{renewals}");
     cluster.set_script(|_, message| match body(message) {
-        Some(MasterRequest::KeepUpload { upload }) => Fate::Refused(MasterError::UploadGone(*upload)),
-        _ => Fate::Delivered,
+        Some(MasterRequest::KeepUpload { upload }) => Delivery::Refused(MasterError::UploadGone(*upload)),
+        _ => Delivery::Delivered,
     });
     cluster.step();
     cluster.step();

@@ -4,27 +4,27 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn fate(draw: u8, message: &Message) -> Fate {
+fn delivery(draw: u8, message: &Message) -> Delivery {
     let is_to_master = matches!(message, Message::MasterRequest { .. });
     match draw {
-        0 => Fate::Lost,
-        1 => Fate::Unanswered,
-        2 => Fate::Broken,
-        3 => Fate::BrokenAfter,
-        4 => Fate::DuplicateResponse,
-        5 if is_to_master => Fate::Refused(MasterError::Unavailable("injected".into())),
-        6 if is_to_master => Fate::Misreported(MasterError::Unavailable("injected".into())),
-        7 if is_to_master => Fate::Refused(MasterError::Busy("injected".into())),
-        5 => Fate::Failed(ChunkError::ReplicaLost { chunk: ChunkId(1), server: ServerId(2) }),
-        6 => Fate::Failed(ChunkError::Busy("injected".into())),
-        7 => Fate::Failed(ChunkError::DataCorrupt { chunk: ChunkId(1), offset: 0 }),
-        _ => Fate::Delivered,
+        0 => Delivery::Lost,
+        1 => Delivery::Unanswered,
+        2 => Delivery::Broken,
+        3 => Delivery::BrokenAfter,
+        4 => Delivery::DuplicateResponse,
+        5 if is_to_master => Delivery::Refused(MasterError::Unavailable("injected".into())),
+        6 if is_to_master => Delivery::Misreported(MasterError::Unavailable("injected".into())),
+        7 if is_to_master => Delivery::Refused(MasterError::Busy("injected".into())),
+        5 => Delivery::Failed(ChunkError::ReplicaLost { chunk: ChunkId(1), server: ServerId(2) }),
+        6 => Delivery::Failed(ChunkError::Busy("injected".into())),
+        7 => Delivery::Failed(ChunkError::DataCorrupt { chunk: ChunkId(1), offset: 0 }),
+        _ => Delivery::Delivered,
     }
 }
 
-fn fault_script(draws: Vec<u8>) -> impl FnMut(&Address, &Message) -> Fate + 'static {
+fn fault_script(draws: Vec<u8>) -> impl FnMut(&Address, &Message) -> Delivery + 'static {
     let mut draws = draws.into_iter();
-    move |_, message| fate(draws.next().unwrap_or(u8::MAX), message)
+    move |_, message| delivery(draws.next().unwrap_or(u8::MAX), message)
 }
 
 /// This many faults may exceed the writer's timeout.
@@ -37,13 +37,13 @@ proptest! {
         sizes in proptest::collection::vec(0_usize..90, 1..12),
         writing in proptest::collection::vec(0_u8..24, 0..120),
         reading in proptest::collection::vec(0_u8..24, 0..60),
-        keeps in 0_usize..=100,
+        sealed_percent in 0_usize..=100,
         cache in 1_u32..4,
     ) {
         let may_time_out = writing.iter().filter(|draw| **draw < 8).count() >= FATAL_FAULTS;
         let config = ClientConfig { cache_entries: cache, ..Cluster::config() };
         let mut cluster = Cluster::new(config, fault_script(writing));
-        cluster.sealed_percent = keeps;
+        cluster.sealed_percent = sealed_percent;
         let data = bytes(sizes.iter().sum());
         let handle = cluster.create("/a");
         let mut at = 0;

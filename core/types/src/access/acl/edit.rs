@@ -48,15 +48,15 @@ impl Edit {
 
 /// An ACL while it is edited, which may be incomplete.
 #[derive(Default)]
-struct Draft {
+struct AclBuilder {
     entries: BTreeMap<Tag, u8>,
     is_edited: bool,
     is_mask_given: bool,
 }
 
-impl Draft {
-    fn from_acl(acl: Option<&Acl>) -> Draft {
-        Draft { entries: acl.into_iter().flat_map(Acl::entries).collect(), ..Draft::default() }
+impl AclBuilder {
+    fn from_acl(acl: Option<&Acl>) -> AclBuilder {
+        AclBuilder { entries: acl.into_iter().flat_map(Acl::entries).collect(), ..AclBuilder::default() }
     }
 
     fn change(&mut self, entry: &Entry, is_removal: bool, is_directory: bool) {
@@ -121,18 +121,19 @@ pub fn apply(
     (access, default): (&Acl, Option<&Acl>),
     is_directory: bool,
 ) -> Result<(Acl, Option<Acl>), AclError> {
-    let (mut access, mut default) = (Draft::from_acl(Some(access)), Draft::from_acl(default));
+    let (mut access, mut default) = (AclBuilder::from_acl(Some(access)), AclBuilder::from_acl(default));
     for edit in edits {
         match edit {
             Edit::Modify(entries) | Edit::Remove(entries) | Edit::Set(entries) => {
-                for (draft, is_default) in [(&mut access, false), (&mut default, true)] {
+                for (builder, is_default) in [(&mut access, false), (&mut default, true)] {
                     let mut selected =
                         entries.iter().filter(|entry| entry.is_default == is_default).peekable();
                     if matches!(edit, Edit::Set(_)) && selected.peek().is_some() {
-                        draft.entries.clear();
+                        builder.entries.clear();
                     }
-                    selected
-                        .for_each(|entry| draft.change(entry, matches!(edit, Edit::Remove(_)), is_directory));
+                    selected.for_each(|entry| {
+                        builder.change(entry, matches!(edit, Edit::Remove(_)), is_directory)
+                    });
                 }
             }
             Edit::RemoveAll => {
@@ -175,13 +176,13 @@ impl FromStr for Acl {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Acl, ParseError> {
-        let mut draft = Draft::default();
+        let mut builder = AclBuilder::default();
         for entry in parse_entries(text)? {
             if entry.is_default {
                 return Err(ParseError::DefaultEntry);
             }
-            draft.change(&entry, false, false);
+            builder.change(&entry, false, false);
         }
-        Ok(draft.finish(Recalculate::UnlessGiven)?)
+        Ok(builder.finish(Recalculate::UnlessGiven)?)
     }
 }
