@@ -96,11 +96,11 @@ fn open_checkpoints_and_segments(dir: &Path) -> Result<(Vec<SourceFile>, Vec<Sou
 /// Copies a master's directory `from` to `to`, which must not exist, or be empty.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<BackupSummary> {
     let cluster = read_cluster_id(from)?;
-    let is_free = match fs::read_dir(to) {
+    let is_empty_or_missing = match fs::read_dir(to) {
         Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)),
         Err(error) => error.kind() == ErrorKind::NotFound,
     };
-    if !is_free {
+    if !is_empty_or_missing {
         let text = format!("{} already exists; specify a new or empty directory", to.display());
         return Err(usage(text));
     }
@@ -221,13 +221,13 @@ fn create_copy(original: &Path, to: &Path) -> Result<File> {
 
 /// Gives a copy the owner and mode of the original, and syncs it.
 fn finish_copy(target: &File, original: &File) -> Result<()> {
-    let owner = original.metadata()?;
-    target.set_permissions(Permissions::from_mode(owner.mode() & 0o7777))?;
-    copy_owner(target, &owner);
+    let metadata = original.metadata()?;
+    target.set_permissions(Permissions::from_mode(metadata.mode() & 0o7777))?;
+    copy_owner(target, &metadata);
     target.sync_all().context("cannot sync the copy to disk")
 }
 
-fn copy_owner(file: &File, owner: &fs::Metadata) {
+fn copy_owner(file: &File, original: &fs::Metadata) {
     // Only root can change the owner. Other users keep ownership of their copy.
-    let _ = fchown(file, Some(owner.uid()), Some(owner.gid()));
+    let _ = fchown(file, Some(original.uid()), Some(original.gid()));
 }

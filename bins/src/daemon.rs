@@ -313,7 +313,7 @@ fn override_with<T>(option: &mut T, value: Option<T>) {
 /// Runs a daemon. `again` reloads its configuration on SIGHUP.
 fn serve(
     start: impl Future<Output = Result<Handle, StartError>>,
-    ports: Option<&Path>,
+    ports_file: Option<&Path>,
     reload: impl Fn(),
 ) -> Result<()> {
     // User data must stay private, whatever the mode of the data directory.
@@ -322,7 +322,7 @@ fn serve(
     runtime.block_on(async {
         let handle = start.await.map_err(usage)?;
         let signal = shutdown_signal(reload)?;
-        if let Some(file) = ports {
+        if let Some(file) = ports_file {
             write_ports(handle.address(), handle.http_address(), file)?;
         }
         until_signal(handle, signal).await

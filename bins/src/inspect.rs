@@ -158,14 +158,14 @@ fn print_checkpoint(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
     let Some((index, path)) = numbered_files(&args.dir, checkpoint::index)?.pop() else {
         bail!("{} has no checkpoint yet; `cairn-master log` prints everything", args.dir.display());
     };
-    let damaged = |reason: String| {
+    let damage_error = |reason: String| {
         anyhow!(
             "{} is damaged: {reason}; at startup, the master uses the previous checkpoint",
             path.display()
         )
     };
     let loaded = File::open(&path).and_then(|mut file| load_checkpoint(&mut file, cluster, index));
-    let catalog = loaded.with_context(|| path.display().to_string())?.map_err(damaged)?;
+    let catalog = loaded.with_context(|| path.display().to_string())?.map_err(damage_error)?;
     let root = Identity { user: "root".into(), groups: Vec::new() };
     let mut pending = vec![String::new()];
     while let Some(directory) = pending.pop() {
@@ -204,13 +204,13 @@ fn print_checkpoint(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
 fn entry_json(catalog: &Catalog, root: &Identity, path: &str, status: &FileStatus) -> Result<Value> {
     let plan =
         if status.directory { None } else { Some(catalog.plan(root, path, 0, u64::MAX, usize::MAX)?) };
-    let chunk = |extent: &cairn_core::message::ExtentPlan| {
+    let extent_json = |extent: &cairn_core::message::ExtentPlan| {
         json!({
             "chunk": extent.chunk.chunk.0, "offset": extent.chunk_offset, "length": extent.length,
             "crc": extent.chunk.crc,
         })
     };
-    let extents = plan.map(|plan| plan.extents.iter().map(chunk).collect::<Vec<_>>());
+    let extents = plan.map(|plan| plan.extents.iter().map(extent_json).collect::<Vec<_>>());
     Ok(json!({
         "path": path, "directory": status.directory, "length": status.length, "mode": status.mode,
         "owner": status.owner, "group": status.group, "modified": status.modified.0,
@@ -274,11 +274,11 @@ pub(crate) fn read_log(
     mut on_record: impl FnMut(u64, Command) -> Result<()>,
 ) -> Result<Vec<(u64, PathBuf)>> {
     let segments = numbered_files(dir, segment_index)?;
-    for (number, (first, path)) in segments.iter().enumerate() {
+    for (position, (first_index, path)) in segments.iter().enumerate() {
         let name = path.display().to_string();
         let bytes = std::fs::read(path).with_context(|| name.clone())?;
-        let is_last = number + 1 == segments.len();
-        Segment { name: &name, bytes: &bytes, first_index: *first, is_last }.read(
+        let is_last = position + 1 == segments.len();
+        Segment { name: &name, bytes: &bytes, first_index: *first_index, is_last }.read(
             cluster,
             |index, op, payload| {
                 on_record(

@@ -13,7 +13,7 @@ pub(crate) struct Settings {
     pub(crate) log_format: LogFormat,
     pub(crate) log_filter: String,
     /// All other settings, keyed by their names in the file.
-    others: Map<String, Value>,
+    needing_restart: Map<String, Value>,
 }
 
 impl Settings {
@@ -22,20 +22,20 @@ impl Settings {
         mut options: T,
         common: impl Fn(&mut T) -> CommonOptions<'_>,
     ) -> Result<Settings> {
-        let log = common(&mut options);
-        let log_format = *log.log_format;
-        let log_filter = log.log_filter.clone();
-        let mut others = Map::new();
-        flatten("", serde_json::to_value(options)?, &mut others);
-        others.retain(|key, _| !matches!(key.as_str(), "log_format" | "log_filter"));
-        Ok(Settings { log_format, log_filter, others })
+        let common_options = common(&mut options);
+        let log_format = *common_options.log_format;
+        let log_filter = common_options.log_filter.clone();
+        let mut needing_restart = Map::new();
+        flatten("", serde_json::to_value(options)?, &mut needing_restart);
+        needing_restart.retain(|key, _| !matches!(key.as_str(), "log_format" | "log_filter"));
+        Ok(Settings { log_format, log_filter, needing_restart })
     }
 
     /// Applies the logging settings of `current`, and logs which other settings have changed.
     pub(crate) fn reload(&self, log: &Log, current: Result<Settings>) {
-        let set =
+        let applied =
             current.and_then(|current| log.set(current.log_format, &current.log_filter).map(|()| current));
-        match set.map(|current| self.changed_keys(&current)) {
+        match applied.map(|current| self.changed_keys(&current)) {
             Err(error) => tracing::warn!("SIGHUP: {error:#}; the configuration is unchanged"),
             Ok(changed) if changed.is_empty() => {
                 tracing::info!("SIGHUP: reloaded log_filter and log_format");
@@ -48,8 +48,8 @@ impl Settings {
     }
 
     fn changed_keys(&self, current: &Settings) -> Vec<&str> {
-        let differs = |(key, value): &(&String, &Value)| current.others.get(*key) != Some(*value);
-        self.others.iter().filter(differs).map(|(key, _)| key.as_str()).collect()
+        let differs = |(key, value): &(&String, &Value)| current.needing_restart.get(*key) != Some(*value);
+        self.needing_restart.iter().filter(differs).map(|(key, _)| key.as_str()).collect()
     }
 }
 

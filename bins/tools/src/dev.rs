@@ -51,11 +51,11 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut cluster = None;
-    let failed = tokio::select! {
+    let failure = tokio::select! {
         biased;
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
-        failed = serve(out, &dir, &args, launch, &mut cluster) => Some(failed),
+        failure = serve(out, &dir, &args, launch, &mut cluster) => Some(failure),
     };
     if let Some(Running { masters, servers, s3, mount }) = cluster {
         if let Some((mount_point, mounted)) = mount
@@ -69,17 +69,17 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
         for server in servers {
             server.shutdown().await;
         }
-        let is_alone = masters.len() == 1;
+        let is_single_master = masters.len() == 1;
         for master in masters {
             // With several masters, a clean shutdown would make each try to transfer leadership.
-            if is_alone {
+            if is_single_master {
                 master.shutdown().await;
             } else {
                 master.kill().await;
             }
         }
     }
-    failed.map_or(Ok(()), Err)
+    failure.map_or(Ok(()), Err)
 }
 
 #[derive(Default)]
@@ -118,7 +118,7 @@ async fn serve(
 
 /// Starts the masters and chunkservers, and waits until every chunkserver can accept chunks.
 async fn start_cluster(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Launcher) -> Result<()> {
-    let mut saved_masters = known_masters(dir)?;
+    let mut saved_masters = load_saved_masters(dir)?;
     if let Some(first) = saved_masters.first_mut()
         && !args.listen.ends_with(":0")
     {
@@ -126,14 +126,14 @@ async fn start_cluster(cluster: &mut Running, dir: &Path, args: &DevArgs, launch
     }
     // Start all daemons that already have a directory, even if fewer were requested: they hold part of the
     // data.
-    let count = args.masters.max(u16::try_from(saved_masters.len()).unwrap_or(u16::MAX));
+    let master_count = args.masters.max(u16::try_from(saved_masters.len()).unwrap_or(u16::MAX));
     let chunkservers =
         (1..).take_while(|index| *index <= args.chunkservers || chunkserver_dir(dir, *index).exists());
     let chunkservers: Vec<u16> = chunkservers.collect();
-    let directories: Vec<PathBuf> = (0..count).map(|index| dir.join(master_name(index))).collect();
+    let directories: Vec<PathBuf> = (0..master_count).map(|index| dir.join(master_name(index))).collect();
     let bootstrap = args.secure.then(|| SecureBootstrap::new(&directories)).transpose()?;
     let layout = Layout { saved_masters: &saved_masters, chunkservers: chunkservers.len() };
-    for index in 0..count {
+    for index in 0..master_count {
         cluster.masters.push(start_master(dir, args, index, &layout, launch).await?);
     }
     let masters = cluster.addresses();
@@ -212,7 +212,7 @@ async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)
 
 /// Returns the master addresses of an existing cluster. They must not change, because the masters find each
 /// other by them.
-fn known_masters(dir: &Path) -> Result<Vec<String>> {
+fn load_saved_masters(dir: &Path) -> Result<Vec<String>> {
     match std::fs::read_to_string(dir.join(MASTERS_FILE)) {
         Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -371,7 +371,7 @@ async fn start_chunkserver(
 }
 
 async fn wait_ready(daemon: &Handle) -> Result<()> {
-    let failed = tokio::select! {
+    let failure = tokio::select! {
         biased;
         reason = daemon.failed() => reason,
         ready = daemon.ready() => {
@@ -381,7 +381,7 @@ async fn wait_ready(daemon: &Handle) -> Result<()> {
             daemon.failed().await
         }
     };
-    Err(usage(failed))
+    Err(usage(failure))
 }
 
 /// Waits for `work`, and fails early if a daemon fails.

@@ -32,10 +32,10 @@ static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 pub fn serve_if_requested() {
     IS_AVAILABLE.store(true, Ordering::Relaxed);
     let variable = |name| std::env::var(name).ok();
-    if let (Some(process), Some(device), Some(mount_point)) =
+    if let (Some(pid), Some(device), Some(mount_point)) =
         (variable(PROCESS_VAR), variable(DEVICE_VAR), std::env::var_os(MOUNT_POINT_VAR))
     {
-        watch(&process, &device, &PathBuf::from(mount_point));
+        watch(&pid, &device, &PathBuf::from(mount_point));
         std::process::exit(0);
     }
 }
@@ -67,7 +67,7 @@ pub(super) fn start(mount_point: &Path, namespace: &MountNamespace) -> io::Resul
     Ok(())
 }
 
-fn watch(process: &str, device: &str, mount_point: &Path) {
+fn watch(pid: &str, device: &str, mount_point: &Path) {
     // Opened now, because the kernel reuses the numbers of connections.
     let abort = abort_file(device);
     // The pipe closes when the mount's last thread has ended, together with its connection.
@@ -75,7 +75,7 @@ fn watch(process: &str, device: &str, mount_point: &Path) {
         let _ = io::stdin().read(&mut [0]);
         std::process::exit(0);
     });
-    while !has_main_thread_ended(process) {
+    while !has_main_thread_ended(pid) {
         std::thread::sleep(POLL_INTERVAL);
     }
     std::thread::sleep(POLL_INTERVAL);
@@ -92,9 +92,9 @@ fn watch(process: &str, device: &str, mount_point: &Path) {
     }
 }
 
-fn has_main_thread_ended(process: &str) -> bool {
+fn has_main_thread_ended(pid: &str) -> bool {
     // The state follows the program's name, which may contain any character.
-    std::fs::read(format!("/proc/{process}/stat")).is_ok_and(|stat| {
+    std::fs::read(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
         stat.rsplit(|byte| *byte == b')').next().is_some_and(|rest| rest.starts_with(b" Z"))
     })
 }

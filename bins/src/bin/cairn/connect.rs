@@ -83,7 +83,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
     if let Some(CachedMasters { configured, reported }) =
         read_cache().into_iter().find(|entry| entry.configured == options.masters)
     {
-        let ask_cached_masters = async {
+        let query_cached_masters = async {
             sleep(CONFIGURED_HEAD_START).await;
             // Another cluster may have taken over one of these addresses. It would report different masters.
             let current = fetch_masters(&client(&reported)).await?;
@@ -93,7 +93,7 @@ pub(crate) async fn connect(global: &Global, command: &Command) -> Result<Connec
         let limit = DISCOVERY_TIMEOUT.min(Duration::from_millis(options.tuning.operation_deadline_ms));
         let discovered = tokio::select! {
             _ = fetch_masters(&cluster) => None,
-            discovered = timeout(limit, ask_cached_masters) => discovered.ok().flatten(),
+            discovered = timeout(limit, query_cached_masters) => discovered.ok().flatten(),
         };
         if let Some(discovered) = discovered {
             // Put the configured masters, which did not respond, last.
@@ -125,7 +125,8 @@ async fn fetch_masters(cluster: &Cluster) -> Option<Vec<String>> {
 pub(crate) async fn remember_masters(cluster: &Cluster, configured: &[String]) {
     let Ok(Some(reported)) = timeout(CONFIGURED_HEAD_START * 5, fetch_masters(cluster)).await else { return };
     let mut cache = read_cache();
-    let previous = cache.iter().position(|entry| entry.configured == configured).map(|at| cache.remove(at));
+    let previous =
+        cache.iter().position(|entry| entry.configured == configured).map(|index| cache.remove(index));
     let has_others = reported.len() > 1 && reported.iter().any(|master| !configured.contains(master));
     let current = has_others.then(|| CachedMasters { configured: configured.to_vec(), reported });
     if current != previous {
@@ -147,8 +148,8 @@ fn read_cache() -> Vec<CachedMasters> {
 fn write_cache(cache: &[CachedMasters]) -> Result<()> {
     let Some((file, home)) = cache_file().zip(ClientOptions::cache_home()) else { return Ok(()) };
     std::fs::create_dir_all(&home)?;
-    let new = tempfile::NamedTempFile::new_in(home)?;
-    serde_json::to_writer(new.as_file(), cache)?;
-    new.persist(file)?;
+    let temporary = tempfile::NamedTempFile::new_in(home)?;
+    serde_json::to_writer(temporary.as_file(), cache)?;
+    temporary.persist(file)?;
     Ok(())
 }

@@ -55,9 +55,9 @@ impl Tally {
         Ok(())
     }
 
-    /// Fails if any entry failed. `participle` is a word such as "stored". The exit code is `code`, or else
+    /// Fails if any entry failed. `participle` is a word such as "stored". The exit code is `exit_override`, or else
     /// the one shared by all failures.
-    pub(crate) fn finish(&self, participle: &str, code: Option<Exit>) -> Result<()> {
+    pub(crate) fn finish(&self, participle: &str, exit_override: Option<Exit>) -> Result<()> {
         match self.failed.get() {
             0 => Ok(()),
             failed => {
@@ -69,7 +69,7 @@ impl Tally {
                         ". {count} of them already exist: -f replaces them, `cairn sync` copies only what changed"
                     ));
                 }
-                Err(code.or(self.common_exit.get()).unwrap_or(Exit::Failed).because(text))
+                Err(exit_override.or(self.common_exit.get()).unwrap_or(Exit::Failed).because(text))
             }
         }
     }
@@ -77,13 +77,13 @@ impl Tally {
 
 /// Returns whether a local disk is full, over quota or read-only.
 fn is_local_disk_full(error: &anyhow::Error) -> bool {
-    let full = |error: &std::io::Error| {
+    let is_full = |error: &std::io::Error| {
         matches!(
             error.kind(),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::ReadOnlyFilesystem
         )
     };
-    error.chain().filter_map(|cause| cause.downcast_ref()).any(full)
+    error.chain().filter_map(|cause| cause.downcast_ref()).any(is_full)
 }
 
 /// Runs `work` for each of `items`. With a single item, its error is returned directly.

@@ -42,8 +42,8 @@ pub(crate) async fn report_waits(cluster: &Cluster, out: Output, stores_data: bo
 pub(crate) async fn report_unresponsive_master(cluster: &Cluster, out: Output) -> Result<()> {
     let (master, reason) = loop {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        if let Some(silent) = cluster.silent_for(SILENCE_NOTICE_DELAY) {
-            break silent;
+        if let Some(silence) = cluster.silent_for(SILENCE_NOTICE_DELAY) {
+            break silence;
         }
     };
     out.notice(&format!("waiting for the master at {master}: {reason}"))?;

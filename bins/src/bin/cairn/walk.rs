@@ -68,11 +68,11 @@ mod tests {
             Ok(if n < 50 { vec![2 * n + 1, 2 * n + 2] } else { Vec::new() })
         };
         let mut failures = 0;
-        let count = |failure: Result<()>| {
+        let count_failure = |failure: Result<()>| {
             failures += usize::from(failure.is_err());
             Ok(())
         };
-        walk(vec![0], &work, count).await.unwrap();
+        walk(vec![0], &work, count_failure).await.unwrap();
         assert_eq!(failures, visited.borrow().iter().filter(|n| **n % 7 == 6).count());
         let mut seen = visited.take();
         seen.sort_unstable();

@@ -25,10 +25,10 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
     let files = [("/d/kept", random_bytes(1, 4 * MIB)), ("/d/gone", random_bytes(2, 4 * MIB))];
     cluster.cairn(&["mkdir", "/d"]).ok();
     cluster.put(files[0].0, &files[0].1);
-    for (class, age, fragments) in
+    for (class, age, fragment) in
         [("hot", "1d", "not `hot`"), ("scratch", "0", "not `scratch`"), ("cold", "30", "30d")]
     {
-        cluster.cairn(&["class", "set", class, "--cold-after", age, "/d"]).assert_error(2, fragments);
+        cluster.cairn(&["class", "set", class, "--cold-after", age, "/d"]).assert_error(2, fragment);
     }
     cluster.cairn(&["class", "set", "standard", "--cold-after", "30d", "--wait", "/d"]).ok();
     assert_eq!(
@@ -36,9 +36,9 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
         "/d: cold after 30d, 3 replicas until encoded, set on this path: 0 B of 4.0 MiB encoded\n"
     );
 
-    let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
-    assert_contains(&set.err, "erasure coding 4+2: it uses 1.5 times the file size");
-    set.ok();
+    let result = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
+    assert_contains(&result.err, "erasure coding 4+2: it uses 1.5 times the file size");
+    result.ok();
     // The files are encoded in turn, because deleting one frees a stripe only if the other has no chunk in it.
     cluster.put(files[1].0, &files[1].1);
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]).ok();
@@ -51,9 +51,9 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
         .map(|key| df[key].as_u64().unwrap() >> 20);
     assert_eq!(mib, [24, 16, 4, 0]);
     assert_contains(&cluster.cairn(&["df", "--why", "/d/kept"]).ok(), "on 1 server and in a stripe (4+2");
-    let last = chunks(&cluster, "/d/gone")[3]["chunk"].as_u64().unwrap();
+    let last_chunk = chunks(&cluster, "/d/gone")[3]["chunk"].as_u64().unwrap();
     let is_parity = |id| cluster.cairn(&["df", "--why", &format!("chunk-{id}")]).ok().contains("of parity");
-    assert!((last + 1..last + 20).any(is_parity));
+    assert!((last_chunk + 1..last_chunk + 20).any(is_parity));
 
     // Five chunkservers remain for six shards.
     let holders: Vec<usize> =

@@ -31,8 +31,8 @@ fn a_repeated_backup_goes_to_the_same_place() {
     dev.cairn(&["mv", "-T", "/contents", "/elsewhere/"]).ok();
     let moved = dev.cairn(&["mv", "--json", "/elsewhere", "/named"]).json();
     assert_eq!((&moved[0]["path"], &moved[0]["from"]), (&"/named/elsewhere".into(), &"/elsewhere".into()));
-    let several = dev.cairn(&["put", "-T", "work/file", "work/sub", "/named"]).error_with_code(2);
-    assert_eq!(several, "cairn: -T takes one source, because it names the destination itself");
+    let error = dev.cairn(&["put", "-T", "work/file", "work/sub", "/named"]).error_with_code(2);
+    assert_eq!(error, "cairn: -T takes one source, because it names the destination itself");
 }
 
 #[test]
@@ -159,8 +159,8 @@ fn copies_share_chunks_and_outlive_their_source() {
     dev.cairn(&["cp", "/a", "/d"]).ok();
     dev.cairn(&["cp", "-r", "/d", "/e"]).ok();
     dev.cairn(&["concat", "/a", "/d/a", "/joined"]).ok();
-    let used = dev.json(&["df"]);
-    let (files, shared) = (used["file_bytes"].as_u64().unwrap(), used["shared_bytes"].as_u64().unwrap());
+    let space = dev.json(&["df"]);
+    let (files, shared) = (space["file_bytes"].as_u64().unwrap(), space["shared_bytes"].as_u64().unwrap());
     assert_eq!((files - shared, files), (3 * bytes.len() as u64, 15 * bytes.len() as u64));
     dev.cairn(&["rm", "/a", "/d/a"]).ok();
     dev.cairn(&["trash", "empty"]).ok();

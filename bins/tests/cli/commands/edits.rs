@@ -53,22 +53,22 @@ fn defragmentation_merges_extents_and_keeps_holes() {
     with_client(&dev, "root", async |cluster| {
         let file = cluster.edit("/image").await.unwrap();
         // Overwrite every other block of the data in reverse order, and a few blocks in the hole.
-        for at in (0..256).rev().map(|block| block * 8_192).chain((1..30).map(|block| block << 21)) {
-            let block = random_bytes(at as u64, 4_096);
-            bytes[at..at + 4_096].copy_from_slice(&block);
-            file.write_at(at as u64, block).await.unwrap();
+        for offset in (0..256).rev().map(|block| block * 8_192).chain((1..30).map(|block| block << 21)) {
+            let block = random_bytes(offset as u64, 4_096);
+            bytes[offset..offset + 4_096].copy_from_slice(&block);
+            file.write_at(offset as u64, block).await.unwrap();
         }
         file.sync().await.unwrap();
     });
-    let parts = || dev.json(&["stat", "/image"])["extents"].as_u64().unwrap();
-    let before = parts();
+    let extent_count = || dev.json(&["stat", "/image"])["extents"].as_u64().unwrap();
+    let before = extent_count();
     // On a nearly full disk the master compacts meanwhile, and a pass skips the extents that it has moved.
     eventually("a pass has nothing left to defragment", || {
         let output = dev.json(&["clean"]);
         assert!(output["gathered_bytes"].as_u64().unwrap() < 3 << 20, "{output}");
         (output["gathered_parts"] == 0 && output["left"] == 0).then_some(())
     });
-    assert!(parts() <= before - 500, "{before} extents, then {}", parts());
+    assert!(extent_count() <= before - 500, "{before} extents, then {}", extent_count());
     dev.assert_has("/image", &bytes);
 }
 

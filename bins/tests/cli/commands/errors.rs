@@ -7,20 +7,24 @@ fn wrong_paths_and_names() {
     let dev = Dev::start();
     dev.cairn(&["mkdir", "-p", "/dir/sub"]).ok();
     dev.put("/file", b"bytes");
-    let long = format!("/{}", "n".repeat(256));
+    let long_path = format!("/{}", "n".repeat(256));
     let mut output = String::new();
     let mut record = |arguments: &[&str]| {
         let result = dev.cairn(arguments);
         let (line, error) = (dev.scrub(&arguments.join(" ")), dev.scrub(result.err.trim_end()));
-        output.push_str(&format!("{}\n  {} {error}\n", line.replace(&long, "/[256 bytes]"), result.code));
+        output.push_str(&format!(
+            "{}\n  {} {error}\n",
+            line.replace(&long_path, "/[256 bytes]"),
+            result.code
+        ));
     };
     record(&["cat", "/nowhere"]);
     record(&["ls", "/nowhere"]);
     record(&["cat", "relative"]);
     record(&["stat", "/dir//sub"]);
     record(&["stat", "/dir/../file"]);
-    record(&["mkdir", &long]);
-    record(&["put", "/dev/null", &long]);
+    record(&["mkdir", &long_path]);
+    record(&["put", "/dev/null", &long_path]);
     record(&["cat", "/dir"]);
     record(&["ls", "/file/below"]);
     record(&["mkdir", "/no/parent"]);
@@ -46,8 +50,8 @@ fn wrong_paths_and_names() {
 
 #[test]
 fn unreachable_or_malformed_master_address_is_reported() {
-    let closed = ReservedPort::new().unwrap();
-    let address = closed.address();
+    let closed_port = ReservedPort::new().unwrap();
+    let address = closed_port.address();
     let output = cairn_without_cluster(&["--master", &address, "--timeout", "1", "ls"], &[])
         .without_waiting_note()
         .error_with_code(4);
@@ -104,10 +108,10 @@ fn completions_handle_full_and_closed_output() {
 
 #[test]
 fn missing_or_invalid_client_configuration_is_rejected() {
-    let named = [("CAIRN_CONFIG", "/no/such/file.yaml")];
+    let variables = [("CAIRN_CONFIG", "/no/such/file.yaml")];
     insta::assert_snapshot!(
         "a named configuration that is missing",
-        cairn_without_cluster(&["ls"], &named).error_with_code(2)
+        cairn_without_cluster(&["ls"], &variables).error_with_code(2)
     );
     let home = tempdir().unwrap();
     let config = &*home.write_local("client.yaml", b"masters: [127.0.0.1:1]\nmaster: x\n");

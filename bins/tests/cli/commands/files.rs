@@ -111,13 +111,13 @@ fn trees_round_trip_through_put_and_get() {
     assert_eq!(dev.cairn(&["ls", "/new/deep"]).ok(), "top\n");
     assert!(dev.cairn(&["du", "/into"]).ok().contains("3 files  5 directories  /into"));
 
-    let back = dev.home().join("back");
-    dev.cairn(&["get", "-r", "/into/tree", back.to_str().unwrap()]).ok();
+    let download_dir = dev.home().join("back");
+    dev.cairn(&["get", "-r", "/into/tree", download_dir.to_str().unwrap()]).ok();
     for name in ["top", "a/one", "a/b/two"] {
-        let (original, copy) = (Path::new(tree).join(name), back.join(name));
+        let (original, copy) = (Path::new(tree).join(name), download_dir.join(name));
         assert!(fs::read(original).unwrap() == fs::read(copy).unwrap(), "{name} differs");
     }
-    assert!(back.join("empty").is_dir());
+    assert!(download_dir.join("empty").is_dir());
 }
 
 #[test]
@@ -222,9 +222,9 @@ fn put_warns_when_replication_exceeds_the_live_chunkservers() {
     until("the master has started", || dev.json(&["status"])["health"] == "degraded");
     let headline = "DEGRADED: 2 chunks below their replication factor; it takes 4 chunkservers, 3 are live";
     // The third file may still lack a replica too.
-    let waited = eventually(headline, || {
-        let waited = dev.cairn(&["status", "--wait", "--timeout", "1"]);
-        waited.text().contains(headline).then_some(waited)
+    let status = eventually(headline, || {
+        let status = dev.cairn(&["status", "--wait", "--timeout", "1"]);
+        status.text().contains(headline).then_some(status)
     });
-    waited.assert_error(4, "not fully replicated after");
+    status.assert_error(4, "not fully replicated after");
 }

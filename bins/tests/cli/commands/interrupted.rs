@@ -76,12 +76,12 @@ fn an_interrupted_get_leaves_no_temporary_file() {
     until("the download has created a file", || !names(&local).is_empty());
     send_signal(&get, Signal::INT);
     let result = Finished::after(get);
-    let left = names(&local);
-    if left.is_empty() {
+    let remaining = names(&local);
+    if remaining.is_empty() {
         assert_eq!(result.code, 130, "{}", result.err);
     } else {
         // The signal arrived after the download was complete.
-        assert_eq!(left, ["file"]);
+        assert_eq!(remaining, ["file"]);
         assert_eq!(fs::metadata(local.join("file")).unwrap().len(), 64 * MIB as u64);
     }
 }

@@ -70,7 +70,7 @@ fn symlinks_do_not_redirect_changes_to_unintended_paths() {
 }
 
 /// `/app` with a directory `v1`, a link `current` to it, a link `config` to a file in it, and a dangling link `previous`.
-fn releases() -> Dev {
+fn start_with_links() -> Dev {
     let dev = Dev::start();
     dev.write_local("app/v1/sub/file", b"one\n");
     for (target, name) in [("v1", "current"), ("v1/sub/file", "config"), ("v0", "previous")] {
@@ -81,14 +81,14 @@ fn releases() -> Dev {
 }
 
 /// The values of one key in the JSON output of a command.
-fn values(dev: &Dev, command: &str, key: &str) -> String {
+fn json_values(dev: &Dev, command: &str, key: &str) -> String {
     let lines = dev.cairn_line(&format!("--json {command}")).json();
     lines.iter().map(|line| line[key].as_str().unwrap()).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn listings_describe_named_and_matched_links_and_print_paths_as_written() {
-    let dev = releases();
+    let dev = start_with_links();
     let all = "/app/config /app/current /app/previous /app/v1";
     for (command, paths) in [
         ("find /app/* -maxdepth 0", all),
@@ -105,26 +105,26 @@ fn listings_describe_named_and_matched_links_and_print_paths_as_written() {
         ("find /app/current/s*/* -type f", "/app/current/sub/file"),
         ("get /app/config fetched", "/app/config"),
     ] {
-        assert_eq!(values(&dev, command, "path"), paths, "{command}");
+        assert_eq!(json_values(&dev, command, "path"), paths, "{command}");
     }
-    assert_eq!(values(&dev, "ls -ld /app/*", "type"), "link link link directory");
+    assert_eq!(json_values(&dev, "ls -ld /app/*", "type"), "link link link directory");
     assert_eq!(dev.json(&["du", "/app/current"])["directories"], 0);
     assert_eq!(dev.json(&["du", "/app/current/"])["directories"], 2);
 }
 
 #[test]
 fn recursive_changes_act_on_a_named_link_and_leave_its_target_alone() {
-    let dev = releases();
+    let dev = start_with_links();
     dev.cairn_line("mkdir /copy").ok();
     dev.cairn_line("cp -r /app/* /copy").ok();
-    assert_eq!(values(&dev, "ls /copy", "type"), "link link link directory");
+    assert_eq!(json_values(&dev, "ls /copy", "type"), "link link link directory");
     dev.cairn_line("cp -r /app/current /link").ok();
     dev.cairn_line("cp -r /app/current/ /directory").ok();
-    assert_eq!(values(&dev, "stat /link /directory", "type"), "link directory");
+    assert_eq!(json_values(&dev, "stat /link /directory", "type"), "link directory");
 
     dev.cairn_line("cp -rf /app/previous /copy/config").ok();
     dev.cairn_line("cp -rfT /app/previous /copy/current").ok();
-    assert_eq!(values(&dev, "stat /copy/config /copy/current", "target"), "v0 v0");
+    assert_eq!(json_values(&dev, "stat /copy/config /copy/current", "target"), "v0 v0");
     dev.assert_has("/copy/v1/sub/file", b"one\n");
 
     for command in ["cp /app/config /app/previous", "put app/config /app/previous", "mkdir -p /app/previous"]
@@ -134,14 +134,14 @@ fn recursive_changes_act_on_a_named_link_and_leave_its_target_alone() {
     dev.cairn_line("stat /app/v0").error_with_code(2);
 
     dev.cairn_line("chown -R ann /app/current").ok();
-    assert_eq!(values(&dev, "stat /app/current /app/v1/sub", "owner"), "ann root");
+    assert_eq!(json_values(&dev, "stat /app/current /app/v1/sub", "owner"), "ann root");
     dev.cairn_line("chown -R bob /app/current/").ok();
-    assert_eq!(values(&dev, "stat /app/current /app/v1/sub", "owner"), "ann bob");
+    assert_eq!(json_values(&dev, "stat /app/current /app/v1/sub", "owner"), "ann bob");
 }
 
 #[test]
 fn backup_of_a_named_link_has_the_data_or_a_warning() {
-    let dev = releases();
+    let dev = start_with_links();
     dev.cairn_line("mkdir /all /frozen").ok();
     for (command, warning) in [
         ("cp -r /app/current /plain", "write /app/current/ to copy the directory"),
@@ -167,7 +167,7 @@ fn backup_of_a_named_link_has_the_data_or_a_warning() {
 
 #[test]
 fn link_does_not_replace_the_file_that_it_leads_to() {
-    let dev = releases();
+    let dev = start_with_links();
     for command in ["mv -f", "cp -rf", "cp -af"] {
         dev.cairn_line(&format!("{command} /app/config /app/v1/sub/file"))
             .assert_error(2, "cannot replace it");

@@ -50,17 +50,17 @@ fn a_reader_follows_what_is_appended() {
     assert_eq!(dev.cairn(&["tail", "-n", "+2", "/log"]).ok(), "two\nthree\n");
     assert_eq!(dev.cairn(&["tail", "-c", "4", "/log"]).ok(), "ree\n");
     let mut follower = KillOnDrop(dev.spawn(&["tail", "-f", "-n", "1", "/log"]));
-    let mut read = lines(follower.0.stdout.take());
-    assert_eq!(read.next().unwrap(), "three");
+    let mut output_lines = lines(follower.0.stdout.take());
+    assert_eq!(output_lines.next().unwrap(), "three");
     let mut writer = dev.spawn(&["append", "/log"]);
     for line in ["four", "five"] {
         writeln!(writer.stdin.as_mut().unwrap(), "{line}").unwrap();
-        assert_eq!(read.next().unwrap(), line);
+        assert_eq!(output_lines.next().unwrap(), line);
     }
     // The writer and the reader both follow the renamed file.
     dev.cairn(&["mv", "/log", "/old"]).ok();
     writeln!(writer.stdin.as_mut().unwrap(), "six").unwrap();
-    assert_eq!(read.next().unwrap(), "six");
+    assert_eq!(output_lines.next().unwrap(), "six");
     close_and_wait(writer).ok();
     let stat = dev.cairn(&["stat", "--json", "/old"]).json();
     assert_eq!((&stat[0]["length"], &stat[0]["growing"]), (&28.into(), &true.into()));
@@ -84,14 +84,14 @@ fn append_enforces_expected_length_and_exclusive_access() {
     writeln!(first_writer.stdin.as_mut().unwrap(), "mine").unwrap();
     until("the first exclusive writer has appended", || dev.cairn(&["cat", "/log"]).ok().ends_with("mine\n"));
     append(&[], b"no\n").assert_error(3, "exclusive writer number 1");
-    let mut next = dev.spawn(&["append", "--exclusive", "/log"]);
-    writeln!(next.stdin.as_mut().unwrap(), "now mine").unwrap();
+    let mut second_writer = dev.spawn(&["append", "--exclusive", "/log"]);
+    writeln!(second_writer.stdin.as_mut().unwrap(), "now mine").unwrap();
     until("the second exclusive writer has taken over", || {
         dev.cairn(&["cat", "/log"]).ok().ends_with("now mine\n")
     });
     writeln!(first_writer.stdin.as_mut().unwrap(), "too late").unwrap();
     close_and_wait(first_writer).assert_error(3, "exclusive writer number 2");
-    close_and_wait(next).ok();
+    close_and_wait(second_writer).ok();
     append(&[], b"all\n").ok();
     assert_eq!(dev.cairn(&["cat", "/log"]).ok(), "a\nb\nc\nd\nx\0ymine\nnow mine\nall\n");
 }
@@ -114,27 +114,27 @@ fn append_keeps_whole_records_read_before_a_signal() {
 fn tail_follows_a_name_across_rotation() {
     let dev = Dev::start();
     let mut follower = KillOnDrop(dev.spawn(&["tail", "-F", "/log"]));
-    let (mut read, mut notes) = (lines(follower.0.stdout.take()), lines(follower.0.stderr.take()));
+    let (mut output_lines, mut notes) = (lines(follower.0.stdout.take()), lines(follower.0.stderr.take()));
     assert_eq!(
         notes.find(|note| !note.starts_with(WAITING_NOTE)).unwrap(),
         "cairn: /log: does not exist yet"
     );
     let mut writer = dev.spawn(&["append", "/log"]);
     writeln!(writer.stdin.as_mut().unwrap(), "one").unwrap();
-    assert_eq!(read.next().unwrap(), "one");
+    assert_eq!(output_lines.next().unwrap(), "one");
     // The writer keeps appending to the renamed file. The reader follows it until a new file has the old
     // name.
     dev.cairn(&["mv", "/log", "/log.1"]).ok();
     writeln!(writer.stdin.as_mut().unwrap(), "two").unwrap();
-    assert_eq!(read.next().unwrap(), "two");
+    assert_eq!(output_lines.next().unwrap(), "two");
     close_and_wait(writer).ok();
     dev.cairn_with(&["append", "/log"], b"three\nfour\n").ok();
     for line in ["three", "four"] {
-        assert_eq!(read.next().unwrap(), line);
+        assert_eq!(output_lines.next().unwrap(), line);
     }
     dev.cairn(&["rm", "/log"]).ok();
     dev.put("/log", b"five\n");
-    assert_eq!(read.next().unwrap(), "five");
+    assert_eq!(output_lines.next().unwrap(), "five");
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn content(path: &str) -> Vec<u8> {
 
 /// Stores `count` files in each directory, alternating between them, from one client that exits without
 /// closing its packs.
-fn store_in_turns(cluster: &Daemons, directories: &[&str], count: u64) {
+fn store_interleaved(cluster: &Daemons, directories: &[&str], count: u64) {
     with_client(cluster, "root", async |client| {
         for n in 0..count {
             for path in directories.iter().map(|directory| format!("{directory}/{n}")) {
@@ -39,9 +39,10 @@ fn assert_intact(cluster: &Daemons, paths: &[String]) {
 /// chunkserver seems slow, and a short or odd chunk stays replicated.
 fn is_encoded(cluster: &Daemons, path: &str) -> bool {
     let report = cluster.json(&["class", "show", path]);
-    let (encoded, rest) = (report["coded_bytes"].as_u64().unwrap(), &report["not_encoded_bytes"]);
+    let (encoded, not_encoded) = (report["coded_bytes"].as_u64().unwrap(), &report["not_encoded_bytes"]);
     encoded > 0
-        && report["bytes"] == encoded + rest["short"].as_u64().unwrap() + rest["unmatched"].as_u64().unwrap()
+        && report["bytes"]
+            == encoded + not_encoded["short"].as_u64().unwrap() + not_encoded["unmatched"].as_u64().unwrap()
 }
 
 /// Starts a cluster that uses the 2+2 erasure code.
@@ -59,7 +60,7 @@ fn one_client_writes_new_and_changed_files_into_a_pack_for_each_class() {
     cluster.cairn(&["class", "set", "cold", "/cold"]).ok();
     cluster.cairn(&["class", "set", "cold", "--cold-after", "30d", "/later"]).ok();
     cluster.cairn(&["class", "set", "hot", "/hot"]).ok();
-    store_in_turns(&cluster, &directories, 12);
+    store_interleaved(&cluster, &directories, 12);
     with_client(&cluster, "root", async |client| {
         for directory in directories {
             let file = client.edit(format!("{directory}/11")).await.unwrap();
@@ -77,7 +78,7 @@ fn one_client_writes_new_and_changed_files_into_a_pack_for_each_class() {
 #[test]
 fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
     let cluster = with_erasure_coding();
-    store_in_turns(&cluster, &["/cold", "/plain"], 60);
+    store_interleaved(&cluster, &["/cold", "/plain"], 60);
     let (cold, plain) = (paths("/cold", 0..60), paths("/plain", 0..60));
     assert!(!cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
 
@@ -105,11 +106,11 @@ fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
 fn wait_covers_the_open_pack_of_an_ended_writer_and_explains_the_rest() {
     let cluster = with_erasure_coding();
     // Two chunks of a pack, of which the second is still open. The first files have short chunks of their own.
-    store_in_turns(&cluster, &["/cold"], 53);
+    store_interleaved(&cluster, &["/cold"], 53);
     cluster.cairn(&["rm", "/cold/30"]).ok();
-    let set = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]);
-    assert_contains_all(&set.err, &["cannot be encoded now", "in chunks shorter than `cold_least_bytes`"]);
-    set.ok();
+    let result = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]);
+    assert_contains_all(&result.err, &["cannot be encoded now", "in chunks shorter than `cold_least_bytes`"]);
+    result.ok();
     let report = cluster.json(&["class", "show", "/cold"]);
     let [short, unmatched] =
         ["short", "unmatched"].map(|reason| report["not_encoded_bytes"][reason].as_u64().unwrap());
@@ -121,7 +122,7 @@ fn wait_covers_the_open_pack_of_an_ended_writer_and_explains_the_rest() {
 fn small_files_larger_than_the_default_chunk_size_are_stored() {
     let cluster = Daemons::start_with(3, "chunk_bytes: 32768");
     cluster.cairn(&["mkdir", "/plain"]).ok();
-    store_in_turns(&cluster, &["/plain"], 8);
+    store_interleaved(&cluster, &["/plain"], 8);
     assert_intact(&cluster, &paths("/plain", 0..8));
 }
 
@@ -129,9 +130,9 @@ fn small_files_larger_than_the_default_chunk_size_are_stored() {
 #[ignore = "slow"]
 fn small_files_share_chunks_and_compaction_frees_dead_bytes() {
     let dev = Dev::start();
-    let small = |number: u64| random_bytes(number, 2_000 + number as usize);
+    let contents_of = |number: u64| random_bytes(number, 2_000 + number as usize);
     for number in 0..300 {
-        dev.write_local(&format!("many/{number:03}"), &small(number));
+        dev.write_local(&format!("many/{number:03}"), &contents_of(number));
     }
     dev.cairn(&["put", "-r", "-T", "many", "/many"]).ok();
     let chunks = dev.json(&["status"])["chunks"].as_u64().unwrap();
@@ -146,6 +147,6 @@ fn small_files_share_chunks_and_compaction_frees_dead_bytes() {
     dev.cairn(&["clean"]).ok();
     eventually("the dead bytes are reclaimed", || dead().filter(|dead| *dead < 100_000));
     for number in 280..300 {
-        dev.assert_has(&format!("/many/{number}"), &small(number));
+        dev.assert_has(&format!("/many/{number}"), &contents_of(number));
     }
 }

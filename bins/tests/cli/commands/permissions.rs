@@ -34,13 +34,13 @@ fn named_user_has_the_groups_of_the_account_or_of_the_invitation() {
         cluster.json(&["stat", path])["group"].clone()
     };
     // On Debian and Red Hat systems, the group of this account has another name than the account.
-    let local = cluster.run("/usr/bin/id", &["-gn", "sync"]).text();
-    let local = local.lines().next().unwrap_or("sync");
-    assert_eq!(group_of(&cluster, "sync", "/insecure"), local);
+    let local_group = cluster.run("/usr/bin/id", &["-gn", "sync"]).text();
+    let local_group = local_group.lines().next().unwrap_or("sync");
+    assert_eq!(group_of(&cluster, "sync", "/insecure"), local_group);
     require_authentication(&mut cluster);
     join_as_user(&cluster, &["ann", "--groups", "vision"]);
     assert_eq!(group_of(&cluster, "ann", "/invited"), "vision");
-    assert_eq!(group_of(&cluster, "sync", "/secure"), local);
+    assert_eq!(group_of(&cluster, "sync", "/secure"), local_group);
 }
 
 #[test]

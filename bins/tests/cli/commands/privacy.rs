@@ -39,9 +39,9 @@ fn modes_round_trip_through_put_and_get() {
 
     with_umask(&dev, "027", &["--user", "ann", "get", "-r", "/tree", "back"]).ok();
     let back = dev.home().join("back");
-    let found = ["", "key", "private", "private/diary", "sealed", "sealed/deep", "setuid", "tool"];
-    let found = found.map(|name| mode(&back.join(name)));
-    assert_eq!(found, [0o750, 0o600, 0o700, 0o640, 0o550, 0o550, 0o750, 0o750]);
+    let paths = ["", "key", "private", "private/diary", "sealed", "sealed/deep", "setuid", "tool"];
+    let actual = paths.map(|name| mode(&back.join(name)));
+    assert_eq!(actual, [0o750, 0o600, 0o700, 0o640, 0o550, 0o550, 0o750, 0o750]);
     assert_eq!(fs::read(back.join("sealed/deep/file")).unwrap(), b"sealed/deep/file");
     // Standard input has no mode of its own.
     with_umask(&dev, "077", &["put", "/dev/null", "/null"]).ok();
@@ -99,8 +99,8 @@ fn preserve_round_trips_modes_and_times() {
         (mode(&path), fs::metadata(&path).unwrap().modified().unwrap() == modified)
     };
     for (top, modes) in [("back", [0o4750, 0o500, 0o777]), ("copy", [0o750, 0o500, 0o755])] {
-        let found = ["/sub/file", "/sub", ""].map(|below| attributes_of(&format!("{top}{below}")));
-        assert_eq!(found, modes.map(|mode| (mode, true)), "{top}");
+        let actual = ["/sub/file", "/sub", ""].map(|below| attributes_of(&format!("{top}{below}")));
+        assert_eq!(actual, modes.map(|mode| (mode, true)), "{top}");
     }
     for tree in ["tree", "copy", "back"] {
         chmod(&dev.home().join(tree).join("sub"), 0o700);
@@ -141,23 +141,27 @@ fn sync_never_exposes_private_directories_while_copying() {
     }
     // Check the mode while the file is still being uploaded.
     let mut sync = dev.spawn(&["sync", "tree", "cairn:/tree"]);
-    let first = eventually("the directory exists", || {
+    let first_mode = eventually("the directory exists", || {
         let found = dev.cairn(&["stat", "--json", "/tree"]);
         (found.code == 0).then(|| found.json()[0]["mode"].clone())
     });
-    assert_eq!(first, "0700");
+    assert_eq!(first_mode, "0700");
     assert!(sync.wait().unwrap().success());
 
     let back = ["back", "back/sub"].map(|name| dev.home().join(name));
     for _ in 0..2 {
         let mut sync = dev.spawn(&["sync", "cairn:/tree", "back"]);
-        let mut seen = 0;
+        let mut seen_mode_bits = 0;
         while sync.try_wait().unwrap().is_none() {
             if fs::read_dir(&back[1]).is_ok_and(|mut found| found.next().is_some()) {
-                seen |= mode(&back[0]) | mode(&back[1]);
+                seen_mode_bits |= mode(&back[0]) | mode(&back[1]);
             }
         }
-        assert_eq!((seen & 0o077, mode(&back[0]), mode(&back[1])), (0, 0o700, 0o700), "{seen:o}");
+        assert_eq!(
+            (seen_mode_bits & 0o077, mode(&back[0]), mode(&back[1])),
+            (0, 0o700, 0o700),
+            "{seen_mode_bits:o}"
+        );
         // The second round starts with world-readable directories.
         fs::remove_file(back[1].join("file")).unwrap();
         back.iter().for_each(|path| chmod(path, 0o755));

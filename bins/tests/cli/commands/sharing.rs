@@ -199,14 +199,14 @@ fn status_page_names_directories_only_while_the_cluster_has_no_authentication() 
     let mut cluster = Daemons::start(1);
     run_with_private_umask(&cluster, "mkdir -p /secret/below").ok();
     run_with_private_umask(&cluster, "quota set /secret --inodes 1").ok();
-    let served = |cluster: &Daemons| {
+    let served_status = |cluster: &Daemons| {
         eventually("the page lists the quota", || {
             let state = cluster.json(&["stats"]);
             (state["usage"]["nearly_full"][0]["percent"] == 100).then(|| state.to_string())
         })
     };
-    assert_contains(&served(&cluster), "/secret");
+    assert_contains(&served_status(&cluster), "/secret");
     join_as_root(&mut cluster, &[]);
-    assert!(!served(&cluster).contains("secret"));
+    assert!(!served_status(&cluster).contains("secret"));
     assert_contains(&run_with_private_umask(&cluster, "stats --html -").ok(), "/secret");
 }

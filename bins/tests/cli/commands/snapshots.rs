@@ -92,8 +92,8 @@ fn snapshot_restore_rolls_back_and_can_be_undone() {
     for path in ["/data/a", "/data/sub/b"] {
         dev.put(path, path.as_bytes());
     }
-    let names: Vec<_> = (0..3).map(|_| dev.json(&["snapshot", "create", "/data"])).collect();
-    cairn(&["snapshot", "rename", "/data", names[2]["name"].as_str().unwrap(), "good"]).ok();
+    let snapshots: Vec<_> = (0..3).map(|_| dev.json(&["snapshot", "create", "/data"])).collect();
+    cairn(&["snapshot", "rename", "/data", snapshots[2]["name"].as_str().unwrap(), "good"]).ok();
     dev.cairn_with(&["append", "/data/a"], b" and more\n").ok();
     cairn(&["mv", "/data/sub", "/data/moved"]).ok();
     assert_eq!(cairn(&["snapshot", "diff", "/data", "good"]).ok(), "M a\nR sub -> moved\n");

@@ -74,10 +74,10 @@ fn sync_copies_only_changes_in_every_direction() {
     File::options().append(true).open(&same_size_file).unwrap().set_modified(modified).unwrap();
 
     let sync = ["sync", "tree", "cairn:/new/tree", "--exclude", "*.tmp", "--delete"];
-    let dry = dev.cairn(&[&sync[..], &["-n"]].concat()).ok();
-    assert_contains_all(&dry, &["copy    /new/tree/d0/e0/f0", "delete  /new/tree/d1/e1/f1"]);
+    let dry_run = dev.cairn(&[&sync[..], &["-n"]].concat()).ok();
+    assert_contains_all(&dry_run, &["copy    /new/tree/d0/e0/f0", "delete  /new/tree/d1/e1/f1"]);
     let planned = "dry run, nothing was changed: 1 files copied (5 B), 1 deleted, 10 unchanged";
-    assert_eq!((dry.lines().count(), dry.lines().last()), (3, Some(planned)));
+    assert_eq!((dry_run.lines().count(), dry_run.lines().last()), (3, Some(planned)));
     assert_eq!(summary(dev.cairn(&sync)), "1 files copied (5 B), 1 deleted, 10 unchanged");
     assert_eq!(summary(dev.cairn(&[&sync[..], &["-c"]].concat())), "1 files copied (24 B), 10 unchanged");
     assert_eq!(dev.cairn(&["ls", "/new/tree/d2"]).ok(), "e0/\ne1/\n");
@@ -129,8 +129,8 @@ fn sync_does_not_delete_targets_of_skipped_or_unmounted_sources() {
     fs::rename(&top, &mounted).unwrap();
     fs::create_dir(&top).unwrap();
     dev.cairn(&sync).assert_error_has_all(3, &["is its disk mounted?", "--max-delete 12"]);
-    let dry = dev.cairn(&[&sync[..], &["-n"]].concat());
-    assert!(dry.err.contains("would be refused") && summary(dry).contains("3 deleted"));
+    let dry_run = dev.cairn(&[&sync[..], &["-n"]].concat());
+    assert!(dry_run.err.contains("would be refused") && summary(dry_run).contains("3 deleted"));
     // The source is not empty, but lacks most of the target's files.
     dev.write_local("tree/d1/new", b"new");
     dev.cairn(&sync).assert_error(3, "would delete 12 of the 12 files of /tree");
@@ -199,8 +199,8 @@ fn sync_keeps_the_target_of_an_entry_that_it_cannot_copy() {
     let result = dev.cairn(&["sync", "cairn:/a", "local", "--delete"]);
     assert!(result.err.contains("/a/pipe: skipped, not a file or directory"), "{}", result.err);
     assert_eq!((result.code, result.text().trim()), (0, "0 files copied (0 B), 1 deleted"));
-    for (name, stays) in [("pipe", true), ("socket", true), ("sub/file", true), ("other", false)] {
-        assert_eq!(dev.home().join("local").join(name).exists(), stays, "{name}");
+    for (name, should_exist) in [("pipe", true), ("socket", true), ("sub/file", true), ("other", false)] {
+        assert_eq!(dev.home().join("local").join(name).exists(), should_exist, "{name}");
     }
 
     // The same for an upload.

@@ -34,13 +34,13 @@ fn describe(value: &Value, path: &str, facts: &mut BTreeSet<String>) {
 
 /// The released keys that are gone or have another type. `null` fits any type, because many values are null until they are known.
 fn incompatibilities<'a>(released: &'a BTreeSet<String>, current: &BTreeSet<String>) -> Vec<&'a str> {
-    let is_kept = |fact: &str| {
+    let is_still_printed = |fact: &str| {
         let (path, kind) = fact.rsplit_once(' ').expect("a path and a type");
         let mut current_kinds =
             current.iter().filter_map(|other| other.strip_prefix(path)?.strip_prefix(' '));
         current_kinds.any(|other| other == kind || other == "null" || kind == "null")
     };
-    released.iter().map(String::as_str).filter(|fact| !is_kept(fact)).collect()
+    released.iter().map(String::as_str).filter(|fact| !is_still_printed(fact)).collect()
 }
 
 #[derive(Default)]

@@ -37,8 +37,13 @@ fn minimal_acl_keeps_the_special_bits_of_a_file_that_is_being_unpacked() {
     let mut file = File::create(mount.path("f")).unwrap();
     file.write_all(b"text").unwrap();
     rustix::fs::fchmod(&file, rustix::fs::Mode::from_raw_mode(0o1600)).unwrap();
-    let named = acl([6, 0, 4, 0, 4]);
-    set(&mount.path("f"), ACCESS, &[&named[..12], &named[20..28], &named[36..]].concat()).unwrap();
+    let extended_acl = acl([6, 0, 4, 0, 4]);
+    set(
+        &mount.path("f"),
+        ACCESS,
+        &[&extended_acl[..12], &extended_acl[20..28], &extended_acl[36..]].concat(),
+    )
+    .unwrap();
     drop(file);
     assert_contains(&dev.cairn(&["ls", "-l", "/f"]).ok(), "-rw-r--r-T");
 }
@@ -77,7 +82,7 @@ fn acls_decide_who_may_open_a_file() {
     let Some(dev) = dev_if_mountable() else { return };
     chmod(dev.home(), 0o755);
     let mount = Mount::new(&dev, "here", &["--allow-other"]);
-    let own = Mount::new(&dev, "own", &["--user", &GUEST.to_string()]);
+    let guest_mount = Mount::new(&dev, "own", &["--user", &GUEST.to_string()]);
     let file = mount.path("file");
     fs::write(&file, b"bytes").unwrap();
     let can_open = |redirection: &str| {
@@ -96,8 +101,10 @@ fn acls_decide_who_may_open_a_file() {
     {
         set(&file, ACCESS, &acl(permissions)).unwrap();
         assert_eq!([can_open("<"), can_open(">>")], expected, "{permissions:?}");
-        let opens =
-            [fs::read(own.path("file")).is_ok(), File::options().write(true).open(own.path("file")).is_ok()];
+        let opens = [
+            fs::read(guest_mount.path("file")).is_ok(),
+            File::options().write(true).open(guest_mount.path("file")).is_ok(),
+        ];
         assert_eq!(opens, expected, "{permissions:?}");
     }
 }

@@ -11,12 +11,12 @@ fn log_reader_can_read_up_to_the_reported_length() {
     let mut log = appending(&local, "log", OFlags::DSYNC);
     let all_lines: Vec<u8> =
         (0..300).flat_map(|line| format!("{line:08} something happened\n").into_bytes()).collect();
-    let is_over = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     let follow = |mount: &Mount| {
         let file = File::open(mount.path("log")).unwrap();
         let mut offset = 0;
         loop {
-            let was_over = is_over.load(Ordering::Relaxed);
+            let was_finished = is_finished.load(Ordering::Relaxed);
             // Each open makes the mount refresh the length.
             drop(File::open(mount.path("log")).unwrap());
             let length = file.metadata().unwrap().len() as usize;
@@ -27,7 +27,7 @@ fn log_reader_can_read_up_to_the_reported_length() {
                 [&bytes[..read], &all_lines[offset..offset + read]].map(String::from_utf8_lossy);
             assert_eq!(read_text, written);
             offset += read;
-            if was_over {
+            if was_finished {
                 return assert_eq!(offset, all_lines.len());
             }
         }
@@ -37,7 +37,7 @@ fn log_reader_can_read_up_to_the_reported_length() {
             scope.spawn(|| follow(mount));
         }
         let written = all_lines.chunks(28).try_for_each(|line| log.write_all(line));
-        is_over.store(true, Ordering::Relaxed);
+        is_finished.store(true, Ordering::Relaxed);
         written.unwrap();
     });
 }
@@ -48,9 +48,9 @@ fn writes_are_visible_locally_and_stored_on_sync() {
     for (name, flags) in [("sync", OFlags::SYNC), ("dsync", OFlags::DSYNC)] {
         let mut log = appending(&mount, name, flags);
         // Mount before writing: spawning a process closes its copies of the descriptors, which also flushes.
-        let elsewhere = Mount::new(&dev, &format!("{name}ed"), &[]);
+        let other_mount = Mount::new(&dev, &format!("{name}ed"), &[]);
         log.write_all(b"line\n").unwrap();
-        assert_eq!(fs::read(elsewhere.path(name)).unwrap(), b"line\n");
+        assert_eq!(fs::read(other_mount.path(name)).unwrap(), b"line\n");
     }
     let mut file = File::create(mount.path("open")).unwrap();
     file.write_all(b"not sent").unwrap();
@@ -81,9 +81,9 @@ fn records_of_one_mib_are_whole_wherever_their_buffers_begin() {
             });
         }
     });
-    let all = dev.cairn(&["cat", "/records"]).bytes();
-    let torn = all.chunks(MIB).filter(|record| *record != vec![record[0]; MIB]).count();
-    assert_eq!((all.len(), torn), (36 * MIB, 0));
+    let contents = dev.cairn(&["cat", "/records"]).bytes();
+    let torn = contents.chunks(MIB).filter(|record| *record != vec![record[0]; MIB]).count();
+    assert_eq!((contents.len(), torn), (36 * MIB, 0));
 }
 
 #[test]
@@ -176,13 +176,13 @@ fn fallocate_and_seek_handle_holes() {
 fn attributes_of_a_new_file_wait_for_close_unless_they_remove_permissions() {
     let Some((dev, local, remote)) = mounted_twice() else { return };
     let long_ago = std::time::UNIX_EPOCH + Duration::from_secs(1_000_000);
-    let new =
+    let create_file =
         |name: &str| File::options().write(true).create_new(true).mode(0o600).open(local.path(name)).unwrap();
     let attributes =
         |metadata: fs::Metadata| (metadata.mode() & 0o777, metadata.uid(), metadata.mtime(), metadata.len());
     let before = records(&dev);
     for name in 0..50 {
-        let mut file = new(&name.to_string());
+        let mut file = create_file(&name.to_string());
         file.write_all(b"bytes").unwrap();
         file.set_modified(long_ago).unwrap();
         std::os::unix::fs::fchown(&file, Some(54_321), Some(54_321)).unwrap();
@@ -193,8 +193,8 @@ fn attributes_of_a_new_file_wait_for_close_unless_they_remove_permissions() {
     assert!(records < 50 * 5, "{records} records");
     assert_eq!(attributes(fs::metadata(remote.path("49")).unwrap()), (0o644, 54_321, 1_000_000, 5));
 
-    let attempt = |name: &str| {
-        let mut file = new(name);
+    let mtime_after_write = |name: &str| {
+        let mut file = create_file(name);
         file.set_modified(long_ago).unwrap();
         file.set_permissions(PermissionsExt::from_mode(0o666)).unwrap();
         file.write_all(b"later").unwrap();
@@ -204,7 +204,10 @@ fn attributes_of_a_new_file_wait_for_close_unless_they_remove_permissions() {
         modified
     };
     // A process that another test spawns closes its copy of the descriptor. That sends the deferred time concurrently with the write.
-    assert!(["a", "b", "c"].into_iter().any(|name| attempt(name) > 1_000_000), "a write sets the time");
+    assert!(
+        ["a", "b", "c"].into_iter().any(|name| mtime_after_write(name) > 1_000_000),
+        "a write sets the time"
+    );
 }
 
 #[test]
@@ -248,8 +251,8 @@ fn sequential_short_reads_see_overwrites_of_prefetched_bytes() {
     let reader = File::options().read(true).append(true).open(local.path("long")).unwrap();
     let writer = File::options().write(true).open(local.path("long")).unwrap();
     let mut piece = vec![0; 100_003];
-    for (turn, offset) in (0..bytes.len()).step_by(piece.len()).enumerate() {
-        if turn == 30 {
+    for (index, offset) in (0..bytes.len()).step_by(piece.len()).enumerate() {
+        if index == 30 {
             // Overwrite bytes that read-ahead has already fetched.
             bytes[offset + MIB..][..3].copy_from_slice(b"new");
             writer.write_all_at(b"new", (offset + MIB) as u64).unwrap();

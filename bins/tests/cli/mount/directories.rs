@@ -77,16 +77,16 @@ fn snapshots_are_listed_and_read_and_never_changed() {
         [in_snapshot("monday", name), in_snapshot("tuesday", name), mount.path("p").join(name)]
             .map(|path| fs::metadata(path).unwrap().ino())
     };
-    let [monday, tuesday, now] = inode_numbers("sub/stays");
-    assert!(monday == tuesday && monday != now, "{monday} {tuesday} {now}");
+    let [monday, tuesday, current] = inode_numbers("sub/stays");
+    assert!(monday == tuesday && monday != current, "{monday} {tuesday} {current}");
     for name in ["sub", "sub/changes"] {
-        let [monday, tuesday, now] = inode_numbers(name);
-        assert!(monday != tuesday && tuesday != now, "`diff` would not compare {name}");
+        let [monday, tuesday, current] = inode_numbers(name);
+        assert!(monday != tuesday && tuesday != current, "`diff` would not compare {name}");
     }
 
     let file = in_snapshot("monday", "sub/stays");
     flock(File::open(&file).unwrap(), FlockOperation::LockShared).unwrap();
-    for refused in [
+    for errno in [
         errno_of(File::options().write(true).open(&file)),
         errno_of(fs::remove_file(&file)),
         errno_of(fs::set_permissions(&file, fs::metadata(&file).unwrap().permissions())),
@@ -95,7 +95,7 @@ fn snapshots_are_listed_and_read_and_never_changed() {
         errno_of(fs::create_dir(mount.path("p/.snapshot/wednesday"))),
         errno_of(fs::remove_dir(mount.path("p/.snapshot"))),
     ] {
-        assert_eq!(refused, Errno::ROFS);
+        assert_eq!(errno, Errno::ROFS);
     }
     assert_eq!(errno_of(fs::hard_link(&file, mount.path("p/back"))), Errno::XDEV);
     assert_eq!(errno_of(fs::remove_dir_all(mount.path("p"))), Errno::BUSY);
@@ -127,10 +127,10 @@ fn all_accepted_extended_attributes_are_listed() {
 fn rewinding_an_unread_directory_shows_new_entries() {
     let Some((_dev, mount)) = mounted() else { return };
     fs::create_dir(mount.path("d")).unwrap();
-    let mut open = rustix::fs::Dir::new(File::open(mount.path("d")).unwrap()).unwrap();
+    let mut directory = rustix::fs::Dir::new(File::open(mount.path("d")).unwrap()).unwrap();
     fs::write(mount.path("d/new"), b"").unwrap();
-    open.rewind();
-    assert!(open.any(|entry| entry.unwrap().file_name() == c"new"));
+    directory.rewind();
+    assert!(directory.any(|entry| entry.unwrap().file_name() == c"new"));
 }
 
 /// One `getdents64` call with a buffer that holds a few long names. Returns each name with the offset that follows it.
@@ -180,7 +180,7 @@ fn a_small_buffer_and_seeks_skip_no_entry_while_listed_files_are_deleted() {
 /// Names stay cached for the whole test, so only the check of the path can reveal a change.
 const LONG_CACHE: [&str; 2] = ["-o", "entry_timeout=600,attr_timeout=600"];
 
-fn save(directory: &Path, step: u32) {
+fn save_checkpoint(directory: &Path, step: u32) {
     fs::create_dir_all(directory.join("shard")).unwrap();
     fs::write(directory.join("shard/model"), step.to_string()).unwrap();
     fs::write(directory.join(format!("shard/only-{step}")), b"").unwrap();
@@ -212,17 +212,17 @@ fn open_sees_a_directory_or_link_that_another_mount_has_just_replaced() {
     for (mode, options) in [("default", &[][..]), ("writeback", &["-o", "writeback"])] {
         let local = Mount::new(&dev, mode, &[&LONG_CACHE, options].concat());
         let (renamed, linked) = (format!("{mode}-renamed"), format!("{mode}-linked"));
-        let run = remote.path(&renamed);
-        assert_every_open_sees_the_latest(&local.path(&renamed), &run, |step| {
-            save(&run.join("next"), step);
-            let _ = fs::rename(run.join("latest"), run.join(format!("before-{step}")));
-            fs::rename(run.join("next"), run.join("latest")).unwrap();
+        let run_dir = remote.path(&renamed);
+        assert_every_open_sees_the_latest(&local.path(&renamed), &run_dir, |step| {
+            save_checkpoint(&run_dir.join("next"), step);
+            let _ = fs::rename(run_dir.join("latest"), run_dir.join(format!("before-{step}")));
+            fs::rename(run_dir.join("next"), run_dir.join("latest")).unwrap();
         });
-        let run = remote.path(&linked);
-        assert_every_open_sees_the_latest(&local.path(&linked), &run, |step| {
-            save(&run.join(step.to_string()), step);
-            symlink(step.to_string(), run.join("next")).unwrap();
-            fs::rename(run.join("next"), run.join("latest")).unwrap();
+        let run_dir = remote.path(&linked);
+        assert_every_open_sees_the_latest(&local.path(&linked), &run_dir, |step| {
+            save_checkpoint(&run_dir.join(step.to_string()), step);
+            symlink(step.to_string(), run_dir.join("next")).unwrap();
+            fs::rename(run_dir.join("next"), run_dir.join("latest")).unwrap();
         });
     }
 }
@@ -288,9 +288,9 @@ fn in_both_modes(test: impl Fn(&Path, &Path)) {
 #[test]
 fn names_and_link_targets_can_have_any_bytes() {
     in_both_modes(|local, remote| {
-        let all =
+        let odd_names =
             [&b"caf\xe9"[..], b"line\nbreak", "\u{91}E9".as_bytes(), &[0xff; 255]].map(OsStr::from_bytes);
-        for (index, name) in all.into_iter().enumerate() {
+        for (index, name) in odd_names.into_iter().enumerate() {
             fs::write(local.join("new"), name.as_bytes()).unwrap();
             fs::rename(local.join("new"), local.join(name)).unwrap();
             symlink(name, local.join(index.to_string())).unwrap();
@@ -304,15 +304,18 @@ fn names_and_link_targets_can_have_any_bytes() {
         for directory in [local, remote] {
             let listed: Vec<_> =
                 fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-            assert!(listed.len() == 8 && all.iter().all(|name| listed.contains(&name.into())), "{listed:?}");
-            for (index, name) in all.into_iter().enumerate() {
+            assert!(
+                listed.len() == 8 && odd_names.iter().all(|name| listed.contains(&name.into())),
+                "{listed:?}"
+            );
+            for (index, name) in odd_names.into_iter().enumerate() {
                 let link = directory.join(index.to_string());
                 assert_eq!(fs::read_link(&link).unwrap(), name);
                 assert_eq!(fs::symlink_metadata(&link).unwrap().len(), name.len() as u64);
                 assert_eq!(fs::read(&link).unwrap(), name.as_bytes());
             }
         }
-        all.into_iter().for_each(|name| fs::remove_file(local.join(name)).unwrap());
+        odd_names.into_iter().for_each(|name| fs::remove_file(local.join(name)).unwrap());
     });
 }
 

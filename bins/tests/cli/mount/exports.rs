@@ -15,7 +15,7 @@ type Handle = [u32; 34];
 fn handle_of(path: &Path) -> Handle {
     let path = CString::new(path.as_os_str().as_bytes()).unwrap();
     let mut handle = [128; 34];
-    let mut mount = 0;
+    let mut mount_id = 0;
     // SAFETY: the buffer has the size that it states.
     let result = unsafe {
         libc::syscall(
@@ -23,7 +23,7 @@ fn handle_of(path: &Path) -> Handle {
             libc::AT_FDCWD,
             path.as_ptr(),
             &raw mut handle,
-            &raw mut mount,
+            &raw mut mount_id,
             0,
         )
     };

@@ -15,11 +15,11 @@ fn kill_waiting_programs(cluster: &Daemons, mount: &Mount) {
     assert_eq!(lines(writer.0.stdout.take()).next().unwrap(), "open");
     let input = writer.0.stdin.as_mut().unwrap();
     writeln!(input).unwrap();
-    let id = writer.0.id();
-    let is_asleep = |id: u32, name: &str| {
-        fs::read_to_string(format!("/proc/{id}/stat")).unwrap().contains(&format!("({name}) S"))
+    let pid = writer.0.id();
+    let is_asleep = |pid: u32, name: &str| {
+        fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(&format!("({name}) S"))
     };
-    until("cat is reading", || is_asleep(id, "cat"));
+    until("cat is reading", || is_asleep(pid, "cat"));
     cluster.master_daemon.signal(Signal::STOP);
     // More than the pipe holds, so some of it is in the mount's buffer when this returns.
     writer.0.stdin.as_mut().unwrap().write_all(&[7; 300_000]).unwrap();
@@ -73,13 +73,13 @@ fn calls_that_queue_behind_each_other_share_one_timeout() {
     let mount = Mount::new(&cluster, "here", &["--timeout", &TIMEOUT.as_secs().to_string()]);
     let files: Vec<File> = (0..8).map(|_| File::open(mount.path("f")).unwrap()).collect();
     cluster.master_daemon.signal(Signal::STOP);
-    let began = Instant::now();
+    let started = Instant::now();
     std::thread::scope(|scope| {
         for file in &files {
             scope.spawn(move || flock(file, FlockOperation::LockShared).unwrap_err());
         }
     });
-    let elapsed = began.elapsed();
+    let elapsed = started.elapsed();
     cluster.master_daemon.signal(Signal::CONT);
     assert!((TIMEOUT..4 * TIMEOUT).contains(&elapsed), "{elapsed:?}");
 }
@@ -146,8 +146,8 @@ fn read_of_unavailable_bytes_fails_after_one_timeout_despite_kernel_retries() {
     let mount = Mount::new(&cluster, "here", &["--timeout", &TIMEOUT.as_secs().to_string()]);
     let mut file = File::open(mount.path("f")).unwrap();
     cluster.kill_servers();
-    let began = Instant::now();
+    let started = Instant::now();
     assert_eq!(errno_of(file.read(&mut [0; 4_096])), Errno::IO);
     // Each of the kernel's retries adds a second.
-    assert!((TIMEOUT..2 * TIMEOUT).contains(&began.elapsed()), "{:?}", began.elapsed());
+    assert!((TIMEOUT..2 * TIMEOUT).contains(&started.elapsed()), "{:?}", started.elapsed());
 }

@@ -22,12 +22,12 @@ fn only_a_fatal_signal_interrupts_a_call() {
         (shell, output)
     });
     // Signal repeatedly, as a timer does, for longer than a healthy cluster needs to respond.
-    let began = Instant::now();
+    let started = Instant::now();
     until("the timer has run", || {
         for (shell, _) in [&surviving, &dying] {
             send_signal(&shell.0, Signal::USR1);
         }
-        began.elapsed() > Duration::from_secs(3)
+        started.elapsed() > Duration::from_secs(3)
     });
     send_signal(&dying.0.0, Signal::TERM);
     assert_eq!(code(dying.0.0.wait().unwrap()), 128 + libc::SIGTERM);
@@ -140,14 +140,14 @@ fn single_user_mount_checks_that_users_permissions() {
 #[test]
 fn shared_memory_of_a_database_is_joined_only_on_the_mount_that_rebuilt_it() {
     let Some((_dev, local, remote)) = mounted_twice() else { return };
-    for (name, byte, elsewhere) in
+    for (name, byte, remote_result) in
         [("db-shm", 128, Err(Errno::NOLCK)), ("lock.mdb", 0, Err(Errno::NOLCK)), ("other", 128, Ok(()))]
     {
         let first = File::create_new(local.path(name)).unwrap();
         lock_byte(&first, byte).unwrap();
         set_byte_lock(&first, byte, libc::F_RDLCK).unwrap();
         let join = |mount: &Mount| set_byte_lock(&File::open(mount.path(name)).unwrap(), byte, libc::F_RDLCK);
-        assert_eq!([join(&local), join(&remote)], [Ok(()), elsewhere], "{name}");
+        assert_eq!([join(&local), join(&remote)], [Ok(()), remote_result], "{name}");
     }
 }
 

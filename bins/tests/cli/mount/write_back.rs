@@ -92,7 +92,7 @@ fn synced_files_survive_a_killed_mount_and_status_shows_the_recall() {
     file.write_all(b"synced").unwrap();
     file.sync_all().unwrap();
     drop(process);
-    let _waits = KillOnDrop(dev.cairn_command(&["ls", "/new"]).stdout(Stdio::null()).spawn().unwrap());
+    let _waiter = KillOnDrop(dev.cairn_command(&["ls", "/new"]).stdout(Stdio::null()).spawn().unwrap());
     let recall =
         eventually("a client waits for the recall", || dev.json(&["status"])["recalls"].get(0).cloned());
     assert!(recall["host"].as_str().is_some_and(|host| !host.is_empty()), "{recall}");

@@ -15,8 +15,8 @@ fn cluster_recovers_from_a_backup_of_its_running_master() {
         Daemons::start_with(3, "dead_after_ms: 1500, checkpoint_bytes: 4096, log_segment_bytes: 2048");
     let directory = cluster.data("master");
     store(&cluster, "/before", b"stored before");
-    let lines = |symbol: &str| (symbol.repeat(999) + "\n").repeat(HALF / 1_000);
-    cluster.cairn_with(&["append", "--chunk-size", "1MiB", "/log"], lines("a").as_bytes()).ok();
+    let lines_of = |symbol: &str| (symbol.repeat(999) + "\n").repeat(HALF / 1_000);
+    cluster.cairn_with(&["append", "--chunk-size", "1MiB", "/log"], lines_of("a").as_bytes()).ok();
     // Checkpoints are written and deleted while the backups copy files.
     for number in 0..30 {
         cluster.cairn(&["mkdir", "-p", &format!("/a/directory/with/a/longer/name/{number}")]).ok();
@@ -32,7 +32,7 @@ fn cluster_recovers_from_a_backup_of_its_running_master() {
     // Two replicas acknowledge a write, but all three must exist to become strays.
     cluster.wait_settled();
     // This fills the log file's chunk, which is then sealed.
-    cluster.cairn_with(&["append", "/log"], lines("b").as_bytes()).ok();
+    cluster.cairn_with(&["append", "/log"], lines_of("b").as_bytes()).ok();
 
     assert_eq!(cluster.master_daemon.terminate(), 0);
     fs::rename(&directory, cluster.data("lost")).unwrap();
@@ -52,11 +52,11 @@ fn cluster_recovers_from_a_backup_of_its_running_master() {
     // Records appended to that chunk after the backup survive, and appending still works.
     cluster.cairn_with(&["append", "/log"], b"after the backup\n").ok();
     let log = cluster.cairn(&["cat", "/log"]).ok();
-    let since = log.strip_prefix(&lines("a")).and_then(|rest| rest.strip_suffix("after the backup\n"));
+    let recovered = log.strip_prefix(&lines_of("a")).and_then(|rest| rest.strip_suffix("after the backup\n"));
     // How many of those records went into the chunk that the backup knows depends on timing.
-    let since = since.unwrap_or_else(|| panic!("{} bytes", log.len()));
-    let length = since.len();
-    assert!(lines("b").starts_with(since) && length.is_multiple_of(1_000), "{length} bytes since");
+    let recovered = recovered.unwrap_or_else(|| panic!("{} bytes", log.len()));
+    let length = recovered.len();
+    assert!(lines_of("b").starts_with(recovered) && length.is_multiple_of(1_000), "{length} bytes since");
 
     // Chunks stored after the backup are kept as strays and can be inspected.
     let strays = eventually("all three chunkservers report the stray chunk", || {

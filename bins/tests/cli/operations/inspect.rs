@@ -22,8 +22,8 @@ fn checkpoints_and_logs_are_printed_and_verified() {
     until("two checkpoints exist and the first log segment is deleted", || {
         cluster.cairn(&["mkdir", "-p", "/some/directory/that/is/removed"]).ok();
         cluster.cairn(&["rm", "-r", "/some"]).ok();
-        let begins = directory.join(format!("master-{:020}.log", 1)).exists();
-        checkpoints(&directory).len() == 2 && !begins
+        let has_first_segment = directory.join(format!("master-{:020}.log", 1)).exists();
+        checkpoints(&directory).len() == 2 && !has_first_segment
     });
     assert_contains(&inspect(&directory, &["image"]).ok(), "/kept");
     let lines = inspect(&directory, &["image", "--json"]).json();

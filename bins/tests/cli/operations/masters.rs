@@ -63,14 +63,14 @@ fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
     cluster.servers[0].kill();
     cluster.master_daemon.kill();
     cluster.master_daemon.remove_flag("--new-cluster");
-    let (data, away) = (cluster.data("master"), cluster.data("away"));
-    fs::rename(&data, &away).unwrap();
+    let (data, moved_data) = (cluster.data("master"), cluster.data("away"));
+    fs::rename(&data, &moved_data).unwrap();
     fs::create_dir(&data).unwrap();
     cluster.master_daemon.start();
-    let waits = "this master waits to be taken into a cluster";
-    until("the master logs that it is waiting", || cluster.master_daemon.log().contains(waits));
+    let waiting_message = "this master waits to be taken into a cluster";
+    until("the master logs that it is waiting", || cluster.master_daemon.log().contains(waiting_message));
     until("the master responds within the timeout", || {
-        cluster.cairn(&["--timeout", "1", "status"]).error_with_code(4).contains(waits)
+        cluster.cairn(&["--timeout", "1", "status"]).error_with_code(4).contains(waiting_message)
     });
     assert!(cluster.master_daemon.log().contains("start it once with --new-cluster"));
     assert!(!data.join("cairn-master").exists());
@@ -80,7 +80,7 @@ fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
 
     cluster.master_daemon.kill();
     fs::remove_dir_all(&data).unwrap();
-    fs::rename(&away, &data).unwrap();
+    fs::rename(&moved_data, &data).unwrap();
     cluster.master_daemon.start();
     cluster.start_servers();
     assert_eq!(id(&cluster), Some(first));

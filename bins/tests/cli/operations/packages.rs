@@ -21,9 +21,9 @@ fn systemd_does_not_restart_a_daemon_with_an_invalid_configuration() {
             start.split(' ').map(|word| if word.ends_with(".yaml") { "wrong.yaml" } else { word });
         let result = command(program, home.path()).args(arguments).run_to_end();
         assert!(result.err.contains("wrong.yaml: line 1"), "{}", result.err);
-        let final_codes = value("RestartPreventExitStatus").unwrap();
+        let no_restart_codes = value("RestartPreventExitStatus").unwrap();
         assert!(
-            final_codes.split(' ').any(|code| code == result.code.to_string()),
+            no_restart_codes.split(' ').any(|code| code == result.code.to_string()),
             "{name}: {}",
             result.code
         );
@@ -38,13 +38,13 @@ fn purge_removes_the_links_of_enabled_units() {
     for unit in ["cairn-master.service", "cairn-gateway.service", "cron.service"] {
         symlink(format!("/usr/lib/systemd/system/{unit}"), wants.join(unit)).unwrap();
     }
-    let left = |action: &str| {
+    let links_after = |action: &str| {
         let mut script = Command::new("sh");
         script.arg(source("packaging/debian/postrm")).arg(action).env("DPKG_ROOT", root.path());
         script.run_to_end().ok();
         fs::read_dir(&wants).unwrap().count()
     };
-    assert_eq!((left("remove"), left("purge")), (3, 1));
+    assert_eq!((links_after("remove"), links_after("purge")), (3, 1));
     assert!(wants.join("cron.service").is_symlink());
 }
 
@@ -63,8 +63,8 @@ fn packages_contain_the_pages_that_the_readme_links_to() {
     let mut listings = Vec::new();
     for entry in fs::read_dir(&out).unwrap().map(|entry| entry.unwrap().path()) {
         let is_deb = entry.extension().is_some_and(|extension| extension == "deb");
-        let (program, list) = if is_deb { ("dpkg-deb", "--contents") } else { ("tar", "-tzf") };
-        listings.push(Command::new(program).arg(list).arg(&entry).run_to_end().ok());
+        let (program, list_flag) = if is_deb { ("dpkg-deb", "--contents") } else { ("tar", "-tzf") };
+        listings.push(Command::new(program).arg(list_flag).arg(&entry).run_to_end().ok());
     }
     // Without `dpkg-deb`, only the tarball is built.
     let has_dpkg = Command::new("dpkg-deb").arg("--version").output().is_ok();

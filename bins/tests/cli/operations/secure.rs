@@ -7,25 +7,26 @@ fn running_cluster_can_be_secured_and_then_serves_only_principals() {
     let mut cluster = Daemons::start(3);
     let bytes = random_bytes(7, 2_500_000);
     cluster.put("/before", &bytes);
-    let elsewhere = tempdir().unwrap();
-    let plain =
-        |cluster: &Daemons, arguments: &[&str]| cairn_in(elsewhere.path(), cluster.master(), arguments);
+    let other_home = tempdir().unwrap();
+    let without_identity =
+        |cluster: &Daemons, arguments: &[&str]| cairn_in(other_home.path(), cluster.master(), arguments);
 
     // Principals join. Unauthenticated clients keep their access.
     let output = create_authority(&cluster);
     cluster.master_daemon.restart();
-    assert!(plain(&cluster, &["cat", "/before"]).bytes() == bytes);
+    assert!(without_identity(&cluster, &["cat", "/before"]).bytes() == bytes);
     cluster.cairn(&["join", invitation_in(&output)]).ok();
     cluster.cairn(&["join", "--save", "again", invitation_in(&output)]).assert_error(3, "invitation");
     join_servers(&mut cluster);
-    assert!(plain(&cluster, &["cat", "/before"]).bytes() == bytes);
+    assert!(without_identity(&cluster, &["cat", "/before"]).bytes() == bytes);
     assert_contains(&cluster.json(&["status"])["access"]["strangers"].to_string(), "root");
 
     // Once authentication is required, only principals have access.
     cluster.master_daemon.restart_with(&["--closed"]);
     cluster.wait_settled();
     cluster.assert_has("/before", &bytes);
-    plain(&cluster, &["cat", "/before"]).assert_error_has_all(3, &["client certificate", "cairn join"]);
+    without_identity(&cluster, &["cat", "/before"])
+        .assert_error_has_all(3, &["client certificate", "cairn join"]);
 
     // A user has the name and groups from the invitation.
     let ann = join_as_user(&cluster, &["ann", "--groups", "staff"]);
@@ -98,23 +99,23 @@ fn secure_cluster_packs_small_files_and_the_master_compacts_them() {
     let home = join_as_user(&cluster, &["ann"]);
     let ann = |arguments: &[&str]| cairn_in(home.path(), cluster.master(), arguments);
 
-    let small = |number: u64| random_bytes(number, 2_000 + number as usize);
+    let contents_of = |number: u64| random_bytes(number, 2_000 + number as usize);
     for number in 0..200 {
-        home.write_local(&format!("many/{number:03}"), &small(number));
+        home.write_local(&format!("many/{number:03}"), &contents_of(number));
     }
     ann(&["put", "-r", "many", "/"]).ok();
     let chunks = cluster.status().unwrap()["chunks"].as_u64().unwrap();
     assert!(chunks < 100, "{chunks} chunks for 200 small files");
     ann(&["rm", "/many/0*", "/many/1[0-8]*"]).ok();
     ann(&["trash", "empty"]).ok();
-    let part = || ann(&["stat", "--json", "/many/199"]).json()[0]["chunks"][0].clone();
-    let before = part();
+    let first_extent = || ann(&["stat", "--json", "/many/199"]).json()[0]["chunks"][0].clone();
+    let before = first_extent();
     assert_eq!(before["crc32"], "00000000", "the chunk's checksum also covers other files, so it is hidden");
     until("compaction has moved the remaining files", || {
         assert_eq!(ann(&["clean", "--json"]).json()[0]["asked"], true);
-        part()["chunk"] != before["chunk"]
+        first_extent()["chunk"] != before["chunk"]
     });
     for number in 190..200 {
-        assert!(ann(&["cat", &format!("/many/{number}")]).bytes() == small(number));
+        assert!(ann(&["cat", &format!("/many/{number}")]).bytes() == contents_of(number));
     }
 }

@@ -72,13 +72,13 @@ fn daemon_exits_if_its_parent_has_already_exited() {
 #[test]
 fn unwritable_data_directory_is_rejected() {
     let home = tempdir().unwrap();
-    let closed = directory(&home, "closed");
-    chmod(Path::new(&closed), 0o555);
+    let read_only = directory(&home, "closed");
+    chmod(Path::new(&read_only), 0o555);
     // Root ignores modes, but even root cannot create files in /proc.
-    let root = rustix::process::geteuid().is_root();
+    let is_root = rustix::process::geteuid().is_root();
     for program in [MASTER, CHUNKSERVER] {
-        let output = final_error(program, &home, &["--data", if root { "/proc" } else { &closed }]);
-        assert!(root || output.contains("can't be written"), "{output}");
+        let output = final_error(program, &home, &["--data", if is_root { "/proc" } else { &read_only }]);
+        assert!(is_root || output.contains("can't be written"), "{output}");
     }
 }
 
@@ -108,18 +108,18 @@ fn directory_of_another_role_or_cluster_is_rejected() {
     let volume = volume.to_str().unwrap();
     let output = run_daemon_to_exit(CHUNKSERVER, &home, &["--data", volume, "--master", one.master()])
         .error_with_code(2);
-    let mut note =
+    let mut record =
         |case: &str, output: String| transcript.push_str(&format!("{case}: {}\n", without_ids(&output)));
-    note("a volume of another cluster", output.replace(volume, "[volume]").replace(one.master(), "[one]"));
+    record("a volume of another cluster", output.replace(volume, "[volume]").replace(one.master(), "[one]"));
 
     other.master_daemon.kill();
-    let log = other.data("master");
-    let log = log.to_str().unwrap();
-    let output =
-        run_daemon_to_exit(CHUNKSERVER, &home, &["--data", log, "--master", one.master()]).error_with_code(2);
-    note("a chunkserver on a master's directory", output.replace(log, "[log]"));
+    let master_dir = other.data("master");
+    let master_dir = master_dir.to_str().unwrap();
+    let output = run_daemon_to_exit(CHUNKSERVER, &home, &["--data", master_dir, "--master", one.master()])
+        .error_with_code(2);
+    record("a chunkserver on a master's directory", output.replace(master_dir, "[log]"));
     let output = run_daemon_to_exit(MASTER, &home, &["--data", volume]).error_with_code(2);
-    note("a master on a chunkserver's directory", output.replace(volume, "[volume]"));
+    record("a master on a chunkserver's directory", output.replace(volume, "[volume]"));
     insta::assert_snapshot!(transcript);
 }
 
@@ -174,9 +174,9 @@ fn directory_in_use_is_rejected() {
     let mut transcript = String::new();
     let home = tempdir().unwrap();
     let cluster = Daemons::start(1);
-    let [log, volume] = ["master", "cs1"].map(|name| cluster.data(name).display().to_string());
-    let output = final_error(MASTER, &home, &["--data", &log]);
-    transcript += &format!("a master's directory in use: {}\n", output.replace(&log, "[data]"));
+    let [master_dir, volume] = ["master", "cs1"].map(|name| cluster.data(name).display().to_string());
+    let output = final_error(MASTER, &home, &["--data", &master_dir]);
+    transcript += &format!("a master's directory in use: {}\n", output.replace(&master_dir, "[data]"));
     let output = final_error(CHUNKSERVER, &home, &["--data", &volume, "--master", cluster.master()]);
     transcript += &format!("a volume in use: {}\n", output.replace(&volume, "[data]"));
     let twice = directory(&home, "twice");
@@ -301,19 +301,19 @@ fn empty_data_setting_does_not_fall_back_to_the_default() {
 fn secure_cluster_is_not_advised_to_enable_authentication() {
     let home = tempdir().unwrap();
     let check = |program, flags: &[&str]| home.run(program, &[&["--check", "--data", "."], flags].concat());
-    let monitored = ["--closed", "--listen", "0.0.0.0:7400", "--http-listen", "0.0.0.0:7401"];
-    let output = check(MASTER, &monitored).error_with_code(2);
+    let monitoring_flags = ["--closed", "--listen", "0.0.0.0:7400", "--http-listen", "0.0.0.0:7401"];
+    let output = check(MASTER, &monitoring_flags).error_with_code(2);
     assert_contains_all(&output, &["http_listen: 0.0.0.0:7401", "the cluster stays secure"]);
     assert!(!output.contains("this cluster is insecure"), "{output}");
-    check(MASTER, &[&monitored[..], &["--insecure-any-interface"]].concat()).ok();
+    check(MASTER, &[&monitoring_flags[..], &["--insecure-any-interface"]].concat()).ok();
 
-    let reached = ["--listen", "0.0.0.0:7410", "--advertise", "s1.example:7410"];
-    check(CHUNKSERVER, &reached)
+    let public_flags = ["--listen", "0.0.0.0:7410", "--advertise", "s1.example:7410"];
+    check(CHUNKSERVER, &public_flags)
         .assert_error_has_all(2, &["has not joined a secure cluster", "cairn invite servers"]);
     fs::write(home.path().join("cairn-volume-member"), "").unwrap();
-    check(CHUNKSERVER, &reached).ok();
-    let output =
-        check(CHUNKSERVER, &[&reached[..], &["--http-listen", "0.0.0.0:7411"]].concat()).error_with_code(2);
+    check(CHUNKSERVER, &public_flags).ok();
+    let output = check(CHUNKSERVER, &[&public_flags[..], &["--http-listen", "0.0.0.0:7411"]].concat())
+        .error_with_code(2);
     assert!(
         output.contains("http_listen: 0.0.0.0:7411") && !output.contains("this cluster is insecure"),
         "{output}"

@@ -12,7 +12,7 @@ fn fetch_page(cluster: &Daemons, path: &str) -> String {
 }
 
 /// Returns the bytes written per second for each step of the history.
-fn written(state: &Value) -> impl Iterator<Item = u64> {
+fn write_rates(state: &Value) -> impl Iterator<Item = u64> {
     let steps = &state["history"]["written_bytes_per_second"];
     steps.as_array().into_iter().flatten().filter_map(Value::as_u64)
 }
@@ -21,7 +21,7 @@ fn written(state: &Value) -> impl Iterator<Item = u64> {
 #[ignore = "slow"]
 fn status_stats_and_http_report_the_same_traffic() {
     let mut cluster = Daemons::start(3);
-    until("the master has taken its first sample", || written(&cluster.json(&["stats"])).count() > 0);
+    until("the master has taken its first sample", || write_rates(&cluster.json(&["stats"])).count() > 0);
     let bytes = random_bytes(5, 3 * MIB as usize);
     // With a smaller quorum, a lagging replica may get its bytes as a copy, which does not count as written.
     cluster.cairn_with(&["put", "--replication", "3", "--quorum", "3", "-", "/file"], &bytes).ok();
@@ -35,7 +35,7 @@ fn status_stats_and_http_report_the_same_traffic() {
     });
     let state = eventually("the traffic appears in the history", || {
         let state = cluster.json(&["stats"]);
-        (written(&state).sum::<u64>() * 5 + 100 >= 9 * MIB).then_some(state)
+        (write_rates(&state).sum::<u64>() * 5 + 100 >= 9 * MIB).then_some(state)
     });
     let missing_keys = |subset: &Value, superset: &Value| {
         subset

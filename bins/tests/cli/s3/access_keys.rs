@@ -13,10 +13,10 @@ fn access_key_grants_only_its_users_permissions() {
     cluster.put("/shared/closed", b"for root");
     cluster.cairn(&["chmod", "600", "/shared/closed"]).ok();
     let bob = key(&cluster, "bob");
-    let named = Client::new(&gateway, "shared", Some(&bob));
-    assert_eq!(named.get("open"), (200, b"for all".to_vec()));
-    assert_eq!(named.get("closed").0, 403);
-    assert_eq!(named.put("open", "", b"of bob").0, 403);
+    let bob_client = Client::new(&gateway, "shared", Some(&bob));
+    assert_eq!(bob_client.get("open"), (200, b"for all".to_vec()));
+    assert_eq!(bob_client.get("closed").0, 403);
+    assert_eq!(bob_client.put("open", "", b"of bob").0, 403);
     assert_eq!(Client::new(&gateway, ".s3", Some(&bob)).get("keys").0, 400);
 
     let forged = Credentials::new(bob.key(), "guessed");
@@ -30,7 +30,7 @@ fn access_key_grants_only_its_users_permissions() {
     assert!(listed.contains(bob.key()) && !listed.contains(bob.secret()), "{listed}");
     cluster.cairn(&["--user", "bob", "admin", "s3-key", "list"]).error_with_code(3);
     cluster.cairn(&["admin", "s3-key", "revoke", bob.key()]).ok();
-    until("the key is refused", || named.get("open").0 == 403);
+    until("the key is refused", || bob_client.get("open").0 == 403);
 }
 
 #[test]
@@ -49,15 +49,15 @@ fn creating_the_key_directory_first_does_not_grant_root() {
     let planted = br#"{"secret":"known","user":"root","groups":["root"]}"#;
     cluster.cairn_with(&["--user", "eve", "put", "-", "/.s3/keys/PLANTEDPLANTED"], planted).ok();
     cluster.cairn(&create).assert_error(2, "/.s3 belongs to eve");
-    let refused_start =
+    let startup_error =
         || run_daemon_to_exit(GATEWAY, &cluster, &["--master", cluster.master(), "--http-listen", ""]).err;
-    assert!(refused_start().contains("/.s3 belongs to eve"));
+    assert!(startup_error().contains("/.s3 belongs to eve"));
 
     // The owner of every path component is checked, and so is the mode.
     cluster.cairn(&["chown", "root", "/.s3"]).ok();
     cluster.cairn(&create).assert_error(2, "/.s3/keys belongs to eve");
     cluster.cairn(&["chown", "root", "/.s3/keys"]).ok();
-    assert!(refused_start().contains("/.s3/keys/PLANTEDPLANTED belongs to eve"));
+    assert!(startup_error().contains("/.s3/keys/PLANTEDPLANTED belongs to eve"));
     cluster.cairn(&["admin", "s3-key", "revoke", "PLANTEDPLANTED"]).ok();
     cluster.cairn(&["chmod", "777", "/.s3/keys"]).ok();
     cluster.cairn(&create).assert_error(2, "has the mode 777");
@@ -66,8 +66,8 @@ fn creating_the_key_directory_first_does_not_grant_root() {
     assert_eq!(Client::new(&gateway, "missing", Some(&ann)).get("object").0, 404);
 
     // Key files planted after the gateway has started are not trusted either.
-    let eves = br#"{"secret":"known","user":"","groups":[]}"#;
-    cluster.put("/.s3/keys/NAMELESSNAMELESS", eves);
+    let nameless_key = br#"{"secret":"known","user":"","groups":[]}"#;
+    cluster.put("/.s3/keys/NAMELESSNAMELESS", nameless_key);
     cluster.put("/.s3/keys/PLANTEDPLANTED", planted);
     cluster.cairn(&["chown", "eve", "/.s3/keys/PLANTEDPLANTED"]).ok();
     for (id, status) in [("NAMELESSNAMELESS", 403), ("PLANTEDPLANTED", 503)] {
@@ -135,9 +135,9 @@ fn access_key_is_valid_only_while_its_user_is_a_principal() {
     require_authentication(&mut cluster);
     join_as_user(&cluster, &["ann", "--groups", "staff"]);
     let gateway = cluster.gateway("gateway");
-    let plans = |key: &Credentials| Client::new(&gateway, "shared", Some(key)).get("plans").0;
+    let read_plans = |key: &Credentials| Client::new(&gateway, "shared", Some(key)).get("plans").0;
     assert_eq!(
-        (plans(&ann), plans(&bob)),
+        (read_plans(&ann), read_plans(&bob)),
         (200, 403),
         "a key has its principal's groups, and bob has not joined"
     );
@@ -159,12 +159,12 @@ fn access_key_is_valid_only_while_its_user_is_a_principal() {
     assert_eq!(["ann", "bob"].map(deny), ["204", "400 MalformedPolicy"]);
 
     cluster.cairn(&["revoke", "ann"]).ok();
-    until("ann's key is refused", || plans(&ann) == 403);
+    until("ann's key is refused", || read_plans(&ann) == 403);
     // A new user with the same name does not inherit her keys.
     join_as_user(&cluster, &["ann", "--groups", "staff"]);
     let (new, other) = (key(&cluster, "ann"), cluster.gateway("other"));
-    let plans = |key: &Credentials| Client::new(&other, "shared", Some(key)).get("plans").0;
-    assert_eq!([&ann, &bob, &new].map(plans), [403, 403, 200]);
+    let read_plans = |key: &Credentials| Client::new(&other, "shared", Some(key)).get("plans").0;
+    assert_eq!([&ann, &bob, &new].map(read_plans), [403, 403, 200]);
     let listed = cluster.json(&["admin", "s3-key", "list"]);
     let is_void = |id: &str| {
         let keys = listed["keys"].as_array().unwrap();
@@ -180,7 +180,9 @@ fn has_bytes(directory: &Path, wanted: &[u8]) -> bool {
         match path.is_dir() {
             true => has_bytes(&path, wanted),
             // The file may have been deleted since it was listed.
-            false => fs::read(path).is_ok_and(|all| all.windows(wanted.len()).any(|part| part == wanted)),
+            false => {
+                fs::read(path).is_ok_and(|contents| contents.windows(wanted.len()).any(|part| part == wanted))
+            }
         }
     })
 }
@@ -201,8 +203,8 @@ fn secrets_are_on_no_chunkserver_and_keys_of_earlier_releases_still_work() {
     let written = br#"{"secret":"remembered","user":"ann","groups":["ann"]}"#;
     cluster.put("/.s3/keys/OLDOLDOLD", written);
     cluster.cairn(&["chmod", "600", "/.s3/keys/OLDOLDOLD"]).ok();
-    let reads = || Client::new(&gateway, "shared", Some(&old)).get("file").0;
-    assert_eq!(reads(), 200);
+    let read_status = || Client::new(&gateway, "shared", Some(&old)).get("file").0;
+    assert_eq!(read_status(), 200);
     // The second rewrite has nothing to do.
     for _ in 0..2 {
         with_client(&cluster, "root", async |cluster| Keys::new(cluster, "/").rewrite().await).unwrap();
@@ -213,5 +215,5 @@ fn secrets_are_on_no_chunkserver_and_keys_of_earlier_releases_still_work() {
     assert!(!trash.contains("OLDOLDOLD"), "{trash}");
     assert_eq!(cluster.cairn(&["ls", "/.s3/keys"]).ok().lines().count(), 2);
     let other = cluster.gateway("other");
-    assert_eq!((reads(), Client::new(&other, "shared", Some(&old)).get("file").0), (200, 200));
+    assert_eq!((read_status(), Client::new(&other, "shared", Some(&old)).get("file").0), (200, 200));
 }

@@ -6,31 +6,35 @@ use super::*;
 const CRC32: [&str; 2] = ["NhCmhg==", "AAAAAQ=="];
 const SHA1: [&str; 2] = ["qvTGHdzF6KLavt4PO0gs2a6pQ00=", "AAAAAAAAAAAAAAAAAAAAAAAAAAA="];
 /// The SHA-1 of the SHA-1 of `hello`.
-const OF_SHA1: &str = "a0+JpU4tJ+zX6NoFtKuP2dHYsRk=";
+const COMPOSITE_SHA1: &str = "a0+JpU4tJ+zX6NoFtKuP2dHYsRk=";
 
 #[test]
 fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
     let (_cluster, _gateway, client) = start_with_bucket("sums");
     let algorithm = |name| ("x-amz-checksum-algorithm", name);
     let (full, composite) = (("x-amz-checksum-type", "FULL_OBJECT"), ("x-amz-checksum-type", "COMPOSITE"));
-    let (crc32, sha1) = (|sum| ("x-amz-checksum-crc32", sum), |sum| ("x-amz-checksum-sha1", sum));
-    let counted = format!("{OF_SHA1}-1");
+    let (crc32, sha1) =
+        (|checksum| ("x-amz-checksum-crc32", checksum), |checksum| ("x-amz-checksum-sha1", checksum));
+    let with_part_count = format!("{COMPOSITE_SHA1}-1");
     for (initial_headers, right, wrong) in [
         (&[][..], crc32(CRC32[0]), crc32(CRC32[1])),
-        (&[], sha1(&*counted), sha1(SHA1[1])),
+        (&[], sha1(&*with_part_count), sha1(SHA1[1])),
         (&[algorithm("CRC32"), full], crc32(CRC32[0]), sha1(SHA1[1])),
         (&[algorithm("CRC32"), full], full, composite),
-        (&[algorithm("SHA1")], sha1(OF_SHA1), sha1(SHA1[0])),
+        (&[algorithm("SHA1")], sha1(COMPOSITE_SHA1), sha1(SHA1[0])),
     ] {
         client.put("k", "", b"old");
         let upload = client.begin_upload("k", initial_headers);
         client.upload_part("k", &upload, 1, b"hello");
-        let complete = |[crc32, sha1]: [&str; 2], whole| {
-            let sums = format!("<ChecksumCRC32>{crc32}</ChecksumCRC32><ChecksumSHA1>{sha1}</ChecksumSHA1>");
+        let complete = |[crc32, sha1]: [&str; 2], object_header| {
+            let checksums =
+                format!("<ChecksumCRC32>{crc32}</ChecksumCRC32><ChecksumSHA1>{sha1}</ChecksumSHA1>");
             let body = format!(
-                "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber>{sums}</Part></CompleteMultipartUpload>"
+                "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber>{checksums}</Part></CompleteMultipartUpload>"
             );
-            client.call("POST", &format!("/sums/k?uploadId={upload}"), &[whole], body.as_bytes()).code()
+            client
+                .call("POST", &format!("/sums/k?uploadId={upload}"), &[object_header], body.as_bytes())
+                .code()
         };
         assert_eq!(complete([CRC32[1], SHA1[0]], right), "400 InvalidPart", "{initial_headers:?}");
         assert_eq!(complete([CRC32[0], SHA1[1]], right), "400 InvalidPart", "{initial_headers:?}");
@@ -47,10 +51,12 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
 #[test]
 fn checksums_apply_to_presigned_urls_xml_bodies_and_copies() {
     let (_cluster, _gateway, client) = start_with_bucket("sums");
-    let link = |sum: &str| client.call("PUT", &format!("/sums/k?x-amz-checksum-crc32={sum}"), &[], b"hello");
-    assert_eq!(link(CRC32[1]).code(), "400 BadDigest");
+    let presigned_put = |checksum: &str| {
+        client.call("PUT", &format!("/sums/k?x-amz-checksum-crc32={checksum}"), &[], b"hello")
+    };
+    assert_eq!(presigned_put(CRC32[1]).code(), "400 BadDigest");
     // The first is the checksum of an empty body, as in URLs that were presigned before the body was known.
-    assert_eq!([link("AAAAAA==").status, link(CRC32[0]).status], [200; 2]);
+    assert_eq!([presigned_put("AAAAAA==").status, presigned_put(CRC32[0]).status], [200; 2]);
 
     let (zeros, delete) = ("0".repeat(64), b"<Delete><Object><Key>k</Key></Object></Delete>");
     for (header, code) in [

@@ -70,14 +70,14 @@ fn post(client: &Client, validity: Range<DateTime<Utc>>, fields: &[(&str, &str)]
         )
         .as_bytes(),
     );
-    let signed = client.key.as_ref().map(|key| signature(key, &date, &policy));
+    let policy_signature = client.key.as_ref().map(|key| signature(key, &date, &policy));
     let mut fields = fields.to_vec();
-    if let Some(signed) = &signed {
+    if let Some(policy_signature) = &policy_signature {
         fields.extend([
             ("x-amz-algorithm", "AWS4-HMAC-SHA256"),
             ("x-amz-credential", &*credential),
             ("x-amz-date", &*date),
-            ("x-amz-signature", signed),
+            ("x-amz-signature", policy_signature),
             ("policy", &*policy),
         ]);
     }
@@ -85,9 +85,9 @@ fn post(client: &Client, validity: Range<DateTime<Utc>>, fields: &[(&str, &str)]
     let mut form: String =
         fields.iter().map(|(name, value)| format!("{}\r\n\r\n{value}\r\n", part(name))).collect();
     form += &format!("{}; filename=\"cat.jpg\"\r\n\r\n{file}\r\n--xYz--\r\n", part("file"));
-    let kind = ("content-type", "multipart/form-data; boundary=xYz");
+    let content_type = ("content-type", "multipart/form-data; boundary=xYz");
     let browser = Client { address: client.address.clone(), bucket: client.bucket.clone(), key: None };
-    browser.call("POST", &format!("/{bucket}"), &[kind], form.as_bytes())
+    browser.call("POST", &format!("/{bucket}"), &[content_type], form.as_bytes())
 }
 
 /// Posts a form whose policy is currently valid.
@@ -118,9 +118,9 @@ fn chunked_upload_is_streamed_and_its_trailer_verified() {
     let (_cluster, gateway, ann) = start();
     let client = new_bucket(&gateway, "chunks", &ann);
     let bytes = random_bytes(5, 3_000_000);
-    let put = |sum: u32| {
+    let put = |crc: u32| {
         let trailer =
-            format!("0\r\nx-amz-checksum-crc32:{}\r\n\r\n", BASE64_STANDARD.encode(sum.to_be_bytes()));
+            format!("0\r\nx-amz-checksum-crc32:{}\r\n\r\n", BASE64_STANDARD.encode(crc.to_be_bytes()));
         let body =
             [format!("{:x}\r\n", bytes.len()).as_bytes(), &bytes, b"\r\n", trailer.as_bytes()].concat();
         let unsigned_headers = format!(
@@ -156,9 +156,9 @@ fn chunked_upload_is_streamed_and_its_trailer_verified() {
     assert_eq!(early_status(connect(gateway.address(), chunk.as_bytes())), "HTTP/1.1 400");
 
     // HTTP/2 is not offered, because a client could make the gateway hold responses indefinitely.
-    let settings = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let http2_preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let mut response = Vec::new();
-    let mut stream = connect(gateway.address(), settings);
+    let mut stream = connect(gateway.address(), http2_preface);
     let _ = Read::take(&mut stream, 9).read_to_end(&mut response);
     assert!(response.is_empty() || response.starts_with(b"HTTP/1"), "{response:?}");
 }

@@ -65,19 +65,19 @@ fn preconditions_apply_to_every_object_read_and_change() {
     let (_cluster, _gateway, client) = start_with_bucket("site");
     let put = || client.call("PUT", "/site/page", &[], b"0123456789");
     let etag = put().header("etag").unwrap().to_owned();
-    let (several, weak) = (format!("\"x\", {etag}"), format!("W/{etag}"));
+    let (etag_list, weak) = (format!("\"x\", {etag}"), format!("W/{etag}"));
     let long_ago = "Sunday, 06-Nov-94 08:49:37 GMT";
     for (method, success, when_matched) in
         [("GET", 200, 304), ("HEAD", 200, 304), ("PUT", 200, 412), ("DELETE", 204, 412)]
     {
         let body: &[u8] = if method == "PUT" { b"0123456789" } else { b"" };
         for (headers, status) in [
-            (&[("if-none-match", &*several)][..], when_matched),
-            (&[("if-match", &*several), ("if-none-match", &*weak)], when_matched),
+            (&[("if-none-match", &*etag_list)][..], when_matched),
+            (&[("if-match", &*etag_list), ("if-none-match", &*weak)], when_matched),
             (&[("if-match", "\"x\", \"y\"")], 412),
             (&[("if-match", &*weak)], 412),
             (&[("if-unmodified-since", long_ago)], 412),
-            (&[("if-match", &*several), ("if-modified-since", "no date")], success),
+            (&[("if-match", &*etag_list), ("if-modified-since", "no date")], success),
         ] {
             let reply = client.call(method, "/site/page", headers, body);
             assert_eq!(reply.status, status, "{method} {headers:?}");
@@ -85,7 +85,7 @@ fn preconditions_apply_to_every_object_read_and_change() {
     }
     put();
     let copy = |condition| {
-        let headers = [("x-amz-copy-source", "/site/page"), (condition, &*several)];
+        let headers = [("x-amz-copy-source", "/site/page"), (condition, &*etag_list)];
         client.call("PUT", "/site/copy", &headers, b"").status
     };
     assert_eq!(["x-amz-copy-source-if-none-match", "x-amz-copy-source-if-match"].map(copy), [412, 200]);
@@ -134,20 +134,20 @@ fn unsigned_or_unsupported_requests_are_rejected_early() {
     assert_eq!(notes.put("kept", "x-amz-write-offset-bytes: 4\r\n", b"more").0, 501);
     assert_eq!(notes.get("kept"), (200, b"kept".to_vec()));
 
-    let response = |request: &str| early_status(connect(gateway.address(), request.as_bytes()));
+    let status_of = |request: &str| early_status(connect(gateway.address(), request.as_bytes()));
     let rename = "PUT /notes/kept?renameObject HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n";
-    assert_eq!(response(rename), "HTTP/1.1 501");
+    assert_eq!(status_of(rename), "HTTP/1.1 501");
     // An anonymous form is rejected once its fields have arrived, without waiting for the file.
     let field = |name: &str| format!("--x\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
     let head = "Host: a\r\nContent-Type: multipart/form-data; boundary=x\r\nContent-Length: 700000000";
     let form = format!("POST /notes HTTP/1.1\r\n{head}\r\n\r\n{}a\r\n{}", field("key"), field("file"));
-    assert_eq!(response(&form), "HTTP/1.1 403");
+    assert_eq!(status_of(&form), "HTTP/1.1 403");
     let delete = "POST /notes?delete HTTP/1.1\r\nHost: a\r\nContent-Length: 7000000\r\n\r\n<Delete>";
-    assert_eq!(response(delete), "HTTP/1.1 403");
+    assert_eq!(status_of(delete), "HTTP/1.1 403");
 
     // An object that cannot be stored is also rejected without waiting for its body.
     let eve = key(&cluster, "eve");
-    let early = |key: &Credentials, name: &str, headers: &str| {
+    let early_put_status = |key: &Credentials, name: &str, headers: &str| {
         let action = notes.bucket.put_object(Some(key), name);
         early_status(send(
             &notes.address,
@@ -156,10 +156,10 @@ fn unsigned_or_unsupported_requests_are_rejected_early() {
             b"some",
         ))
     };
-    assert_eq!(early(&eve, "hers", ""), "HTTP/1.1 403");
-    assert_eq!(early(&eve, "some/where/else", ""), "HTTP/1.1 403");
-    assert_eq!(early(&ann, "kept", "If-None-Match: *\r\n"), "HTTP/1.1 412");
-    assert_eq!(early(&ann, "kept/below", ""), "HTTP/1.1 400");
+    assert_eq!(early_put_status(&eve, "hers", ""), "HTTP/1.1 403");
+    assert_eq!(early_put_status(&eve, "some/where/else", ""), "HTTP/1.1 403");
+    assert_eq!(early_put_status(&ann, "kept", "If-None-Match: *\r\n"), "HTTP/1.1 412");
+    assert_eq!(early_put_status(&ann, "kept/below", ""), "HTTP/1.1 400");
     let upload = notes.bucket.create_multipart_upload(Some(&eve), "hers");
     assert_eq!(notes.send_signed(upload, &[], b"").status, 403);
 }

@@ -194,8 +194,8 @@ fn owner_and_rules_reach_other_writers_objects_only_inside_the_bucket() {
         assert_eq!(bob.call("PUT", target, &[("x-amz-acl", "private")], b"").status, 200);
     }
     bob.put_all(&["bob/a", "bob/private/a", "bob/private/b/c"]);
-    let handed = [("x-amz-copy-source", "/logs/bob/secret"), ("x-amz-acl", "bucket-owner-read")];
-    assert_eq!(bob.call("PUT", "/logs/bob/handed", &handed, b"").status, 200);
+    let copy_headers = [("x-amz-copy-source", "/logs/bob/secret"), ("x-amz-acl", "bucket-owner-read")];
+    assert_eq!(bob.call("PUT", "/logs/bob/handed", &copy_headers, b"").status, 200);
     for (method, key) in [("GET", "handed"), ("PUT", "a"), ("DELETE", "private/a")] {
         let statuses = [&eve, &ann]
             .map(|client| client.call(method, &format!("/logs/bob/{key}"), &[], b"").status / 100);

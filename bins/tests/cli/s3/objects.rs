@@ -19,11 +19,11 @@ fn objects_are_files_through_any_gateway_and_survive_crashes() {
     assert_eq!(second_client.get("file"), (200, b"by the other door".to_vec()));
 
     // When two clients create the same lock through different gateways, exactly one succeeds.
-    let only_new = "If-None-Match: *\r\n";
+    let if_absent = "If-None-Match: *\r\n";
     let statuses = std::thread::scope(|scope| {
-        let tries = [&first_client, &second_client]
-            .map(|client| scope.spawn(|| client.put("lock", only_new, b"mine").0));
-        tries.map(|attempt| attempt.join().unwrap())
+        let attempts = [&first_client, &second_client]
+            .map(|client| scope.spawn(|| client.put("lock", if_absent, b"mine").0));
+        attempts.map(|attempt| attempt.join().unwrap())
     });
     assert!(matches!(statuses, [200, 412] | [412, 200]), "{statuses:?}");
 
@@ -44,9 +44,9 @@ fn objects_are_files_through_any_gateway_and_survive_crashes() {
     assert!(second_client.get("big") == (200, parts.concat()), "the object differs");
 
     // A partial upload leaves no object, whether the client or the gateway dies.
-    let half = first_client.bucket.put_object(Some(&ann), "half");
-    drop(send(&first_client.address, &half, "Content-Length: 5000000\r\n", &bytes));
-    let _half = send(&first_client.address, &half, "Content-Length: 5000000\r\n", &bytes);
+    let partial_put = first_client.bucket.put_object(Some(&ann), "half");
+    drop(send(&first_client.address, &partial_put, "Content-Length: 5000000\r\n", &bytes));
+    let _open_put = send(&first_client.address, &partial_put, "Content-Length: 5000000\r\n", &bytes);
     one.kill();
     assert_eq!(second_client.get("half").0, 404);
     assert_eq!(cluster.cairn(&["ls", "/photos"]).ok(), "2026/\nbig\nfile\nlock\n");
@@ -87,7 +87,7 @@ fn delete_bucket_removes_only_buckets_without_objects() {
     assert_eq!(cluster.cairn(&["cat", "/report"]).ok(), "no bucket");
 
     let diary = new_bucket(&gateway, "diary", &root);
-    let private = || cluster.json(&["stat", "/diary/2026"])["mode"].clone();
+    let directory_mode = || cluster.json(&["stat", "/diary/2026"])["mode"].clone();
     let remove =
         |name: &str| diary.send_signed(diary.bucket.delete_object(Some(&root), name), &[], b"").status;
     assert_eq!(diary.put("2026/may/1", "", b"rain").0, 200);
@@ -95,7 +95,7 @@ fn delete_bucket_removes_only_buckets_without_objects() {
     assert_eq!((delete("diary"), remove("2026/may/1")), (409, 204));
     // The empty directory stays, because its owner made it private for future objects too.
     assert_eq!(cluster.cairn(&["ls", "/diary/2026"]).ok(), "");
-    assert_eq!((diary.put("2026/june/1", "", b"sun").0, private()), (200, "0700".into()));
+    assert_eq!((diary.put("2026/june/1", "", b"sun").0, directory_mode()), (200, "0700".into()));
     // A directory that was created as an object is deleted with that object.
     let put =
         diary.send_signed(diary.bucket.put_object(Some(&root), "2027/"), &[("x-amz-acl", "private")], b"");

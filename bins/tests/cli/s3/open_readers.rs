@@ -3,7 +3,7 @@
 use super::*;
 
 /// More than the read-ahead and the socket buffers hold.
-const MIB: usize = 40;
+const FILE_MIB: usize = 40;
 
 /// Returns the log records that hold or release files.
 fn hold_records(cluster: &Daemons) -> Vec<Value> {
@@ -33,7 +33,7 @@ fn readers_of_every_interface_outlast_the_trash() {
         // Each file has a chunk of its own, so that no hold protects another reader.
         for path in paths {
             client.write(path, block.clone()).await.unwrap();
-            files.push(client.concat([path; MIB], path, true, 0o644).await.unwrap().node.0);
+            files.push(client.concat([path; FILE_MIB], path, true, 0o644).await.unwrap().node.0);
         }
         // This gives the file a content id that differs from its id.
         let edited = client.edit(paths[0]).await.unwrap();
@@ -60,7 +60,7 @@ fn readers_of_every_interface_outlast_the_trash() {
         empty_trash(&client).await;
         until("the file without a reader is freed", || chunks() < before);
 
-        let expected = block.repeat(MIB);
+        let expected = block.repeat(FILE_MIB);
         assert!(reader.read_at(0, expected.len()).await.unwrap() == expected);
         assert_eq!(chunks(), before - 1);
         assert!(Reply::read(download).body == expected);

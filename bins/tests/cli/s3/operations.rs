@@ -27,7 +27,7 @@ pub(super) fn rows() -> Vec<Row> {
         let (method, target) = cells[1].trim_matches('`').split_once(' ').unwrap();
         let (name, expected) = (cells[0].trim_matches('`'), cells[2].replace('`', ""));
         let [action, right] =
-            [3, 4].map(|address| cells.get(address).map_or("", |cell| cell.trim_matches('`')));
+            [3, 4].map(|column| cells.get(column).map_or("", |cell| cell.trim_matches('`')));
         Some(Row {
             name,
             method,
@@ -76,11 +76,11 @@ pub(super) fn send_row_with(row: &Row, client: &Client, upload: &str, feature: &
     }
     let source = if feature == "A source with tags" { "source-with-tags" } else { "source" };
     let source = format!("/{}/{source}", client.bucket.name());
-    let copies = [("x-amz-copy-source", &*source)];
+    let copy_headers = [("x-amz-copy-source", &*source)];
     let delete = format!("<Delete><Object><Key>key</Key>{element}</Object></Delete>");
     let policy = denial(client.bucket.name(), "s3:PutObjectAcl", "nobody");
     let (headers, body): (&[_], _) = match row.name {
-        "CopyObject" | "UploadPartCopy" => (&copies, ""),
+        "CopyObject" | "UploadPartCopy" => (&copy_headers, ""),
         "GetObjectAttributes" => (&[("x-amz-object-attributes", "ETag")], ""),
         "PutBucketAcl" | "PutObjectAcl" => (&[("x-amz-acl", "private")], ""),
         "PutBucketCors" => (&[], super::settings::CORS),
@@ -143,26 +143,29 @@ fn every_s3_operation_responds_as_documented() {
         let anonymous = send_as("own", None);
         assert!(is_refusal(&anonymous, 403), "{name} without a key: {anonymous:?}");
         let (public, is_public) = (send_as("public", None), expected.contains("public"));
-        let is_right = if is_public { public.status == 200 } else { is_refusal(&public, 403) };
-        assert!(is_right, "{name}: {public:?}");
+        let is_expected = if is_public { public.status == 200 } else { is_refusal(&public, 403) };
+        assert!(is_expected, "{name}: {public:?}");
         if expected != "Any access key" {
-            let (others, missing) = (send_as("own", Some(&eve)), send_as("missing", Some(&eve)));
+            let (foreign, missing) = (send_as("own", Some(&eve)), send_as("missing", Some(&eve)));
             // An unsupported operation may be rejected before authorization.
-            let is_early =
+            let is_rejected_early =
                 |reply: &Reply| !expected.starts_with("404") && !row.is_supported && reply.code() == expected;
-            assert!(others.status == 403 || is_early(&others), "{name} in another user's bucket: {others:?}");
+            assert!(
+                foreign.status == 403 || is_rejected_early(&foreign),
+                "{name} in another user's bucket: {foreign:?}"
+            );
             let is_missing =
                 missing.code() == "404 NoSuchBucket" || row.method == "HEAD" && missing.status == 404;
-            assert!(is_missing || is_early(&missing), "{name} in a missing bucket: {missing:?}");
+            assert!(is_missing || is_rejected_early(&missing), "{name} in a missing bucket: {missing:?}");
         }
         if row.is_supported && expected != "Any access key" {
             // Access to the bucket is enough for reads, but not for changes.
-            let is_enough =
+            let access_suffices =
                 expected.starts_with("Access") && ["GET", "HEAD"].contains(&row.method) && upload.is_empty();
             let access_only = send_as("passage", Some(&eve));
             let is_denied = access_only.status == 403 || access_only.text().contains("AccessDenied");
-            let is_right = if is_enough { access_only.status == 200 } else { is_denied };
-            assert!(is_right, "{name} with access only: {access_only:?}");
+            let is_expected = if access_suffices { access_only.status == 200 } else { is_denied };
+            assert!(is_expected, "{name} with access only: {access_only:?}");
         }
 
         let needs_new_bucket = ["CreateBucket", "DeleteBucket"].contains(&name);

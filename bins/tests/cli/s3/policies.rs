@@ -39,7 +39,7 @@ fn scoped_key_does_only_what_its_scope_names() {
     let (cluster, gateway, ann) = start_with_bucket("team");
     new_bucket(&gateway, "other", ann.key.as_ref().unwrap());
     ann.put_all(&["in/a", "in/b", "out"]);
-    let within = |rights| {
+    let scoped_client = |rights| {
         let key = scoped(&cluster, &["--bucket", "team", "--prefix", "in/", "--allow", rights]);
         Client::new(&gateway, "team", Some(&key))
     };
@@ -53,7 +53,7 @@ fn scoped_key_does_only_what_its_scope_names() {
         ("admin", "DELETE", "/team?policy"),
     ];
     for right in ["list", "read", "write", "delete", "purge"] {
-        let client = within(right);
+        let client = scoped_client(right);
         for (needed, method, target) in calls {
             assert_eq!(client.code(method, target) == DENIED, needed != right, "{right}: {method} {target}");
             for outside in [target.replace("in/", "i"), target.replace("team", "other")] {
@@ -63,25 +63,34 @@ fn scoped_key_does_only_what_its_scope_names() {
         assert_eq!(client.code("HEAD", "/team"), "200");
     }
 
-    let all = within("list,read,write,delete");
-    let buckets = all.call("GET", "/", &[], b"").text();
+    let full_client = scoped_client("list,read,write,delete");
+    let buckets = full_client.call("GET", "/", &[], b"").text();
     assert!(buckets.contains("<Name>team<") && !buckets.contains("other"), "{buckets}");
-    assert_eq!([all.code("PUT", "/new"), all.code("PUT", "/team")], [DENIED, "409 BucketAlreadyOwnedByYou"]);
-    assert_eq!(all.code("GET", "/team?prefix=in/&prefix=o"), "400 InvalidRequest");
-    assert_eq!([copy(&all, "/team/out", "/team/in/c"), copy(&all, "/team/in/a", "/team/c")], [DENIED; 2]);
-    assert_eq!(["out", "in/form"].map(|key| post_now(&all, &[("key", key)]).status), [403, 204]);
-    assert_contains_all(&delete_all(&all, &["in/b", "out"]), &["<Deleted><Key>in/b<", "AccessDenied"]);
+    assert_eq!(
+        [full_client.code("PUT", "/new"), full_client.code("PUT", "/team")],
+        [DENIED, "409 BucketAlreadyOwnedByYou"]
+    );
+    assert_eq!(full_client.code("GET", "/team?prefix=in/&prefix=o"), "400 InvalidRequest");
+    assert_eq!(
+        [copy(&full_client, "/team/out", "/team/in/c"), copy(&full_client, "/team/in/a", "/team/c")],
+        [DENIED; 2]
+    );
+    assert_eq!(["out", "in/form"].map(|key| post_now(&full_client, &[("key", key)]).status), [403, 204]);
+    assert_contains_all(
+        &delete_all(&full_client, &["in/b", "out"]),
+        &["<Deleted><Key>in/b<", "AccessDenied"],
+    );
     with_client(&cluster, "ann", async |client| client.symlink("../out", "/team/in/link").await.unwrap());
-    assert_eq!([all.get("in/link").0, ann.get("in/link").0, ann.get("out").0], [404, 200, 200]);
-    assert_eq!([within("read").get("in/missing").0, all.get("in/missing").0], [403, 404]);
+    assert_eq!([full_client.get("in/link").0, ann.get("in/link").0, ann.get("out").0], [404, 200, 200]);
+    assert_eq!([scoped_client("read").get("in/missing").0, full_client.get("in/missing").0], [403, 404]);
 
     // A gateway of an earlier release looks only here, and would ignore the scope.
-    let id = all.key.as_ref().unwrap().key();
+    let id = full_client.key.as_ref().unwrap().key();
     assert!(!cluster.cairn(&["ls", "/.s3/keys"]).ok().contains(id));
     assert_contains(&cluster.cairn(&["admin", "s3-key", "list"]).ok(), "list,read,write,delete in team/in/");
     cluster.cairn(&["admin", "s3-key", "revoke", id]).ok();
-    let brief = Client::new(&gateway, "team", Some(&scoped(&cluster, &["--expires", "1s"])));
-    for client in [brief, all] {
+    let expiring = Client::new(&gateway, "team", Some(&scoped(&cluster, &["--expires", "1s"])));
+    for client in [expiring, full_client] {
         until("the key is refused", || client.code("GET", "/team/in/a") == "403 InvalidAccessKeyId");
     }
     let escapable =
@@ -132,10 +141,10 @@ fn allow_grants_the_owners_permissions_for_the_named_keys_only() {
         [DENIED; 2]
     );
 
-    let (upload, anns) = (bob.begin_upload("drop/big", &[]), ann.begin_upload("drop/anns", &[]));
+    let (upload, ann_upload) = (bob.begin_upload("drop/big", &[]), ann.begin_upload("drop/anns", &[]));
     let etag = bob.upload_part("drop/big", &upload, 1, b"part");
     let listed = bob.call("GET", "/team?uploads", &[], b"").text();
-    assert!(listed.contains(&upload) && !listed.contains(&anns), "{listed}");
+    assert!(listed.contains(&upload) && !listed.contains(&ann_upload), "{listed}");
     assert_eq!(eve.code("DELETE", &format!("/team/drop/big?uploadId={upload}")), DENIED);
     assert_eq!(bob.complete("drop/big", &upload, &[&etag], &[]).status, 200);
     assert_contains_all(
@@ -152,8 +161,8 @@ fn allow_grants_the_owners_permissions_for_the_named_keys_only() {
         ["bob", "ann"]
     );
 
-    let closed = cluster.gateway_with("closed", &["--no-public"]);
-    assert_eq!(Client::new(&closed, "team", None).get("www/page").0, 403);
+    let private_gateway = cluster.gateway_with("closed", &["--no-public"]);
+    assert_eq!(Client::new(&private_gateway, "team", None).get("www/page").0, 403);
     cluster.cairn(&["chown", "eve", "/team"]).ok();
     assert_eq!(anonymous.get("www/page").0, 403);
 }
@@ -256,10 +265,11 @@ fn snapshots_are_public_only_through_the_actions_for_versions() {
         client.symlink(".snapshot/daily/secret", "/team/link").await.unwrap();
     });
     assert_eq!(ann.code("DELETE", "/team/secret"), "204");
-    let shows =
+    let reveals_secret =
         |target: &str| anonymous.call("GET", &format!("/team{target}"), &[], b"").text().contains("secret");
-    let exposed =
-        || ["/.snapshot/daily/secret", "/link", "?prefix=.snapshot/", "?marker=.snapshot-"].map(shows);
+    let exposed = || {
+        ["/.snapshot/daily/secret", "/link", "?prefix=.snapshot/", "?marker=.snapshot-"].map(reveals_secret)
+    };
     let allow =
         |actions: [&str; 2]| set_policy(&ann, &actions.map(|action| statement("Allow", "*", action, "*")));
     allow(["s3:GetObject*", "s3:ListBucket*"]);
@@ -279,18 +289,18 @@ fn acl_of_a_stored_folder_leaves_other_objects_readable() {
         .map(|key| Client::new(&gateway, "team", Some(&key)));
     cluster.cairn(&["admin", "s3-public", "team"]).ok();
     set_policy(&ann, &[statement("Allow", "bob", "s3:Put*", "/*/")]);
-    let private = |client: &Client, key: &str| {
+    let put_private = |client: &Client, key: &str| {
         client.call("PUT", &format!("/team/{key}"), &[("x-amz-acl", "private")], b"").status
     };
     ann.put_all(&["old/a"]);
-    assert_eq!([&app, &bob, &ann].map(|client| private(client, "old/")), [200; 3]);
+    assert_eq!([&app, &bob, &ann].map(|client| put_private(client, "old/")), [200; 3]);
     assert_eq!(
-        [&app, &bob].map(|client| [private(client, "new/"), private(client, "old/?acl")]),
+        [&app, &bob].map(|client| [put_private(client, "new/"), put_private(client, "old/?acl")]),
         [[200, 403]; 2]
     );
     ann.put_all(&["new/a"]);
     assert_eq!(["old/a", "new/a"].map(|key| bob.get(key).0), [200; 2]);
-    assert_eq!([private(&ann, "old/?acl"), bob.get("old/a").0], [200, 403]);
+    assert_eq!([put_private(&ann, "old/?acl"), bob.get("old/a").0], [200, 403]);
 }
 
 #[test]

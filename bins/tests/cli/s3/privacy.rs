@@ -68,8 +68,11 @@ fn private_buckets_and_objects_are_readable_only_by_their_owner() {
     assert!(others.contains("<Key>plain</Key>") && !others.contains("monday"), "{others}");
     assert!(own_list().contains("diary/monday"));
     // An ACL that cannot be enforced is rejected.
-    let readers = ("x-amz-acl", "authenticated-read");
-    assert_eq!(own.send_signed(own.bucket.put_object(Some(&ann), "for-all"), &[readers], b"").status, 501);
+    let authenticated_read = ("x-amz-acl", "authenticated-read");
+    assert_eq!(
+        own.send_signed(own.bucket.put_object(Some(&ann), "for-all"), &[authenticated_read], b"").status,
+        501
+    );
 }
 
 #[test]
@@ -131,16 +134,16 @@ fn only_the_owner_can_make_a_bucket_public() {
     let public = |user: &str, extra: &[&str]| {
         cluster.cairn(&[&["--user", user, "admin", "s3-public", "photos"][..], extra].concat())
     };
-    let nobody = || Client::new(&gateway, "photos", None).get("cat.jpg").0;
+    let anonymous_status = || Client::new(&gateway, "photos", None).get("cat.jpg").0;
     public("bob", &[]).error_with_code(3);
     set_public_flag("bob", "/photos");
-    assert_eq!(nobody(), 403);
+    assert_eq!(anonymous_status(), 403);
     cluster.cairn(&["--user", "ann", "chmod", "700", "/photos"]).ok();
     public("ann", &[]).ok();
-    assert_eq!(nobody(), 200);
+    assert_eq!(anonymous_status(), 200);
     public("bob", &["--off"]).error_with_code(3);
     public("ann", &["--off"]).ok();
-    assert_eq!(nobody(), 403);
+    assert_eq!(anonymous_status(), 403);
     let status = cluster.json(&["stat", "/photos"]);
     assert_eq!(status["mode"], "0700", "other users with keys lose access too");
 }

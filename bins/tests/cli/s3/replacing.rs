@@ -13,20 +13,20 @@ fn conditional_delete_does_not_remove_a_concurrent_replacement() {
     // deletion.
     for round in 0..80 {
         let old = put(b"old").header("etag").unwrap().to_owned();
-        let elapsed = Instant::now();
+        let started = Instant::now();
         put(b"old");
-        let elapsed = elapsed.elapsed();
+        let put_time = started.elapsed();
         let delete_status = std::thread::scope(|scope| {
             let put = scope.spawn(|| put(b"new").status);
-            std::thread::sleep(elapsed * round / 80);
+            std::thread::sleep(put_time * round / 80);
             let delete =
                 client.send_signed(client.bucket.delete_object(Some(&ann), "x"), &[("if-match", &old)], b"");
             assert_eq!(put.join().unwrap(), 200);
             delete.status
         });
-        let now = client.get("x");
+        let current = client.get("x");
         assert_eq!(
-            now,
+            current,
             (200, b"new".to_vec()),
             "round {round}, in which the delete returned {delete_status}"
         );
@@ -136,8 +136,8 @@ fn host_name_selects_a_bucket_only_below_a_configured_domain() {
     assert_eq!(in_host.put("other/y.jpg", "", b"mine").0, 200);
     assert_eq!(in_host.get("other/y.jpg"), (200, b"mine".to_vec()));
     assert_eq!(cluster.cairn(&["cat", "/photos/other/y.jpg"]).ok(), "mine");
-    let extra = Client::new(&gateway, "more", Some(&ann));
-    assert_eq!(extra.call("PUT", "/more", &[], b"").code(), "400 InvalidBucketName");
+    let domain_client = Client::new(&gateway, "more", Some(&ann));
+    assert_eq!(domain_client.call("PUT", "/more", &[], b"").code(), "400 InvalidBucketName");
     let in_path = client_for(&gateway, UrlStyle::Path, "s3.example", "photos", &ann);
     assert_eq!(in_path.get("other/y.jpg"), (200, b"mine".to_vec()));
 }

@@ -7,20 +7,20 @@ fn an_object_that_is_replaced_while_it_is_read_is_the_old_or_the_new_one() {
     let (cluster, gateway, ann) = start();
     let client = bucket_of_ann(&cluster, &gateway, "live", &ann);
     client.put("latest.json", "", &[0; 500]);
-    let is_over = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writers = (1..4_u8).map(|number| {
-            let (client, is_over) = (&client, &is_over);
+            let (client, is_finished) = (&client, &is_finished);
             scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_finished.load(Ordering::Relaxed) {
                     assert_eq!(client.put("latest.json", "", &[number; 500]).0, 200);
                 }
             })
         });
         let writers: Vec<_> = writers.collect();
-        let read = (0..150).map(|_| client.get("latest.json"));
-        let torn_reads = read.filter(|(status, body)| *status != 200 || *body != [body[0]; 500]).count();
-        is_over.store(true, Ordering::Relaxed);
+        let reads = (0..150).map(|_| client.get("latest.json"));
+        let torn_reads = reads.filter(|(status, body)| *status != 200 || *body != [body[0]; 500]).count();
+        is_finished.store(true, Ordering::Relaxed);
         writers.into_iter().for_each(|writer| writer.join().unwrap());
         assert_eq!(torn_reads, 0, "of 150 reads");
     });
@@ -38,14 +38,14 @@ fn range_and_part_requests_return_the_requested_bytes() {
     let range = |range: &str| {
         let signed = get(&[("range", range)]);
         // Browsers add a `Range` header to a presigned URL whose signature does not cover it.
-        let link = client.bucket.get_object(Some(&ann), "k");
-        let added = client.send_unsigned(&link, &format!("Range: {range}\r\n"), b"");
-        assert_eq!((signed.status, &signed.body), (added.status, &added.body), "{range}");
+        let presigned = client.bucket.get_object(Some(&ann), "k");
+        let unsigned = client.send_unsigned(&presigned, &format!("Range: {range}\r\n"), b"");
+        assert_eq!((signed.status, &signed.body), (unsigned.status, &unsigned.body), "{range}");
         (signed.status, signed.text())
     };
     assert_eq!(range("bytes=2-4"), (206, "234".into()));
-    for odd in ["bytes=0-1,4-5", "lines=0-1", "bytes=5-3", "nonsense"] {
-        assert_eq!(range(odd), (200, "0123456789".into()), "{odd}");
+    for unsupported in ["bytes=0-1,4-5", "lines=0-1", "bytes=5-3", "nonsense"] {
+        assert_eq!(range(unsupported), (200, "0123456789".into()), "{unsupported}");
     }
     let beyond = get(&[("range", "bytes=10-")]);
     assert_eq!((beyond.status, beyond.header("content-range")), (416, Some("bytes */10")));
@@ -120,7 +120,7 @@ fn buckets_are_listed_by_prefix_and_page() {
     }
     // Use a host name that is not a bucket, so that the request names no bucket at all.
     let port = gateway.address().rsplit_once(':').unwrap().1;
-    let root = Client::with_endpoint(
+    let client = Client::with_endpoint(
         &gateway,
         &format!("http://localhost:{port}"),
         UrlStyle::VirtualHost,
@@ -128,14 +128,14 @@ fn buckets_are_listed_by_prefix_and_page() {
         Some(&ann),
     );
     let list = |query: &[(&'static str, &str)]| {
-        let mut action = root.bucket.list_objects_v2(Some(&ann));
+        let mut action = client.bucket.list_objects_v2(Some(&ann));
         action.query_mut().remove("list-type");
         query.iter().for_each(|(name, value)| action.query_mut().insert(*name, (*value).to_owned()));
-        let text = root.send_signed(action, &[], b"").text();
-        let all = |tag: &str| -> Vec<String> {
+        let text = client.send_signed(action, &[], b"").text();
+        let values_of = |tag: &str| -> Vec<String> {
             text.split(tag).skip(1).map(|rest| rest.split('<').next().unwrap().to_owned()).collect()
         };
-        (all("<Name>"), all("<ContinuationToken>").into_iter().next())
+        (values_of("<Name>"), values_of("<ContinuationToken>").into_iter().next())
     };
     assert_eq!(list(&[]), (vec!["apples".into(), "pears".into(), "plums".into()], None));
     assert_eq!(list(&[("prefix", "p")]).0, ["pears", "plums"]);
@@ -176,8 +176,12 @@ fn gateway_returns_503_before_clients_time_out_without_a_master() {
     let client = Client::new(&gateway, "any", Some(&ann));
     assert_eq!(client.get("thing").0, 404);
     cluster.master_daemon.kill();
-    let begin = Instant::now();
+    let started = Instant::now();
     let (status, text) = client.get("thing");
     assert_eq!(status, 503, "{}", String::from_utf8_lossy(&text));
-    assert!(begin.elapsed() < Duration::from_secs(45), "{:?}; clients give up after 60 s", begin.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(45),
+        "{:?}; clients give up after 60 s",
+        started.elapsed()
+    );
 }

@@ -117,9 +117,9 @@ fn mistyped_settings_are_rejected_but_stored_ones_load_with_a_warning() {
         let rules = rules.replace("<Rule>", &format!("<Rule>{filter}"));
         assert_contains_all(&put("/team?lifecycle", &rules), &["MalformedXML", "Filter"]);
     }
-    let stamped =
+    let stored_setting =
         |text: &str| serde_json::json!({ "text": text, "bucket": "team", "owner": "ann", "groups": [] });
-    let stored = serde_json::json!({ "policy": stamped(&policy), "lifecycle": stamped(rules) });
+    let stored = serde_json::json!({ "policy": stored_setting(&policy), "lifecycle": stored_setting(rules) });
     cluster.put(&settings_file(&cluster, "team"), stored.to_string().as_bytes());
     let other = cluster.gateway("other");
     until("both are reported", || {

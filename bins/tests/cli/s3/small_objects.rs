@@ -21,9 +21,12 @@ fn small_object_is_stored_with_its_metadata_by_one_record() {
     let (cluster, _gateway, client) = start_with_bucket("small");
     open_pack(&cluster, &client);
     let put = client.call("PUT", "/small/a", &[("x-amz-meta-colour", "red"), ("x-amz-acl", "private")], b"a");
-    let got = client.call("GET", "/small/a", &[], b"");
+    let response = client.call("GET", "/small/a", &[], b"");
     assert_eq!(put.header("etag"), Some("\"0cc175b9c0f1b6a831c399e269772661\""));
-    assert_eq!((got.header("etag"), got.header("x-amz-meta-colour")), (put.header("etag"), Some("red")));
+    assert_eq!(
+        (response.header("etag"), response.header("x-amz-meta-colour")),
+        (put.header("etag"), Some("red"))
+    );
     assert!(cluster.cairn(&["ls", "-l", "/small/a"]).ok().starts_with("-rw-------"));
     let replace = |etag| client.call("PUT", "/small/a", &[("if-match", etag)], b"").code();
     let etag = put.header("etag").unwrap();

@@ -4,7 +4,7 @@ use super::*;
 use crate::mount::may_mount;
 
 /// Runs a benchmark, asserts that it leaves no files, and returns its results.
-fn measured(size: &str, arguments: &[&str]) -> Vec<Value> {
+fn run_bench(size: &str, arguments: &[&str]) -> Vec<Value> {
     let home = tempdir().unwrap();
     let dir = home.path().join("bench");
     let mut bench = command(CAIRN, home.path());
@@ -16,8 +16,8 @@ fn measured(size: &str, arguments: &[&str]) -> Vec<Value> {
 }
 
 /// Returns the names of the results that are compared with a baseline.
-fn compared(size: &str, arguments: &[&str]) -> Vec<String> {
-    let figures = measured(size, arguments);
+fn compared_rows(size: &str, arguments: &[&str]) -> Vec<String> {
+    let figures = run_bench(size, arguments);
     let rows = figures.iter().filter(|row| row["ratio"].as_f64() > Some(0.0));
     rows.map(|row| row["name"].as_str().unwrap().to_owned()).collect()
 }
@@ -25,14 +25,14 @@ fn compared(size: &str, arguments: &[&str]) -> Vec<String> {
 #[test]
 #[ignore = "slow"]
 fn bench_compares_the_gateway_with_the_client() {
-    let rows = compared("3MiB", &["--s3", "--files", "3"]);
+    let rows = compared_rows("3MiB", &["--s3", "--files", "3"]);
     assert_eq!(rows.len(), 4, "{rows:?}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn bench_compares_results_with_baselines_and_leaves_no_files() {
-    let figures = measured(
+    let figures = run_bench(
         "1MiB",
         &["--files", "2", "--entries", "10", "--records", "200", "--writes", "40", "--reads", "50"],
     );
@@ -62,9 +62,20 @@ fn bench_compares_results_with_baselines_and_leaves_no_files() {
 #[ignore = "slow"]
 fn bench_ends_each_row_at_its_time_limit() {
     // Without the limit, each of these amounts would take hours.
-    let all = "4000000000";
-    let amounts = ["--files", all, "--entries", all, "--reads", all, "--writes", all, "--records", "0"];
-    let figures = measured("100TiB", &[&amounts[..], &["--row-seconds", "0.05"]].concat());
+    let unlimited = "4000000000";
+    let amounts = [
+        "--files",
+        unlimited,
+        "--entries",
+        unlimited,
+        "--reads",
+        unlimited,
+        "--writes",
+        unlimited,
+        "--records",
+        "0",
+    ];
+    let figures = run_bench("100TiB", &[&amounts[..], &["--row-seconds", "0.05"]].concat());
     assert!(
         figures.len() >= 15 && figures.iter().all(|row| row["value"].as_f64() > Some(0.0)),
         "{figures:?}"
@@ -109,10 +120,10 @@ fn bench_compares_a_mount_with_the_library_or_another_directory() {
         return;
     }
     // Skip the tree benchmarks: `initdb` alone creates a thousand files.
-    let few = ["--mount", "--files", "0", "--entries", "20"];
+    let flags = ["--mount", "--files", "0", "--entries", "20"];
     let other = tempdir().unwrap();
-    for beside in [&[][..], &["--beside", other.path().to_str().unwrap()]] {
-        let rows = compared("1MiB", &[&few, beside].concat());
+    for compare_flags in [&[][..], &["--beside", other.path().to_str().unwrap()]] {
+        let rows = compared_rows("1MiB", &[&flags, compare_flags].concat());
         assert_eq!(rows.len(), 3, "{rows:?}");
     }
     assert_eq!(fs::read_dir(other.path()).unwrap().count(), 0);
@@ -121,7 +132,7 @@ fn bench_compares_a_mount_with_the_library_or_another_directory() {
 #[test]
 #[ignore = "slow"]
 fn bench_compares_a_secure_cluster_with_an_insecure_one() {
-    let rows = compared("1MiB", &["--tls", "--files", "3", "--records", "20", "--writes", "20"]);
+    let rows = compared_rows("1MiB", &["--tls", "--files", "3", "--records", "20", "--writes", "20"]);
     let mounted = rows.iter().filter(|name| name.starts_with("mounted: ")).count();
     assert_eq!((rows.len() - mounted, mounted), (8, if may_mount() { 3 } else { 0 }), "{rows:?}");
 }

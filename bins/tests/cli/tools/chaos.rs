@@ -116,7 +116,7 @@ fn namespace_links(process: &Path) -> [PathBuf; 3] {
 }
 
 /// Returns the mounts and network devices of the chaos run in `dir` that are visible outside its namespaces.
-fn seen_outside(dir: &Path) -> Vec<String> {
+fn leaked_mounts_and_devices(dir: &Path) -> Vec<String> {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let mounts = text("/proc/self/mountinfo");
     let mounts = mounts.lines().filter(|line| line.contains(dir.to_str().unwrap()));
@@ -126,7 +126,7 @@ fn seen_outside(dir: &Path) -> Vec<String> {
 }
 
 /// Ends a chaos run with `signal` and asserts that no process, mount or namespace remains.
-fn nothing_is_left_after(signal: Signal, network: &str) {
+fn assert_nothing_left_after(signal: Signal, network: &str) {
     let home = tempdir().unwrap();
     let dir = home.path().join("run");
     let mut chaos = chaos(home.path(), &["--minutes", "5", "--faults", "pause,cut", "--network", network]);
@@ -143,7 +143,7 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
         });
     // One mount namespace, one network namespace for the clients, and one for each daemon.
     assert!(network == "proxies" || run_namespaces.len() >= 6, "{run_namespaces:?}");
-    assert_eq!(seen_outside(&dir), [""; 0]);
+    assert_eq!(leaked_mounts_and_devices(&dir), [""; 0]);
     // Keep the namespaces open, or the kernel would reuse their numbers for the chaos runs of other tests.
     let pinned: Vec<File> =
         processes.iter().flat_map(|process| namespace_links(process)).flat_map(File::open).collect();
@@ -160,7 +160,7 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
         self::processes().iter().all(|process| namespaces(process).is_disjoint(&run_namespaces))
     });
     drop(pinned);
-    assert_eq!(seen_outside(&dir), [""; 0]);
+    assert_eq!(leaked_mounts_and_devices(&dir), [""; 0]);
     // This fails if anything is still mounted in the directory.
     home.close().unwrap();
 }
@@ -168,20 +168,20 @@ fn nothing_is_left_after(signal: Signal, network: &str) {
 #[test]
 #[ignore = "slow"]
 fn interrupted_chaos_run_cleans_up_everything() {
-    nothing_is_left_after(Signal::TERM, "proxies");
-    nothing_is_left_after(Signal::TERM, "namespaces");
+    assert_nothing_left_after(Signal::TERM, "proxies");
+    assert_nothing_left_after(Signal::TERM, "namespaces");
 }
 
 #[test]
 #[ignore = "slow"]
 fn killed_chaos_run_leaves_no_process_mount_or_namespace() {
-    nothing_is_left_after(Signal::KILL, "proxies");
-    nothing_is_left_after(Signal::KILL, "namespaces");
+    assert_nothing_left_after(Signal::KILL, "proxies");
+    assert_nothing_left_after(Signal::KILL, "namespaces");
 }
 
 /// Wraps `command` so that it cannot create namespaces of these `kinds`. Returns `None` if that cannot be set
 /// up.
-fn forbidden(kinds: &[&str], command: &Command) -> Option<Command> {
+fn without_namespaces(kinds: &[&str], command: &Command) -> Option<Command> {
     let forbid: Vec<String> =
         kinds.iter().map(|kind| format!("echo 0 > /proc/sys/user/max_{kind}_namespaces && ")).collect();
     let wrapped = |script: &str| {
@@ -204,7 +204,7 @@ fn forbidden(kinds: &[&str], command: &Command) -> Option<Command> {
 fn chaos_without_namespace_permission_fails_or_falls_back_to_proxies() {
     let home = tempdir().unwrap();
     let refused = chaos(home.path(), &["--network", "namespaces"]);
-    let Some(mut refused) = forbidden(&["net"], &refused) else { return };
+    let Some(mut refused) = without_namespaces(&["net"], &refused) else { return };
     let output = refused.run_to_end().error_with_code(2);
     assert!(output.starts_with("cairn: network namespaces are not permitted here (unshare: "), "{output}");
     assert!(output.contains("use --network proxies"), "{output}");
@@ -213,7 +213,7 @@ fn chaos_without_namespace_permission_fails_or_falls_back_to_proxies() {
     let arguments = ["--minutes", "0.1", "--seed", "1", "--faults", "kill,full-disk,unmount"];
     for (kinds, full_disks) in [(&["net"][..], true), (&["net", "mnt"], false)] {
         let chaos = chaos(home.path(), &arguments);
-        let output = forbidden(kinds, &chaos).unwrap().run_to_end().ok();
+        let output = without_namespaces(kinds, &chaos).unwrap().run_to_end().ok();
         assert!(output.contains("proxies on loopback: network namespaces are not permitted ("), "{output}");
         assert!(output.contains("network: proxies; faults: ") && output.ends_with("clean\n"), "{output}");
         assert_eq!(!output.contains("no full disks: "), full_disks, "{output}");

@@ -40,19 +40,19 @@ pub(super) async fn measure(
     let limit = run.limit.divided_by(SEQUENTIAL_ROUNDS);
     let appender = open(cluster, storage).await?;
     let count = records.div_ceil(SEQUENTIAL_DIVISOR);
-    let (mut cairn_result, mut baseline_result) = (Vec::new(), Vec::new());
+    let (mut cairn_times, mut baseline_times) = (Vec::new(), Vec::new());
     // Alternate with the baseline, so that both see the same noise.
     for _ in 0..SEQUENTIAL_ROUNDS {
         let dir = dir.clone();
         let count = count.div_ceil(SEQUENTIAL_ROUNDS) as usize;
-        baseline_result
+        baseline_times
             .extend(blocking(move || log_baseline::sequential_syncs(&dir, count, RECORD, limit)).await?);
-        cairn_result.extend(sequential_latencies(&appender, count, limit).await?);
+        cairn_times.extend(sequential_latencies(&appender, count, limit).await?);
     }
     for (name, percent) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
-        let (cairn_result, baseline_result) =
-            (percentile(&mut cairn_result, percent), percentile(&mut baseline_result, percent));
-        run.add(Measurement::new(name, cairn_result, "µs").with_baseline(baseline_result))?;
+        let latency = percentile(&mut cairn_times, percent);
+        let baseline_latency = percentile(&mut baseline_times, percent);
+        run.add(Measurement::new(name, latency, "µs").with_baseline(baseline_latency))?;
     }
     appender.close().await?;
     cluster.delete(LOG, false).await?;
@@ -79,7 +79,7 @@ async fn concurrent_appends(
     limit: Limit,
 ) -> Result<Measurement> {
     let records_per_writer = u64::from(records.div_ceil(WRITERS));
-    let (mut cairn_result, mut baseline_result) = (Vec::new(), Vec::new());
+    let (mut cairn_rates, mut baseline_rates) = (Vec::new(), Vec::new());
     for _ in 0..CONCURRENT_ROUNDS {
         let opening: Vec<_> = (0..WRITERS).map(|_| open(cluster, storage)).collect();
         let writers =
@@ -98,16 +98,16 @@ async fn concurrent_appends(
         }
         let writers = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?;
         let records = writers.iter().map(|(_, appended)| appended).sum();
-        cairn_result.push(timer.rate(records));
+        cairn_rates.push(timer.rate(records));
         for (writer, _) in writers {
             writer.close().await?;
         }
         let dir = dir.to_path_buf();
-        baseline_result
+        baseline_rates
             .push(blocking(move || log_baseline::group_commit(&dir, records, RECORD, WRITERS.into())).await?);
     }
     let name = format!("append {RECORD}-byte records, {WRITERS} writers at once");
-    Ok(Measurement::new(name, median(cairn_result), "records/s").with_baseline(median(baseline_result)))
+    Ok(Measurement::new(name, median(cairn_rates), "records/s").with_baseline(median(baseline_rates)))
 }
 
 /// Appends up to `count` records sequentially and returns the latency of each.

@@ -19,9 +19,9 @@ use super::SMALL_BYTES;
 use super::run::Limit;
 use super::work::{PATTERN, pieces};
 
-const BUFFER: usize = 1024 * 1024;
+const BUFFER_BYTES: usize = 1024 * 1024;
 /// The size of one direct write.
-const DIRECT_BYTES: usize = 8 * BUFFER;
+const DIRECT_BYTES: usize = 8 * BUFFER_BYTES;
 /// The alignment of the lengths of direct writes.
 const ALIGNMENT: usize = 4096;
 /// The length of the file that [`small_reads`] reads.
@@ -34,12 +34,12 @@ pub(super) fn disk(dir: &Path, bytes: u64, files: u32, limit: Limit) -> Result<(
     std::fs::create_dir_all(dir)?;
     // The chunkservers' buffers: aligned, and in huge pages, which some disks write twice as fast.
     let pool = Arc::new(Pool::default());
-    let filled = |_| {
-        let mut buffer = pool.take(BUFFER);
+    let new_buffer = |_| {
+        let mut buffer = pool.take(BUFFER_BYTES);
         buffer.space().copy_from_slice(&PATTERN);
         buffer.freeze(())
     };
-    let buffers: Vec<bytes::Bytes> = (0..DIRECT_BYTES / BUFFER).map(filled).collect();
+    let buffers: Vec<bytes::Bytes> = (0..DIRECT_BYTES / BUFFER_BYTES).map(new_buffer).collect();
     let path = |number: u32| dir.join(format!("direct-{number}"));
     let measure = |flags: OFlags| {
         let timer = limit.start();
@@ -53,8 +53,8 @@ pub(super) fn disk(dir: &Path, bytes: u64, files: u32, limit: Limit) -> Result<(
                 let length =
                     ((bytes - written).min(DIRECT_BYTES as u64) as usize).next_multiple_of(ALIGNMENT);
                 let mut slices = Vec::new();
-                for (buffer, offset) in buffers.iter().zip((0..length).step_by(BUFFER)) {
-                    slices.push(IoSlice::new(&buffer[..BUFFER.min(length - offset)]));
+                for (buffer, offset) in buffers.iter().zip((0..length).step_by(BUFFER_BYTES)) {
+                    slices.push(IoSlice::new(&buffer[..BUFFER_BYTES.min(length - offset)]));
                 }
                 let accepted = file.write_vectored(&slices)?;
                 anyhow::ensure!(accepted > 0, "the disk accepts no data");
@@ -100,7 +100,7 @@ pub(super) fn small_reads(dir: &Path, count: u32, readers: u32, limit: Limit) ->
     };
     let timer = limit.start();
     let next = AtomicU64::new(0);
-    let done = AtomicU64::new(0);
+    let completed = AtomicU64::new(0);
     let request = |mut stream: &TcpStream| loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         if number >= u64::from(count) || !timer.allows_more(number) {
@@ -109,7 +109,7 @@ pub(super) fn small_reads(dir: &Path, count: u32, readers: u32, limit: Limit) ->
         let offset = Rng::new(number).below(SMALL_READS_BYTES / SMALL_BYTES as u64) * SMALL_BYTES as u64;
         stream.write_all(&offset.to_le_bytes())?;
         stream.read_exact(&mut [0; SMALL_BYTES])?;
-        done.fetch_add(1, Ordering::Relaxed);
+        completed.fetch_add(1, Ordering::Relaxed);
     };
     in_threads(2 * readers, |number| {
         let stream = &pairs[number as usize / 2][number as usize % 2];
@@ -118,7 +118,7 @@ pub(super) fn small_reads(dir: &Path, count: u32, readers: u32, limit: Limit) ->
         let _ = stream.shutdown(std::net::Shutdown::Both);
         result
     })?;
-    Ok(timer.rate(done.into_inner()))
+    Ok(timer.rate(completed.into_inner()))
 }
 
 /// Runs `work` once in each of `count` threads, and returns the first error.
@@ -139,7 +139,7 @@ pub(super) fn stream(path: &Path, bytes: u64) -> Result<f64> {
     let server = thread::spawn(move || -> Result<()> {
         let (mut to, _) = listener.accept()?;
         let mut file = File::open(source)?;
-        let mut buffer = vec![0; BUFFER];
+        let mut buffer = vec![0; BUFFER_BYTES];
         loop {
             let read = file.read(&mut buffer)?;
             if read == 0 {
@@ -150,7 +150,7 @@ pub(super) fn stream(path: &Path, bytes: u64) -> Result<f64> {
     });
     let mut from = connect(port)?;
     let started = Instant::now();
-    let mut buffer = vec![0; BUFFER];
+    let mut buffer = vec![0; BUFFER_BYTES];
     let mut total = 0;
     loop {
         let read = from.read(&mut buffer)?;
@@ -204,7 +204,7 @@ pub(super) fn small_files(dir: &Path, count: u32, bytes: usize, limit: Limit) ->
 
 /// Returns the writes per second when `bytes` are written at each of `offsets` in three files of `length`
 /// bytes. Each file is fdatasynced once, at the end.
-pub(super) fn scattered(dir: &Path, length: u64, offsets: &[u64], bytes: usize) -> Result<f64> {
+pub(super) fn random_writes(dir: &Path, length: u64, offsets: &[u64], bytes: usize) -> Result<f64> {
     std::fs::create_dir_all(dir)?;
     let paths: Vec<_> = (0..3).map(|i| dir.join(format!("scattered-{i}"))).collect();
     let mut files = Vec::new();
@@ -249,7 +249,7 @@ mod tests {
         assert!(super::stream(&file, 3_000_000).unwrap() > 0.0);
         std::fs::remove_file(file).unwrap();
         assert!(super::small_files(dir.path(), 3, 100, limit).unwrap() > 0.0);
-        assert!(super::scattered(dir.path(), 300, &[200, 0], 100).unwrap() > 0.0);
+        assert!(super::random_writes(dir.path(), 300, &[200, 0], 100).unwrap() > 0.0);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

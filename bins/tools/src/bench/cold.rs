@@ -42,37 +42,37 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=4 << 30).contains(&size) {
         return Err(usage("--size must be between 1MiB and 4GiB"));
     }
-    let chunk = size / CHUNKS / CHUNK_ALIGNMENT * CHUNK_ALIGNMENT;
-    let size = chunk * CHUNKS;
-    let mut measurements = blocking(move || Ok(encode_rates(chunk as usize))).await?;
-    let mut row = |name: &str, value, baseline_value| {
+    let chunk_size = size / CHUNKS / CHUNK_ALIGNMENT * CHUNK_ALIGNMENT;
+    let size = chunk_size * CHUNKS;
+    let mut measurements = blocking(move || Ok(encode_rates(chunk_size as usize))).await?;
+    let mut add_row = |name: &str, value, baseline_value| {
         measurements.push(Measurement { name: name.into(), value, unit: "B/s", baseline_value })
     };
     let (mut daemons, cluster) = start(dir).await?;
 
-    let upload = store(cluster.create(PATH).chunk_bytes(chunk), size).await?;
+    let upload_rate = store(cluster.create(PATH).chunk_bytes(chunk_size), size).await?;
     wait_for_status(&cluster, "three replicas", |status| status.under_replicated + status.open_chunks == 0)
         .await?;
-    let replicated = hot_read(&cluster, size).await?;
+    let replicated_rate = hot_read(&cluster, size).await?;
     cluster.set_class(PATH, Some(StorageClass::Cold), 0).await?;
     let started = wait_for_status(&cluster, "coding", |status| {
         status.cold.as_ref().is_some_and(|cold| cold.making + cold.groups > 0)
     })
     .await?;
-    let encoded = wait_for_status(&cluster, "coding", |status| {
+    let encoded_at = wait_for_status(&cluster, "coding", |status| {
         status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size)
     })
     .await?;
-    row(
+    add_row(
         "erasure coding 4+2 (baseline: upload)",
-        size as f64 / (encoded - started).as_secs_f64(),
-        Some(upload),
+        size as f64 / (encoded_at - started).as_secs_f64(),
+        Some(upload_rate),
     );
     poll(WAIT_TIMEOUT, async || Ok((cluster.class_progress(PATH, None).await?.pending == 0).then_some(())))
         .await?
         .context("timed out waiting for surplus replicas to be dropped")?;
     let encoded_rate = hot_read(&cluster, size).await?;
-    row("hot read (baseline: replicated file)", encoded_rate, Some(replicated));
+    add_row("hot read (baseline: replicated file)", encoded_rate, Some(replicated_rate));
 
     let extents_of_file = extents(&cluster, PATH, size).await?;
     let extents_on = |address: &Address| -> Vec<&ExtentPlan> {
@@ -104,11 +104,11 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
                     .await?;
             }
         }
-        anyhow::Ok((victim_extents.len() as u64 * chunk) as f64 / started.elapsed().as_secs_f64())
+        anyhow::Ok((victim_extents.len() as u64 * chunk_size) as f64 / started.elapsed().as_secs_f64())
     };
     let healthy_rate = read_victim_extents().await?;
     victim.kill();
-    row(
+    add_row(
         "degraded read, one server down (baseline: server up)",
         read_victim_extents().await?,
         Some(healthy_rate),
@@ -137,37 +137,37 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let is_dead = |status: &ClusterStatus| {
         !status.servers.iter().any(|server| server.server == fullest.server && server.live)
     };
-    let dead = wait_for_status(&cluster, "the chunkserver to be declared dead", is_dead).await?;
-    let repaired = wait_for_status(&cluster, "the repair", is_repaired).await?;
-    row(
+    let dead_at = wait_for_status(&cluster, "the chunkserver to be declared dead", is_dead).await?;
+    let repaired_at = wait_for_status(&cluster, "the repair", is_repaired).await?;
+    add_row(
         "repair of a lost server (baseline: upload)",
-        (fullest.replicas * chunk) as f64 / (repaired - dead).as_secs_f64(),
-        Some(upload),
+        (fullest.replicas * chunk_size) as f64 / (repaired_at - dead_at).as_secs_f64(),
+        Some(upload_rate),
     );
     read_all(&cluster, PATH, size).await?;
     report(out, "BESIDE", &measurements, &stop_cluster(daemons)?)
 }
 
 /// Measures the input bytes per second that one core encodes, compared with a memory copy.
-fn encode_rates(chunk: usize) -> Vec<Measurement> {
-    let terms: Vec<Vec<u8>> = (1..=DATA_SHARDS as u8).map(|term| vec![term; chunk]).collect();
+fn encode_rates(chunk_size: usize) -> Vec<Measurement> {
+    let terms: Vec<Vec<u8>> = (1..=DATA_SHARDS as u8).map(|term| vec![term; chunk_size]).collect();
     let rate = |work: &dyn Fn(&Terms<'_>)| {
-        let once = |_| {
+        let measure_once = |_| {
             let started = Instant::now();
-            for from in (0..chunk).step_by(BUFFER_BYTES) {
-                let pieces = terms.iter().map(|term| &term[from..chunk.min(from + BUFFER_BYTES)]);
+            for from in (0..chunk_size).step_by(BUFFER_BYTES) {
+                let pieces = terms.iter().map(|term| &term[from..chunk_size.min(from + BUFFER_BYTES)]);
                 work(&(2..).zip(pieces).collect::<Vec<_>>());
             }
-            (terms.len() * chunk) as f64 / started.elapsed().as_secs_f64()
+            (terms.len() * chunk_size) as f64 / started.elapsed().as_secs_f64()
         };
-        median((0..READ_ROUNDS).map(once).collect())
+        median((0..READ_ROUNDS).map(measure_once).collect())
     };
-    let copy = rate(&|terms| terms.iter().for_each(|(_, bytes)| drop(black_box(bytes.to_vec()))));
+    let copy_rate = rate(&|terms| terms.iter().for_each(|(_, bytes)| drop(black_box(bytes.to_vec()))));
     let row = |(kernel_name, kernel): (&str, Option<GfKernel>)| {
         let kernel = kernel?;
         let value = rate(&|terms| drop(black_box(kernel.sum(terms, terms[0].1.len()))));
         let name = format!("encode {DATA_SHARDS} chunks, {kernel_name} (baseline: memory copy)");
-        Some(Measurement::new(name, value, "B/s").with_baseline(copy))
+        Some(Measurement::new(name, value, "B/s").with_baseline(copy_rate))
     };
     [("vector instructions", cairn_node::gf_simd::vector()), ("plain", Some(GfKernel::PLAIN))]
         .into_iter()

@@ -31,8 +31,8 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     if !(1 << 20..=2 << 30).contains(&size) {
         return Err(usage("--size must be between 1MiB and 2GiB"));
     }
-    let chunk = size / CHUNKS / CHUNK_ALIGNMENT * CHUNK_ALIGNMENT;
-    let size = chunk * CHUNKS;
+    let chunk_size = size / CHUNKS / CHUNK_ALIGNMENT * CHUNK_ALIGNMENT;
+    let size = chunk_size * CHUNKS;
     let (mut daemons, access) = start(dir).await?;
     let root = access.client().connect();
     wait_for_status(&root, "all chunkservers", |status| {
@@ -41,7 +41,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     .await?;
     let user = join(&access, "reader").await?;
 
-    store_whole_chunks(&root, chunk).await?;
+    store_whole_chunks(&root, chunk_size).await?;
     root.set_class(PATH, Some(StorageClass::Cold), 0).await?;
     wait_for_status(&root, "erasure coding", |status| {
         let is_encoded = status.cold.as_ref().is_some_and(|cold| cold.coded_bytes == size);
@@ -51,9 +51,12 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
 
     // The master reconstructs a shard when a client asks for its location, so both readers get the locations before the failure.
     let mut readers = [user.open(PATH).await?, root.open(PATH).await?];
-    let all = extents(&root, PATH, size).await?;
-    let holder =
-        &all.first().and_then(|extent| extent.replicas.first()).context("the file has no replica")?.address;
+    let file_extents = extents(&root, PATH, size).await?;
+    let holder = &file_extents
+        .first()
+        .and_then(|extent| extent.replicas.first())
+        .context("the file has no replica")?
+        .address;
     let victim = daemons
         .iter()
         .position(|daemon| daemon.address() == &*holder.0)
@@ -79,10 +82,10 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
 
 /// Stores the file in exactly one stripe's chunks. A slow chunkserver makes the client seal a chunk early, and the
 /// additional chunk would never be encoded.
-async fn store_whole_chunks(root: &Cluster, chunk: u64) -> Result<()> {
-    let size = chunk * CHUNKS;
+async fn store_whole_chunks(root: &Cluster, chunk_size: u64) -> Result<()> {
+    let size = chunk_size * CHUNKS;
     for _ in 0..UPLOAD_ATTEMPTS {
-        store(root.create(PATH).chunk_bytes(chunk).mode(0o644), size).await?;
+        store(root.create(PATH).chunk_bytes(chunk_size).mode(0o644), size).await?;
         if extents(root, PATH, size).await?.len() as u64 == CHUNKS {
             return Ok(());
         }

@@ -36,8 +36,8 @@ pub(super) async fn measure(
     let dir = dir.join("ceiling");
     let limit = run.limit;
     let create = |path| storage.apply(cluster.create(path)).durability(Durability::Sync);
-    let wanted = (size.0.min(MAX_FILE_BYTES) / SMALL_BYTES as u64).max(1) * SMALL_BYTES as u64;
-    let (length, _) = store_within(create(OVERWRITTEN), wanted, limit.divided_by(2)).await?;
+    let requested_length = (size.0.min(MAX_FILE_BYTES) / SMALL_BYTES as u64).max(1) * SMALL_BYTES as u64;
+    let (length, _) = store_within(create(OVERWRITTEN), requested_length, limit.divided_by(2)).await?;
     store(create(UNMODIFIED), length).await?;
     let mut rng = Rng::new(1);
     let mut random_offset = || rng.below(length / SMALL_BYTES as u64) * SMALL_BYTES as u64;
@@ -51,24 +51,24 @@ pub(super) async fn measure(
         offsets.push(offset);
     }
     file.sync().await?;
-    let cairn_result = timer.rate(offsets.len() as u64);
+    let rate = timer.rate(offsets.len() as u64);
     let baseline_dir = dir.clone();
-    let baseline_result =
-        blocking(move || baseline::scattered(&baseline_dir, length, &offsets, SMALL_BYTES)).await?;
+    let baseline_rate =
+        blocking(move || baseline::random_writes(&baseline_dir, length, &offsets, SMALL_BYTES)).await?;
     let name = "write 4 KiB at random places of a file, one sync at the end";
-    run.add(Measurement::new(name, cairn_result, "writes/s").with_baseline(baseline_result))?;
+    run.add(Measurement::new(name, rate, "writes/s").with_baseline(baseline_rate))?;
 
     let count = writes.div_ceil(SEQUENTIAL_DIVISOR) as usize;
-    let mut baseline_result =
+    let mut baseline_times =
         blocking(move || log_baseline::sequential_syncs(&dir, count, SMALL_BYTES, limit.divided_by(2)))
             .await?;
-    let mut cairn_result = sequential_latencies(&file, random_offset, count, limit).await?;
+    let mut cairn_times = sequential_latencies(&file, random_offset, count, limit).await?;
     file.close().await?;
-    let (cairn_result, baseline_result) =
-        (percentile(&mut cairn_result, 50), percentile(&mut baseline_result, 50));
+    let latency = percentile(&mut cairn_times, 50);
+    let baseline_latency = percentile(&mut baseline_times, 50);
     run.add(
-        Measurement::new("the same, a sync after each, median", cairn_result, "µs")
-            .with_baseline(baseline_result),
+        Measurement::new("the same, a sync after each, median", latency, "µs")
+            .with_baseline(baseline_latency),
     )?;
 
     warm(cluster, UNMODIFIED).await?;

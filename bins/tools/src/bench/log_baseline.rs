@@ -21,15 +21,15 @@ const LOGS: usize = 3;
 /// the next when all files have synced it.
 pub(super) fn group_commit(dir: &Path, records: u64, bytes: usize, writers: u64) -> Result<f64> {
     std::fs::create_dir_all(dir)?;
-    let shared = Shared { records, writers, synced: Mutex::default(), changed: Condvar::new() };
+    let commit = GroupCommit { records, writers, synced: Mutex::default(), changed: Condvar::new() };
     let started = Instant::now();
     thread::scope(|scope| {
-        let shared = &shared;
+        let commit = &commit;
         let log = |log: usize| {
             scope.spawn(move || {
-                let written = shared.write(log, &dir.join(format!("log-{log}")), bytes);
+                let written = commit.write(log, &dir.join(format!("log-{log}")), bytes);
                 // Unblock the other threads if this one failed.
-                shared.record_synced(log, records);
+                commit.record_synced(log, records);
                 written
             })
         };
@@ -44,7 +44,7 @@ pub(super) fn group_commit(dir: &Path, records: u64, bytes: usize, writers: u64)
 }
 
 /// State shared by the threads of [`group_commit`].
-struct Shared {
+struct GroupCommit {
     records: u64,
     writers: u64,
     /// Number of durable records in each log.
@@ -52,7 +52,7 @@ struct Shared {
     changed: Condvar,
 }
 
-impl Shared {
+impl GroupCommit {
     fn write(&self, log: usize, path: &Path, bytes: usize) -> Result<()> {
         let mut file = File::create(path)?;
         let batch = vec![7; self.writers as usize * bytes];

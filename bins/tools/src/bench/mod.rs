@@ -151,7 +151,7 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
     }
     listing(&mut run, &cluster, args.entries).await.context("listing")?;
     // The baselines of these benchmarks sync, so they are comparable only in `sync` mode.
-    let is_synced = storage.durability.is_none_or(|only| Durability::from(only) == Durability::Sync);
+    let is_synced = storage.durability.is_none_or(|selected| Durability::from(selected) == Durability::Sync);
     if args.writes > 0 && is_synced {
         edits::measure(&mut run, &cluster, dir, &args).await.context("overwrites")?;
     }
@@ -244,25 +244,26 @@ async fn large_files(
     let limit = run.limit;
     let replicas = storage.replication.map_or(SERVERS.into(), u32::from).min(SERVERS.into());
     let baseline_dir = baseline_root.clone();
-    let (disk, is_direct) = blocking(move || baseline::disk(&baseline_dir, bytes, replicas, limit)).await?;
+    let (disk_rate, is_direct) =
+        blocking(move || baseline::disk(&baseline_dir, bytes, replicas, limit)).await?;
     let name = if is_direct {
         "the disk alone, direct writes"
     } else {
         "the disk alone, buffered writes (no direct I/O here)"
     };
-    run.add(Measurement::new(name, disk, "B/s"))?;
+    run.add(Measurement::new(name, disk_rate, "B/s"))?;
     for durability in [Durability::Async, Durability::Sync] {
-        if storage.durability.is_some_and(|only| Durability::from(only) != durability) {
+        if storage.durability.is_some_and(|selected| Durability::from(selected) != durability) {
             continue;
         }
         run.step(&format!("writing and reading a large file, {durability}"));
         let path = format!("/bench-{durability}");
         let create = storage.apply(cluster.create(&path)).durability(durability);
-        let (bytes, cairn_result) = store_within(create, bytes, limit).await?;
+        let (bytes, upload_rate) = store_within(create, bytes, limit).await?;
         // All replicas are on this one disk.
-        let baseline_value = disk / f64::from(replicas);
+        let baseline_value = disk_rate / f64::from(replicas);
         run.add(
-            Measurement::new(format!("upload, RF {replicas}, {durability}"), cairn_result, "B/s")
+            Measurement::new(format!("upload, RF {replicas}, {durability}"), upload_rate, "B/s")
                 .with_baseline(baseline_value),
         )?;
 
@@ -271,17 +272,17 @@ async fn large_files(
         let baseline_dir = baseline_root.clone();
         let file = blocking(move || baseline::stream_file(&baseline_dir, bytes)).await?;
         let timer = limit.start();
-        let mut cairn_result = Vec::new();
-        let mut baseline_result = Vec::new();
-        while needs_another_read(timer, cairn_result.len()) {
+        let mut read_rates = Vec::new();
+        let mut baseline_rates = Vec::new();
+        while needs_another_read(timer, read_rates.len()) {
             let source = file.clone();
-            baseline_result.push(blocking(move || baseline::stream(&source, bytes)).await?);
-            cairn_result.push(read_all(cluster, &path, bytes).await?);
+            baseline_rates.push(blocking(move || baseline::stream(&source, bytes)).await?);
+            read_rates.push(read_all(cluster, &path, bytes).await?);
         }
         std::fs::remove_file(file)?;
         run.add(
-            Measurement::new(format!("hot read, {durability}"), median(cairn_result), "B/s")
-                .with_baseline(median(baseline_result)),
+            Measurement::new(format!("hot read, {durability}"), median(read_rates), "B/s")
+                .with_baseline(median(baseline_rates)),
         )?;
         cluster.delete(&path, false).await?;
         // Otherwise the writeback of an `async` upload competes with the next measurement for the disk.
@@ -303,22 +304,22 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 /// Pairs the medians of two alternating series of rounds by name. The baseline may lack some
 /// rows.
-fn compare(cairn_result: &[Vec<Measurement>], baseline_rounds: &[Vec<Measurement>]) -> Vec<Measurement> {
+fn compare(cairn_rounds: &[Vec<Measurement>], baseline_rounds: &[Vec<Measurement>]) -> Vec<Measurement> {
     let median_of = |rounds: &[Vec<Measurement>], name: &str| {
-        let found = rounds.iter().flatten().filter(|measurement| measurement.name == name);
-        Some(found.map(|measurement| measurement.value).collect::<Vec<f64>>())
-            .filter(|all| !all.is_empty())
+        let matching = rounds.iter().flatten().filter(|measurement| measurement.name == name);
+        Some(matching.map(|measurement| measurement.value).collect::<Vec<f64>>())
+            .filter(|values| !values.is_empty())
             .map(median)
     };
     let row = |Measurement { name, unit, .. }: &Measurement| {
         Some(Measurement {
             name: name.clone(),
-            value: median_of(cairn_result, name)?,
+            value: median_of(cairn_rounds, name)?,
             unit,
             baseline_value: median_of(baseline_rounds, name),
         })
     };
-    cairn_result.first().into_iter().flatten().filter_map(row).collect()
+    cairn_rounds.first().into_iter().flatten().filter_map(row).collect()
 }
 
 async fn small_files(
@@ -383,8 +384,8 @@ async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<(
     run.add(Measurement::new(format!("list {entries} entries"), timer.rate(entries.into()), "entries/s"))
 }
 
-/// Runs `work` for the numbers below `count`, `width` at a time, while the timer allows. Returns how many ran.
-async fn parallel<F, T>(count: u32, width: u32, timer: Timer, mut work: F) -> Result<u32>
+/// Runs `work` for the numbers below `count`, `concurrency` at a time, while the timer allows. Returns how many ran.
+async fn parallel<F, T>(count: u32, concurrency: u32, timer: Timer, mut work: F) -> Result<u32>
 where
     F: FnMut(u32) -> T,
     T: Future<Output = Result<()>> + Send + 'static,
@@ -392,7 +393,7 @@ where
     let mut tasks = tokio::task::JoinSet::new();
     let mut started = 0;
     while started < count && timer.allows_more(started.into()) {
-        if started >= width
+        if started >= concurrency
             && let Some(result) = tasks.join_next().await
         {
             result??;

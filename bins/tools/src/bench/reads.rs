@@ -67,11 +67,11 @@ pub(super) async fn data_set(
         run.step(&name);
         let dir = dir.join("ceiling");
         let limit = run.limit;
-        let baseline_result =
+        let baseline_rate =
             blocking(move || baseline::small_reads(&dir, files, readers, limit.divided_by(2))).await?;
         // A new client and a new mount have nothing cached, like those of another host.
-        let cairn_result = read_by_library(&connect(access).await?, files, readers, limit).await?;
-        run.add(Measurement::new(&name, cairn_result, "files/s").with_baseline(baseline_result))?;
+        let cairn_rate = read_by_library(&connect(access).await?, files, readers, limit).await?;
+        run.add(Measurement::new(&name, cairn_rate, "files/s").with_baseline(baseline_rate))?;
         if !may_mount {
             continue;
         }
@@ -80,10 +80,10 @@ pub(super) async fn data_set(
                 let mut reader = Command::new(std::env::current_exe()?);
                 reader.args(["bench", "read-tree"]).arg(mount.path().join(&DATA_SET[1..]));
                 reader.args([readers.to_string(), limit.ms().to_string()]);
-                let cairn_result = run_program(&mut reader).await?.trim().parse()?;
+                let cairn_rate = run_program(&mut reader).await?.trim().parse()?;
                 run.add(
-                    Measurement::new(format!("{name}, through a mount"), cairn_result, "files/s")
-                        .with_baseline(baseline_result),
+                    Measurement::new(format!("{name}, through a mount"), cairn_rate, "files/s")
+                        .with_baseline(baseline_rate),
                 )?;
             }
             Err(error) => {
@@ -155,7 +155,7 @@ pub(super) async fn random(run: &mut Run<'_>, cluster: &Cluster, dir: &Path, arg
         run.step(&name);
         let dir = dir.join("ceiling");
         let limit = run.limit;
-        let baseline_result =
+        let baseline_rate =
             blocking(move || baseline::small_reads(&dir, reads, readers, limit.divided_by(2))).await?;
         let timer = limit.start();
         let completed = parallel(reads, readers, timer, |_| {
@@ -170,8 +170,8 @@ pub(super) async fn random(run: &mut Run<'_>, cluster: &Cluster, dir: &Path, arg
                 Ok(())
             }
         });
-        let cairn_result = timer.rate(completed.await?.into());
-        run.add(Measurement::new(name, cairn_result, "reads/s").with_baseline(baseline_result))?;
+        let cairn_rate = timer.rate(completed.await?.into());
+        run.add(Measurement::new(name, cairn_rate, "reads/s").with_baseline(baseline_rate))?;
     }
     cluster.delete(LARGE, false).await?;
     Ok(())

@@ -50,10 +50,10 @@ impl Client {
 
     /// Sends a request with a body of `length` bytes, and returns the length of the response body.
     async fn request(&mut self, method: Method, key: &str, length: u64) -> Result<u64> {
-        let valid = Duration::from_secs(600);
+        let validity = Duration::from_secs(600);
         let url = match method {
-            Method::PUT => self.bucket.put_object(Some(&self.credentials), key).sign(valid),
-            _ => self.bucket.get_object(Some(&self.credentials), key).sign(valid),
+            Method::PUT => self.bucket.put_object(Some(&self.credentials), key).sign(validity),
+            _ => self.bucket.get_object(Some(&self.credentials), key).sign(validity),
         };
         let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
         let host = url.host_str().map(|host| format!("{host}:{}", url.port().unwrap_or(80)));
@@ -122,17 +122,17 @@ pub(super) async fn measure(
     let medians = |name: &str| times.median(&format!("s3 {name}")).zip(times.median(name));
     let mut measurements = Vec::new();
     for operation in ["put", "get"] {
-        let Some((cairn_result, native)) = medians(operation) else { continue };
+        let Some((s3_seconds, native_seconds)) = medians(operation) else { continue };
         measurements.push(
-            Measurement::new(operation, bytes as f64 / cairn_result, "B/s")
-                .with_baseline(bytes as f64 / native),
+            Measurement::new(operation, bytes as f64 / s3_seconds, "B/s")
+                .with_baseline(bytes as f64 / native_seconds),
         );
     }
     for operation in ["put", "get"] {
-        let Some((cairn_result, native)) = medians(&format!("small {operation}")) else { continue };
+        let Some((s3_seconds, native_seconds)) = medians(&format!("small {operation}")) else { continue };
         measurements.push(
-            Measurement::new(format!("{operation} of 4 KiB"), cairn_result * 1e6, "µs")
-                .with_baseline(native * 1e6),
+            Measurement::new(format!("{operation} of 4 KiB"), s3_seconds * 1e6, "µs")
+                .with_baseline(native_seconds * 1e6),
         );
     }
     if let Some(round_trip) = times.median("round trip") {

@@ -22,9 +22,9 @@ use crate::poll::poll;
 
 /// The benchmark is skipped with fewer records.
 pub(super) const MIN_RECORDS: u32 = 2_000;
-/// The slow chunkserver is alternately stopped for this long and run for `RUNNING`.
-const STOPPED: Duration = Duration::from_millis(198);
-const RUNNING: Duration = Duration::from_millis(2);
+/// The slow chunkserver is alternately stopped for this long and run for `RUN_TIME`.
+const STOP_TIME: Duration = Duration::from_millis(198);
+const RUN_TIME: Duration = Duration::from_millis(2);
 /// Time allowed for the cluster to detect the slow server. A replica that delays no client may never be flagged.
 const DETECTION_TIME: Duration = Duration::from_secs(6);
 /// How long each workload runs between two checks for the slow flag.
@@ -171,8 +171,8 @@ impl Workloads<'_> {
 async fn slow_down(daemon: &Daemon) -> Result<Infallible> {
     loop {
         daemon.send_signal(Signal::STOP)?;
-        tokio::time::sleep(STOPPED).await;
+        tokio::time::sleep(STOP_TIME).await;
         daemon.send_signal(Signal::CONT)?;
-        tokio::time::sleep(RUNNING).await;
+        tokio::time::sleep(RUN_TIME).await;
     }
 }

@@ -89,7 +89,7 @@ pub(super) async fn verify_cluster(
     let client = cluster.client();
     let operator = cluster.root_client();
     let servers = cluster.volumes().len();
-    if let Err(text) = until(start, || check_health(&operator, servers)).await {
+    if let Err(text) = retry_until_converged(start, || check_health(&operator, servers)).await {
         violations.add("convergence", text);
         return CheckStats::default();
     }
@@ -113,8 +113,8 @@ pub(super) async fn verify_replicas<W: ExpectedContent>(
     let volumes = cluster.volumes();
     let bytes = files.iter().map(|(_, expected)| expected.length()).sum();
     let mut checked = CheckStats { files: files.len(), bytes, ..CheckStats::default() };
-    match until(start, || verify_files(&client, &volumes, files)).await {
-        Ok(found) => checked.add(found),
+    match retry_until_converged(start, || verify_files(&client, &volumes, files)).await {
+        Ok(stats) => checked.add(stats),
         Err(text) => violations.add("replication", text),
     }
     checked.convergence_seconds = start.elapsed().as_secs_f64();
@@ -122,7 +122,7 @@ pub(super) async fn verify_replicas<W: ExpectedContent>(
 }
 
 /// Retries `check` until it succeeds or `CONVERGENCE_TIMEOUT` has elapsed since `start`.
-pub(super) async fn until<T, F: Future<Output = Result<T, String>>>(
+pub(super) async fn retry_until_converged<T, F: Future<Output = Result<T, String>>>(
     start: Instant,
     check: impl Fn() -> F,
 ) -> Result<T, String> {
@@ -156,7 +156,7 @@ async fn verify_files<W: ExpectedContent>(
     files: &[(String, W)],
 ) -> Result<CheckStats, String> {
     let cluster = health::status(client).await?.cluster;
-    let mut found = CheckStats::default();
+    let mut stats = CheckStats::default();
     let mut seen_stripes = BTreeSet::new();
     for (path, expected) in files {
         let status = client.stat(path).await.map_err(|error| format!("{path}: {error}"))?;
@@ -176,11 +176,11 @@ async fn verify_files<W: ExpectedContent>(
                 verify_chunk(cluster, volumes, expected, &extent, if is_encoded { 1 } else { target })
             };
             let verified = tokio::task::block_in_place(verify);
-            found.replicas += verified.map_err(|text| format!("{path}, {}: {text}", extent.chunk.chunk))?;
-            found.coded_bytes += if is_encoded { extent.length } else { 0 };
+            stats.replicas += verified.map_err(|text| format!("{path}, {}: {text}", extent.chunk.chunk))?;
+            stats.coded_bytes += if is_encoded { extent.length } else { 0 };
         }
     }
-    Ok(CheckStats { stripe_count: seen_stripes.len(), ..found })
+    Ok(CheckStats { stripe_count: seen_stripes.len(), ..stats })
 }
 
 /// Verifies all replicas of a chunk, which must be on exactly the servers that the master lists.
@@ -246,7 +246,8 @@ pub(super) async fn verify_no_leaks(
     let volumes = cluster.volumes();
     tokio::time::sleep(undelete).await;
     if let Err(text) =
-        until(Instant::now(), || check_empty(&client, &volumes, servers_with_corrupt_journal)).await
+        retry_until_converged(Instant::now(), || check_empty(&client, &volumes, servers_with_corrupt_journal))
+            .await
     {
         violations.add("leaks", text);
     }

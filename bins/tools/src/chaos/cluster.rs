@@ -58,7 +58,7 @@ struct Master {
     daemon: Daemon,
     address: String,
     /// The master's data directory.
-    log: PathBuf,
+    data_dir: PathBuf,
 }
 
 struct Server {
@@ -75,7 +75,7 @@ impl ChaosCluster {
         args: &ChaosArgs,
         storage: StorageSetup<'_>,
     ) -> Result<ChaosCluster> {
-        let ChaosArgs { masters, chunkservers: count, secure: is_secure, seed, .. } = *args;
+        let ChaosArgs { masters, chunkservers: server_count, secure: is_secure, seed, .. } = *args;
         let (master_config, server_config) = run_dir.configure(storage.undelete_ms, storage.log_bytes)?;
         let mut network = Network::new(transport, seed);
         let mut master_addresses = Vec::new();
@@ -90,29 +90,29 @@ impl ChaosCluster {
         };
         for (index, address) in master_addresses.iter().chain(&spare_address).enumerate() {
             let participant = Participant::Master(index);
-            let log = storage
+            let data_dir = storage
                 .master_disks
                 .get(index)
                 .map_or(run_dir.dir().join(participant.to_string()), |disk| disk.join("log"));
-            std::fs::create_dir_all(&log)?;
+            std::fs::create_dir_all(&data_dir)?;
             let daemon = Daemon::master(run_dir.dir(), &participant.to_string(), Some(&master_config))?
-                .on_volume(&log)?
+                .on_volume(&data_dir)?
                 .with_option("--advertise", address)
                 .with_option("--masters", &master_address);
             let daemon = if is_secure { daemon.with_flag("--closed") } else { daemon };
             let daemon = network.transport().place_in_namespace(participant, daemon)?;
-            raft_group.push(Master { daemon, address: address.clone(), log });
+            raft_group.push(Master { daemon, address: address.clone(), data_dir });
         }
         let spare = spare_address.and_then(|_| raft_group.pop());
-        let directories: Vec<&Path> = raft_group.iter().map(|master| &*master.log).collect();
+        let directories: Vec<&Path> = raft_group.iter().map(|master| &*master.data_dir).collect();
         let bootstrap = if is_secure { Some(SecureBootstrap::new(&directories)?) } else { None };
         raft_group[0].daemon.add_arguments(&[NEW_CLUSTER]);
         let mut servers = Vec::new();
-        for index in 1..=count {
+        for index in 1..=server_count {
             let participant = Participant::Server(usize::from(index) - 1);
             let address = network.open(participant).await?.to_string();
             let daemon = Daemon::chunkserver(run_dir.dir(), index, &master_address, Some(&server_config))?;
-            let small_disk = if index == count { storage.small_disk } else { None };
+            let small_disk = if index == server_count { storage.small_disk } else { None };
             let volume = run_dir.volume(daemon.name(), small_disk)?;
             let daemon = daemon
                 .on_volume(volume.mount_point())?
@@ -215,18 +215,18 @@ impl ChaosCluster {
         self.masters.iter().position(|master| *master.address == *leader.address.0).map(Participant::Master)
     }
 
-    /// Waits until all masters except `lost`, which is down, have every change acknowledged so far, so that
+    /// Waits until all masters except `excluded`, which is down, have every change acknowledged so far, so that
     /// no change is only on its disk. Returns the leader, or `None` on timeout.
-    pub(super) async fn wait_caught_up_except(&self, lost: usize) -> Option<Participant> {
+    pub(super) async fn wait_caught_up_except(&self, excluded: usize) -> Option<Participant> {
         // Reuse one client: a new one would try the dead master first each time.
         let client = self.client();
-        let lost = &self.masters[lost].address;
+        let excluded = &self.masters[excluded].address;
         let caught_up = async {
             let mut target_index = None;
             loop {
                 if let Ok(status) = client.status().await {
                     let target_index = *target_index.get_or_insert(status.log_index);
-                    let mut others = status.masters.iter().filter(|master| *master.address.0 != **lost);
+                    let mut others = status.masters.iter().filter(|master| *master.address.0 != **excluded);
                     if others.all(|master| master.live && master.log_index >= target_index) {
                         return self.leader_in(&status);
                     }
@@ -244,7 +244,7 @@ impl ChaosCluster {
 
     /// Returns the data directory of a master.
     pub(super) fn master_dir(&self, master: usize) -> &Path {
-        &self.masters[master].log
+        &self.masters[master].data_dir
     }
 
     /// Runs `read_files` while a master is stopped, so that it sees a consistent image of the disk.
@@ -285,7 +285,7 @@ impl ChaosCluster {
 
     /// Kills a daemon with SIGKILL.
     pub(super) fn kill_daemon(&mut self, participant: Participant) {
-        self.network.locate(participant, None);
+        self.network.set_endpoint(participant, None);
         self.daemon(participant).kill();
     }
 
@@ -296,7 +296,7 @@ impl ChaosCluster {
             daemon.launch().await?;
             let address = daemon.address().parse().context("the started process has no address")?;
             let pid = daemon.pid().context("the started process has no pid")?;
-            self.network.locate(participant, Some((address, pid)));
+            self.network.set_endpoint(participant, Some((address, pid)));
         }
         Ok(())
     }
@@ -304,7 +304,7 @@ impl ChaosCluster {
     /// Starts a copy of a master's disk on the spare machine. With `hangs`, the original is stopped with
     /// SIGSTOP.
     pub(super) async fn start_clone(&mut self, master: usize, hangs: bool) -> Result<()> {
-        let disk = &self.spare.as_ref().context("there is no spare machine for the cloned master")?.log;
+        let disk = &self.spare.as_ref().context("there is no spare machine for the cloned master")?.data_dir;
         clear(disk)?;
         self.while_stopped(master, || copy(self.master_dir(master), disk)).await??;
         if hangs {
@@ -320,7 +320,7 @@ impl ChaosCluster {
         let spare = Participant::Master(self.masters.len());
         let clone = self.spare.as_ref().context("there is no spare machine for the cloned master")?;
         let clone_address = clone.address.clone();
-        let disk = clone.log.clone();
+        let disk = clone.data_dir.clone();
         let original_address = self.masters[master].address.clone();
         // Only one of the two is a voter. The other exits or was never admitted.
         let has_moved = self.wait_for_voter(&[&original_address, &clone_address]).await? == clone_address;

@@ -100,10 +100,10 @@ mod tests {
             let taken_at = now.checked_sub(Duration::from_secs(seconds)).unwrap();
             copies.retained.push_back(DiskCopy { master: 0, taken_at, path: disk(name, id) });
         }
-        for (age, wanted) in [(1, "young"), (10, "old"), (30, "oldest"), (60, "oldest")] {
-            let now = disk(&format!("now-{age}"), 1);
-            let age_of_copy = copies.roll_back(0, &now, Duration::from_secs(age)).unwrap().unwrap();
-            assert_eq!(std::fs::read_to_string(now.join("is")).unwrap(), wanted);
+        for (age, expected) in [(1, "young"), (10, "old"), (30, "oldest"), (60, "oldest")] {
+            let current_disk = disk(&format!("now-{age}"), 1);
+            let age_of_copy = copies.roll_back(0, &current_disk, Duration::from_secs(age)).unwrap().unwrap();
+            assert_eq!(std::fs::read_to_string(current_disk.join("is")).unwrap(), expected);
             assert!(age_of_copy >= Duration::from_secs(5));
         }
         let other = disk("other", 3);

@@ -12,9 +12,9 @@ use cairn_core::rng::Rng;
 /// The file that fills a small file system, next to the volume on it.
 const FILLER: &str = "filler";
 
-/// Fills the file system mounted at `small` completely.
-pub(super) fn fill(small: &Path) -> Result<()> {
-    let mut filler = File::create(small.join(FILLER))?;
+/// Fills the file system mounted at `disk` completely.
+pub(super) fn fill(disk: &Path) -> Result<()> {
+    let mut filler = File::create(disk.join(FILLER))?;
     let zeros = vec![0; 1 << 20];
     loop {
         match filler.write_all(&zeros) {
@@ -26,8 +26,8 @@ pub(super) fn fill(small: &Path) -> Result<()> {
 }
 
 /// Undoes [`fill`].
-pub(super) fn free(small: &Path) -> Result<()> {
-    std::fs::remove_file(small.join(FILLER)).context("freeing a disk")
+pub(super) fn free(disk: &Path) -> Result<()> {
+    std::fs::remove_file(disk.join(FILLER)).context("freeing a disk")
 }
 
 /// Flips bits in the chunk files and sidecars of a volume. Returns a description of each flip, which is none
@@ -54,7 +54,7 @@ pub(super) fn flip(volume: &Path, bits: u64, rng: &mut Rng) -> Result<Vec<String
 pub(super) fn flip_journal(volume: &Path, rng: &mut Rng) -> Result<Option<String>> {
     // Journal names have fixed-width numbers, so the greatest name is the newest, which recovery reads.
     let journals = std::fs::read_dir(volume)?.flatten().map(|entry| entry.path()).filter(|path| {
-        path.extension().is_some_and(|end| end == "log")
+        path.extension().is_some_and(|extension| extension == "log")
             && path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("journal-"))
     });
     match journals.max() {
@@ -120,14 +120,14 @@ mod tests {
 
     use super::*;
 
-    /// Builds a journal of `groups` batches with one record each.
-    fn journal(groups: u8) -> Vec<u8> {
+    /// Builds a journal of `batches` batches with one record each.
+    fn journal(batches: u8) -> Vec<u8> {
         let header = FileHeader { kind: LogKind::Journal, owner: 1, first_index: 1 };
         let mut bytes = header.encode().to_vec();
-        for group in 0..groups {
+        for batch in 0..batches {
             let end = bytes.len() as u64;
-            let mut writer = BatchWriter::new(end, end, 1 + u64::from(group));
-            writer.push(5, &[group; 20]);
+            let mut writer = BatchWriter::new(end, end, 1 + u64::from(batch));
+            writer.push(5, &[batch; 20]);
             bytes.extend(writer.finish());
         }
         bytes

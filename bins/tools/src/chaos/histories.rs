@@ -124,10 +124,10 @@ impl History {
 }
 
 /// Checks that all histories agree up to the end of the shortest, and returns that index.
-fn compare(all: &[History]) -> Result<u64, String> {
-    let last = all.iter().map(History::last).min().unwrap_or_default();
-    let first = all.first().ok_or("there is no master")?;
-    for (master, other) in all.iter().enumerate().skip(1) {
+fn compare(histories: &[History]) -> Result<u64, String> {
+    let last = histories.iter().map(History::last).min().unwrap_or_default();
+    let first = histories.first().ok_or("there is no master")?;
+    for (master, other) in histories.iter().enumerate().skip(1) {
         let names = format!("{} and {}", Participant::Master(0), Participant::Master(master));
         if let Some(index) = first.records.iter().find_map(|(index, record)| {
             other
@@ -167,8 +167,8 @@ mod tests {
     #[test]
     fn lagging_history_agrees_and_diverged_history_does_not() {
         assert_eq!(compare(&[history(&[5, 6, 7]), history(&[5, 6])]), Ok(3));
-        let output = compare(&[history(&[5, 6, 7]), history(&[5, 9, 7])]).unwrap_err();
-        assert_eq!(output, "master and master2 have different records under the number 3");
+        let error = compare(&[history(&[5, 6, 7]), history(&[5, 9, 7])]).unwrap_err();
+        assert_eq!(error, "master and master2 have different records under the number 3");
         // The difference is now only in the checkpoints.
         let (mut one, mut other) = (history(&[5, 6, 7]), history(&[5, 9, 7]));
         for history in [&mut one, &mut other] {
@@ -177,7 +177,7 @@ mod tests {
             }
             history.records = history.records.split_off(&4);
         }
-        let output = compare(&[one, other]).unwrap_err();
-        assert_eq!(output, "master and master2 have different catalogs after record 4");
+        let error = compare(&[one, other]).unwrap_err();
+        assert_eq!(error, "master and master2 have different catalogs after record 4");
     }
 }

@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the leader stays stopped when a master returns with an old disk.
-const FROZEN: Duration = Duration::from_secs(4);
+const FREEZE_TIME: Duration = Duration::from_secs(4);
 /// A throttled master alternates between being stopped and running. These are the maximum milliseconds of
 /// each phase.
 const THROTTLE_MS: [u64; 2] = [400, 40];
@@ -44,13 +44,13 @@ enum Undo {
         master: usize,
         age: Duration,
     },
-    /// Rolls back `master`, which formed the majority with `leader` while `behind` was stopped. Then `behind`
+    /// Rolls back `master`, which formed the majority with `leader` while `lagging` was stopped. Then `lagging`
     /// resumes and the leader is stopped.
     SwapOld {
         master: usize,
         age: Duration,
         leader: Participant,
-        behind: Participant,
+        lagging: Participant,
     },
     /// Starts a master and throttles it for this long.
     StartThrottled(usize, Duration),
@@ -77,9 +77,9 @@ pub(super) struct Injector {
     /// All chunkservers whose journals were corrupted during this run.
     servers_with_corrupt_journal: BTreeSet<usize>,
     /// The mount point of the small file system.
-    small: Option<PathBuf>,
+    small_disk: Option<PathBuf>,
     /// The mount points of the masters' disks, if `full-log` is enabled.
-    disks: Vec<PathBuf>,
+    master_disks: Vec<PathBuf>,
     /// Copies of the masters' disks, if `old-disk` is enabled.
     copies: Option<Copies>,
     /// The master whose clone runs until the faults are healed. Either of the two may be told to exit.
@@ -91,8 +91,8 @@ pub(super) struct Injector {
 impl Injector {
     pub(super) fn new(
         seed: u64,
-        small: Option<&Path>,
-        disks: &[PathBuf],
+        small_disk: Option<&Path>,
+        master_disks: &[PathBuf],
         copies: Option<Copies>,
     ) -> Injector {
         Injector {
@@ -101,8 +101,8 @@ impl Injector {
             active: Vec::new(),
             corrupted: Vec::new(),
             servers_with_corrupt_journal: BTreeSet::new(),
-            small: small.map(Path::to_owned),
-            disks: disks.to_vec(),
+            small_disk: small_disk.map(Path::to_owned),
+            master_disks: master_disks.to_vec(),
             copies,
             cloned_master: None,
             failovers: JoinSet::new(),
@@ -123,8 +123,8 @@ impl Injector {
         let mut scheduled = injections.iter().peekable();
         while start.elapsed() < length {
             let now = Instant::now();
-            if let Some(i) = self.active.iter().position(|(end, _)| *end <= now) {
-                let (_, undo) = self.active.remove(i);
+            if let Some(index) = self.active.iter().position(|(end, _)| *end <= now) {
+                let (_, undo) = self.active.remove(index);
                 self.undo(cluster, undo, log).await?;
             } else if let Some(injection) = scheduled.next_if(|injection| start + injection.at <= now) {
                 log.injection(injection)?;
@@ -158,7 +158,7 @@ impl Injector {
     pub(super) async fn heal(&mut self, cluster: &mut ChaosCluster, log: &mut Log) -> Result<()> {
         for (_, undo) in std::mem::take(&mut self.active) {
             let final_undo = match undo {
-                Undo::SwapOld { behind, .. } => Undo::Continue(behind),
+                Undo::SwapOld { lagging, .. } => Undo::Continue(lagging),
                 Undo::StartOld { master, .. } | Undo::StartThrottled(master, _) => {
                     Undo::Start(Participant::Master(master))
                 }
@@ -205,7 +205,7 @@ impl Injector {
         let unavailable = self.active.iter().filter_map(|(_, undo)| match undo {
             Undo::Continue(participant)
             | Undo::ReviveMachine(participant, _)
-            | Undo::SwapOld { behind: participant, .. } => Some(*participant),
+            | Undo::SwapOld { lagging: participant, .. } => Some(*participant),
             _ => None,
         });
         unavailable
@@ -226,10 +226,10 @@ impl Injector {
     /// Returns how long writes were unavailable after each kill of the leader, and after each time that it
     /// vanished, both in ascending order.
     pub(super) async fn failovers(&mut self) -> [Vec<Duration>; 2] {
-        let mut all = std::mem::take(&mut self.failovers).join_all().await;
-        all.sort_unstable();
+        let mut results = std::mem::take(&mut self.failovers).join_all().await;
+        results.sort_unstable();
         [false, true].map(|vanished| {
-            all.iter().filter(|failover| failover.0 == vanished).map(|failover| failover.1).collect()
+            results.iter().filter(|failover| failover.0 == vanished).map(|failover| failover.1).collect()
         })
     }
 
@@ -247,10 +247,10 @@ impl Injector {
         let lost = lose(cluster).await?;
         if is_measurable && let Some(mode) = root.map(|root| root.mode) {
             self.failovers.spawn(async move {
-                let died = Instant::now();
+                let lost_at = Instant::now();
                 // An ordinary logged change that has no lasting effect.
-                while client.chmod("/", mode).await.is_err() && died.elapsed() < FAILOVER_TIMEOUT {}
-                (vanishes, died.elapsed())
+                while client.chmod("/", mode).await.is_err() && lost_at.elapsed() < FAILOVER_TIMEOUT {}
+                (vanishes, lost_at.elapsed())
             });
         }
         Ok(lost)
@@ -260,16 +260,16 @@ impl Injector {
     /// affects.
     async fn copy_disks(&mut self, cluster: &ChaosCluster) -> Result<()> {
         let unavailable = self.unavailable_masters();
-        let slow = |master| {
+        let is_throttled = |master| {
             self.active
                 .iter()
-                .any(|(_, undo)| matches!(undo, Undo::ToggleThrottle(slow, ..) if *slow == master))
+                .any(|(_, undo)| matches!(undo, Undo::ToggleThrottle(throttled, ..) if *throttled == master))
         };
-        let free: Vec<usize> = (0..cluster.masters())
-            .filter(|master| !unavailable.contains(&Participant::Master(*master)) && !slow(*master))
+        let available: Vec<usize> = (0..cluster.masters())
+            .filter(|master| !unavailable.contains(&Participant::Master(*master)) && !is_throttled(*master))
             .collect();
         match &mut self.copies {
-            Some(copies) => copies.take(cluster, &free).await,
+            Some(copies) => copies.take(cluster, &available).await,
             None => Ok(()),
         }
     }
@@ -292,14 +292,14 @@ impl Injector {
             (Some(copies), Some(_)) => copies.roll_back(master, cluster.master_dir(master), age)?,
             _ => None,
         };
-        let name = Participant::Master(master);
+        let participant = Participant::Master(master);
         let disk = match (copy_age, leader) {
             (Some(copy_age), _) => format!("a copy that is {:.1} s old", copy_age.as_secs_f64()),
             (None, Some(_)) => "its own disk: there is no copy of it yet".to_owned(),
             (None, None) => "its own disk: another master is unavailable or lagging".to_owned(),
         };
-        log.record(&format!("    {name} is back on {disk}"))?;
-        cluster.start_daemon(name).await
+        log.record(&format!("    {participant} is back on {disk}"))?;
+        cluster.start_daemon(participant).await
     }
 
     /// Stops a third master, so that it misses what the leader and `master` commit from now on. Returns the
@@ -316,11 +316,11 @@ impl Injector {
         };
         let is_third =
             |participant: &Participant| *participant != leader && *participant != Participant::Master(master);
-        let Some(behind) = (0..cluster.masters()).map(Participant::Master).find(is_third) else {
+        let Some(lagging) = (0..cluster.masters()).map(Participant::Master).find(is_third) else {
             return Ok(None);
         };
-        cluster.signal(behind, Signal::STOP)?;
-        Ok(Some((leader, behind)))
+        cluster.signal(lagging, Signal::STOP)?;
+        Ok(Some((leader, lagging)))
     }
 
     fn lacks_disk(&self, participant: Participant) -> bool {
@@ -373,10 +373,10 @@ impl Injector {
                 // With five masters, two would have to miss the changes.
                 if *freezes
                     && cluster.masters() == 3
-                    && let Some((leader, behind)) = self.leave_behind(cluster, master).await?
+                    && let Some((leader, lagging)) = self.leave_behind(cluster, master).await?
                 {
-                    log.record(&format!("    {leader} is the leader, and {behind} is stopped"))?;
-                    return Ok(Undo::SwapOld { master, age, leader, behind });
+                    log.record(&format!("    {leader} is the leader, and {lagging} is stopped"))?;
+                    return Ok(Undo::SwapOld { master, age, leader, lagging });
                 }
                 cluster.kill_daemon(Participant::Master(master));
                 return Ok(Undo::StartOld { master, age });
@@ -397,7 +397,7 @@ impl Injector {
                 let is_full = self.active.iter().any(|(_, undo)| matches!(undo, Undo::FreeLog(_)));
                 let leader = if is_full { None } else { self.leader(cluster, log).await? };
                 let Some(Participant::Master(leader)) = leader else { return Ok(Undo::Nothing) };
-                let disk = self.disks.get(leader).context("the master has no small disk")?;
+                let disk = self.master_disks.get(leader).context("the master has no small disk")?;
                 tokio::task::block_in_place(|| damage::fill(disk))?;
                 return Ok(Undo::FreeLog(leader));
             }
@@ -411,8 +411,8 @@ impl Injector {
                 return Ok(Undo::Continue(*participant));
             }
             Fault::FullDisk(server) => {
-                if let Some(small) = &self.small {
-                    tokio::task::block_in_place(|| damage::fill(small))?;
+                if let Some(small_disk) = &self.small_disk {
+                    tokio::task::block_in_place(|| damage::fill(small_disk))?;
                 }
                 return Ok(Undo::FreeDisk(*server));
             }
@@ -440,7 +440,7 @@ impl Injector {
                 log_flips(&damage::flip(&cluster.disk(*server), *bits, &mut self.rng)?, log)?;
             }
             Fault::Client(user) => clients[*user].notify_one(),
-            Fault::Reset(failover, other) => cluster.network.reset(*failover, *other),
+            Fault::Reset(one, other) => cluster.network.reset(*one, *other),
             Fault::Slow(..) | Fault::Garble(..) | Fault::Cut { .. } => {}
         }
         let network_fault = match fault {
@@ -461,27 +461,29 @@ impl Injector {
             Undo::Nothing => {}
             Undo::Start(participant) => cluster.start_daemon(participant).await?,
             Undo::StartOld { master, age } => self.start_old(cluster, master, age, log).await?,
-            Undo::SwapOld { master, age, leader, behind } => {
-                let name = Participant::Master(master);
+            Undo::SwapOld { master, age, leader, lagging } => {
+                let participant = Participant::Master(master);
                 // Without witnesses, no running node would know that the other two masters are outdated.
                 if !cluster.has_witnesses(leader).await {
-                    log.record(&format!("    {name} keeps its disk: too few chunkservers reach {leader}"))?;
-                    return cluster.signal(behind, Signal::CONT);
+                    log.record(&format!(
+                        "    {participant} keeps its disk: too few chunkservers reach {leader}"
+                    ))?;
+                    return cluster.signal(lagging, Signal::CONT);
                 }
                 // The changes acknowledged meanwhile remain on the leader's disk.
                 cluster.signal(leader, Signal::STOP)?;
-                self.active.push((Instant::now() + FROZEN, Undo::Continue(leader)));
-                cluster.kill_daemon(name);
+                self.active.push((Instant::now() + FREEZE_TIME, Undo::Continue(leader)));
+                cluster.kill_daemon(participant);
                 let copy_age = match &self.copies {
                     Some(copies) => copies.roll_back(master, cluster.master_dir(master), age)?,
                     None => None,
                 };
                 let copy_age = copy_age.unwrap_or_default().as_secs_f64();
                 log.record(&format!(
-                    "    {name} is back on a copy that is {copy_age:.1} s old, {leader} is stopped"
+                    "    {participant} is back on a copy that is {copy_age:.1} s old, {leader} is stopped"
                 ))?;
-                cluster.signal(behind, Signal::CONT)?;
-                cluster.start_daemon(name).await?;
+                cluster.signal(lagging, Signal::CONT)?;
+                cluster.start_daemon(participant).await?;
             }
             Undo::StartThrottled(master, duration) => {
                 cluster.start_daemon(Participant::Master(master)).await?;
@@ -509,7 +511,7 @@ impl Injector {
                 cluster.network.remove_fault(cut).await?;
             }
             Undo::FreeLog(master) => {
-                damage::free(self.disks.get(master).context("the master has no small disk")?)?
+                damage::free(self.master_disks.get(master).context("the master has no small disk")?)?
             }
             Undo::EndNetworkFault(number) => cluster.network.remove_fault(number).await?,
             Undo::Mount(server) => {
@@ -523,8 +525,8 @@ impl Injector {
                 cluster.start_daemon(participant).await?;
             }
             Undo::FreeDisk(server) => {
-                if let Some(small) = &self.small {
-                    damage::free(small)?;
+                if let Some(small_disk) = &self.small_disk {
+                    damage::free(small_disk)?;
                 }
                 // A volume that had an error stays out of service until its server is restarted.
                 cluster.kill_daemon(Participant::Server(server));

@@ -153,26 +153,27 @@ async fn run_cluster(
         log.announce(&format!("proxies on loopback: network namespaces are not permitted ({reason})"))?;
     }
     skipped_notices.iter().try_for_each(|line| log.announce(line))?;
-    let small = mount_small_disk(&kinds, run_dir, log)?;
+    let small_disk = mount_small_disk(&kinds, run_dir, log)?;
     let disks = mount_master_disks(&mut kinds, args.masters, run_dir, log)?;
     let log_bytes = if kinds.contains(&Kind::SlowCopy) { SMALL_LOG_BYTES } else { LOG_BYTES };
     let copies = kinds.contains(&Kind::OldDisk).then(|| Copies::new(run_dir.dir().join("copies")));
     let restores = Rng::stream(args.seed, "trash").chance(1, 2);
     let undelete = UNDELETE[usize::from(restores)];
     let undelete_ms = undelete.as_millis() as u64;
-    let storage = StorageSetup { small_disk: small.as_deref(), master_disks: &disks, undelete_ms, log_bytes };
+    let storage =
+        StorageSetup { small_disk: small_disk.as_deref(), master_disks: &disks, undelete_ms, log_bytes };
     let cluster = cluster.insert(ChaosCluster::start(run_dir, transport, args, storage).await?);
     let servers = usize::from(args.chunkservers);
     let length = ROUND.min(Duration::from_secs_f64(args.minutes * 60.0));
     let users = USERS + WRITERS + EDITORS;
-    let small_disk = small.as_ref().map(|_| servers - 1);
+    let small_disk_server = small_disk.as_ref().map(|_| servers - 1);
     let masters = usize::from(args.masters);
-    let round_config = RoundConfig { kinds, masters, servers, users, small: small_disk, length };
+    let round_config = RoundConfig { kinds, masters, servers, users, small_disk_server, length };
     let mut chaos = ChaosRun {
         args,
         round_config,
         habits: workloads::users::habits(args.seed, args.chunkservers, restores),
-        injector: Injector::new(args.seed, small.as_deref(), &disks, copies),
+        injector: Injector::new(args.seed, small_disk.as_deref(), &disks, copies),
         fill_workload: if args.fill_up {
             Some(FillWorkload::new(cluster.access(), args.seed).await?)
         } else {
@@ -374,13 +375,13 @@ impl ChaosRun<'_> {
         let start = Instant::now();
         let mut checked = check::verify_cluster(cluster, start, &mut self.users, &self.violations).await;
         for logs in &self.logs {
-            let (more_stats, records) = logs.check(cluster, start, &self.violations).await;
-            checked.add(more_stats);
+            let (stats, records) = logs.check(cluster, start, &self.violations).await;
+            checked.add(stats);
             self.report.records.found += records;
         }
         for edited in &mut self.edited_files {
-            let (more_stats, files) = edited.check(cluster, start, &self.violations).await;
-            checked.add(more_stats);
+            let (stats, files) = edited.check(cluster, start, &self.violations).await;
+            checked.add(stats);
             self.report.edits.checked += files;
         }
         if let Some(fill_workload) = &self.fill_workload {

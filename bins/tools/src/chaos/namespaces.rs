@@ -59,7 +59,7 @@ const AS_ROOT: &[&str] = &["--user", "--map-root-user"];
 
 /// Re-executes this process in private namespaces. Returns once inside them, or if they are not permitted.
 /// Returns `None` after a successful probe run.
-pub(super) async fn enter(wanted: NetworkArg, reentry: &Reentry) -> Result<Option<Isolation>> {
+pub(super) async fn enter(requested: NetworkArg, reentry: &Reentry) -> Result<Option<Isolation>> {
     if let Some(outside) = &reentry.outside {
         let isolation = Isolation::seen_from(outside, reentry.denied.clone())?;
         if reentry.trial {
@@ -69,14 +69,16 @@ pub(super) async fn enter(wanted: NetworkArg, reentry: &Reentry) -> Result<Optio
         return Ok(Some(isolation));
     }
     let mut denied = None;
-    if wanted != NetworkArg::Proxies {
-        match permitted(MOUNTS_AND_NETWORK).await {
+    if requested != NetworkArg::Proxies {
+        match permitted_flags(MOUNTS_AND_NETWORK).await {
             Ok(flags) => return Err(reexec(&flags, None)),
-            Err(reason) if wanted == NetworkArg::Namespaces => return Err(refusal(&format!("{reason:#}"))),
+            Err(reason) if requested == NetworkArg::Namespaces => {
+                return Err(refusal(&format!("{reason:#}")));
+            }
             Err(reason) => denied = Some(format!("{reason:#}")),
         }
     }
-    match permitted(MOUNTS).await {
+    match permitted_flags(MOUNTS).await {
         Ok(flags) => Err(reexec(&flags, denied.as_deref())),
         Err(_) => Ok(Some(Isolation { denied, ..Isolation::default() })),
     }
@@ -104,20 +106,20 @@ fn namespace(kind: &str) -> Result<String> {
 }
 
 /// Finds `unshare` flags that create usable namespaces of these `kinds`.
-async fn permitted(kinds: &[&'static str]) -> Result<Vec<&'static str>> {
+async fn permitted_flags(kinds: &[&'static str]) -> Result<Vec<&'static str>> {
     let plain = kinds.to_vec();
     let as_root = [AS_ROOT, kinds].concat();
     if !rustix::process::geteuid().is_root() {
-        return attempt(&as_root).await.map(|()| as_root);
+        return try_unshare(&as_root).await.map(|()| as_root);
     }
-    match attempt(&plain).await {
+    match try_unshare(&plain).await {
         Ok(()) => Ok(plain),
         // Root in a container may lack a capability that it would have in a user namespace.
-        Err(reason) => attempt(&as_root).await.map(|()| as_root).map_err(|_| reason),
+        Err(reason) => try_unshare(&as_root).await.map(|()| as_root).map_err(|_| reason),
     }
 }
 
-async fn attempt(flags: &[&str]) -> Result<()> {
+async fn try_unshare(flags: &[&str]) -> Result<()> {
     let mut trial = unshare_command(flags)?;
     trial.args(["chaos", "--trial", "--outside", &outside()?]);
     trial.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -214,8 +216,8 @@ pub(super) mod tests {
         let kinds = MOUNTS_AND_NETWORK;
         let pair = ["ip", "link", "add", "name", "one", "type", "veth", "peer", "name", "other"];
         let flags = [kinds.to_vec(), [AS_ROOT, kinds].concat()].into_iter().find(|flags| {
-            let tried = tool("unshare").args(flags).args(pair).stderr(Stdio::null()).status();
-            tried.is_ok_and(|status| status.success())
+            let result = tool("unshare").args(flags).args(pair).stderr(Stdio::null()).status();
+            result.is_ok_and(|status| status.success())
         });
         let Some(flags) = flags else {
             skip();

@@ -19,7 +19,7 @@ use super::participant::Participant;
 use super::transport::Transport;
 
 /// Maximum number of bytes forwarded at a time.
-const PIECE_BYTES: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NetworkFault {
@@ -152,7 +152,7 @@ impl Network {
     }
 
     /// Sets the listening address and process id of `participant`, or `None` while it is down.
-    pub(super) fn locate(&self, participant: Participant, endpoint: Option<(SocketAddr, u32)>) {
+    pub(super) fn set_endpoint(&self, participant: Participant, endpoint: Option<(SocketAddr, u32)>) {
         let mut directory = lock(&self.directory);
         match endpoint {
             Some((address, pid)) => {
@@ -174,8 +174,8 @@ impl Network {
         Ok(self.last_fault_id)
     }
 
-    pub(super) async fn remove_fault(&mut self, number: u64) -> Result<()> {
-        self.faults.send_modify(|active_faults| drop(active_faults.active.remove(&number)));
+    pub(super) async fn remove_fault(&mut self, fault_id: u64) -> Result<()> {
+        self.faults.send_modify(|active_faults| drop(active_faults.active.remove(&fault_id)));
         self.cut().await
     }
 
@@ -267,8 +267,8 @@ impl Proxy {
         let closed_cleanly = {
             let ((inbound_read, inbound_write), (outbound_read, outbound_write)) =
                 (inbound.split(), outbound.split());
-            let mut back = rng.clone();
-            let _ = back.u64();
+            let mut backward_rng = rng.clone();
+            let _ = backward_rng.u64();
             let forward = forward_bytes(
                 inbound_read,
                 outbound_write,
@@ -276,15 +276,15 @@ impl Proxy {
                 faults.clone(),
                 rng,
             );
-            let back = forward_bytes(
+            let backward = forward_bytes(
                 outbound_read,
                 inbound_write,
                 Direction { sender: to, receiver: from },
                 faults,
-                back,
+                backward_rng,
             );
             tokio::select! {
-                both = async { tokio::try_join!(forward, back) } => both.is_ok(),
+                result = async { tokio::try_join!(forward, backward) } => result.is_ok(),
                 _ = watched.wait_for(|active_faults| active_faults.resets(from, to) != resets_at_start) => false,
             }
         };
@@ -314,7 +314,7 @@ async fn forward_bytes(
     mut faults: watch::Receiver<ActiveFaults>,
     mut rng: Rng,
 ) -> std::io::Result<()> {
-    let mut buffer = vec![0; PIECE_BYTES];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let length = from.read(&mut buffer).await?;
         let (delay, garbled) = {
@@ -356,7 +356,7 @@ pub(super) mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut network = Network::new(Transport::Loopback, 1);
         let proxy = network.open(Participant::Server(0)).await.unwrap();
-        network.locate(Participant::Server(0), Some((listener.local_addr().unwrap(), u32::MAX)));
+        network.set_endpoint(Participant::Server(0), Some((listener.local_addr().unwrap(), u32::MAX)));
         tokio::spawn(echo(listener));
         (network, TcpStream::connect(proxy).await.unwrap())
     }
@@ -374,11 +374,12 @@ pub(super) mod tests {
     async fn one_way_partition_delays_data_without_losing_it() {
         let (mut network, mut stream) = proxied().await;
         assert_eq!(round_trip(&mut stream, 7).await.unwrap(), 7);
-        let number = network.add_fault(cut(Participant::Server(0), Participant::Users, true)).await.unwrap();
+        let fault_id =
+            network.add_fault(cut(Participant::Server(0), Participant::Users, true)).await.unwrap();
         stream.write_u8(8).await.unwrap();
         let waited = tokio::time::timeout(Duration::from_millis(200), stream.read_u8()).await;
         assert!(waited.is_err(), "{waited:?}");
-        network.remove_fault(number).await.unwrap();
+        network.remove_fault(fault_id).await.unwrap();
         assert_eq!(stream.read_u8().await.unwrap(), 8);
         network.add_fault(cut(Participant::Master(0), Participant::Server(0), false)).await.unwrap();
         assert_eq!(round_trip(&mut stream, 9).await.unwrap(), 9);
@@ -393,7 +394,7 @@ pub(super) mod tests {
         assert!(stream.read_u8().await.is_err());
         let mut again = TcpStream::connect(proxy).await.unwrap();
         assert_eq!(round_trip(&mut again, 8).await.unwrap(), 8);
-        network.locate(Participant::Server(0), None);
+        network.set_endpoint(Participant::Server(0), None);
         // A connection that is refused at once may be broken before it is used.
         let refused = async { round_trip(&mut TcpStream::connect(proxy).await?, 9).await };
         assert!(refused.await.is_err());

@@ -66,12 +66,12 @@ mod tests {
     #[test]
     fn owner_finds_the_process_of_a_connection() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let near = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let local = near.local_addr().unwrap();
-        let remote = near.peer_addr().unwrap();
-        let this = [(Participant::Master(0), u32::MAX), (Participant::Users, std::process::id())];
-        assert_eq!(owner(local, remote, &this), Some(Participant::Users));
-        assert_eq!(owner(local, local, &this), None);
-        assert_eq!(owner(local, remote, &this[..1]), None);
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let local = client.local_addr().unwrap();
+        let remote = client.peer_addr().unwrap();
+        let processes = [(Participant::Master(0), u32::MAX), (Participant::Users, std::process::id())];
+        assert_eq!(owner(local, remote, &processes), Some(Participant::Users));
+        assert_eq!(owner(local, local, &processes), None);
+        assert_eq!(owner(local, remote, &processes[..1]), None);
     }
 }

@@ -87,12 +87,12 @@ impl Kind {
 pub(super) fn kinds(requested: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kind>, Vec<String>) {
     let mut kinds = Kind::value_variants().to_vec();
     kinds.retain(|kind| requested.is_empty() || requested.contains(kind));
-    let mut lines = Vec::new();
+    let mut notices = Vec::new();
     let mut leave_out = |reason: &str, is_skipped: fn(Kind) -> bool| {
         let skipped: Vec<String> =
             kinds.extract_if(.., |kind| is_skipped(*kind)).map(|kind| kind.to_string()).collect();
         if !requested.is_empty() && !skipped.is_empty() {
-            lines.push(format!("skipping --faults {}: {reason}", skipped.join(",")));
+            notices.push(format!("skipping --faults {}: {reason}", skipped.join(",")));
         }
     };
     if masters < 3 {
@@ -102,7 +102,7 @@ pub(super) fn kinds(requested: &[Kind], masters: u16, fill_up: bool) -> (Vec<Kin
         let reason = "--fill-up replaces the other workloads and fills all disks";
         leave_out(reason, |kind| matches!(kind, Kind::FullDisk | Kind::Client));
     }
-    (kinds, lines)
+    (kinds, notices)
 }
 
 /// A fault with its targets and parameters.
@@ -168,7 +168,7 @@ pub(super) struct RoundConfig {
     pub(super) servers: usize,
     pub(super) users: usize,
     /// The chunkserver that has its own small disk.
-    pub(super) small: Option<usize>,
+    pub(super) small_disk_server: Option<usize>,
     pub(super) length: Duration,
 }
 
@@ -188,7 +188,7 @@ impl RoundConfig {
                 let duration = Duration::from_millis(100 + rng.below(longest));
                 let fault = self.fault(rng, kind, master, victim);
                 let duration = duration + kind.min_duration();
-                if let Some(fault) = fault.filter(|fault| is_free(&injections, fault, at)) {
+                if let Some(fault) = fault.filter(|fault| is_process_free(&injections, fault, at)) {
                     injections.push(Injection { at, duration, fault });
                 }
             }
@@ -222,7 +222,7 @@ impl RoundConfig {
             Kind::Unreached if rng.chance(1, 2) => Fault::Unreached(vec![Participant::Users]),
             Kind::Unreached => Fault::Unreached((0..self.servers).map(Participant::Server).collect()),
             Kind::Pause => Fault::Pause(daemon(rng)),
-            Kind::FullDisk => Fault::FullDisk(self.small?),
+            Kind::FullDisk => Fault::FullDisk(self.small_disk_server?),
             Kind::Cut | Kind::OneWay => {
                 let one = any_participant(rng);
                 let mut receivers: Vec<Participant> =
@@ -269,14 +269,14 @@ impl RoundConfig {
 }
 
 /// Returns whether the process that `fault` targets is unaffected by earlier faults at time `at`.
-fn is_free(injections: &[Injection], fault: &Fault, at: Duration) -> bool {
+fn is_process_free(injections: &[Injection], fault: &Fault, at: Duration) -> bool {
     fault.process().is_none_or(|participant| {
-        let is_over = |injection: &Injection| {
+        let has_ended = |injection: &Injection| {
             injection.at + injection.duration < at && injection.fault.kind() != Kind::CopiedDisk
         };
         injections
             .iter()
-            .all(|injection| injection.fault.process() != Some(participant) || is_over(injection))
+            .all(|injection| injection.fault.process() != Some(participant) || has_ended(injection))
     })
 }
 
@@ -366,7 +366,7 @@ impl fmt::Display for Injection {
             }
             Fault::Vanish => write!(f, "the leader's machine vanishes {duration}"),
             Fault::FullLog => write!(f, "fill the leader's disk {duration}"),
-            Fault::Unreached(by) => write!(f, "cut the leader <-> {} {duration}", names(by)),
+            Fault::Unreached(unreached) => write!(f, "cut the leader <-> {} {duration}", names(unreached)),
             Fault::Pause(participant) => write!(f, "pause {participant} {duration}"),
             Fault::FullDisk(server) => {
                 write!(f, "fill the disk of {} {duration}", Participant::Server(*server))
@@ -411,7 +411,7 @@ mod tests {
             masters: 3,
             servers: 5,
             users: 4,
-            small: Some(4),
+            small_disk_server: Some(4),
             length: Duration::from_secs(60),
         }
     }
@@ -420,15 +420,23 @@ mod tests {
     fn skipped_faults_are_reported_with_the_reason() {
         use Kind::{Client, FullDisk, Kill, KillLeader, Vanish};
         let requested = [Client, Vanish, Kill, KillLeader, FullDisk, Kill];
-        let few = "skipping --faults kill-leader,vanish: needs --masters 3 or more";
-        let full =
+        let masters_notice = "skipping --faults kill-leader,vanish: needs --masters 3 or more";
+        let fill_up_notice =
             "skipping --faults full-disk,client: --fill-up replaces the other workloads and fills all disks";
         assert_eq!(kinds(&requested, 3, false), (vec![Kill, KillLeader, Vanish, FullDisk, Client], vec![]));
-        assert_eq!(kinds(&requested, 2, false), (vec![Kill, FullDisk, Client], vec![few.to_owned()]));
-        assert_eq!(kinds(&requested, 1, true), (vec![Kill], vec![few.to_owned(), full.to_owned()]));
+        assert_eq!(
+            kinds(&requested, 2, false),
+            (vec![Kill, FullDisk, Client], vec![masters_notice.to_owned()])
+        );
+        assert_eq!(
+            kinds(&requested, 1, true),
+            (vec![Kill], vec![masters_notice.to_owned(), fill_up_notice.to_owned()])
+        );
         // Without `--faults`, every possible kind is enabled and no message is printed.
-        let (all, lines) = kinds(&[], 1, true);
-        assert!(lines.is_empty() && all.contains(&Kill) && !all.contains(&Vanish) && !all.contains(&Client));
+        let (all, notices) = kinds(&[], 1, true);
+        assert!(
+            notices.is_empty() && all.contains(&Kill) && !all.contains(&Vanish) && !all.contains(&Client)
+        );
     }
 
     #[test]
@@ -461,7 +469,7 @@ mod tests {
     fn at_most_one_server_loses_data_and_faults_on_a_process_never_overlap() {
         for seed in 0..300 {
             let injections = config().draw(&mut Rng::stream(seed, "round 0"));
-            let losing: BTreeSet<usize> = injections
+            let damaged_servers: BTreeSet<usize> = injections
                 .iter()
                 .filter_map(|injection| match injection.fault {
                     Fault::Flip { server, .. } | Fault::FlipJournal(server) | Fault::Wipe(server) => {
@@ -470,10 +478,10 @@ mod tests {
                     _ => None,
                 })
                 .collect();
-            assert!(losing.len() <= 1, "seed {seed}: {losing:?}");
+            assert!(damaged_servers.len() <= 1, "seed {seed}: {damaged_servers:?}");
             for (i, injection) in injections.iter().enumerate() {
                 assert!(
-                    is_free(&injections[..i], &injection.fault, injection.at),
+                    is_process_free(&injections[..i], &injection.fault, injection.at),
                     "seed {seed}: {injection}"
                 );
             }

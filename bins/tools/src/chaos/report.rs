@@ -83,14 +83,14 @@ impl Report {
                 "\n  {degraded_reads} degraded reads of cold files; at least {derived} shards reconstructed"
             ));
         }
-        for (gaps, description) in
+        for (outages, description) in
             [(&self.failovers, "leader kills"), (&self.vanished, "times the leader's machine vanished")]
         {
-            let Some(longest) = gaps.last() else { continue };
+            let Some(longest) = outages.last() else { continue };
             text.push_str(&format!(
                 "\n  {} {description}: writes unavailable for {} ms (median), {} ms at most",
-                gaps.len(),
-                gaps[gaps.len() / 2].as_millis(),
+                outages.len(),
+                outages[outages.len() / 2].as_millis(),
                 longest.as_millis()
             ));
         }
@@ -121,7 +121,7 @@ impl Report {
             .map(|violation| json!({ "checker": violation.checker, "text": violation.text }))
             .collect();
         let milliseconds =
-            |gaps: &[Duration]| gaps.iter().map(|gap| gap.as_millis() as u64).collect::<Vec<_>>();
+            |outages: &[Duration]| outages.iter().map(|outage| outage.as_millis() as u64).collect::<Vec<_>>();
         json!({
             "seed": seed, "seconds": log.seconds(), "rounds": self.rounds, "network": self.network, "faults": injections,
             "done": done, "refused": refused, "failed": failed, "unknown": unknown,

@@ -99,9 +99,9 @@ impl RunDir {
         Ok(mount_point)
     }
 
-    /// Creates the volume of the daemon `name`, on the small file system if `small` is given.
-    pub(super) fn volume(&self, name: &str, small: Option<&Path>) -> Result<Volume> {
-        let disk = small.unwrap_or(&self.dir).join(name);
+    /// Creates the volume of the daemon `name`, on the small file system if `small_disk` is given.
+    pub(super) fn volume(&self, name: &str, small_disk: Option<&Path>) -> Result<Volume> {
+        let disk = small_disk.unwrap_or(&self.dir).join(name);
         std::fs::create_dir_all(&disk)?;
         if !self.may_mount {
             return Ok(Volume::renamed(disk));
@@ -210,17 +210,17 @@ mod tests {
 
     #[test]
     fn given_directory_must_be_empty_and_is_cleared_unless_kept() {
-        let outside = tempfile::tempdir().unwrap();
-        let dir = outside.path().join("storm");
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("storm");
         let run_dir = RunDir::new(Some(&dir), false).unwrap();
         run_dir.configure(1, 1024).unwrap();
         let refused = RunDir::new(Some(&dir), false).unwrap_err().to_string();
         assert!(refused.contains("not empty"), "{refused}");
         drop(run_dir);
-        let mut is_kept = RunDir::new(Some(&dir), false).unwrap();
-        is_kept.configure(1, 1024).unwrap();
-        is_kept.keep();
-        drop(is_kept);
+        let mut kept_dir = RunDir::new(Some(&dir), false).unwrap();
+        kept_dir.configure(1, 1024).unwrap();
+        kept_dir.keep();
+        drop(kept_dir);
         assert!(dir.join("master.yaml").exists());
     }
 }

@@ -27,19 +27,19 @@ impl Sockets {
     pub(super) fn within(path: &Path) -> Result<Sockets> {
         let namespace = File::open(path).with_context(|| path.display().to_string())?;
         let (requests, incoming) = mpsc::channel::<SocketRequest>();
-        let (moved, has_moved) = mpsc::channel();
+        let (entered_sender, entered_receiver) = mpsc::channel();
         std::thread::Builder::new().name("sockets".into()).spawn(move || {
             let entered = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
             let is_inside = entered.is_ok();
             // The caller may be gone.
-            let _ = moved.send(entered);
+            let _ = entered_sender.send(entered);
             if is_inside {
                 for (address, reply) in incoming {
                     let _ = reply.send(bound(address));
                 }
             }
         })?;
-        has_moved.recv().context("the socket thread exited")?.context("entering a namespace")?;
+        entered_receiver.recv().context("the socket thread exited")?.context("entering a namespace")?;
         Ok(Sockets { requests })
     }
 

@@ -42,18 +42,18 @@ pub(super) fn compare(
 /// Reads a shard, which must be on exactly the servers that the master lists.
 fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], shard: &GroupMember) -> Result<Vec<u8>, String> {
     let SealedChunk { chunk, length, crc, .. } = shard.chunk;
-    let (mut holders, mut found) = (BTreeSet::new(), Vec::new());
+    let (mut holders, mut contents) = (BTreeSet::new(), Vec::new());
     for (address, volume) in volumes {
         let Ok(bytes) = std::fs::read(volume.join(chunk_path(cluster, chunk))) else { continue };
         if (bytes.len() as u64, crc32fast::hash(&bytes)) != (length, crc) {
             return Err(format!("shard {chunk} in {} differs from the sealed chunk", volume.display()));
         }
         holders.insert(address.as_str());
-        found = bytes;
+        contents = bytes;
     }
     let listed: BTreeSet<&str> = shard.replicas.iter().map(|replica| &*replica.address.0).collect();
     match holders == listed {
-        true => Ok(found),
+        true => Ok(contents),
         false => Err(format!("the master lists {listed:?} for shard {chunk}, but it is on {holders:?}")),
     }
 }
@@ -76,18 +76,18 @@ fn can_spread<'a>(members: &'a [GroupMember], per_rack: usize, chosen: &mut Vec<
 
 /// Computes the sum of (2^number)^i · chunk i in GF(2^8) by Horner's rule, eight bytes at a time.
 fn parity_of(data: &[Vec<u8>], number: usize) -> Vec<u8> {
-    const LOWEST: u64 = 0x0101_0101_0101_0101;
-    let double = |word: u64| ((word << 1) & !LOWEST) ^ (((word >> 7) & LOWEST) * 0x1d);
+    const LOW_BITS: u64 = 0x0101_0101_0101_0101;
+    let double = |word: u64| ((word << 1) & !LOW_BITS) ^ (((word >> 7) & LOW_BITS) * 0x1d);
     let length = data.iter().map(Vec::len).max().unwrap_or(0);
-    let mut sum = vec![0_u64; length.div_ceil(8)];
+    let mut parity = vec![0_u64; length.div_ceil(8)];
     for chunk in data.iter().rev() {
         let mut padded = chunk.clone();
-        padded.resize(sum.len() * 8, 0);
-        for (sum, word) in sum.iter_mut().zip(padded.as_chunks().0) {
-            *sum = (0..number).fold(*sum, |sum, _| double(sum)) ^ u64::from_le_bytes(*word);
+        padded.resize(parity.len() * 8, 0);
+        for (parity, word) in parity.iter_mut().zip(padded.as_chunks().0) {
+            *parity = (0..number).fold(*parity, |parity, _| double(parity)) ^ u64::from_le_bytes(*word);
         }
     }
-    let mut bytes = sum.into_iter().map(u64::to_le_bytes).collect::<Vec<_>>().into_flattened();
+    let mut bytes = parity.into_iter().map(u64::to_le_bytes).collect::<Vec<_>>().into_flattened();
     bytes.truncate(length);
     bytes
 }

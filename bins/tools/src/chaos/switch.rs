@@ -125,7 +125,7 @@ impl Switch {
     }
 
     /// Returns the participant whose home address this is.
-    pub(super) fn party_at(&self, address: IpAddr) -> Option<Participant> {
+    pub(super) fn participant_at(&self, address: IpAddr) -> Option<Participant> {
         self.participants
             .iter()
             .copied()
@@ -162,18 +162,18 @@ fn namespace_of(participant: Participant) -> Option<String> {
 /// Returns the `ip` commands for the switch's end of a participant's link. Neighbour entries are static, because
 /// drop rules would also drop ARP requests and so affect other participants.
 fn switch_end_commands(participant: Participant) -> Vec<String> {
-    let (near, far) = (mac_address(participant, 1), mac_address(participant, 2));
+    let (switch_mac, host_mac) = (mac_address(participant, 1), mac_address(participant, 2));
     let namespace =
         namespace_of(participant).map_or_else(|| std::process::id().to_string(), |name| format!("./{name}"));
     vec![
         format!(
-            "link add name to-{participant} address {near} type veth peer name {WIRE} address {far} netns {namespace}"
+            "link add name to-{participant} address {switch_mac} type veth peer name {WIRE} address {host_mac} netns {namespace}"
         ),
         format!("address add {}/30 dev to-{participant}", gateway(participant)),
         format!("address add {}/32 dev lo", proxy_address(participant)),
         format!("link set dev to-{participant} up"),
         format!(
-            "neighbour add {} lladdr {far} dev to-{participant} nud permanent",
+            "neighbour add {} lladdr {host_mac} dev to-{participant} nud permanent",
             host_address(participant)
         ),
     ]
@@ -281,7 +281,7 @@ mod tests {
         let namespaces_dir = run_dir.mount_namespaces_dir().unwrap();
         let participants = vec![USERS, MASTER, Participant::Server(0)];
         let switch = Switch::build(&namespaces_dir, participants).await.unwrap();
-        let masters = Sockets::within(&namespaces_dir.join("master")).unwrap();
+        let master_sockets = Sockets::within(&namespaces_dir.join("master")).unwrap();
         let listen = async |socket: std::io::Result<TcpSocket>| {
             let listener = socket.unwrap().listen(8).unwrap();
             let address = listener.local_addr().unwrap();
@@ -289,30 +289,30 @@ mod tests {
             address
         };
         // Set up both legs of a proxied connection from the users to the master.
-        let behind = listen(masters.bound(host_address(MASTER)).await).await;
+        let master_address = listen(master_sockets.bound(host_address(MASTER)).await).await;
         let proxy = listen(switch.sockets().bound(proxy_address(MASTER)).await).await;
-        let dial = async || switch.sockets().bound(proxy_address(USERS)).await?.connect(behind).await;
-        let mut leg = TcpStream::connect(proxy).await.unwrap();
-        let mut other_leg = dial().await.unwrap();
-        assert_eq!(leg.local_addr().unwrap().ip(), host_address(USERS));
-        assert_eq!(switch.party_at(leg.local_addr().unwrap().ip()), Some(USERS));
-        assert!(echoes(&mut leg).await && echoes(&mut other_leg).await);
+        let dial = async || switch.sockets().bound(proxy_address(USERS)).await?.connect(master_address).await;
+        let mut client_leg = TcpStream::connect(proxy).await.unwrap();
+        let mut server_leg = dial().await.unwrap();
+        assert_eq!(client_leg.local_addr().unwrap().ip(), host_address(USERS));
+        assert_eq!(switch.participant_at(client_leg.local_addr().unwrap().ip()), Some(USERS));
+        assert!(echoes(&mut client_leg).await && echoes(&mut server_leg).await);
 
-        assert!(is_silent(TcpStream::connect(behind)).await, "the proxy can be bypassed");
+        assert!(is_silent(TcpStream::connect(master_address)).await, "the proxy can be bypassed");
 
         // A partition in either direction stalls both legs, for existing and new connections.
         for cut in [(USERS, MASTER), (MASTER, USERS)] {
             switch.drop_packets(&[cut], &[]).await.unwrap();
-            assert!(!echoes(&mut leg).await && !echoes(&mut other_leg).await, "{cut:?}");
+            assert!(!echoes(&mut client_leg).await && !echoes(&mut server_leg).await, "{cut:?}");
             assert!(is_silent(TcpStream::connect(proxy)).await && is_silent(dial()).await, "{cut:?}");
             switch.drop_packets(&[], &[cut]).await.unwrap();
-            assert_eq!((leg.read_u8().await.unwrap(), other_leg.read_u8().await.unwrap()), (1, 1));
+            assert_eq!((client_leg.read_u8().await.unwrap(), server_leg.read_u8().await.unwrap()), (1, 1));
         }
 
         // A one-way partition lets the other direction through, and does not affect third participants.
         let third = switch.sockets().bound(proxy_address(Participant::Server(0))).await.unwrap();
-        let mut third = third.connect(behind).await.unwrap();
-        let listener = masters.bound(host_address(MASTER)).await.unwrap().listen(8).unwrap();
+        let mut third = third.connect(master_address).await.unwrap();
+        let listener = master_sockets.bound(host_address(MASTER)).await.unwrap().listen(8).unwrap();
         let address = listener.local_addr().unwrap();
         let far = switch.sockets().bound(proxy_address(USERS)).await.unwrap().connect(address);
         let (far, near) = tokio::join!(far, listener.accept());

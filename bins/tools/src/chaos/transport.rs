@@ -75,7 +75,7 @@ impl Transport {
         processes: Vec<(Participant, u32)>,
     ) -> Option<Participant> {
         match self {
-            Transport::Switch(switch) => switch.party_at(peer.ip()),
+            Transport::Switch(switch) => switch.participant_at(peer.ip()),
             Transport::Loopback => {
                 // Scanning `/proc` takes milliseconds, so keep it off the async worker threads.
                 tokio::task::spawn_blocking(move || owner(peer, local, &processes)).await.ok()?

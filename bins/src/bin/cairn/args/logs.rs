@@ -73,15 +73,15 @@ fn parse_start(text: &str, parse_number: impl Fn(&str) -> Option<u64>) -> Result
 }
 
 fn parse_lines(text: &str) -> Result<TailStart, String> {
-    parse_start(text, |parse_number| parse_number.parse().ok())
+    parse_start(text, |number| number.parse().ok())
 }
 
 fn parse_bytes(text: &str) -> Result<TailStart, String> {
-    parse_start(text, |parse_number| parse_number.parse::<ByteSize>().ok().map(|size| size.0))
+    parse_start(text, |size_text| size_text.parse::<ByteSize>().ok().map(|size| size.0))
 }
 
 fn delimiter(text: &str) -> Result<u8, String> {
-    let escaped = |text: &str| match text {
+    let unescape = |text: &str| match text {
         "0" => Some(0),
         "n" => Some(b'\n'),
         "r" => Some(b'\r'),
@@ -91,7 +91,7 @@ fn delimiter(text: &str) -> Result<u8, String> {
     };
     let byte = match (text.as_bytes(), text.strip_prefix('\\')) {
         (&[byte], _) => Some(byte),
-        (_, Some(rest)) => escaped(rest),
+        (_, Some(rest)) => unescape(rest),
         _ => None,
     };
     byte.ok_or_else(|| format!("{text:?} is not a single byte or one of \\0, \\n, \\r, \\t, \\xHH"))
@@ -109,8 +109,8 @@ mod tests {
         );
         assert_eq!(parse_bytes("4KiB"), Ok(TailStart::Last(4096)));
         assert!(parse_lines("ten").is_err() && parse_bytes("+").is_err());
-        let all = [(",", b','), ("\\0", 0), ("\\n", b'\n'), ("\\x1e", 0x1e), ("\\", b'\\')];
-        assert!(all.iter().all(|(text, byte)| delimiter(text) == Ok(*byte)));
+        let cases = [(",", b','), ("\\0", 0), ("\\n", b'\n'), ("\\x1e", 0x1e), ("\\", b'\\')];
+        assert!(cases.iter().all(|(text, byte)| delimiter(text) == Ok(*byte)));
         assert!(delimiter("ab").is_err() && delimiter("").is_err() && delimiter("é").is_err());
     }
 }

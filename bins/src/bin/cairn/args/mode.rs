@@ -40,7 +40,7 @@ impl FromStr for Mode {
         text.split(',')
             .map(|clause| Change::parse(clause).ok_or_else(invalid))
             .collect::<Result<Vec<_>, _>>()
-            .map(|all| Mode::Changes(all.into_iter().flatten().collect()))
+            .map(|clauses| Mode::Changes(clauses.into_iter().flatten().collect()))
     }
 }
 
@@ -68,8 +68,8 @@ impl Change {
             let (permissions, after) = rest.split_at(end);
             let mut change =
                 Change { class_mask, operator, bits: 0, conditional_execute: false, copy_from_shift: None };
-            for bit in permissions.chars() {
-                match bit {
+            for symbol in permissions.chars() {
+                match symbol {
                     'r' => change.bits |= 0o444,
                     'w' => change.bits |= 0o222,
                     'x' => change.bits |= 0o111,
@@ -77,7 +77,7 @@ impl Change {
                     's' => change.bits |= 0o6000,
                     't' => change.bits |= 0o1000,
                     'u' | 'g' | 'o' if permissions.len() == 1 => {
-                        change.copy_from_shift = Some(match bit {
+                        change.copy_from_shift = Some(match symbol {
                             'u' => 6,
                             'g' => 3,
                             _ => 0,
@@ -125,7 +125,7 @@ impl Mode {
 mod tests {
     use super::*;
 
-    fn changed(mode: u16, directory: bool, text: &str) -> u16 {
+    fn apply_text(mode: u16, directory: bool, text: &str) -> u16 {
         text.parse::<Mode>().unwrap().apply(mode, directory)
     }
 
@@ -149,7 +149,7 @@ mod tests {
             (0o600, false, "ug+rw-x", 0o660),
             (0o777, false, "a-rwx", 0),
         ] {
-            assert_eq!(changed(before, directory, text), after, "{before:o} {text}");
+            assert_eq!(apply_text(before, directory, text), after, "{before:o} {text}");
         }
         for text in ["", "u", "x+r", "u+q", "u+rg", "888", "77777", "u+x,", "é+x"] {
             assert!(text.parse::<Mode>().is_err(), "{text}");

@@ -181,7 +181,7 @@ pub(crate) struct FindArgs {
 impl FindArgs {
     /// Rewrites the single-dash options of `find` as long options, such as `-name` to `--name`.
     pub(crate) fn long_options(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
-        const WORDS: [&str; 14] = [
+        const SINGLE_DASH_OPTIONS: [&str; 14] = [
             "-name",
             "-iname",
             "-path",
@@ -198,15 +198,15 @@ impl FindArgs {
             "-print",
         ];
         let mut is_find = false;
-        let long = |argument: OsString| {
+        let to_long_option = |argument: OsString| {
             is_find |= argument == "find";
             match argument.to_str() {
                 Some("-user") if is_find => "--owner".into(),
-                Some(word) if is_find && WORDS.contains(&word) => format!("-{word}").into(),
+                Some(word) if is_find && SINGLE_DASH_OPTIONS.contains(&word) => format!("-{word}").into(),
                 _ => argument,
             }
         };
-        arguments.map(long).collect()
+        arguments.map(to_long_option).collect()
     }
 }
 

@@ -34,8 +34,8 @@ pub(crate) struct StatsArgs {
 }
 
 fn minutes(text: &str) -> Result<u32, String> {
-    let known = text.parse().ok().filter(|minutes| MINUTES.contains(minutes));
-    known.ok_or_else(|| format!("must be one of {MINUTES:?}"))
+    let valid = text.parse().ok().filter(|minutes| MINUTES.contains(minutes));
+    valid.ok_or_else(|| format!("must be one of {MINUTES:?}"))
 }
 
 #[derive(Debug, Args)]

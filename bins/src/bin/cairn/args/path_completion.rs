@@ -23,8 +23,8 @@ fn complete_path(typed: &OsStr) -> Vec<CompletionCandidate> {
     let path = typed.strip_prefix(CLUSTER_PREFIX).unwrap_or(typed);
     let Some((directory, name_prefix)) = path.rsplit_once('/') else { return Vec::new() };
     let typed_directory = &typed[..typed.len() - name_prefix.len()];
-    let found = list_names(if directory.is_empty() { "/" } else { directory }, name_prefix);
-    let matching = found.unwrap_or_default().into_iter().filter(|name| name.starts_with(name_prefix));
+    let names = list_names(if directory.is_empty() { "/" } else { directory }, name_prefix);
+    let matching = names.unwrap_or_default().into_iter().filter(|name| name.starts_with(name_prefix));
     matching
         .map(|name| {
             CompletionCandidate::new(name::printable(&format!("{typed_directory}{name}")).into_owned())

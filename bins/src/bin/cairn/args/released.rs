@@ -59,9 +59,9 @@ fn facts_of(programs: &[Command]) -> BTreeSet<String> {
 /// Returns released facts that no longer hold, and newly required arguments of released commands.
 fn incompatibilities(released: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<String> {
     let removed = released.difference(current).filter(|fact| !fact.contains(REQUIRES));
-    let is_of_released =
+    let is_of_released_command =
         |fact: &&String| fact.split_once(REQUIRES).is_some_and(|(command, _)| released.contains(command));
-    let required = current.difference(released).filter(is_of_released);
+    let required = current.difference(released).filter(is_of_released_command);
     removed.map(|fact| format!("gone: {fact}")).chain(required.map(|fact| format!("new: {fact}"))).collect()
 }
 

@@ -18,7 +18,7 @@ pub(super) enum OnFailure {
 impl Copier<'_> {
     /// Copies each source to its destination. They are copied together, so that hard links between them are kept.
     /// The caller has counted the sources themselves.
-    pub(super) async fn archive(&self, trees: &[(&str, &str)], failures: OnFailure) -> Result<()> {
+    pub(super) async fn archive(&self, trees: &[(&str, &str)], on_failure: OnFailure) -> Result<()> {
         let Some(((from, to), others)) = trees.split_first() else { return Ok(()) };
         let first = self.cluster.copy_tree(*from, *to).replace(self.options.force);
         let mut copy = others.iter().fold(first, |copy, (from, to)| copy.and(*from, *to));
@@ -32,7 +32,7 @@ impl Copier<'_> {
                 Ok(entry) => self.report(&entry),
                 Err(CopyError { error, .. }) => Err(with_force_hint(self.options.force, error)),
             };
-            match failures {
+            match on_failure {
                 OnFailure::Continue => self.record(result)?,
                 OnFailure::Stop => result?,
             }

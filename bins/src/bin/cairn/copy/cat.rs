@@ -12,10 +12,10 @@ use crate::args::{CatArgs, HeadArgs};
 use crate::tally::for_each_operand;
 
 pub(crate) async fn cat(cluster: &Cluster, out: Output, args: CatArgs) -> Result<()> {
-    let copy = async |path: &String| {
+    let print = async |path: &String| {
         print_range(cluster, out, path, args.offset.0, args.length.map(|length| length.0)).await
     };
-    for_each_operand(out, &args.paths.all, "written", copy).await
+    for_each_operand(out, &args.paths.all, "written", print).await
 }
 
 /// Copies a range of a file to standard output. Writes are asynchronous, so a signal ends the command even
@@ -57,8 +57,8 @@ pub(crate) async fn head(cluster: &Cluster, out: Output, args: HeadArgs) -> Resu
     let mut is_first = true;
     let head = async |path: &String| {
         if has_headings {
-            let gap = if std::mem::replace(&mut is_first, false) { "" } else { "\n" };
-            out.print_text(&format!("{gap}==> {path} <=="))?;
+            let separator = if std::mem::replace(&mut is_first, false) { "" } else { "\n" };
+            out.print_text(&format!("{separator}==> {path} <=="))?;
         }
         match args.bytes {
             Some(bytes) => print_range(cluster, out, path, 0, Some(bytes.0)).await,
@@ -77,9 +77,9 @@ async fn print_lines(cluster: &Cluster, out: Output, path: &str, mut remaining: 
         let Some(bytes) = read else { break };
         let mut end = 0;
         while remaining > 0 && end < bytes.len() {
-            let line = bytes[end..].iter().position(|byte| *byte == b'\n');
-            end = line.map_or(bytes.len(), |offset| end + offset + 1);
-            remaining -= u64::from(line.is_some());
+            let newline = bytes[end..].iter().position(|byte| *byte == b'\n');
+            end = newline.map_or(bytes.len(), |offset| end + offset + 1);
+            remaining -= u64::from(newline.is_some());
         }
         out.check_write(stdout.write_all(&bytes[..end]).await)?;
     }

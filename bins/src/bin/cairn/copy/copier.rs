@@ -148,8 +148,8 @@ impl<'a> Copier<'a> {
         to: Location,
     ) -> Result<()> {
         // An error in the top directory fails the whole copy.
-        let first = self.enter_directory(from, status, to).await?;
-        walk(first, async |step| self.step(step).await, |result| self.record(result)).await
+        let first_steps = self.enter_directory(from, status, to).await?;
+        walk(first_steps, async |step| self.step(step).await, |result| self.record(result)).await
     }
 
     async fn step(&self, Step { directories, item }: Step) -> Result<Vec<Step>> {
@@ -252,8 +252,8 @@ impl<'a> Copier<'a> {
                     Location::Local(_) => page_items(listing.next_page().await?, listing),
                     // List everything first: the copies may be created in the directory that is being listed.
                     Location::Remote(_) => {
-                        let all = listing.all().await?.into_iter();
-                        all.inspect(|_| self.tally.add_entry()).map(Item::Remote).collect()
+                        let statuses = listing.all().await?.into_iter();
+                        statuses.inspect(|_| self.tally.add_entry()).map(Item::Remote).collect()
                     }
                 };
                 (items, Attributes::Remote(status))
@@ -324,9 +324,9 @@ impl<'a> Copier<'a> {
             return Err(ClientError::Master(MasterError::AlreadyExists(to.to_owned())).into());
         }
         let mode = u32::from(existing.mode);
-        let made_writable =
+        let was_unlocked =
             denies_owner(mode) && self.cluster.chmod(to, existing.mode | OWNER_BITS as u16).await.is_ok();
-        Ok(made_writable.then_some(FinalAttributes::Mode(mode)))
+        Ok(was_unlocked.then_some(FinalAttributes::Mode(mode)))
     }
 
     /// Like `create_remote_directory`, for a local directory.
@@ -352,9 +352,9 @@ impl<'a> Copier<'a> {
             }
             (Err(error), Ok(existing)) if error.kind() == ErrorKind::AlreadyExists && existing.is_dir() => {
                 let writable = Permissions::from_mode(existing.mode() | OWNER_BITS);
-                let made_writable =
+                let was_unlocked =
                     denies_owner(existing.mode()) && std::fs::set_permissions(to, writable).is_ok();
-                Ok(made_writable.then(|| FinalAttributes::Mode(existing.mode())))
+                Ok(was_unlocked.then(|| FinalAttributes::Mode(existing.mode())))
             }
             (Err(error), _) => Err(local_error(to, &error)),
         }
@@ -375,11 +375,11 @@ impl<'a> Copier<'a> {
     }
 
     fn set_local(&self, to: &Path, status: &FileStatus) -> Result<()> {
-        let set = match EntryKind::of_remote(status) {
+        let result = match EntryKind::of_remote(status) {
             EntryKind::Link(_) => self.preserver.apply_to_link(to, status),
             _ => File::open(to).and_then(|file| self.preserver.apply(&file, status, None)),
         };
-        set.map_err(|error| local_error(to, &error))
+        result.map_err(|error| local_error(to, &error))
     }
 
     /// Sets the final attributes of cluster directories. Results are passed to `on_error`, as in [`walk`].

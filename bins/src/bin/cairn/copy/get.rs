@@ -35,8 +35,8 @@ struct Download {
 
 pub(crate) async fn get(cluster: &Cluster, out: Output, args: GetArgs) -> Result<()> {
     if args.target == "-" {
-        let copy = async |source: &String| print_range(cluster, out, source, 0, None).await;
-        return for_each_operand(out, &args.sources, "written", copy).await;
+        let print = async |source: &String| print_range(cluster, out, source, 0, None).await;
+        return for_each_operand(out, &args.sources, "written", print).await;
     }
     let GetArgs { force, preserve, recursive: times, .. } = args;
     let tally = Tally::default();
@@ -212,9 +212,9 @@ impl Copier<'_> {
 /// of that kind.
 fn leading_run(bytes: &[u8]) -> (bool, usize) {
     let is_zero = |block: &[u8]| *block == ZEROS[..block.len()];
-    let zeros = is_zero(&bytes[..bytes.len().min(ZEROS.len())]);
-    let blocks = bytes.chunks(ZEROS.len()).take_while(|block| is_zero(block) == zeros);
-    (zeros, blocks.map(<[u8]>::len).sum())
+    let is_zero_run = is_zero(&bytes[..bytes.len().min(ZEROS.len())]);
+    let blocks = bytes.chunks(ZEROS.len()).take_while(|block| is_zero(block) == is_zero_run);
+    (is_zero_run, blocks.map(<[u8]>::len).sum())
 }
 
 fn is_special(local: &Path) -> bool {

@@ -205,8 +205,8 @@ impl Location {
     pub(super) async fn stat_top_directory(&self, cluster: &Cluster) -> Result<Entry> {
         let entry: Entry = match self {
             Location::Local(top) => {
-                let found = std::fs::metadata(top).map(Entry::from);
-                found.map_err(|error| local_error(top, &error))?
+                let result = std::fs::metadata(top).map(Entry::from);
+                result.map_err(|error| local_error(top, &error))?
             }
             Location::Remote(top) => cluster.stat(top).await?.into(),
         };
@@ -222,19 +222,20 @@ impl Location {
         match self {
             Location::Local(directory) => {
                 let io_error = |error| local_error(directory, &error);
-                for found in std::fs::read_dir(directory).map_err(io_error)? {
-                    let found = found.map_err(io_error)?;
-                    let metadata = match found.metadata() {
+                for dir_entry in std::fs::read_dir(directory).map_err(io_error)? {
+                    let dir_entry = dir_entry.map_err(io_error)?;
+                    let metadata = match dir_entry.metadata() {
                         // It was deleted after the directory was read.
                         Err(error) if error.kind() == ErrorKind::NotFound => continue,
                         metadata => metadata.map_err(io_error)?,
                     };
-                    let name = escaped(found.file_name());
-                    let link =
-                        match EntryKind::of_local(metadata.file_type(), &found.path()).map_err(io_error)? {
-                            EntryKind::Link(target) => Some(target),
-                            _ => None,
-                        };
+                    let name = escaped(dir_entry.file_name());
+                    let link = match EntryKind::of_local(metadata.file_type(), &dir_entry.path())
+                        .map_err(io_error)?
+                    {
+                        EntryKind::Link(target) => Some(target),
+                        _ => None,
+                    };
                     entries.insert(name, Entry { link, ..metadata.into() });
                 }
             }
@@ -266,10 +267,10 @@ impl Location {
         match (self, &entry.attributes) {
             (Location::Local(local), _) => {
                 let local = local.clone();
-                let sum = tokio::task::spawn_blocking(move || {
+                let crc_task = tokio::task::spawn_blocking(move || {
                     local_crc(&local).map_err(|error| local_error(&local, &error))
                 });
-                sum.await.context("reading a file")?
+                crc_task.await.context("reading a file")?
             }
             (Location::Remote(path), Attributes::Remote(status)) if status.known_crc().is_none() => {
                 read_crc(cluster, path, &indicatif::ProgressBar::hidden()).await

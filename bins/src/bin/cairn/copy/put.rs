@@ -34,26 +34,27 @@ pub(crate) async fn put(cluster: &Cluster, out: Output, args: PutArgs, stop: Sto
     let options = Options { force, preserve, times, storage, ..Options::default() };
     let mut copier = Copier::new(cluster, out, &tally, options, Some(stop));
     copier.claims = Claims::of(&args.sources);
-    let stored = upload_sources(&copier, &args).await;
-    copier.clean_up(stored).await?;
+    let outcome = upload_sources(&copier, &args).await;
+    copier.clean_up(outcome).await?;
     tally.finish("stored", Some(Exit::Failed))
 }
 
 async fn upload_sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     let PutArgs { sources, target, .. } = args;
-    let several = sources.len() > 1;
-    if several && args.no_target_directory {
+    let has_several_sources = sources.len() > 1;
+    if has_several_sources && args.no_target_directory {
         return Err(usage("-T takes one source, because it names the destination itself"));
     }
     if args.parents {
-        let is_target_the_parent = several || (target.ends_with('/') && !args.no_target_directory);
+        let is_target_the_parent =
+            has_several_sources || (target.ends_with('/') && !args.no_target_directory);
         let parent = if is_target_the_parent { target } else { parent(without_slash(target)) };
         if !parent.trim_end_matches('/').is_empty() {
             copier.cluster.mkdir(without_slash(parent), true, new_directory_mode()).await?;
         }
     }
     let is_directory = is_directory(copier.cluster, target).await?;
-    if several && !is_directory {
+    if has_several_sources && !is_directory {
         return Err(usage(format!("{target}: not a directory; multiple sources need a target directory")));
     }
     if args.no_target_directory {
@@ -62,7 +63,7 @@ async fn upload_sources(copier: &Copier<'_>, args: &PutArgs) -> Result<()> {
     if !is_directory && target.ends_with('/') {
         return Err(usage(format!("{target}: no such directory (use -p to create it)")));
     }
-    if !several {
+    if !has_several_sources {
         return upload_operand(copier, args, &sources[0], is_directory).await;
     }
     copier.progress.begin_tree();
@@ -150,10 +151,10 @@ impl Copier<'_> {
         self.report_stored(&stored).await
     }
 
-    /// Cleans up after a copy that ended with the result `stored`.
-    pub(super) async fn clean_up(&self, stored: Result<()>) -> Result<()> {
+    /// Cleans up after a copy that ended with `outcome`.
+    pub(super) async fn clean_up(&self, outcome: Result<()>) -> Result<()> {
         let finish = || self.finish_directories(|result| self.record(result));
-        if stored.is_ok() {
+        if outcome.is_ok() {
             finish().await?;
         } else {
             // Abort open uploads, so that their data does not linger until they expire, and finish the
@@ -164,7 +165,7 @@ impl Copier<'_> {
             let _ = tokio::time::timeout(CLEANUP_TIMEOUT, async { (abort.await, finish().await) }).await;
         }
         self.preserver.report_losses(self.out)?;
-        stored
+        outcome
     }
 
     /// Returns whether the directory is a volume of this cluster. Uploading its chunks would create more
@@ -227,19 +228,19 @@ impl Copier<'_> {
 
     /// Reports a stored file, and warns once if there are too few chunkservers for its replicas.
     pub(super) async fn report_stored(&self, status: &FileStatus) -> Result<()> {
-        let wanted = if status.length == 0 { 0 } else { usize::from(status.replication) };
+        let requested = if status.length == 0 { 0 } else { usize::from(status.replication) };
         let count_servers = || async { self.cluster.status().await.ok().map(|status| usable(&status)) };
-        let usable_servers = self.usable_servers.get_or_init(count_servers).await.unwrap_or(wanted);
-        let lacking = wanted.saturating_sub(usable_servers);
-        if lacking > 0 && !self.has_warned_of_replicas.replace(true) {
+        let usable_servers = self.usable_servers.get_or_init(count_servers).await.unwrap_or(requested);
+        let missing_replicas = requested.saturating_sub(usable_servers);
+        if missing_replicas > 0 && !self.has_warned_of_replicas.replace(true) {
             self.out.notice(&format!(
-                "{}: {wanted} replicas requested, but only {usable_servers} chunkservers are live; the rest are created \
+                "{}: {requested} replicas requested, but only {usable_servers} chunkservers are live; the rest are created \
             when more join",
                 status.path
             ))?;
         }
         let mut value = status_json(status);
-        value["replicas_lacking"] = lacking.into();
+        value["replicas_lacking"] = missing_replicas.into();
         self.out.print_json(&value)
     }
 }

@@ -80,11 +80,17 @@ impl Copier<'_> {
         let may_keep_owner =
             user == "root" || user == old.owner && (groups.is_empty() || groups.contains(&old.group));
         // Until the copy has its attributes, it grants only what the old file granted to all users.
-        let public = if old.acl.is_some() { 0 } else { old.mode & (old.mode >> 3) & 7 };
-        let narrowed = creation_mode(mode_without_acl(source) & (mode_without_acl(&old) | 0o700) & 0o777);
+        let shared_bits = if old.acl.is_some() { 0 } else { old.mode & (old.mode >> 3) & 7 };
+        let narrowed_mode =
+            creation_mode(mode_without_acl(source) & (mode_without_acl(&old) | 0o700) & 0o777);
         let copy = self
             .cluster
-            .concat([from], &old.path, true, if may_keep_owner { 0o600 | (public * 0o111) } else { narrowed })
+            .concat(
+                [from],
+                &old.path,
+                true,
+                if may_keep_owner { 0o600 | (shared_bits * 0o111) } else { narrowed_mode },
+            )
             .await?;
         if may_keep_owner {
             old.mode &= 0o777;
@@ -273,9 +279,9 @@ fn suggest_local_command(error: anyhow::Error, source: &str, target: &str) -> an
     let is_missing = |path: &str| path == missing || path.starts_with(&join(missing, ""));
     let (from, to) = (local_path(source), local_path(target));
     let is_local_directory = |directory: &Path| directory.as_os_str().is_empty() || directory.is_dir();
-    let recursive = if from.is_dir() { "-r " } else { "" };
+    let recursive_flag = if from.is_dir() { "-r " } else { "" };
     let command = if is_missing(source) && from.exists() {
-        format!("`cairn put {recursive}{source} {target}` uploads local files")
+        format!("`cairn put {recursive_flag}{source} {target}` uploads local files")
     } else if is_missing(target) && (to.exists() || to.parent().is_some_and(is_local_directory)) {
         format!("`cairn get {source} {target}` copies to this machine")
     } else {
@@ -293,16 +299,16 @@ async fn copy_from_snapshot(copier: &Copier<'_>, from: &str, to: &str, archive: 
     check_quotas(cluster, from, to).await.with_context(|| format!("{to}: was not created"))?;
     let (parent, name) = to.rsplit_once('/').unwrap_or(("", to));
     let name = if name.len() > MAX_QUOTED_NAME_BYTES { "long-name" } else { name };
-    let hidden = format!("{parent}/.{name}.copying-{}", std::process::id());
-    snapshot::with_temporary_snapshot(cluster, from, &hidden, async |snapshot_path| {
-        let renamed = match copy_all_or_fail(copier, &snapshot_path, &hidden, archive).await {
-            Ok(()) => cluster.rename(&hidden, to, false).await.map_err(Into::into),
+    let staging_path = format!("{parent}/.{name}.copying-{}", std::process::id());
+    snapshot::with_temporary_snapshot(cluster, from, &staging_path, async |snapshot_path| {
+        let renamed = match copy_all_or_fail(copier, &snapshot_path, &staging_path, archive).await {
+            Ok(()) => cluster.rename(&staging_path, to, false).await.map_err(Into::into),
             Err(error) => Err(error),
         };
         if renamed.is_err()
-            && let Err(error) = remove_failed_copy(cluster, &hidden).await
+            && let Err(error) = remove_failed_copy(cluster, &staging_path).await
         {
-            copier.out.print_error(&format!("{hidden}: could not remove the failed copy: {error}"));
+            copier.out.print_error(&format!("{staging_path}: could not remove the failed copy: {error}"));
         }
         renamed.with_context(|| format!("{to}: was not created"))
     })

@@ -232,7 +232,7 @@ mod tests {
         loop {
             match source.next().await?.len() {
                 0 => return Ok((length, source.grew())),
-                more => length += more,
+                block_length => length += block_length,
             }
         }
     }

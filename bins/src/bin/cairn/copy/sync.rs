@@ -45,8 +45,8 @@ struct SyncTotals {
     vanished: Cell<u64>,
 }
 
-fn increase(to: &Cell<u64>, amount: u64) {
-    to.set(to.get() + amount);
+fn increase(counter: &Cell<u64>, amount: u64) {
+    counter.set(counter.get() + amount);
 }
 
 struct Synchronizer<'a> {
@@ -73,7 +73,7 @@ struct Step {
     /// Relative to the top directory.
     path: String,
     entry: Entry,
-    old: Option<Entry>,
+    existing: Option<Entry>,
 }
 
 pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: Stop) -> Result<()> {
@@ -93,7 +93,7 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
         return Err(usage(text));
     }
     // The copier prints only warnings and errors; `sync` reports the results itself.
-    let quiet = Output { json: false, quiet: out.quiet || out.json, ..out };
+    let copier_out = Output { json: false, quiet: out.quiet || out.json, ..out };
     let options = Options {
         force: true,
         preserve: args.preserve,
@@ -113,7 +113,7 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
         from,
         to,
         excluded: Excluded::new(&args.exclude)?,
-        copier: Copier::new(cluster, quiet, &tally, options, Some(stop)),
+        copier: Copier::new(cluster, copier_out, &tally, options, Some(stop)),
         totals: SyncTotals::default(),
         rounds_times: Cell::new(false),
         directories: RefCell::default(),
@@ -145,17 +145,17 @@ impl Synchronizer<'_> {
         if !self.args.dry_run {
             self.create_target_directory(&top).await?;
         }
-        let old = match self.to.stat_top_directory(self.cluster).await {
+        let existing = match self.to.stat_top_directory(self.cluster).await {
             Err(_) if self.args.dry_run && self.to.is_gone(self.cluster).await => None,
-            old => Some(old?),
+            existing => Some(existing?),
         };
-        if let Some(old) = &old {
-            self.restrict("", old, &top).await;
+        if let Some(existing) = &existing {
+            self.restrict("", existing, &top).await;
         }
         let step = async |step| self.step(step).await;
         let record = |result: Result<()>| self.copier.record(result);
         // An error in the top directory fails the command.
-        let first_steps = self.compare_directory(String::new(), top.clone(), old.as_ref()).await?;
+        let first_steps = self.compare_directory(String::new(), top.clone(), existing.as_ref()).await?;
         walk(first_steps, step, record).await?;
         // If the source itself was moved or replaced, all its entries appeared to have vanished.
         if self.totals.vanished.get() > 0
@@ -212,9 +212,9 @@ impl Synchronizer<'_> {
             }
             self.out.notice(&format!("without -n this would be refused: {objection}"))?;
         }
-        let delete = async |(path, old): (&String, &Entry)| {
+        let delete = async |(path, existing): (&String, &Entry)| {
             self.copier.check_interrupted()?;
-            self.delete(path, old).await.map(|()| Vec::new())
+            self.delete(path, existing).await.map(|()| Vec::new())
         };
         let read_only_directories = plan.directories_to_unlock();
         let entries = plan.entries.take();
@@ -231,11 +231,11 @@ impl Synchronizer<'_> {
         Ok(())
     }
 
-    async fn step(&self, Step { path, entry, old }: Step) -> Result<Vec<Step>> {
+    async fn step(&self, Step { path, entry, existing }: Step) -> Result<Vec<Step>> {
         self.copier.check_interrupted()?;
         let result = match entry.directory {
-            true => self.compare_directory(path.clone(), entry, old.as_ref()).await,
-            false => self.copy_file(&path, &entry, old.as_ref()).await.map(|()| Vec::new()),
+            true => self.compare_directory(path.clone(), entry, existing.as_ref()).await,
+            false => self.copy_file(&path, &entry, existing.as_ref()).await.map(|()| Vec::new()),
         };
         match result {
             // It is normal for files to vanish during a sync.
@@ -251,7 +251,12 @@ impl Synchronizer<'_> {
     }
 
     /// Compares a directory on both sides, and returns the entries to examine or copy.
-    async fn compare_directory(&self, path: String, entry: Entry, old: Option<&Entry>) -> Result<Vec<Step>> {
+    async fn compare_directory(
+        &self,
+        path: String,
+        entry: Entry,
+        existing: Option<&Entry>,
+    ) -> Result<Vec<Step>> {
         let (from, to) = (self.from.join(&path), self.to.join(&path));
         if self.copier.is_own_volume(&from).await? {
             if path.is_empty() {
@@ -261,17 +266,18 @@ impl Synchronizer<'_> {
             return Ok(Vec::new());
         }
         let source = from.list(self.cluster).await?;
-        let mut target = match old {
+        let mut target = match existing {
             None if self.args.dry_run => BTreeMap::new(),
             _ => to.list(self.cluster).await?,
         };
-        let mut read_only_mode =
-            old.filter(|old| self.is_read_only(old)).map(|old| self.restricted_mode(old, &entry));
+        let mut read_only_mode = existing
+            .filter(|existing| self.is_read_only(existing))
+            .map(|existing| self.restricted_mode(existing, &entry));
         let mut steps = Vec::new();
         let mut is_modified = false;
         for (name, entry) in source {
             let path = join_relative(&path, &name);
-            let old = target.remove(&name);
+            let existing = target.remove(&name);
             if self.excluded.excludes(&path, entry.directory) {
                 continue;
             }
@@ -280,19 +286,19 @@ impl Synchronizer<'_> {
                 self.copier.skip_special(&from.join(&name));
                 continue;
             }
-            if entry.link.is_some() && old.as_ref().is_some_and(|old| old.directory) {
+            if entry.link.is_some() && existing.as_ref().is_some_and(|existing| existing.directory) {
                 self.copier.skip_with_error(
                     &self.from.join(&path),
                     "a symbolic link where the target has a directory",
                 )?;
                 continue;
             }
-            let old = match old {
-                Some(old) if old.directory != entry.directory => {
+            let existing = match existing {
+                Some(existing) if existing.directory != entry.directory => {
                     // With --delete it is already gone, unless it contains an excluded entry or was created
                     // since.
                     if !self.dry_run_deletions.borrow().contains_key(&path) {
-                        let kind = if old.directory { "a directory" } else { "not a directory" };
+                        let kind = if existing.directory { "a directory" } else { "not a directory" };
                         let hint = if self.args.delete {
                             "it contains entries that are not deleted"
                         } else {
@@ -305,30 +311,33 @@ impl Synchronizer<'_> {
                     }
                     None
                 }
-                old => old,
+                existing => existing,
             };
-            let is_current = old.as_ref().is_some_and(|old| old.directory || self.is_unchanged(&entry, old));
+            let is_current = existing
+                .as_ref()
+                .is_some_and(|existing| existing.directory || self.is_unchanged(&entry, existing));
             if let Some(mode) = read_only_mode.take_if(|_| !is_current) {
                 self.try_chmod(&to, mode | OWNER_BITS).await;
             }
             if !entry.directory {
-                is_modified |= old.is_none();
+                is_modified |= existing.is_none();
                 if is_current {
                     increase(&self.totals.unchanged, 1);
                 } else {
-                    steps.push(Step { path, entry, old });
+                    steps.push(Step { path, entry, existing });
                 }
                 continue;
             }
-            if let Some(old) = &old {
-                self.restrict(&path, old, &entry).await;
+            if let Some(existing) = &existing {
+                self.restrict(&path, existing, &entry).await;
             } else {
                 is_modified = true;
                 self.create_directory(&path, &entry).await?;
             }
-            let needs_attributes = old.as_ref().is_none_or(|old| !self.has_attributes(&entry, old));
+            let needs_attributes =
+                existing.as_ref().is_none_or(|existing| !self.has_attributes(&entry, existing));
             self.directories.borrow_mut().insert(path.clone(), (entry.clone(), needs_attributes));
-            steps.push(Step { path, entry, old });
+            steps.push(Step { path, entry, existing });
         }
         // Every change in a directory updates its modification time.
         let is_modified = is_modified || steps.iter().any(|step| !step.entry.directory);
@@ -338,25 +347,29 @@ impl Synchronizer<'_> {
     }
 
     /// Returns whether a file can be skipped: the same attributes, and the same length or link target.
-    fn is_unchanged(&self, entry: &Entry, old: &Entry) -> bool {
-        if entry.link.is_some() || old.link.is_some() {
-            return entry.link == old.link && self.has_attributes(entry, old);
+    fn is_unchanged(&self, entry: &Entry, existing: &Entry) -> bool {
+        if entry.link.is_some() || existing.link.is_some() {
+            return entry.link == existing.link && self.has_attributes(entry, existing);
         }
         !self.args.checksum
-            && !old.is_special
-            && entry.length == old.length
-            && self.has_attributes(entry, old)
+            && !existing.is_special
+            && entry.length == existing.length
+            && self.has_attributes(entry, existing)
     }
 
-    fn has_attributes(&self, entry: &Entry, old: &Entry) -> bool {
+    fn has_attributes(&self, entry: &Entry, existing: &Entry) -> bool {
         let modified = if self.rounds_times.get() { entry.modified.to_ms().into() } else { entry.modified };
-        let has_acls = match (entry.attributes.status(), old.attributes.status()) {
+        let has_acls = match (entry.attributes.status(), existing.attributes.status()) {
             (Some(source), Some(copy)) if self.args.preserve => source.acls() == copy.acls(),
             _ => true,
         };
-        let mode = self.copier.preserver.with_inherited(self.mode(entry), old.mode, old.directory);
-        let has_owner = !self.is_root || self.copier.preserver.has_owner(&entry.attributes, &old.attributes);
-        modified == old.modified && (mode == old.mode || entry.link.is_some()) && has_acls && has_owner
+        let mode = self.copier.preserver.with_inherited(self.mode(entry), existing.mode, existing.directory);
+        let has_owner =
+            !self.is_root || self.copier.preserver.has_owner(&entry.attributes, &existing.attributes);
+        modified == existing.modified
+            && (mode == existing.mode || entry.link.is_some())
+            && has_acls
+            && has_owner
     }
 
     /// Returns the permission bits that an entry gets in the target.
@@ -368,14 +381,16 @@ impl Synchronizer<'_> {
         }
     }
 
-    async fn copy_file(&self, path: &str, entry: &Entry, old: Option<&Entry>) -> Result<()> {
+    async fn copy_file(&self, path: &str, entry: &Entry, existing: Option<&Entry>) -> Result<()> {
         let (from, to) = (self.from.join(path), self.to.join(path));
-        if let Some(old) = old.filter(|old| !old.is_special && old.link == entry.link)
+        if let Some(existing) =
+            existing.filter(|existing| !existing.is_special && existing.link == entry.link)
             && (entry.link.is_some()
-                || old.length == entry.length
-                    && from.checksum(self.cluster, entry).await? == to.checksum(self.cluster, old).await?)
+                || existing.length == entry.length
+                    && from.checksum(self.cluster, entry).await?
+                        == to.checksum(self.cluster, existing).await?)
         {
-            if self.has_attributes(entry, old) {
+            if self.has_attributes(entry, existing) {
                 increase(&self.totals.unchanged, 1);
                 return Ok(());
             }
@@ -395,7 +410,7 @@ impl Synchronizer<'_> {
                 return Ok(());
             }
             if let Location::Local(local) = &to
-                && old.is_some_and(|old| old.link.is_some() || old.is_special)
+                && existing.is_some_and(|existing| existing.link.is_some() || existing.is_special)
             {
                 // Otherwise the data would be written to the link's target, or into the pipe or device.
                 std::fs::remove_file(local).map_err(|error| local_error(local, &error))?;
@@ -404,7 +419,7 @@ impl Synchronizer<'_> {
                 self.copier.progress.add_expected(entry.length);
             }
             self.copier.copy_file(&from, entry.attributes.status(), &to).await?;
-            if old.is_some() && matches!(to, Location::Local(_)) {
+            if existing.is_some() && matches!(to, Location::Local(_)) {
                 // A replaced local file kept its old attributes.
                 self.copier.set_attributes(&to, &entry.attributes).await?;
             }
@@ -430,8 +445,8 @@ impl Synchronizer<'_> {
         }
     }
 
-    async fn delete(&self, path: &str, old: &Entry) -> Result<()> {
-        self.print_action("delete", path, old)?;
+    async fn delete(&self, path: &str, existing: &Entry) -> Result<()> {
+        self.print_action("delete", path, existing)?;
         if !self.args.dry_run {
             match self.to.join(path) {
                 Location::Remote(path) => match self.cluster.delete(path, true).await {
@@ -439,7 +454,7 @@ impl Synchronizer<'_> {
                     deleted => drop(deleted?),
                 },
                 Location::Local(local) => {
-                    let deleted = if old.directory {
+                    let deleted = if existing.directory {
                         std::fs::remove_dir_all(&local)
                     } else {
                         std::fs::remove_file(&local)

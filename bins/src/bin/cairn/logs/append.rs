@@ -70,8 +70,10 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
     if let Err(error) = result {
         return Err(match totals.records {
             0 => error,
-            n => error
-                .context(format!("{}: {n} records ({} bytes) were appended, then", args.path, totals.bytes)),
+            records => error.context(format!(
+                "{}: {records} records ({} bytes) were appended, then",
+                args.path, totals.bytes
+            )),
         });
     }
     out.print_json(&json!({
@@ -187,11 +189,11 @@ mod tests {
     use super::*;
 
     async fn records(input: &[u8], delimiter: u8) -> Vec<Vec<u8>> {
-        let (mut records, mut all) = (Records::new(input, delimiter), Vec::new());
+        let (mut records, mut collected) = (Records::new(input, delimiter), Vec::new());
         while let Some(record) = records.next().await.unwrap() {
-            all.push(record.to_vec());
+            collected.push(record.to_vec());
         }
-        all
+        collected
     }
 
     #[tokio::test]

@@ -33,12 +33,12 @@ pub(crate) fn close_inherited_fds() {
     if std::env::var_os(BACKGROUND_VAR).is_none() {
         return;
     }
-    let Ok(open) = std::fs::read_dir("/proc/self/fd") else { return };
-    let numbers: Vec<i32> =
-        open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    for number in numbers.into_iter().filter(|number| *number > 2) {
+    let Ok(entries) = std::fs::read_dir("/proc/self/fd") else { return };
+    let descriptors: Vec<i32> =
+        entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    for descriptor in descriptors.into_iter().filter(|descriptor| *descriptor > 2) {
         // One of them belonged to the directory listing and is already closed.
-        let _ = nix::unistd::close(number);
+        let _ = nix::unistd::close(descriptor);
     }
 }
 
@@ -49,12 +49,12 @@ pub(crate) fn needs_background_process(args: &MountArgs) -> bool {
 
 /// Resolves the mount point, in its namespace.
 fn locate_mount_point(args: &MountArgs) -> Result<(MountNamespace, PathBuf)> {
-    let Some(given) = &args.namespace else {
+    let Some(argument) = &args.namespace else {
         return Ok((MountNamespace::default(), resolve_mount_point(&args.mount_point)?));
     };
-    let path = match given.to_str().and_then(|text| text.parse::<u32>().ok()) {
-        Some(process) => PathBuf::from(format!("/proc/{process}/ns/mnt")),
-        None => std::path::absolute(given)?,
+    let path = match argument.to_str().and_then(|text| text.parse::<u32>().ok()) {
+        Some(pid) => PathBuf::from(format!("/proc/{pid}/ns/mnt")),
+        None => std::path::absolute(argument)?,
     };
     let namespace = MountNamespace::at(&path).map_err(|error| {
         usage(format!(
@@ -196,8 +196,8 @@ pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {
         }
         // Sync first, because the machine may be shut down next. A mount that cannot be opened is dead, or
         // belongs to another user.
-        let mounted = if args.lazy { None } else { std::fs::File::open(&mount_point).ok() };
-        let synced = mounted.map_or(Ok(()), |mounted| mounted.sync_all());
+        let directory = if args.lazy { None } else { std::fs::File::open(&mount_point).ok() };
+        let synced = directory.map_or(Ok(()), |directory| directory.sync_all());
         let loss = if args.lazy { None } else { loss::describe(&mount_point).ok().flatten() };
         unmount_with_fallback(&mount_point, args.lazy)?;
         if let Some(loss) = loss {

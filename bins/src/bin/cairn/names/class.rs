@@ -175,7 +175,7 @@ pub(super) async fn poll_progress(
         after = page.next;
         totals.missing += page.missing;
         totals.held += page.held;
-        for (sum, bytes) in [
+        for (total, bytes) in [
             (&mut totals.bytes, page.bytes),
             (&mut totals.coded_bytes, page.coded_bytes),
             (&mut totals.other_class_bytes, page.other_class_bytes),
@@ -184,7 +184,7 @@ pub(super) async fn poll_progress(
             (&mut totals.short_bytes, page.short_bytes),
             (&mut totals.unmatched_bytes, page.unmatched_bytes),
         ] {
-            *sum = sum.saturating_add(bytes);
+            *total = total.saturating_add(bytes);
         }
         if after.is_none() {
             return Ok(totals);
@@ -304,7 +304,8 @@ fn describe_medium(status: &ClusterStatus, medium: Medium) -> String {
 async fn list(cluster: &Cluster, out: Output) -> Result<()> {
     let status = cluster.status().await?;
     let classes = cluster.classes().await?;
-    let (memory, ssds) = (servers_with(&status, Medium::Ram), servers_with(&status, Medium::Ssd));
+    let (memory_servers, ssd_servers) =
+        (servers_with(&status, Medium::Ram), servers_with(&status, Medium::Ssd));
     let descriptions = [
         ("standard", "on disks".to_owned()),
         ("hot", describe_medium(&status, Medium::Ssd)),
@@ -323,6 +324,6 @@ async fn list(cluster: &Cluster, out: Output) -> Result<()> {
     let cold = cold_json(&status);
     out.print_result(
         &text,
-        &json!({ "memory_servers": memory, "ssd_servers": ssds, "cold": cold, "classes": class_values }),
+        &json!({ "memory_servers": memory_servers, "ssd_servers": ssd_servers, "cold": cold, "classes": class_values }),
     )
 }

@@ -202,7 +202,9 @@ impl Resolver<'_> {
     async fn cp_target_rule(&self, args: &CpArgs) -> LastLink {
         let ([source], true) = (&args.sources[..], args.recursive) else { return LastLink::FollowIfPresent };
         let status = self.cluster.stat(without_slash(source)).await;
-        if args.target.ends_with('/') || status.is_ok_and(|s| !s.directory && s.kind != FileKind::Link) {
+        if args.target.ends_with('/')
+            || status.is_ok_and(|status| !status.directory && status.kind != FileKind::Link)
+        {
             LastLink::FollowIfPresent
         } else if args.no_target_directory {
             LastLink::NoFollow
@@ -251,7 +253,7 @@ pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: b
     let is_mutating = !command.only_reads();
     let mut resolver =
         Resolver { cluster, is_mutating, expands_patterns: !literal, real_parents: BTreeMap::new() };
-    let listed = match command {
+    let paths_to_list = match command {
         Command::Ls(args) if !args.long && !args.directory => {
             Some((&mut args.paths, LastLink::FollowIfDirectory))
         }
@@ -260,7 +262,7 @@ pub(crate) async fn resolve(cluster: &Cluster, command: &mut Command, literal: b
         Command::Du(args) => Some((&mut args.paths, LastLink::NoFollow)),
         _ => None,
     };
-    if let Some((paths, rule)) = listed {
+    if let Some((paths, rule)) = paths_to_list {
         paths.operands = resolver.operands(&paths.all, rule).await?;
         return Ok(());
     }

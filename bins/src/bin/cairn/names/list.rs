@@ -47,7 +47,7 @@ async fn list_directory(
     operand: &Operand,
     with_heading: bool,
 ) -> Result<Vec<Operand>> {
-    let sorted = args.by_time || args.by_size || args.reverse;
+    let needs_sorting = args.by_time || args.by_size || args.reverse;
     let mut needs_heading = with_heading;
     let mut entries_to_sort = Vec::new();
     let mut directories = Vec::new();
@@ -60,7 +60,7 @@ async fn list_directory(
             let subdirectories = entries.iter().filter(|entry| entry.directory);
             directories.extend(subdirectories.map(|entry| operand.child(&entry.path)));
         }
-        if sorted {
+        if needs_sorting {
             entries_to_sort.extend(entries);
             return Ok(());
         }
@@ -125,14 +125,14 @@ fn display_name(entry: &FileStatus) -> String {
 
 /// Formats the lines of `ls -l`. Names are appended after the table is laid out, because they may end with
 /// spaces.
-fn long_lines(entries: &[FileStatus], bytes: bool) -> Vec<String> {
+fn long_lines(entries: &[FileStatus], in_bytes: bool) -> Vec<String> {
     let rows = entries.iter().map(|entry| {
         vec![
             output::mode_text(entry),
             entry.owner.clone(),
             entry.group.clone(),
             if entry.directory { "-".into() } else { entry.replication.to_string() },
-            if entry.directory || bytes { entry.length.to_string() } else { output::size(entry.length) },
+            if entry.directory || in_bytes { entry.length.to_string() } else { output::size(entry.length) },
             output::file_time(entry.modified_at()),
         ]
     });

@@ -37,12 +37,12 @@ impl Pattern {
 /// Replaces each escaped byte with one private-use character, so that `?` matches it and no pattern can match
 /// its hexadecimal digits.
 fn one_character_per_escape(text: &str) -> Cow<'_, str> {
-    const FIRST: u32 = 0x10_fe00;
+    const PRIVATE_USE_START: u32 = 0x10_fe00;
     let Some((start, escapes)) = text.split_once(name::MARKER) else { return text.into() };
     let mut result = String::from(start);
     for piece in escapes.split(name::MARKER) {
         let escape = piece.split_at_checked(2).and_then(|(digits, rest)| {
-            Some((char::from_u32(FIRST + u32::from_str_radix(digits, 16).ok()?)?, rest))
+            Some((char::from_u32(PRIVATE_USE_START + u32::from_str_radix(digits, 16).ok()?)?, rest))
         });
         let (character, rest) = escape.unwrap_or((name::MARKER, piece));
         result.push(character);
@@ -58,13 +58,13 @@ pub(crate) fn parse(text: &str) -> Result<Pattern> {
 
 /// Parses a pattern for one name, in which several stars mean the same as one.
 pub(super) fn parse_name(text: &str) -> Result<Pattern> {
-    let mut single = String::new();
-    for next in text.chars() {
-        if next != '*' || !single.ends_with('*') || single.ends_with("\\*") {
-            single.push(next);
+    let mut collapsed = String::new();
+    for character in text.chars() {
+        if character != '*' || !collapsed.ends_with('*') || collapsed.ends_with("\\*") {
+            collapsed.push(character);
         }
     }
-    parse(&single)
+    parse(&collapsed)
 }
 
 pub(super) fn is_pattern(text: &str) -> bool {

@@ -56,11 +56,11 @@ impl ScratchPaths<'_> {
     /// Whether any data below `path` must still leave memory.
     async fn is_in_memory(&self, path: &str) -> Result<bool> {
         let mut chunks = 0;
-        let count = async |page: &ClassProgress| {
+        let count_page = async |page: &ClassProgress| {
             chunks += page.in_memory;
             Ok(true)
         };
-        if let Err(error) = poll_progress(self.cluster, path, count).await
+        if let Err(error) = poll_progress(self.cluster, path, count_page).await
             // An earlier master does not know the request, and the path may be a dangling symbolic link.
             && !matches!(
                 error.downcast_ref(),

@@ -123,8 +123,8 @@ fn stat_text(
                 extent.group.as_deref().map(cold::stripe_text).unwrap_or_default(),
             ]
         });
-        let group = if extents.iter().any(|extent| extent.group.is_some()) { "STRIPE" } else { "" };
-        let header = ["  #", "OFFSET", "LENGTH", "CHUNK", "VERSION", "REPLICAS", group];
+        let stripe_header = if extents.iter().any(|extent| extent.group.is_some()) { "STRIPE" } else { "" };
+        let header = ["  #", "OFFSET", "LENGTH", "CHUNK", "VERSION", "REPLICAS", stripe_header];
         text.push('\n');
         text.push_str(&output::table(&header, rows.collect(), &[0, 1, 2]));
     }
@@ -185,7 +185,7 @@ pub(crate) async fn read_crc(cluster: &Cluster, path: &str, bar: &indicatif::Pro
 }
 
 pub(crate) async fn sha256sum(cluster: &Cluster, out: Output, args: Paths) -> Result<()> {
-    let sum = async |path: &String| {
+    let print_digest = async |path: &String| {
         let status = stat_file(cluster, path).await?;
         let bar = out.progress(path, Some(status.length));
         let mut reader = cluster.open(path).await?;
@@ -195,8 +195,8 @@ pub(crate) async fn sha256sum(cluster: &Cluster, out: Output, args: Paths) -> Re
             bar.inc(bytes.len() as u64);
         }
         drop(bar);
-        let sum: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-        out.print_result(&format!("{sum}  {path}"), &json!({ "path": path, "sha256": sum }))
+        let digest: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+        out.print_result(&format!("{digest}  {path}"), &json!({ "path": path, "sha256": digest }))
     };
-    for_each_operand(out, &args.all, "checksummed", sum).await
+    for_each_operand(out, &args.all, "checksummed", print_digest).await
 }

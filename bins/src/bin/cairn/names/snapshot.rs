@@ -172,15 +172,15 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
 }
 
 /// Runs `copy` with the path of a temporary snapshot of `path`, and then deletes the snapshot. If this
-/// process is killed, the master also deletes `hidden`.
+/// process is killed, the master also deletes `staging_path`.
 pub(crate) async fn with_temporary_snapshot(
     cluster: &Cluster,
     path: &str,
-    hidden: &str,
+    staging_path: &str,
     copy: impl AsyncFnOnce(String) -> Result<()>,
 ) -> Result<()> {
     let name = format!("copying-{}-{}", timestamp_name(), std::process::id());
-    let snapshot = cluster.borrow_snapshot(path, &name, hidden).await?;
+    let snapshot = cluster.borrow_snapshot(path, &name, staging_path).await?;
     let copied = copy(join(&join(path, DIRECTORY), &name)).await;
     let deleted = snapshot.end().await;
     copied?;

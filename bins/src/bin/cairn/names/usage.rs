@@ -41,12 +41,15 @@ impl Totals {
 
 pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<()> {
     // Only the leader serves the counters, and stale reads must work without one.
-    let walks = args.walk || cluster.tuning().stale_ms > 0;
+    let must_walk = args.walk || cluster.tuning().stale_ms > 0;
     let print_usage = async |operand: &Operand| {
         let status = operand.stat(cluster).await?;
-        let counted =
-            if status.directory && !walks { totals_from_master(cluster, &operand.path).await? } else { None };
-        let Totals { bytes, files, directories, replicated_bytes, incomplete } = match counted {
+        let master_totals = if status.directory && !must_walk {
+            totals_from_master(cluster, &operand.path).await?
+        } else {
+            None
+        };
+        let Totals { bytes, files, directories, replicated_bytes, incomplete } = match master_totals {
             Some(totals) => totals,
             None => totals_by_listing(cluster, &operand.path, &status).await?,
         };

@@ -10,22 +10,24 @@ use super::tolerance;
 /// Describes what the class `cold` means in this cluster.
 pub(crate) fn describe(status: &ClusterStatus) -> String {
     let Some(cold) = &status.cold else { return "not supported by this master".to_owned() };
-    let existing = tolerance::describe_stripes(cold);
+    let tolerance_text = tolerance::describe_stripes(cold);
     let Some(code) = cold.code else {
-        let existing = existing.map(|text| format!("; data that is already encoded {text}"));
+        let tolerance_text = tolerance_text.map(|text| format!("; data that is already encoded {text}"));
         return format!(
             "not erasure-coded, so it is stored as `standard`: {}{}",
             cold.why_not,
-            existing.unwrap_or_default()
+            tolerance_text.unwrap_or_default()
         );
     };
     let overhead = code.width() as f64 / f64::from(code.data);
     // New stripes may have less parity than the existing ones.
     let is_weaker = cold.risk.is_none() && cold.tolerance.is_some_and(|stored| code.parity < stored.servers);
-    if let Some(existing) = existing
+    if let Some(tolerance_text) = tolerance_text
         && !is_weaker
     {
-        return format!("erasure coding {code}: it uses {overhead:.1} times the file size, and {existing}");
+        return format!(
+            "erasure coding {code}: it uses {overhead:.1} times the file size, and {tolerance_text}"
+        );
     }
     format!(
         "erasure coding {code}: it uses {overhead:.1} times the file size, and survives the loss of any {} \
@@ -67,8 +69,8 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
             |code| format!("new stripes are {code}")
         ),
     );
-    if let Some(existing) = tolerance::describe_stripes(cold) {
-        text.push_str(&format!("\n              encoded data {existing}"));
+    if let Some(tolerance_text) = tolerance::describe_stripes(cold) {
+        text.push_str(&format!("\n              encoded data {tolerance_text}"));
     } else if cold.too_wide > 0 {
         let stripes = stripes(cold.too_wide);
         text.push_str(&format!(

@@ -100,7 +100,7 @@ impl Doctor {
             }
         };
         let space = statvfs(path)?;
-        let kind = statfs(path)?.f_type as i64;
+        let file_system_type = statfs(path)?.f_type as i64;
         if space.f_flag.contains(StatVfsMountFlags::RDONLY) {
             self.problem(
                 subject,
@@ -108,8 +108,14 @@ impl Doctor {
                 "check `dmesg` for disk errors",
             )?;
         }
-        if let Some((_, what)) = UNFIT_FILE_SYSTEMS.iter().find(|(magic, _)| *magic == kind) {
-            self.problem(subject, format!("{path_text} is on {what}"), "use a directory on a local disk")?;
+        if let Some((_, description)) =
+            UNFIT_FILE_SYSTEMS.iter().find(|(magic, _)| *magic == file_system_type)
+        {
+            self.problem(
+                subject,
+                format!("{path_text} is on {description}"),
+                "use a directory on a local disk",
+            )?;
         }
         let free = space.f_bavail.saturating_mul(space.f_frsize);
         match free < reserve.saturating_mul(2) {
@@ -224,11 +230,12 @@ impl Doctor {
         let Ok(limits) = std::fs::read_to_string(format!("/proc/{proc_entry}/limits")) else { return Ok(()) };
         let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
         // The line has the soft limit and then the hard one. Daemons raise their soft limit to the hard one.
-        let hard = line.and_then(|line| line.split_whitespace().nth(1)).and_then(|label| label.parse().ok());
-        match hard.filter(|hard: &u64| *hard < MIN_OPEN_FILES) {
-            Some(hard) => self.advise(
+        let hard_limit =
+            line.and_then(|line| line.split_whitespace().nth(1)).and_then(|limit| limit.parse().ok());
+        match hard_limit.filter(|hard_limit: &u64| *hard_limit < MIN_OPEN_FILES) {
+            Some(hard_limit) => self.advise(
                 subject,
-                format!("the limit on open files and connections is only {hard}"),
+                format!("the limit on open files and connections is only {hard_limit}"),
                 "raise LimitNOFILE in its systemd unit, or `ulimit -n`",
             ),
             None => self.good(subject, "the limit on open files is sufficient"),

@@ -23,7 +23,7 @@ pub(crate) async fn strays(cluster: &Cluster, out: Output) -> Result<()> {
     let mut count = 0_u64;
     let mut next = None;
     loop {
-        let (strays, more) = cluster.strays(next).await?;
+        let (strays, next_cursor) = cluster.strays(next).await?;
         for stray in strays {
             count += 1;
             let server = status.servers.iter().find(|server| server.server == stray.server);
@@ -37,7 +37,7 @@ pub(crate) async fn strays(cluster: &Cluster, out: Output) -> Result<()> {
             });
             out.print_result(&text, &value)?;
         }
-        next = more;
+        next = next_cursor;
         if next.is_none() {
             break;
         }

@@ -26,8 +26,8 @@ fn scope_of(args: ScopeArgs) -> Result<Option<Scope>> {
 fn scope_text(scope: &Scope) -> String {
     let rights: Vec<_> = scope.rights.iter().map(|right| right.name()).collect();
     let location = scope.bucket.as_ref().map(|bucket| format!(" in {bucket}/{}", escaped(&scope.prefix)));
-    let end = scope.expires_ms.map(|end| format!(" until {}", output::time(UnixMs(end))));
-    format!("{}{}{}", rights.join(","), location.unwrap_or_default(), end.unwrap_or_default())
+    let expiry = scope.expires_ms.map(|expiry| format!(" until {}", output::time(UnixMs(expiry))));
+    format!("{}{}{}", rights.join(","), location.unwrap_or_default(), expiry.unwrap_or_default())
 }
 
 pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) -> Result<()> {
@@ -75,11 +75,11 @@ pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) 
                     "scope": scope, "expired": has_expired(scope),
                 })
             };
-            let all: Vec<_> = keys.iter().map(json).collect();
+            let key_values: Vec<_> = keys.iter().map(json).collect();
             let header = ["ACCESS KEY", "USER", "GROUPS", "STATE", "SCOPE"];
             out.print_result(
                 &output::table(&header, keys.iter().map(row).collect(), &[]),
-                &json!({ "keys": all }),
+                &json!({ "keys": key_values }),
             )
         }
         S3KeyCommand::Revoke { key, root } => {

@@ -22,8 +22,9 @@ pub(crate) async fn masters(
     match command.unwrap_or(MastersCommand::List) {
         MastersCommand::List => {
             let status = cluster.status().await?;
-            let all: Vec<_> = status.masters.iter().map(|master| master_json(&status, master)).collect();
-            out.print_result(&table(&status), &json!({ "masters": all }))
+            let master_values: Vec<_> =
+                status.masters.iter().map(|master| master_json(&status, master)).collect();
+            out.print_result(&table(&status), &json!({ "masters": master_values }))
         }
         MastersCommand::Add { address, copy_only } => {
             cluster.add_master(address.clone(), !copy_only).await?;

@@ -122,8 +122,11 @@ pub(crate) async fn invite(
     let masters = masters_for_others(&cluster.status().await?, &options.masters)?;
     let destination = (masters, identity.authority_digest());
     let invitation = membership::invite(cluster, destination, role, invitee, validity).await?.to_string();
-    let times = if role == Role::User { "once, " } else { "" };
-    out.notice(&format!("valid {times}within {} h; keep it secret, because anyone can use it:", args.valid))?;
+    let single_use_note = if role == Role::User { "once, " } else { "" };
+    out.notice(&format!(
+        "valid {single_use_note}within {} h; keep it secret, because anyone can use it:",
+        args.valid
+    ))?;
     let value = json!({
         "invitation": invitation, "command": format!("{command} {invitation}"), "role": role.to_string(),
         "valid_ms": validity.as_millis() as u64,
@@ -135,11 +138,11 @@ pub(crate) async fn invite(
 /// address, which is useless on other machines. The masters' advertised addresses are used then.
 fn masters_for_others(status: &ClusterStatus, configured: &[String]) -> Result<Vec<String>> {
     let advertised: Vec<String> = status.masters.iter().map(|master| master.address.to_string()).collect();
-    let is_for_others = |addresses: &[String]| {
-        !addresses.is_empty() && !addresses.iter().any(|entry| is_loopback(entry) || is_any(entry))
+    let are_remotely_reachable = |addresses: &[String]| {
+        !addresses.is_empty() && !addresses.iter().any(|address| is_loopback(address) || is_any(address))
     };
     if let Some(addresses) =
-        [configured, &advertised[..]].into_iter().find(|addresses| is_for_others(addresses))
+        [configured, &advertised[..]].into_iter().find(|addresses| are_remotely_reachable(addresses))
     {
         return Ok(addresses.to_vec());
     }
@@ -172,18 +175,18 @@ pub(crate) async fn members(cluster: &Cluster, out: Output) -> Result<()> {
             break;
         }
     }
-    let member = |name: &str, role: Role, groups: &[String], state: String| {
+    let row = |name: &str, role: Role, groups: &[String], state: String| {
         vec![escaped(name).to_string(), role.to_string(), escaped(&groups.join(",")).to_string(), state]
     };
     let mut rows: Vec<_> = principals
         .iter()
         .map(|entry| {
-            member(&entry.name, entry.role, &entry.groups, format!("joined {}", output::time(entry.joined)))
+            row(&entry.name, entry.role, &entry.groups, format!("joined {}", output::time(entry.joined)))
         })
         .collect();
     rows.extend(invited.iter().map(|entry| {
         let name = if entry.name.is_empty() { "(any)" } else { &entry.name };
-        member(name, entry.role, &entry.groups, format!("invited until {}", output::time(entry.until)))
+        row(name, entry.role, &entry.groups, format!("invited until {}", output::time(entry.until)))
     }));
     let value = json!({
         "members": principals.iter().map(|entry| json!({

@@ -33,7 +33,7 @@ pub(crate) async fn explain(cluster: &Cluster, out: Output, argument: &str, in_b
     }
     match chunks.len().saturating_sub(MAX_CHUNKS_SHOWN) {
         0 => Ok(()),
-        more => out.notice(&format!("{more} more chunks are not shown")),
+        omitted => out.notice(&format!("{omitted} more chunks are not shown")),
     }
 }
 
@@ -47,8 +47,12 @@ async fn resolve_chunks(cluster: &Cluster, argument: &str) -> Result<Vec<ChunkId
     }
     let status = cluster.stat(argument).await?;
     let mut seen = BTreeSet::new();
-    let all = extents(cluster, argument, status.length).await?;
-    Ok(all.into_iter().map(|extent| extent.chunk.chunk).filter(|chunk| seen.insert(*chunk)).collect())
+    let file_extents = extents(cluster, argument, status.length).await?;
+    Ok(file_extents
+        .into_iter()
+        .map(|extent| extent.chunk.chunk)
+        .filter(|chunk| seen.insert(*chunk))
+        .collect())
 }
 
 fn describe_references(chunk: ChunkId, users: &ChunkUsers, in_bytes: bool) -> String {

@@ -49,9 +49,9 @@ pub(crate) async fn stats(
     let mut fetched: Result<Value, RemoteError> = Ok(first);
     loop {
         match (&mut screen, fetched) {
-            (Some(screen), Ok(state)) => screen.show(render(&state))?,
+            (Some(screen), Ok(document)) => screen.show(render(&document))?,
             (Some(screen), Err(error)) => screen.show_error(&error.to_string())?,
-            (None, Ok(state)) => out.print_result("", &state)?,
+            (None, Ok(document)) => out.print_result("", &document)?,
             (None, Err(error)) => out.print_error(&error.to_string()),
         }
         tokio::time::sleep(Duration::from_secs(args.interval)).await;
@@ -86,9 +86,9 @@ fn remote_error(error: RemoteError) -> anyhow::Error {
 async fn save(remote: &Remote, directories: &Value, out: Output, file: &Path, force: bool) -> Result<()> {
     let mut saved = Vec::new();
     for minutes in MINUTES {
-        let mut state = fetch_first_document(remote, minutes).await?;
-        state["usage"] = directories.clone();
-        saved.push(state);
+        let mut document = fetch_first_document(remote, minutes).await?;
+        document["usage"] = directories.clone();
+        saved.push(document);
     }
     let page = page(&saved);
     if file.as_os_str() == "-" {
@@ -123,23 +123,23 @@ fn replace(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-fn render(state: &Value) -> String {
-    let metric = |key: &str| metric_value(state, key);
+fn render(document: &Value) -> String {
+    let metric = |key: &str| metric_value(document, key);
     let string_field = |object: &Value, key: &str| object[key].as_str().unwrap_or_default().to_owned();
     let rate = |object: &Value, key: &str| {
         object[key].as_u64().map_or_else(|| "–".to_owned(), |bytes| format!("{}/s", output::size(bytes)))
     };
-    let history = &state["history"];
+    let history = &document["history"];
     let rows = RATES.iter().map(|(name, key)| {
         let values = series(&history[*key]);
         let max = values.iter().copied().max().unwrap_or(0);
         // The history does not include the current rate yet.
-        let peak = format!("{}/s", output::size(max.max(metric_value(state, key))));
-        vec![(*name).to_owned(), rate(state, key), sparkline(&values, max, 60), peak]
+        let peak = format!("{}/s", output::size(max.max(metric_value(document, key))));
+        vec![(*name).to_owned(), rate(document, key), sparkline(&values, max, 60), peak]
     });
     let history_header = format!("LAST {}", span(metric_value(history, "minutes")));
     let traffic = output::table(&["", "NOW", &history_header, "PEAK"], rows.collect(), &[1, 3]);
-    let servers = state["servers"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let servers = document["servers"].as_array().map(Vec::as_slice).unwrap_or_default();
     let traffic_history = |server: &Value| {
         let [read, written] =
             ["read_bytes_per_second", "written_bytes_per_second"].map(|key| series(&server["history"][key]));
@@ -162,8 +162,8 @@ fn render(state: &Value) -> String {
         "{}  {}\n\
          {}; {} files, {} chunks, {} under-replicated, {} repairs running; {} of {} free\n\n\
          {traffic}\n\n{servers}",
-        string_field(state, "cluster"),
-        string_field(state, "headline"),
+        string_field(document, "cluster"),
+        string_field(document, "headline"),
         output::time(UnixMs(metric("at_ms"))),
         metric("files"),
         metric("chunks"),
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn status_document_renders_as_tables() {
-        let state = json!({
+        let document = json!({
             "cluster": "7", "headline": "fully replicated", "at_ms": 0, "files": 2, "chunks": 3, "under_replicated": 0, "repairs": 0,
             "total_bytes": 4096, "free_bytes": 1024, "read_bytes_per_second": 9, "written_bytes_per_second": 2048,
             "copied_bytes_per_second": null,
@@ -273,7 +273,7 @@ mod tests {
                 "history": { "read_bytes_per_second": [1024], "written_bytes_per_second": [2048] },
             }, { "address": "b:1", "rack": "", "state": "DEAD", "history": null }],
         });
-        let text = render(&state);
+        let text = render(&document);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "7  fully replicated");
         assert!(lines[1].ends_with(

@@ -23,7 +23,7 @@ pub(crate) async fn status(
     timeout: Option<Duration>,
 ) -> Result<()> {
     let is_done = |status: &ClusterStatus| Ok(!args.wait || is_healthy(status));
-    let (mut status, in_time) = wait_until(cluster, timeout, is_done).await?;
+    let (mut status, is_in_time) = wait_until(cluster, timeout, is_done).await?;
     // Masters of 0.2.0 report the level only on request, and earlier ones not at all.
     if status.feature_level.is_none()
         && let Ok(MasterReply::FeatureLevel { level }) = cluster.master(MasterRequest::FeatureLevel).await
@@ -31,7 +31,7 @@ pub(crate) async fn status(
         status.feature_level = Some(level);
     }
     out.print_result(&status_text(&status), &cluster_json(&status))?;
-    if !in_time {
+    if !is_in_time {
         let text = format!("not fully replicated after {} s", timeout.unwrap_or_default().as_secs());
         return Err(Exit::Unavailable.because(text));
     }

@@ -25,7 +25,7 @@ const NAMES: [&[u8]; 9] = [
 ];
 
 /// Creates a directory, a file and a link for each name.
-fn tree_of_names(top: &Path) {
+fn create_tree_of_names(top: &Path) {
     for name in NAMES.map(OsStr::from_bytes) {
         let directory = top.join(name);
         fs::create_dir_all(&directory).unwrap();
@@ -35,16 +35,16 @@ fn tree_of_names(top: &Path) {
 }
 
 /// Returns `describe` of each entry of a tree, by relative path.
-fn described<T>(top: &Path, describe: impl Fn(&Path) -> T) -> BTreeMap<PathBuf, T> {
-    let mut all = BTreeMap::new();
+fn describe_tree<T>(top: &Path, describe: impl Fn(&Path) -> T) -> BTreeMap<PathBuf, T> {
+    let mut descriptions = BTreeMap::new();
     let mut pending = vec![top.to_owned()];
     while let Some(path) = pending.pop() {
         if path.symlink_metadata().unwrap().is_dir() {
             pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
         }
-        all.insert(path.strip_prefix(top).unwrap().to_owned(), describe(&path));
+        descriptions.insert(path.strip_prefix(top).unwrap().to_owned(), describe(&path));
     }
-    all
+    descriptions
 }
 
 fn contents(path: &Path) -> (Option<PathBuf>, Option<Vec<u8>>) {
@@ -55,7 +55,7 @@ fn contents(path: &Path) -> (Option<PathBuf>, Option<Vec<u8>>) {
 fn every_copy_round_trips_every_name() {
     let dev = Dev::start();
     let tree = dev.create_local_dir("tree");
-    tree_of_names(&tree);
+    create_tree_of_names(&tree);
     for line in [
         "put -r tree /put",
         "cp -r /put /cp",
@@ -67,15 +67,15 @@ fn every_copy_round_trips_every_name() {
         dev.cairn_line(line).ok();
     }
     for copy in ["got", "synced"] {
-        assert_eq!(described(&dev.home().join(copy), contents), described(&tree, contents), "{copy}");
+        assert_eq!(describe_tree(&dev.home().join(copy), contents), describe_tree(&tree, contents), "{copy}");
     }
-    let again = dev.cairn(&["--json", "sync", "--delete", "tree", "cairn:/first"]).json();
-    assert_eq!((again.len(), &again[0]["unchanged"]), (1, &(2 * NAMES.len()).into()));
+    let second_sync = dev.cairn(&["--json", "sync", "--delete", "tree", "cairn:/first"]).json();
+    assert_eq!((second_sync.len(), &second_sync[0]["unchanged"]), (1, &(2 * NAMES.len()).into()));
 
     fs::remove_dir_all(tree.join(OsStr::from_bytes(NAMES[0]))).unwrap();
     dev.cairn(&["sync", "--delete", "tree", "cairn:/first"]).ok();
     dev.cairn(&["sync", "--delete", "cairn:/first", "synced"]).ok();
-    assert_eq!(described(&dev.home().join("synced"), contents), described(&tree, contents));
+    assert_eq!(describe_tree(&dev.home().join("synced"), contents), describe_tree(&tree, contents));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn run_all(dev: &Dev, lines: &[&str]) {
     }
 }
 
-fn stored(dev: &Dev, path: &str) -> FileStatus {
+fn stat(dev: &Dev, path: &str) -> FileStatus {
     with_client(dev, "root", async |cluster| cluster.stat(path).await.unwrap())
 }
 
@@ -128,7 +128,7 @@ fn preserved_times_have_nanoseconds_and_may_precede_1970() {
     );
     let time = |path: &Path| path.symlink_metadata().unwrap().modified().unwrap();
     for copy in ["got", "synced"] {
-        assert_eq!(described(&dev.home().join(copy), time), described(&tree, time), "{copy}");
+        assert_eq!(describe_tree(&dev.home().join(copy), time), describe_tree(&tree, time), "{copy}");
     }
     for (from, to) in
         [("tree", "cairn:/first"), ("cairn:/first", "cairn:/second"), ("cairn:/second", "synced")]
@@ -141,22 +141,22 @@ fn preserved_times_have_nanoseconds_and_may_precede_1970() {
 fn get_keeps_small_and_huge_holes() {
     const END: u64 = 16 << 30;
     let dev = Dev::start();
-    let mut start = vec![7; 1 << 20];
+    let mut expected_head = vec![7; 1 << 20];
     with_client(&dev, "root", async |cluster| {
         let file = cluster.edit("/sparse").create(true).await.unwrap();
-        file.write_at(0, start.clone()).await.unwrap();
+        file.write_at(0, expected_head.clone()).await.unwrap();
         file.punch_hole(8192, 8192).await.unwrap();
         file.set_len(END - 3).await.unwrap();
         file.append("end").await.unwrap();
     });
-    start[8192..16384].fill(0);
+    expected_head[8192..16384].fill(0);
     dev.cairn(&["get", "/sparse", "sparse"]).ok();
     let file = fs::File::open(dev.home().join("sparse")).unwrap();
-    let mut head = vec![1; start.len()];
+    let mut head = vec![1; expected_head.len()];
     let mut tail = [1; 4];
     file.read_exact_at(&mut head, 0).unwrap();
     file.read_exact_at(&mut tail, END - 4).unwrap();
-    assert!(head == start && tail == *b"\0end" && file.metadata().unwrap().len() == END);
+    assert!(head == expected_head && tail == *b"\0end" && file.metadata().unwrap().len() == END);
     assert_eq!(rustix::fs::seek(&file, rustix::fs::SeekFrom::Hole(0)).unwrap(), 8192);
     assert!(file.metadata().unwrap().blocks() * 512 < 2 << 20);
 }
@@ -177,7 +177,7 @@ fn copies_into_a_set_group_id_directory_get_its_group() {
     chmod(&dev.home().join("tree/sub"), 0o755);
     for copy in ["put", "cp", "sync", "within"] {
         let [top, sub, file] =
-            ["", "/sub", "/sub/file"].map(|path| stored(&dev, &format!("/team/{copy}{path}")));
+            ["", "/sub", "/sub/file"].map(|path| stat(&dev, &format!("/team/{copy}{path}")));
         assert_eq!([&top.group, &sub.group, &file.group], ["team"; 3], "{copy}");
         assert_eq!((top.mode & 0o2000, sub.mode & 0o7700), (0o2000, 0o2500), "{copy}");
     }
@@ -200,7 +200,7 @@ fn acls_are_copied_only_with_preservation() {
     run_all(&dev, &["cp -r -p /tree /cp", "cp -a --at-once /tree /archive", "cp -r /tree /plain"]);
     run_all(&dev, &["sync -p cairn:/tree cairn:/earlier", "sync cairn:/tree cairn:/synced"]);
     for path in ["", "/file"] {
-        let status_of = |top: &str| stored(&dev, &format!("{top}{path}"));
+        let status_of = |top: &str| stat(&dev, &format!("{top}{path}"));
         for copy in ["/cp", "/archive", "/earlier"] {
             assert_eq!(status_of(copy).acls(), status_of("/tree").acls(), "{copy}{path}");
         }
@@ -216,10 +216,10 @@ fn archive_keeps_hard_links_between_its_sources() {
     let dev = Dev::start();
     dev.put("/first", b"data");
     run_all(&dev, &["mkdir /tree /copy"]);
-    let file = stored(&dev, "/first").node;
+    let file = stat(&dev, "/first").node;
     with_client(&dev, "root", async |cluster| cluster.hard_link(file, "/tree/second").await.unwrap());
     run_all(&dev, &["cp -a /first /tree /copy"]);
-    let [first, second] = ["/copy/first", "/copy/tree/second"].map(|path| stored(&dev, path).node);
+    let [first, second] = ["/copy/first", "/copy/tree/second"].map(|path| stat(&dev, path).node);
     assert!(first == second && first != file);
     dev.cairn(&["cp", "-a", "/first", "/copy"]).assert_error(3, "use -f");
 }

@@ -86,7 +86,7 @@ impl Calls {
     }
 
     /// Returns the no-op calls per second.
-    pub(super) async fn empty_rate(&self) -> Result<f64> {
+    pub(super) async fn no_op_rate(&self) -> Result<f64> {
         self.clone()
             .rate(MEASUREMENT_TIME, |calls, _, _| async move {
                 calls.unary(NO_OP_RPC, Bytes::new()).await.map(drop)
@@ -147,9 +147,9 @@ impl Calls {
             let stat = async {
                 let started = Instant::now();
                 self.request_as(CALLERS + 1, MasterRequest::Stat { path: "/".into() }).await?;
-                let max_latency = started.elapsed();
+                let latency = started.elapsed();
                 tokio::time::sleep(Duration::from_micros(200)).await;
-                anyhow::Ok(max_latency)
+                anyhow::Ok(latency)
             };
             let mut stat = std::pin::pin!(stat);
             tokio::select! {
@@ -157,7 +157,7 @@ impl Calls {
                     longest = longest.max(stat.await?);
                     return Ok((result?, longest));
                 }
-                max_latency = &mut stat => longest = longest.max(max_latency?),
+                latency = &mut stat => longest = longest.max(latency?),
             }
         }
     }

@@ -86,7 +86,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, spec: CatalogSpec) -> Resul
     master.launch().await?;
     // A new master answers this request first. Others wait until a chunkserver has confirmed its log.
     calls.retry(&MasterRequest::ClusterStatus, TIMEOUT).await?;
-    let empty = memory(&master)?;
+    let idle_memory = memory(&master)?;
     master.kill();
     std::fs::remove_dir_all(dir.join("master"))?;
     std::fs::create_dir(dir.join("master"))?;
@@ -108,7 +108,7 @@ pub(crate) async fn measure(out: Output, dir: &Path, spec: CatalogSpec) -> Resul
     calls.retry(&MasterRequest::ClusterStatus, TIMEOUT).await?;
     let seconds = launched.elapsed().as_secs_f64();
     report.record("start_seconds", seconds, 1, "s     for a master to start with this catalog")?;
-    let bytes_per_file = |bytes: u64| bytes.saturating_sub(empty) as f64 / files as f64;
+    let bytes_per_file = |bytes: u64| bytes.saturating_sub(idle_memory) as f64 / files as f64;
     let bytes_without_locations = bytes_per_file(memory(&master)?);
 
     let mut servers = Vec::new();
@@ -127,10 +127,10 @@ pub(crate) async fn measure(out: Output, dir: &Path, spec: CatalogSpec) -> Resul
         let cpu_time = || master.pid().and_then(processor_time).context("cannot read the master's CPU time");
         let before = cpu_time()?;
         servers[0].report(spec).await?;
-        let share = (cpu_time()? - before).as_secs_f64() / files as f64 * 100_000.0 / 30.0 * 100.0;
+        let percent = (cpu_time()? - before).as_secs_f64() / files as f64 * 100_000.0 / 30.0 * 100.0;
         report.record(
             "report_percent",
-            share,
+            percent,
             2,
             "%     of a core for 100,000 unchanged replicas, reported every 30 s",
         )?;
@@ -168,8 +168,8 @@ fn write_catalog(dir: &Path, identity: &Identity, spec: CatalogSpec) -> Result<(
 }
 
 async fn measure_rates(calls: &Calls, report: &mut Report, files: u64) -> Result<()> {
-    let empty = calls.empty_rate().await?;
-    report.record("empty_calls", empty, 0, "no-op calls/s")?;
+    let no_op_rate = calls.no_op_rate().await?;
+    report.record("empty_calls", no_op_rate, 0, "no-op calls/s")?;
     let mkdir =
         |number| MasterRequest::Mkdir { path: format!("/made-{number}"), parents: false, mode: 0o755 };
     let create = |number| MasterRequest::CreateFile {
@@ -181,8 +181,8 @@ async fn measure_rates(calls: &Calls, report: &mut Report, files: u64) -> Result
     let kinds: [(&str, Request); 3] = [("stat", stat), ("mkdir", mkdir), ("create", create)];
     for (name, request) in kinds {
         let rate = calls.rate_of(request).await.with_context(|| name.to_owned())?;
-        let share = rate / empty * 100.0;
-        report.record(name, rate, 0, &format!("{name}/s, {share:.0} % of the no-op rate"))?;
+        let percent = rate / no_op_rate * 100.0;
+        report.record(name, rate, 0, &format!("{name}/s, {percent:.0} % of the no-op rate"))?;
     }
     let mut entries = 0;
     let mut after = None;
@@ -370,7 +370,7 @@ async fn measure_latencies(
     let is_dead = |status: &ClusterStatus| {
         status.under_replicated >= chunks && status.servers.iter().any(|server| !server.live)
     };
-    let died = wait_for_status(calls, is_dead);
-    let ((), max_latency) = calls.with_max_latency(died).await?;
+    let wait_until_dead = wait_for_status(calls, is_dead);
+    let ((), max_latency) = calls.with_max_latency(wait_until_dead).await?;
     report.record_latency("wait_death", max_latency, "a chunkserver with all chunks died")
 }

@@ -10,8 +10,8 @@ use super::catalog_builder::TREE;
 use super::{Report, Request, TIMEOUT};
 
 /// How often and how long each rate is measured.
-const TURNS: u64 = 25;
-const TURN: Duration = Duration::from_millis(80);
+const ROUNDS: u64 = 25;
+const ROUND_TIME: Duration = Duration::from_millis(80);
 
 fn usage() -> MasterRequest {
     MasterRequest::Usage { path: TREE.into() }
@@ -59,16 +59,18 @@ pub(super) async fn measure_quota(calls: &Calls, report: &mut Report) -> Result<
         options: StorageOptions::default(),
     };
     for (name, request) in [("mkdir", mkdir), ("create", create)] {
-        let mut sums = [0.0; 2];
-        for turn in 0..2 * TURNS {
-            let side = turn as usize % 2;
+        let mut rate_sums = [0.0; 2];
+        for round in 0..2 * ROUNDS {
+            let side = round as usize % 2;
             let set = MasterRequest::SetQuota { path: "/".into(), limits: limits[side], merge: false };
             calls.as_root().request(set).await?;
-            sums[side] += calls.rate_during(TURN, turn << 32, request).await?;
+            rate_sums[side] += calls.rate_during(ROUND_TIME, round << 32, request).await?;
         }
-        let text =
-            format!("{name}/s under a quota, {:.0} % of the rate without one", sums[0] / sums[1] * 100.0);
-        report.record(&format!("{name}_with_quota"), sums[0] / TURNS as f64, 0, &text)?;
+        let text = format!(
+            "{name}/s under a quota, {:.0} % of the rate without one",
+            rate_sums[0] / rate_sums[1] * 100.0
+        );
+        report.record(&format!("{name}_with_quota"), rate_sums[0] / ROUNDS as f64, 0, &text)?;
     }
     Ok(())
 }

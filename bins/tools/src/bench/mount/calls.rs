@@ -69,8 +69,8 @@ impl Call {
             Call::CreateSynced => {
                 in_parallel(amount, |number| write(&path_of("s", number), small, SMALL_BYTES as u64, true))
             }
-            Call::Stat => in_parallel(self.work_units(amount), |turn| {
-                fs::metadata(path_of("f", turn % amount)).map(drop)
+            Call::Stat => in_parallel(self.work_units(amount), |index| {
+                fs::metadata(path_of("f", index % amount)).map(drop)
             }),
             Call::Mkdir => in_parallel(amount, |number| fs::create_dir(path_of("d", number))),
         };

@@ -77,22 +77,24 @@ pub(super) async fn measure(
     // `initdb` does not run as root, so it needs a mount that other users can access.
     let shared_mount = if is_root { Some(Mount::new(access, true, mode).await?) } else { None };
     let tree = if args.files > 0 { Some(Tree::generate(dir, args.files).await?) } else { None };
-    let (mut cairn_result, mut others) = (Vec::new(), Vec::new());
+    let (mut cairn_rounds, mut baseline_rounds) = (Vec::new(), Vec::new());
     for round in 1..=ROUNDS {
         progress.step(&format!("round {round} of {ROUNDS}: the mount"));
         let shared_dir = shared_mount.as_ref().unwrap_or(&mount).path();
-        cairn_result.push(in_directory(mount.path(), shared_dir, tree.as_ref(), args).await?);
+        cairn_rounds.push(measure_directory(mount.path(), shared_dir, tree.as_ref(), args).await?);
         progress.step(&format!("round {round} of {ROUNDS}: the baseline"));
-        others.push(match &other_dir {
-            Some(other_dir) => in_directory(other_dir.path(), other_dir.path(), tree.as_ref(), args).await?,
-            None => by_library(cluster, dir, args).await?,
+        baseline_rounds.push(match &other_dir {
+            Some(other_dir) => {
+                measure_directory(other_dir.path(), other_dir.path(), tree.as_ref(), args).await?
+            }
+            None => measure_library(cluster, dir, args).await?,
         });
     }
-    Ok(compare(&cairn_result, &others))
+    Ok(compare(&cairn_rounds, &baseline_rounds))
 }
 
 /// Runs one round in a directory. `shared_dir` is a directory that other users can access.
-async fn in_directory(
+async fn measure_directory(
     dir: &Path,
     shared_dir: &Path,
     tree: Option<&Tree>,
@@ -125,7 +127,7 @@ async fn in_directory(
 }
 
 /// Runs one round through the client library, which syncs everything it stores.
-async fn by_library(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Measurement>> {
+async fn measure_library(cluster: &Cluster, dir: &Path, args: &BenchArgs) -> Result<Vec<Measurement>> {
     let mut measurements = Vec::new();
     let mut run = Run::round();
     let mut trash_entries = Vec::new();

@@ -63,7 +63,7 @@ impl Tree {
     }
 
     /// Times unpacking, searching, optionally building, and removing the tree.
-    pub(in crate::bench) async fn unpack(&self, dir: &Path, builds: bool) -> Result<Vec<Measurement>> {
+    pub(in crate::bench) async fn unpack(&self, dir: &Path, runs_make: bool) -> Result<Vec<Measurement>> {
         if !["tar", "grep"].into_iter().all(is_installed) {
             return Ok(Vec::new());
         }
@@ -72,7 +72,7 @@ impl Tree {
             self.rate("tar x", Command::new("tar").arg("xf").arg(archive).arg("-C").arg(dir)).await?,
             self.rate("grep -r", Command::new("grep").args(["-rl", "return"]).arg(&top)).await?,
         ];
-        if builds && ["make", "cc", "ar"].into_iter().all(is_installed) {
+        if runs_make && ["make", "cc", "ar"].into_iter().all(is_installed) {
             measurements
                 .push(self.rate("make -j2", Command::new("make").args(["-j2", "-C"]).arg(&top)).await?);
         }
@@ -120,10 +120,10 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Measurement>> {
     Ok(Some(Measurement::new("initdb", value, "ms")))
 }
 
-/// Creates a world-writable temporary directory in `other`.
-pub(super) fn directory_in(other: &Path) -> Result<TempDir> {
-    let directory = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(other);
-    let directory = directory.map_err(|error| usage(format!("{}: {error}", other.display())))?;
+/// Creates a world-writable temporary directory in `parent`.
+pub(super) fn directory_in(parent: &Path) -> Result<TempDir> {
+    let directory = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(parent);
+    let directory = directory.map_err(|error| usage(format!("{}: {error}", parent.display())))?;
     fs::set_permissions(directory.path(), Permissions::from_mode(0o1777))?;
     Ok(directory)
 }

@@ -74,7 +74,7 @@ impl ColdWorkload {
         for _ in 0..FIRST_FILES {
             workload.store(&client).await?;
         }
-        check::until(Instant::now(), || workload.check_storage_classes(&client))
+        check::retry_until_converged(Instant::now(), || workload.check_storage_classes(&client))
             .await
             .map_err(anyhow::Error::msg)?;
         Ok(Some(workload))
@@ -118,7 +118,7 @@ impl ColdWorkload {
         if let Err(error) = self.tracked.delete_unwanted(&client).await {
             violations.add("progress", format!("cannot delete cold files with no fault active: {error}"));
         }
-        if let Err(text) = check::until(start, || self.check_storage_classes(&client)).await {
+        if let Err(text) = check::retry_until_converged(start, || self.check_storage_classes(&client)).await {
             violations.add(NAME, text);
         }
         let checked = check::verify_replicas(cluster, start, &self.tracked.all(), violations).await;
@@ -150,10 +150,10 @@ impl ColdWorkload {
             }
             let mut unencoded = BTreeSet::new();
             for (path, content) in self.tracked.files.iter().filter(|(path, _)| path.starts_with(COLD)) {
-                let all = extents(client, path, content.length.into()).await?;
+                let file_extents = extents(client, path, content.length.into()).await?;
                 let is_unencoded =
                     |extent: &&ExtentPlan| extent.length == CHUNK_BYTES && extent.replicas.len() > 1;
-                unencoded.extend(all.iter().filter(is_unencoded).map(|extent| extent.chunk.chunk));
+                unencoded.extend(file_extents.iter().filter(is_unencoded).map(|extent| extent.chunk.chunk));
             }
             let code = client.status().await?.cold.and_then(|cold| cold.code);
             anyhow::ensure!(

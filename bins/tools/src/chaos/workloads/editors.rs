@@ -65,15 +65,15 @@ impl Editors {
         let mut team = Team::new();
         for editor in 0..EDITORS {
             let mut rng = round.rng(&format!("editor{editor} of round {}", round.number));
-            let home = format!("{dir}/{editor}");
+            let path_prefix = format!("{dir}/{editor}");
             let new_task = |worker| Editor {
                 worker,
-                file: EditedFile::new(format!("{home}-0"), &habits.storages, &mut rng),
+                file: EditedFile::new(format!("{path_prefix}-0"), &habits.storages, &mut rng),
                 finished: Vec::new(),
                 rng,
                 storages: habits.storages.clone(),
                 pause_ms: habits.pause_ms,
-                home,
+                path_prefix,
                 last_content: editor as u32 + 1,
                 edits: EditStats::default(),
             };
@@ -123,7 +123,7 @@ struct Editor {
     storages: Vec<Storage>,
     pause_ms: u64,
     /// The path prefix of this user's files.
-    home: String,
+    path_prefix: String,
     /// The file currently being modified.
     file: EditedFile,
     /// Finished files and copies, which no longer change.
@@ -138,7 +138,7 @@ impl Editor {
         let killed = self.worker.killed.clone();
         let mut client = client(&self.worker.access);
         loop {
-            let is_over = tokio::select! {
+            let should_stop = tokio::select! {
                 biased;
                 () = killed.notified() => {
                     // A dead client's requests may arrive after those of its successor, so move on to a new
@@ -148,9 +148,9 @@ impl Editor {
                     client = self::client(&self.worker.access);
                     continue;
                 }
-                is_over = self.edit_session(&client) => is_over,
+                should_stop = self.edit_session(&client) => should_stop,
             };
-            if is_over || self.worker.violations.any() {
+            if should_stop || self.worker.violations.any() {
                 self.finished.push(self.file);
                 return (self.finished, self.edits);
             }
@@ -161,7 +161,7 @@ impl Editor {
     }
 
     fn begin_file(&mut self) {
-        let path = format!("{}-{}", self.home, self.finished.len() + 1);
+        let path = format!("{}-{}", self.path_prefix, self.finished.len() + 1);
         let next = EditedFile::new(path, &self.storages, &mut self.rng);
         self.finished.push(std::mem::replace(&mut self.file, next));
     }
@@ -197,19 +197,19 @@ impl Editor {
         self.file.was_opened = true;
         for _ in 0..self.rng.between(1, MAX_STEPS_PER_OPEN) {
             let pause = self.rng.below(self.pause_ms + 1);
-            let is_over = self.worker.pause_unless_stopped(pause).await;
-            let result = if is_over { file.sync().await } else { self.step(client, &file).await };
+            let should_stop = self.worker.pause_unless_stopped(pause).await;
+            let result = if should_stop { file.sync().await } else { self.step(client, &file).await };
             match result {
-                Ok(()) if is_over => self.mark_synced(),
+                Ok(()) if should_stop => self.mark_synced(),
                 Ok(()) => {}
                 Err(error) => {
                     // These changes cannot take effect after the file is reopened.
                     self.mark_unknown();
                     self.report_rejection(&error);
-                    return is_over;
+                    return should_stop;
                 }
             }
-            if is_over || self.worker.violations.any() {
+            if should_stop || self.worker.violations.any() {
                 return true;
             }
         }
@@ -305,8 +305,8 @@ impl Editor {
 
     /// Reads through the open handle, which first flushes its writes.
     async fn read(&mut self, file: &File) -> Result<(), ClientError> {
-        let all = self.file.contents.longest() as usize + 1;
-        let bytes = file.read_at(0, all).await?;
+        let max_length = self.file.contents.longest() as usize + 1;
+        let bytes = file.read_at(0, max_length).await?;
         self.mark_synced();
         self.verify(&bytes);
         Ok(())
@@ -331,7 +331,7 @@ impl Editor {
     /// Copies the file. The copy must not change when the original does.
     async fn copy(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
         self.read(file).await?;
-        let path = format!("{}-{}-copy", self.home, self.finished.len() + 1);
+        let path = format!("{}-{}-copy", self.path_prefix, self.finished.len() + 1);
         // A copy with an unknown outcome is not checked.
         client.concat([&*self.file.path], &*path, false, 0o644).await?;
         self.finished.push(EditedFile { path, ..self.file.clone() });

@@ -24,9 +24,9 @@ const HOME: &str = "/hoard";
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The small disks fill well within this time.
 const FILL_TIMEOUT: Duration = Duration::from_secs(180);
-/// Maximum size of a packed file. `LARGE` is the maximum for a file with its own chunks.
-const SMALL: u64 = 200_000;
-const LARGE: u64 = 3_000_000;
+/// Maximum size of a packed file. `LARGE_BYTES` is the maximum for a file with its own chunks.
+const SMALL_BYTES: u64 = 200_000;
+const LARGE_BYTES: u64 = 3_000_000;
 /// Number of small files that are written concurrently.
 const CONCURRENT_WRITES: usize = 12;
 /// How long a write waits for space.
@@ -71,7 +71,7 @@ impl FillWorkload {
             if let Err(error) = self.retry(RECLAIM_TIMEOUT, FillWorkload::delete_most_files).await {
                 violations.add(NAME, format!("cannot delete files: {error}"));
             }
-            let deleted = Instant::now();
+            let deleted_at = Instant::now();
             if let Err(error) = self.retry(RECLAIM_TIMEOUT, FillWorkload::store_both).await {
                 violations.add(
                     NAME,
@@ -79,13 +79,13 @@ impl FillWorkload {
                 );
             }
             if files_when_full > 0 || violations.any() {
-                let seconds = deleted.elapsed().as_secs_f64();
+                let seconds = deleted_at.elapsed().as_secs_f64();
                 return format!(
                     "full with {files_when_full} files; space available {seconds:.1} s after deleting 90 % of them"
                 );
             }
             while !self.write_finds_cluster_full().await {
-                if deleted.elapsed() > FILL_TIMEOUT {
+                if deleted_at.elapsed() > FILL_TIMEOUT {
                     violations.add(NAME, "the cluster did not fill up".to_owned());
                     break;
                 }
@@ -133,7 +133,7 @@ impl FillWorkload {
             return false;
         }
         tokio::time::sleep(PAUSE).await;
-        let has_room = |server: &&ServerStatus| server.free_bytes > MIN_FREE_BYTES + 2 * LARGE;
+        let has_room = |server: &&ServerStatus| server.free_bytes > MIN_FREE_BYTES + 2 * LARGE_BYTES;
         self.client.status().await.is_ok_and(|status| status.servers.iter().filter(has_room).count() < 3)
     }
 
@@ -158,36 +158,36 @@ impl FillWorkload {
     }
 
     async fn store_large(&mut self) -> Result<(), ClientError> {
-        let (path, content) = self.new_file(LARGE);
-        let result = self.client.write(&path, content.bytes(0, LARGE)).await;
+        let (path, content) = self.new_file(LARGE_BYTES);
+        let result = self.client.write(&path, content.bytes(0, LARGE_BYTES)).await;
         self.tracked.record_creation((path, content), result.map(drop))
     }
 
     async fn store_small(&mut self) -> Result<(), ClientError> {
-        let mut writing = tokio::task::JoinSet::new();
+        let mut writes = tokio::task::JoinSet::new();
         for _ in 0..CONCURRENT_WRITES {
-            let (client, (path, content)) = (self.client.clone(), self.new_file(SMALL));
-            writing.spawn(async move {
+            let (client, (path, content)) = (self.client.clone(), self.new_file(SMALL_BYTES));
+            writes.spawn(async move {
                 let result = async {
                     let file = client.edit(&path).create(true).await?;
-                    file.write_at(0, content.bytes(0, SMALL)).await?;
+                    file.write_at(0, content.bytes(0, SMALL_BYTES)).await?;
                     file.close().await
                 };
                 let result = result.await;
                 ((path, content), result)
             });
         }
-        let all = writing
+        let results = writes
             .join_all()
             .await
             .into_iter()
             .map(|(file, result)| self.tracked.record_creation(file, result));
-        all.collect::<Vec<_>>().into_iter().collect()
+        results.collect::<Vec<_>>().into_iter().collect()
     }
 
     async fn copy(&mut self) -> Result<(), ClientError> {
         let Some((from, content)) = self.rng.pick(&self.tracked.files).cloned() else { return Ok(()) };
-        let (path, _) = self.new_file(SMALL);
+        let (path, _) = self.new_file(SMALL_BYTES);
         let result = self.client.concat([from], &path, false, 0o644).await;
         self.tracked.record_creation((path, content), result.map(drop))
     }

@@ -26,7 +26,7 @@ const HOSTS: usize = 2;
 /// Maximum pause between operations.
 const PAUSE_MS: u64 = 300;
 /// Writes its whole input with a single system call.
-const WRITE: &str = "dd bs=1M iflag=fullblock status=none";
+const WRITE_COMMAND: &str = "dd bs=1M iflag=fullblock status=none";
 
 /// Returns a log line or a document version. Each is unique, and its leading number determines its length.
 fn text(number: u64) -> String {
@@ -201,8 +201,8 @@ impl MountHistory {
             acknowledged.last
         };
         let script = match is_document {
-            true => format!(r#"{WRITE} of="$0/{number}" && exec mv -f "$0/{number}" "$0/document""#),
-            false => format!(r#"exec {WRITE} of="$0/log" oflag=append,dsync conv=notrunc"#),
+            true => format!(r#"{WRITE_COMMAND} of="$0/{number}" && exec mv -f "$0/{number}" "$0/document""#),
+            false => format!(r#"exec {WRITE_COMMAND} of="$0/log" oflag=append,dsync conv=notrunc"#),
         };
         let is_done = run(&script, mount_point, &text(number)).await.is_some();
         let mut acknowledged = self.acknowledged();

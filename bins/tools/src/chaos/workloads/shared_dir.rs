@@ -32,12 +32,12 @@ pub(in crate::chaos) struct SharedDirWorkload {
 pub(in crate::chaos) struct SharedDirHistory {
     recorder: Recorder,
     names: Vec<String>,
-    began: Instant,
+    started: Instant,
 }
 
 impl SharedDirHistory {
     async fn perform_and_record(&self, client: &Cluster, caller: &str, operation: &Operation) -> Outcome {
-        let now = Time(self.began.elapsed().as_nanos() as u64);
+        let now = Time(self.started.elapsed().as_nanos() as u64);
         let call = self.recorder.ask(caller, operation, now);
         let outcome = perform(client, operation).await;
         self.recorder.answer(call, &outcome);
@@ -55,8 +55,8 @@ impl SharedDirHistory {
         for text in &judgement.contradictions {
             violations.add("linearizability", text);
         }
-        let all = Operation::Delete { path: ROOT.to_owned(), recursive: true };
-        let outcome = perform(client, &all).await;
+        let delete_root = Operation::Delete { path: ROOT.to_owned(), recursive: true };
+        let outcome = perform(client, &delete_root).await;
         if let Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) = outcome {
             violations
                 .add("progress", format!("cannot delete {ROOT} with no fault active: {}", outcome.brief()));
@@ -79,7 +79,7 @@ impl SharedDirWorkload {
         let history = SharedDirHistory {
             recorder: Recorder::default(),
             names: names(plans.iter().flatten()),
-            began: Instant::now(),
+            started: Instant::now(),
         };
         let mut team = Team::new();
         for (user, plan) in plans.into_iter().enumerate() {

@@ -80,15 +80,15 @@ impl<T: Send + 'static> Team<T> {
     pub(super) async fn stop(&mut self, violations: &Violations) -> Vec<T> {
         self.stop.send_replace(true);
         let mut results = Vec::new();
-        let all = async {
-            while let Some(ended) = self.tasks.join_next().await {
-                match ended {
+        let join_workers = async {
+            while let Some(joined) = self.tasks.join_next().await {
+                match joined {
                     Ok(result) => results.push(result),
                     Err(error) => violations.add("user", format!("a user task failed: {error}")),
                 }
             }
         };
-        if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, join_workers).await.is_err() {
             let seconds = STOP_TIMEOUT.as_secs();
             violations.add(
                 "progress",
@@ -111,15 +111,15 @@ impl Worker {
         !self.pause_unless_stopped(pause_ms).await && !self.violations.any()
     }
 
-    /// Performs an operation. If the client is killed first, replaces `process` with a new client and returns
+    /// Performs an operation. If the client is killed first, replaces `cluster` with a new client and returns
     /// `None`.
-    pub(super) async fn attempt(&self, process: &mut Cluster, operation: &Operation) -> Option<Outcome> {
+    pub(super) async fn attempt(&self, cluster: &mut Cluster, operation: &Operation) -> Option<Outcome> {
         tokio::select! {
             biased;
             () = self.killed.notified() => {}
-            outcome = perform(process, operation) => return Some(outcome),
+            outcome = perform(cluster, operation) => return Some(outcome),
         }
-        *process = client(&self.access);
+        *cluster = client(&self.access);
         None
     }
 }

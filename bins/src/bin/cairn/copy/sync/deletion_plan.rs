@@ -78,9 +78,9 @@ impl Synchronizer<'_> {
         let plan = DeletionPlan::default();
         self.record_if_read_only("", top, &plan);
         let step = async |path: String| self.compare_names(path, &plan).await;
-        let result =
+        let on_error =
             |result: Result<()>| result.or_else(|error| if is_fatal(&error) { Err(error) } else { Ok(()) });
-        walk(vec![String::new()], step, result).await?;
+        walk(vec![String::new()], step, on_error).await?;
         Ok(plan)
     }
 
@@ -121,8 +121,8 @@ impl Synchronizer<'_> {
                 // copy that this command knows of.
                 continue;
             }
-            let stays = in_source.is_some_and(|in_source| in_source.directory == entry.directory);
-            match (stays, entry.directory) {
+            let is_in_source = in_source.is_some_and(|in_source| in_source.directory == entry.directory);
+            match (is_in_source, entry.directory) {
                 (true, true) => {
                     self.record_if_read_only(&path, &entry, plan);
                     shared_directories.push(path);
@@ -147,12 +147,12 @@ impl Synchronizer<'_> {
     ) -> Result<(Vec<(String, Entry)>, bool)> {
         self.copier.check_interrupted()?;
         self.record_if_read_only(&path, &entry, plan);
-        let listed = match entry.directory {
+        let children = match entry.directory {
             true => self.to.join(&path).list(self.cluster).await.map(Some),
             false => Ok(None),
         };
-        let listed = match listed {
-            Ok(Some(listed)) => listed,
+        let children = match children {
+            Ok(Some(children)) => children,
             Err(error) if is_fatal(&error) => return Err(error),
             // A file, or an unreadable directory. Deleting the latter fails and is reported then.
             _ => {
@@ -162,14 +162,14 @@ impl Synchronizer<'_> {
         };
         let mut deletable = Vec::new();
         let mut is_whole = true;
-        for (name, entry) in listed {
+        for (name, entry) in children {
             let path = join_relative(&path, &name);
             if self.excluded.excludes(&path, entry.directory) {
                 is_whole = false;
                 continue;
             }
-            let (more, is_child_whole) = Box::pin(self.deletable_entries(path, entry, plan)).await?;
-            deletable.extend(more);
+            let (descendants, is_child_whole) = Box::pin(self.deletable_entries(path, entry, plan)).await?;
+            deletable.extend(descendants);
             is_whole &= is_child_whole;
         }
         Ok(if is_whole { (vec![(path, entry)], true) } else { (deletable, false) })

@@ -15,19 +15,19 @@ impl Synchronizer<'_> {
     }
 
     /// Returns whether this is a directory whose mode keeps its owner from changing its entries.
-    pub(super) fn is_read_only(&self, old: &Entry) -> bool {
-        !self.is_root && old.directory && old.mode & OWNER_BITS != OWNER_BITS
+    pub(super) fn is_read_only(&self, existing: &Entry) -> bool {
+        !self.is_root && existing.directory && existing.mode & OWNER_BITS != OWNER_BITS
     }
 
     /// Returns the mode of an existing directory without the group and other permissions that its final mode lacks.
-    pub(super) fn restricted_mode(&self, old: &Entry, source: &Entry) -> u32 {
-        old.mode & (self.mode(source) | !0o077)
+    pub(super) fn restricted_mode(&self, existing: &Entry, source: &Entry) -> u32 {
+        existing.mode & (self.mode(source) | !0o077)
     }
 
     /// Sets that mode, before anything is copied into the directory.
-    pub(super) async fn restrict(&self, path: &str, old: &Entry, source: &Entry) {
-        let mode = self.restricted_mode(old, source);
-        if mode != old.mode {
+    pub(super) async fn restrict(&self, path: &str, existing: &Entry, source: &Entry) {
+        let mode = self.restricted_mode(existing, source);
+        if mode != existing.mode {
             self.try_chmod(&self.to.join(path), mode).await;
         }
     }
