@@ -76,12 +76,13 @@ impl Catalog {
 
     fn check_acl_budget(&self, plan: &SetAcl<'_>) -> Result<(), MasterError> {
         let table = &self.namespace.acls;
-        let [access, default] =
-            [plan.access, plan.default].map(|acl| acl?.extended.as_ref().filter(|new| !table.contains(new)));
-        let new = u64::from(access.is_some()) + u64::from(default.is_some() && default != access);
+        let [access, default] = [plan.access, plan.default]
+            .map(|acl| acl?.extended.as_ref().filter(|added| !table.contains(added)));
+        let added = u64::from(access.is_some()) + u64::from(default.is_some() && default != access);
         let user = &plan.identity.user;
-        let is_within = permission::is_root(plan.identity) || table.added_by(user) + new <= MAX_ACLS_PER_USER;
-        if is_within && table.len() + new <= u64::from(u32::MAX) {
+        let is_within_limit =
+            permission::is_root(plan.identity) || table.added_by(user) + added <= MAX_ACLS_PER_USER;
+        if is_within_limit && table.len() + added <= u64::from(u32::MAX) {
             return Ok(());
         }
         Err(MasterError::InvalidArgument(format!(

@@ -106,11 +106,11 @@ impl Catalog {
             Plan::Link(link) => Some(link.file),
             // The file's remaining names now determine its class.
             Plan::Delete(discard) | Plan::Unlink(discard) => {
-                Some(discard.node).filter(|name| self.namespace.file_at(*name) != *name)
+                Some(discard.node).filter(|name| self.namespace.link_target(*name) != *name)
             }
             _ => None,
         };
-        node.map(|node| self.namespace.file_at(node))
+        node.map(|node| self.namespace.link_target(node))
     }
 
     /// Checks whether `change` could be applied now. This lets the master reject a change that is certain to
@@ -209,10 +209,10 @@ impl Catalog {
             Plan::ReleaseTail(file) => self.commit_release_tail(file),
             Plan::EnableRangeTokens => self.range_tokens = true,
             Plan::Lead(term) => self.term = term,
-            Plan::SetMaster(master, seat) => drop(self.masters.insert(master, seat)),
+            Plan::SetMaster(master, master_entry) => drop(self.masters.insert(master, master_entry)),
             Plan::RemoveMaster(master) => drop(self.masters.remove(&master)),
-            Plan::Invite(hash, invited) => self.commit_invite(hash, invited, at),
-            Plan::Join(joining) => return self.commit_join(joining, at),
+            Plan::Invite(hash, invitation) => self.commit_invite(hash, invitation, at),
+            Plan::Join(new_key) => return self.commit_join(new_key, at),
             Plan::Revoke(name) => self.commit_revoke(name, events),
             Plan::Raise(rules) => {
                 self.newly_accepted = false;

@@ -143,11 +143,11 @@ impl Catalog {
     pub(super) fn commit_mkdir(&mut self, plan: &Mkdir<'_>, at: UnixMs) {
         let mut parent = plan.parent;
         for (index, name) in plan.names.iter().enumerate() {
-            let last = index + 1 == plan.names.len();
+            let is_last = index + 1 == plan.names.len();
 
             let kind = Kind::Directory(Directory::default());
             let mut attributes = self.new_attributes(plan.identity, parent, plan.mode, NodeKind::Directory);
-            attributes.mode |= if last { 0 } else { OWNER_WRITE_EXECUTE };
+            attributes.mode |= if is_last { 0 } else { OWNER_WRITE_EXECUTE };
             parent = self.namespace.create(EntrySlot::vacant(parent, Arc::from(*name)), attributes, kind, at);
         }
     }
@@ -226,14 +226,14 @@ impl Catalog {
         path: &str,
     ) -> Result<(), MasterError> {
         let NewAttributes { owner, group, .. } = *new;
-        let new_owner = owner.is_some_and(|owner| owner != self.namespace.names.text(node.owner));
-        if new_owner && !permission::is_root(identity) {
+        let changes_owner = owner.is_some_and(|owner| owner != self.namespace.names.text(node.owner));
+        if changes_owner && !permission::is_root(identity) {
             return Err(MasterError::denied(path, Denial::ChangeOwner));
         }
-        let own_group = |group| identity.groups.iter().any(|own| own == group);
+        let is_own_group = |group| identity.groups.iter().any(|own| own == group);
         let is_posix = self.rules.level >= levels::SAFETY;
         let is_unchanged = |group| is_posix && group == self.namespace.names.text(node.group);
-        if group.is_some_and(|group| !own_group(group) && !is_unchanged(group))
+        if group.is_some_and(|group| !is_own_group(group) && !is_unchanged(group))
             && !permission::is_root(identity)
         {
             // Stored rejections of earlier levels must not change.
@@ -341,7 +341,7 @@ impl Catalog {
         self.namespace.detach(plan.node, at);
         self.namespace.attach(plan.node, plan.to.parent, plan.to.name, at);
         if self.namespace.clock.has_posix_ctime {
-            self.namespace.touch(self.namespace.file_at(plan.node), at);
+            self.namespace.touch(self.namespace.link_target(plan.node), at);
         }
         if let Some(Discard { node, by, .. }) = plan.replaced {
             self.inherit_class_from(node, plan.node, self.may_set_class(&by.user, plan.node));
@@ -452,8 +452,8 @@ impl Catalog {
             None => {
                 let path = Path::parse(path)?;
                 let mut candidates = self.trash.deleted_from(path.text());
-                let own = candidates.find(|(_, deleted)| self.may_restore(identity, deleted));
-                own.ok_or_else(|| MasterError::not_in_trash(path.text()))?
+                let latest_restorable = candidates.find(|(_, deleted)| self.may_restore(identity, deleted));
+                latest_restorable.ok_or_else(|| MasterError::not_in_trash(path.text()))?
             }
         };
         if !self.may_restore(identity, deleted) {
@@ -495,7 +495,7 @@ impl Catalog {
         while let Some(&node) = nodes.get(next) {
             let remaining = MAX_TOUCHED_NODES - nodes.len();
             nodes.extend(self.namespace.named_entries(node, "").take(remaining).map(|(_, entry)| entry));
-            self.namespace.touch(self.namespace.file_at(node), at);
+            self.namespace.touch(self.namespace.link_target(node), at);
             next += 1;
         }
     }

@@ -104,13 +104,13 @@ const ERASURE_CODE_EQUIVALENT_REPLICAS: u8 = 3;
 /// Returns the target for a chunk that a snapshot may contain, when its files require `required`. The result is
 /// never less safe than the current target `current`.
 pub fn target_if_in_snapshot(required: Keeping, current: Keeping) -> Keeping {
-    let goal = max_keeping(required, current);
+    let target = max_keeping(required, current);
     let is_as_safe =
-        goal.class == StorageClass::Standard && goal.replicas <= ERASURE_CODE_EQUIVALENT_REPLICAS;
+        target.class == StorageClass::Standard && target.replicas <= ERASURE_CODE_EQUIVALENT_REPLICAS;
     if required.class == StorageClass::Cold && is_as_safe {
-        Keeping { class: required.class, ..goal }
+        Keeping { class: required.class, ..target }
     } else {
-        goal
+        target
     }
 }
 
@@ -167,8 +167,8 @@ impl Catalog {
     /// Returns the nearest existing directory above `path`.
     pub fn directory_for(&self, path: &str) -> Option<FileId> {
         let (path, root) = (Path::parse(path).ok()?, permission::as_root());
-        let above = path.parts().len().saturating_sub(1);
-        let (id, _) = self.namespace.deepest(&root, &Path::parse(path.prefix(above)).ok()?).ok()?;
+        let parent_depth = path.parts().len().saturating_sub(1);
+        let (id, _) = self.namespace.deepest(&root, &Path::parse(path.prefix(parent_depth)).ok()?).ok()?;
         Some(id)
     }
 
@@ -297,13 +297,13 @@ impl Catalog {
     /// Returns the class that applies at `path`, and the path on which it was set.
     pub fn class_status(&self, identity: &Identity, path: &str) -> Result<ClassStatus, MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
-        let own = node.file().map_or(0, |file| self.classes.original_options(id, file).replication);
-        let none = Keeping { class: StorageClass::Standard, replicas: own };
-        Ok(match self.resolve_class(id, own).0 {
+        let own_replicas = node.file().map_or(0, |file| self.classes.original_options(id, file).replication);
+        let default_keeping = Keeping { class: StorageClass::Standard, replicas: own_replicas };
+        Ok(match self.resolve_class(id, own_replicas).0 {
             Some((from, keeping)) => {
                 self.class_status_from(from, keeping, self.path_of(from).unwrap_or_default())
             }
-            None => ClassStatus { from: String::new(), keeping: none, cold_after_ms: None },
+            None => ClassStatus { from: String::new(), keeping: default_keeping, cold_after_ms: None },
         })
     }
 
@@ -330,16 +330,17 @@ impl Catalog {
     fn effective_class_of(&self, id: FileId, file: &File) -> Option<Keeping> {
         let replicas = self.classes.original_options(id, file).replication;
         let (assigned, is_reachable) = self.resolve_class(id, replicas);
-        let own = Keeping { class: StorageClass::Standard, replicas };
-        is_reachable.then(|| assigned.map_or(own, |(_, keeping)| keeping))
+        let default_keeping = Keeping { class: StorageClass::Standard, replicas };
+        is_reachable.then(|| assigned.map_or(default_keeping, |(_, keeping)| keeping))
     }
 
     /// Returns the entry after `at` in a pre-order traversal of the tree below `top`.
-    pub fn next_below(&self, top: FileId, mut at: FileId) -> Option<FileId> {
-        let mut next = self.entries_from(at, "").next();
-        while next.is_none() && at != top {
-            let node = self.namespace.node(at)?;
-            (next, at) = (self.entries_from(node.parent, &format!("{}\0", node.name)).next(), node.parent);
+    pub fn next_below(&self, top: FileId, mut current: FileId) -> Option<FileId> {
+        let mut next = self.entries_from(current, "").next();
+        while next.is_none() && current != top {
+            let node = self.namespace.node(current)?;
+            (next, current) =
+                (self.entries_from(node.parent, &format!("{}\0", node.name)).next(), node.parent);
         }
         next.map(|(_, id)| id)
     }
@@ -360,10 +361,11 @@ impl Catalog {
 
     /// Whether any chunk of the file at `path`, which may be in a snapshot, satisfies `predicate`.
     pub fn has_chunk_at(&self, path: &str, predicate: impl Fn(ChunkId) -> bool) -> bool {
-        let found = Path::parse(path).and_then(|path| self.locate(&permission::as_root(), &path));
-        let Ok(Located { names, id, node, .. }) = found else { return false };
-        node.file()
-            .is_some_and(|file| names.extents.from(id, file, 0).any(|(.., extent)| predicate(extent.chunk)))
+        let located = Path::parse(path).and_then(|path| self.locate(&permission::as_root(), &path));
+        let Ok(Located { namespace, id, node, .. }) = located else { return false };
+        node.file().is_some_and(|file| {
+            namespace.extents.from(id, file, 0).any(|(.., extent)| predicate(extent.chunk))
+        })
     }
 
     /// Whether any chunk of a file satisfies `predicate`.
@@ -384,7 +386,7 @@ impl Catalog {
 
     /// Resolves a hard link to its file. Any other id is returned unchanged.
     pub fn resolve_hard_link(&self, id: FileId) -> FileId {
-        self.namespace.file_at(id)
+        self.namespace.link_target(id)
     }
 
     /// Iterates over a directory's entries, starting at the name `from`.

@@ -187,7 +187,7 @@ impl Catalog {
             _ => None,
         };
         directory.is_none_or(|directory| {
-            let held = self.delegations.delegated.iter().find(|(_, other_holder)| **other_holder == holder);
+            let held = self.delegations.delegated.iter().find(|(_, owner)| **owner == holder);
             held.is_none_or(|(held, _)| self.pack_key(*held) == self.pack_key(directory))
         })
     }
@@ -259,12 +259,12 @@ impl Catalog {
         let done = self.delegations.holders.get(&plan.holder).map_or(0, |holder| holder.done);
         let mut unapplied = plan.steps.iter().skip((done - plan.first).min(MAX_STEPS as u64) as usize);
         let refusal = unapplied.try_for_each(|step| self.apply_step(plan, step, at, events)).err();
-        let used: u64 = plan.steps.iter().map(|step| step.change.numbers()).sum();
+        let used_ids: u64 = plan.steps.iter().map(|step| step.change.numbers()).sum();
         let recall = !self.refill_allowance(plan.holder);
         MasterReply::Changed(Box::new(Changed {
             refusal,
             recall,
-            ..self.top_up_ids(plan.holder, used * 4, at)
+            ..self.top_up_ids(plan.holder, used_ids * 4, at)
         }))
     }
 
@@ -373,8 +373,7 @@ impl Catalog {
     /// those directories.
     fn is_delegated_to(&self, holder: FileId, step: &DelegatedChange) -> bool {
         let is_own = |id: FileId| {
-            self.holder_above(id)
-                .map_or_else(|| self.may_replay_at(holder, id), |other_holder| other_holder == holder)
+            self.holder_above(id).map_or_else(|| self.may_replay_at(holder, id), |owner| owner == holder)
         };
         let may_remove = |path: &str| {
             self.node_at(path).is_none_or(|id| {

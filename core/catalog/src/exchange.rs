@@ -23,7 +23,7 @@ impl Catalog {
                 let (first, second) = (Path::parse(first)?, Path::parse(second)?);
                 let (first_id, first_node) = self.removable(identity, &first)?;
                 let (second_id, second_node) = self.removable(identity, &second)?;
-                if self.namespace.file_at(first_id) == self.namespace.file_at(second_id) {
+                if self.namespace.link_target(first_id) == self.namespace.link_target(second_id) {
                     return Ok(Plan::Reply(MasterReply::Done));
                 }
                 if first.is_within(&second) || second.is_within(&first) {
@@ -52,7 +52,7 @@ impl Catalog {
         renames.iter().for_each(|rename| self.namespace.detach(rename.node, at));
         for Rename { node, to, .. } in renames {
             self.namespace.attach(node, to.parent, to.name, at);
-            let file = self.namespace.file_at(node);
+            let file = self.namespace.link_target(node);
             self.namespace.touch(file, at);
             if self.has_classes() {
                 events.push(Event::ClassSet(file));

@@ -55,7 +55,7 @@ impl Catalog {
         let expiring =
             self.trash.by_expiry().take_while(|(at, _)| at.0 <= now.0.saturating_add(REMOTE_OPEN_TTL_MS));
         expiring.take(MAX_PURGED).filter_map(|(_, entry)| self.trash.entry(entry)).any(|deleted| {
-            let file = self.namespace.node(self.namespace.file_at(deleted.node));
+            let file = self.namespace.node(self.namespace.link_target(deleted.node));
             (deleted.expires <= now || deleted.is_unlinked())
                 && file.is_some_and(|node| node.weight().bytes > 0)
                 && !self.is_unsealed_pack(deleted.node)

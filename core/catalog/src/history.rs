@@ -80,16 +80,16 @@ impl History {
     pub(super) fn will_contain(
         &self,
         position: LogPosition,
-        later: impl Iterator<Item = (u64, UnixMs)>,
+        later_runs: impl Iterator<Item = (u64, UnixMs)>,
         last: u64,
     ) -> bool {
-        let mut later = later.peekable();
-        if later.peek().is_none() {
+        let mut later_runs = later_runs.peekable();
+        if later_runs.peek().is_none() {
             return self.contains(position, last);
         }
-        let mut all = self.clone();
-        later.for_each(|(first, began)| all.begin(first, began));
-        all.contains(position, last)
+        let mut extended = self.clone();
+        later_runs.for_each(|(first, began)| extended.begin(first, began));
+        extended.contains(position, last)
     }
 }
 

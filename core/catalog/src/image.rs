@@ -89,7 +89,7 @@ impl Catalog {
         let head = (self.cluster, self.epoch, self.applied, self.latest, self.rules);
         let (term, masters) = (self.term, &self.masters);
         // The nesting of tuples does not affect the encoding.
-        let others = (
+        let tables = (
             &self.namespace,
             &self.chunks,
             &self.uploads,
@@ -105,14 +105,14 @@ impl Catalog {
                 let version6_fields =
                     (&self.classes, self.chunks.scratch, &self.snapshots, &self.chunks.snapshot_only);
                 let pack_fields = (&self.packs, self.chunks.dead_bytes, &self.locks, version6_fields);
-                codec::encode(&(head, term, masters, &self.members, others, pack_fields))
+                codec::encode(&(head, term, masters, &self.principals, tables, pack_fields))
             }
             _ if self.supports_packs() => {
                 let pack_fields = (&self.packs, self.chunks.dead_bytes);
-                codec::encode(&(head, term, masters, &self.members, others, pack_fields))
+                codec::encode(&(head, term, masters, &self.principals, tables, pack_fields))
             }
-            true => codec::encode(&(head, term, masters, &self.members, others)),
-            false => codec::encode(&(head, term, masters, others)),
+            true => codec::encode(&(head, term, masters, &self.principals, tables)),
+            false => codec::encode(&(head, term, masters, tables)),
         };
         if self.image_version() >= 7 {
             rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.range_tokens)));
@@ -206,12 +206,13 @@ impl Catalog {
             trees.insert(trees.len().min(TREES - 2), Tree::default());
             trees.insert(trees.len().min(TREES - 1), Tree::default());
         }
-        let of_snapshots = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
-        let [nodes, entries, extents, table, metadata, contents, links, stored, stripes, floors, acls] =
+        let snapshot_trees = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
+        let [nodes, entries, extents, chunk_rows, metadata, contents, links, stored, stripes, floors, acls] =
             <[_; TREES]>::try_from(trees).ok()?;
         let mut pack_fields = (Packs::new(), 0, Locks::default(), Version6Fields::default());
         let mut version7_fields = Version7Fields::default();
-        let (mut cold, mut delegations, mut revoked) = <(Version8Fields, Delegations, Revoked)>::default();
+        let (mut version8_fields, mut delegations, mut revoked) =
+            <(Version8Fields, Delegations, Revoked)>::default();
         let (mut generations, mut holds) = <(Generations, Holds)>::default();
         let mut limits = Limits::default();
         let (mut unconfirmed, mut evicted) = (UnconfirmedReleases::default(), None);
@@ -236,14 +237,16 @@ impl Catalog {
                 .ok()?,
             5 => {
                 type All = (Tables<(Head, u64, Masters, Principals)>, (Packs, u64));
-                let (rest, of_packs) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                (pack_fields.0, pack_fields.1) = of_packs;
+                let (rest, decoded_pack_fields) =
+                    codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                (pack_fields.0, pack_fields.1) = decoded_pack_fields;
                 rest
             }
             6 => {
                 type All = (Tables<(Head, u64, Masters, Principals)>, (Packs, u64, Locks, Version6Fields));
-                let (rest, of_packs) = codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                pack_fields = of_packs;
+                let (rest, decoded_pack_fields) =
+                    codec::decode::<All, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                pack_fields = decoded_pack_fields;
                 rest
             }
             7 => {
@@ -259,7 +262,7 @@ impl Catalog {
             }
             8 => {
                 let rest;
-                (rest, pack_fields, version7_fields, cold, delegations) =
+                (rest, pack_fields, version7_fields, version8_fields, delegations) =
                     codec::decode::<Version8, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 rest
             }
@@ -273,7 +276,7 @@ impl Catalog {
                 }
                 let rest;
                 (
-                    (rest, pack_fields, version7_fields, cold, delegations),
+                    (rest, pack_fields, version7_fields, version8_fields, delegations),
                     generations,
                     revoked,
                     holds,
@@ -297,20 +300,20 @@ impl Catalog {
         dedup.evicted = evicted;
         trash.index_retained();
         (namespace.nodes, namespace.entries, namespace.extents.rows) = (nodes, entries, extents);
-        (chunks.chunks, namespace.metadata, namespace.contents) = (table, metadata, contents);
+        (chunks.chunks, namespace.metadata, namespace.contents) = (chunk_rows, metadata, contents);
         namespace.links = links;
         let (packs, locks, memory_only, range_tokens);
         let (mut classes, mut snapshots);
         (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.snapshot_only)) =
             pack_fields;
         (classes.stored, (snapshots.ledger, memory_only, range_tokens)) = (stored, version7_fields);
-        (classes.ages, chunks.stripes) = cold;
+        (classes.ages, chunks.stripes) = version8_fields;
         chunks.stripes.rows = stripes;
         (classes.floors.0, snapshots.generations) = (floors, generations);
         let (cursor, cursors, quotas, allowances) = limits;
         (namespace.lengths.cursor, namespace.acls.0) = (cursor, acls);
-        snapshots.take_trees(of_snapshots, cursors, &namespace)?;
-        let ((cluster, epoch, applied, latest, rules), term, masters, members) = head;
+        snapshots.take_trees(snapshot_trees, cursors, &namespace)?;
+        let ((cluster, epoch, applied, latest, rules), term, masters, principals) = head;
         chunks.snapshot_only.now = applied;
         (rules.level <= levels::LATEST).then_some(Catalog {
             cluster,
@@ -331,7 +334,7 @@ impl Catalog {
             early_deletions,
             places,
             masters,
-            members,
+            principals,
             packs,
             locks,
             holds,

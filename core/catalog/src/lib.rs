@@ -203,7 +203,7 @@ pub struct Catalog {
     early_deletions: EarlyDeletions,
     places: ServerLocations,
     masters: Masters,
-    members: Principals,
+    principals: Principals,
     packs: Packs,
     locks: Locks,
     holds: holds::Holds,
@@ -300,8 +300,8 @@ impl Catalog {
             self.trash.bytes() - self.retained_bytes(),
             self.chunks.upload_bytes(),
         );
-        let dead =
-            self.chunks.dead_bytes.saturating_sub(self.chunks.snapshot_only.in_parts) + self.retained_bytes();
+        let dead = self.chunks.dead_bytes.saturating_sub(self.chunks.snapshot_only.dead_bytes)
+            + self.retained_bytes();
         Space {
             files,
             trash,
@@ -318,7 +318,7 @@ impl Catalog {
         (self.cluster, self.epoch, self.applied, self.rules).hash(&mut hasher);
         (&self.namespace, &self.chunks, &self.uploads, &self.trash, &self.dedup).hash(&mut hasher);
         (&self.draining, &self.history, &self.places, &self.tails, &self.masters).hash(&mut hasher);
-        (&self.members, &self.packs).hash(&mut hasher);
+        (&self.principals, &self.packs).hash(&mut hasher);
         if !self.locks.is_empty() {
             self.locks.hash(&mut hasher);
         }

@@ -57,8 +57,11 @@ impl Locks {
         let mut locks = Vec::new();
         for (lock_holder, lock) in self.of(file) {
             let is_own = (*lock_holder, lock.owner) == (holder, new.owner) && lock.place.overlaps(&new.place);
-            let rest = if is_own { lock.place.without(&new.place) } else { Vec::from([lock.place]) };
-            locks.extend(rest.into_iter().map(|place| (*lock_holder, Lock { place, ..lock.clone() })));
+            let remaining_ranges =
+                if is_own { lock.place.without(&new.place) } else { Vec::from([lock.place]) };
+            locks.extend(
+                remaining_ranges.into_iter().map(|place| (*lock_holder, Lock { place, ..lock.clone() })),
+            );
         }
         if new.kind != LockKind::Free {
             locks.push((holder, new));

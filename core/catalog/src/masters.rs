@@ -81,12 +81,12 @@ impl Catalog {
 
     /// Returns the number of voters, which is 0 for a master that never had peers.
     pub fn voters(&self) -> usize {
-        self.masters.values().filter(|seat| seat.role == Role::Votes).count()
+        self.masters.values().filter(|entry| entry.role == Role::Votes).count()
     }
 
     /// Whether `master` is a voter.
     pub fn has_vote(&self, master: u64) -> bool {
-        self.masters.get(&master).is_some_and(|seat| seat.role == Role::Votes)
+        self.masters.get(&master).is_some_and(|entry| entry.role == Role::Votes)
     }
 
     /// Checks that `identity` may change the membership of the Raft group.
@@ -99,7 +99,7 @@ impl Catalog {
 
     /// Checks that a voter remains after `master` is removed.
     pub(super) fn check_voter_remains(&self, master: u64) -> Result<(), MasterError> {
-        let is_other_voter = |(id, seat): (&u64, &Seat)| *id != master && seat.role == Role::Votes;
+        let is_other_voter = |(id, entry): (&u64, &Seat)| *id != master && entry.role == Role::Votes;
         if self.masters.iter().any(is_other_voter) {
             return Ok(());
         }

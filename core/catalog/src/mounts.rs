@@ -31,7 +31,7 @@ const MAX_HARD_LINKS: usize = 65_000;
 const SETUID_BIT: u16 = 0o4000;
 const SETGID_BIT: u16 = 0o2000;
 /// The set-group-ID bit together with the group's execute bit, without which it has no such effect.
-const RUNS_AS_GROUP: u16 = 0o2010;
+const SETGID_EXECUTABLE: u16 = 0o2010;
 /// The trash id that is returned when a move replaces nothing.
 pub(super) const NO_TRASH_ENTRY: TrashId = TrashId(0);
 
@@ -77,12 +77,12 @@ impl Catalog {
         self.check_device_creation(identity, kind, target, path)?;
         let is_numbered = self.split_relative(path).is_some();
         let directory = if is_numbered && kind == FileKind::Regular { path.strip_suffix('/') } else { None };
-        self.with_writable_path(identity, directory.unwrap_or(path), |from_root| {
+        self.with_writable_path(identity, directory.unwrap_or(path), |absolute_path| {
             let kind = match kind {
                 _ if directory.is_some() => Kind::Directory(Directory::default()),
                 // The master that proposed the record could not resolve the location's class.
                 FileKind::Regular if is_numbered => {
-                    Kind::File(File::new(self.options_at(from_root, options)))
+                    Kind::File(File::new(self.options_at(absolute_path, options)))
                 }
                 FileKind::Regular => Kind::File(File::new(options)),
                 FileKind::Link if target.is_empty() => {
@@ -90,7 +90,7 @@ impl Catalog {
                 }
                 kind => Kind::Special(kind, Arc::from(target)),
             };
-            let to = self.free_slot(identity, from_root)?;
+            let to = self.free_slot(identity, absolute_path)?;
             Ok(Plan::MakeNode(MakeNode { identity, to, path, mode, kind }))
         })
     }
@@ -210,12 +210,12 @@ impl Catalog {
         directory: bool,
         retention: Retention,
     ) -> Result<Plan<'a>, MasterError> {
-        let (node, found) = self.removable(identity, &Path::parse(path)?)?;
-        self.check_without_snapshots(identity, node, &found, path)?;
-        match found.directory() {
+        let (node, target) = self.removable(identity, &Path::parse(path)?)?;
+        self.check_without_snapshots(identity, node, &target, path)?;
+        match target.directory() {
             Some(_) if !directory => return Err(MasterError::IsADirectory(path.into())),
             None if directory => return Err(MasterError::NotADirectory(path.into())),
-            Some(found) if found.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
+            Some(target) if target.entries > 0 => return Err(MasterError::NotEmpty(path.into())),
             _ => {}
         }
 
@@ -250,7 +250,9 @@ impl Catalog {
         }
         let slot = self.namespace.slot(identity, &to)?;
         self.namespace.require_writable(identity, &slot, &to)?;
-        if slot.existing.is_some_and(|target| self.namespace.file_at(target) == self.namespace.file_at(node))
+        if slot
+            .existing
+            .is_some_and(|target| self.namespace.link_target(target) == self.namespace.link_target(node))
         {
             // Renaming one hard link over another of the same file leaves both.
             return Ok(Plan::Reply(MasterReply::Trashed(NO_TRASH_ENTRY)));
@@ -310,7 +312,7 @@ impl Catalog {
     fn check_link_source(&self, identity: &Identity, node: &Node, to: &str) -> Result<(), MasterError> {
         let is_safe = node.file().is_some()
             && node.mode & SETUID_BIT == 0
-            && node.mode & RUNS_AS_GROUP != RUNS_AS_GROUP
+            && node.mode & SETGID_EXECUTABLE != SETGID_EXECUTABLE
             && self.namespace.require(identity, node, READ | WRITE, "").is_ok();
         if is_safe || self.namespace.owns(identity, node) {
             return Ok(());

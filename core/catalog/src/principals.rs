@@ -95,13 +95,13 @@ impl StoredInvitation {
 /// The tables of principals and invitations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Principals {
-    members: BTreeMap<String, Account>,
+    accounts: BTreeMap<String, Account>,
     invitations: BTreeMap<Sum, StoredInvitation>,
 }
 
 impl Principals {
     pub(super) fn is_empty(&self) -> bool {
-        self.members.is_empty() && self.invitations.is_empty()
+        self.accounts.is_empty() && self.invitations.is_empty()
     }
 
     /// Looks up an invitation by the hash of its secret. The caller may be guessing, so the lookup time must
@@ -156,33 +156,33 @@ impl Catalog {
     /// Whether any principal or invitation exists. Until then, earlier releases can read the log and its
     /// checkpoints.
     pub fn has_members(&self) -> bool {
-        !self.members.is_empty()
+        !self.principals.is_empty()
     }
 
     /// Returns the principal with this name.
     pub fn member(&self, name: &str) -> Option<&Account> {
-        self.members.members.get(name)
+        self.principals.accounts.get(name)
     }
 
     /// Returns the principal that `proof` identifies, unless the proof was revoked.
     pub fn proven(&self, proof: &Proof) -> Option<&Account> {
-        let member = self.member(&proof.name)?;
-        (member.role == proof.role && member.since <= proof.joined).then_some(member)
+        let account = self.member(&proof.name)?;
+        (account.role == proof.role && account.since <= proof.joined).then_some(account)
     }
 
     /// Iterates over the principals in name order, starting after `after`.
     pub fn principals_after<'a>(&'a self, after: Option<&'a str>) -> impl Iterator<Item = MemberStatus> + 'a {
         use core::ops::Bound::{Excluded, Unbounded};
         let from = after.map_or(Unbounded, Excluded);
-        let rows = self.members.members.range::<str, _>((from, Unbounded));
-        rows.map(|(name, member)| member.status(name))
+        let rows = self.principals.accounts.range::<str, _>((from, Unbounded));
+        rows.map(|(name, account)| account.status(name))
     }
 
     /// Iterates over the invitations that are unused and valid at time `at`.
     pub fn invitations(&self, at: UnixMs) -> impl Iterator<Item = Invitation> {
         let is_pending =
             move |invitation: &&StoredInvitation| invitation.used.is_none() && at < invitation.until;
-        self.members.invitations.values().filter(is_pending).map(|invitation| Invitation {
+        self.principals.invitations.values().filter(is_pending).map(|invitation| Invitation {
             role: invitation.role,
             name: invitation.name.clone(),
             groups: invitation.groups.clone(),
@@ -218,7 +218,7 @@ impl Catalog {
             }
             Role::Server | Role::Master => {}
         }
-        if let Some(known) = self.members.invitations.get(hash) {
+        if let Some(known) = self.principals.invitations.get(hash) {
             // A retry of the same invitation.
             return match known.role == role && known.name == name && known.groups == groups {
                 true => Ok(Plan::Reply(MasterReply::Done)),
@@ -226,7 +226,7 @@ impl Catalog {
             };
         }
         let unexpired =
-            self.members.invitations.values().filter(|invitation| self.latest < invitation.until).count();
+            self.principals.invitations.values().filter(|invitation| self.latest < invitation.until).count();
         if unexpired >= MAX_INVITATIONS {
             return invalid(format!("there are already {unexpired} invitations; wait until some expire"));
         }
@@ -236,13 +236,13 @@ impl Catalog {
     }
 
     pub(super) fn commit_invite(&mut self, hash: Sum, invitation: StoredInvitation, at: UnixMs) {
-        self.members.remove_expired(at);
-        let Principals { members, invitations } = &mut self.members;
+        self.principals.remove_expired(at);
+        let Principals { accounts, invitations } = &mut self.principals;
         if invitation.role == Role::User && self.rules.level >= levels::GROUPS {
             // The latest invitation determines a user's groups, whichever invitation the user joins with.
             let earlier = invitations.values_mut().filter(|earlier| earlier.name == invitation.name);
             let groups = earlier.map(|earlier| &mut earlier.groups);
-            let current_groups = members.get_mut(&invitation.name).map(|member| &mut member.groups);
+            let current_groups = accounts.get_mut(&invitation.name).map(|account| &mut account.groups);
             groups.chain(current_groups).for_each(|groups| groups.clone_from(&invitation.groups));
         }
         invitations.insert(hash, invitation);
@@ -271,7 +271,7 @@ impl Catalog {
 
     pub(super) fn plan_join<'a>(&self, args: JoinArgs<'_>, at: UnixMs) -> Result<Plan<'a>, MasterError> {
         let JoinArgs { hash, key, server, root_until } = args;
-        let known = self.members.invitation(hash).cloned().or(root_until.map(StoredInvitation::root));
+        let known = self.principals.invitation(hash).cloned().or(root_until.map(StoredInvitation::root));
         let invitation = known.filter(|invitation| at < invitation.until).ok_or_else(|| {
             refused(
                 "no invitation has this secret: it may have expired or been used; \
@@ -284,19 +284,19 @@ impl Catalog {
             (Role::Server, Some(server)) => server.to_string(),
             (role, _) => return Err(refused(format!("this invitation is for a {role}"))),
         };
-        let joined = self.member(&name).filter(|member| member.role == invitation.role);
-        let first = joined.and_then(|member| Some((member, member.joined_with(key)?)));
-        match (invitation.used, first) {
-            (Some(used), Some((member, joined))) if used == *key => {
-                return Ok(Plan::Reply(joined_as(invitation.role, &name, joined, &member.groups)));
+        let joined = self.member(&name).filter(|account| account.role == invitation.role);
+        let earlier_join = joined.and_then(|account| Some((account, account.joined_with(key)?)));
+        match (invitation.used, earlier_join) {
+            (Some(used), Some((account, joined))) if used == *key => {
+                return Ok(Plan::Reply(joined_as(invitation.role, &name, joined, &account.groups)));
             }
             (Some(_), _) => {
                 return Err(refused(
                     "this invitation was used already; ask root to create a new one with `cairn invite`",
                 ));
             }
-            (None, Some((member, joined))) if !invitation.is_single_use() => {
-                return Ok(Plan::Reply(joined_as(invitation.role, &name, joined, &member.groups)));
+            (None, Some((account, joined))) if !invitation.is_single_use() => {
+                return Ok(Plan::Reply(joined_as(invitation.role, &name, joined, &account.groups)));
             }
             (None, _) => {}
         }
@@ -307,7 +307,7 @@ impl Catalog {
             if that key is lost, run `cairn revoke {name}` first"
             )));
         }
-        if joined.is_none() && self.members.members.len() >= MAX_PRINCIPALS {
+        if joined.is_none() && self.principals.accounts.len() >= MAX_PRINCIPALS {
             return Err(refused(format!("the cluster has reached its limit of {MAX_PRINCIPALS} principals")));
         }
         Ok(Plan::Join(NewKey { hash: *hash, key: *key, invitation, name }))
@@ -315,20 +315,20 @@ impl Catalog {
 
     pub(super) fn commit_join(&mut self, new_key: NewKey, at: UnixMs) -> MasterReply {
         let NewKey { hash, key, mut invitation, name } = new_key;
-        self.members.remove_expired(at);
+        self.principals.remove_expired(at);
         let (role, groups, joined) = (invitation.role, invitation.groups.clone(), self.applied);
         let new = Account { role, groups: Vec::new(), since: joined, joined: at, keys: Vec::new() };
-        let member = self.members.members.entry(name.clone()).or_insert(new);
-        member.keys.retain(|known| known.hash != key);
-        member.keys.push(Key { hash: key, joined });
-        if member.keys.len() > MAX_REMEMBERED_KEYS {
-            member.keys.remove(0);
+        let account = self.principals.accounts.entry(name.clone()).or_insert(new);
+        account.keys.retain(|known| known.hash != key);
+        account.keys.push(Key { hash: key, joined });
+        if account.keys.len() > MAX_REMEMBERED_KEYS {
+            account.keys.remove(0);
         }
-        (member.groups, member.joined) = (groups, at);
-        let reply = joined_as(role, &name, joined, &member.groups);
+        (account.groups, account.joined) = (groups, at);
+        let reply = joined_as(role, &name, joined, &account.groups);
         if invitation.is_single_use() {
             invitation.used = Some(key);
-            self.members.invitations.insert(hash, invitation);
+            self.principals.invitations.insert(hash, invitation);
         }
         reply
     }
@@ -344,7 +344,7 @@ impl Catalog {
         let is_pending_invitation =
             |invitation: &StoredInvitation| invitation.used.is_none() && invitation.name == name;
         match self.member(name) {
-            None if !name.is_empty() && self.members.invitations.values().any(is_pending_invitation) => {}
+            None if !name.is_empty() && self.principals.invitations.values().any(is_pending_invitation) => {}
             None => return Err(MasterError::NotFound(format!("member {name:?}"))),
             Some(_) if name == MASTER => {
                 return Err(refused(
@@ -352,7 +352,7 @@ impl Catalog {
             create a new authority with `cairn-master secure`",
                 ));
             }
-            Some(member) if name == ROOT_USER && member.keys.len() < 2 => {
+            Some(account) if name == ROOT_USER && account.keys.len() < 2 => {
                 return Err(refused(
                     "this is the last key of root, which is needed to invite and revoke; \
             first join with another key, using an invitation from `cairn-master secure`",
@@ -364,8 +364,8 @@ impl Catalog {
     }
 
     pub(super) fn commit_revoke(&mut self, name: &str, events: &mut Vec<Event>) {
-        let Principals { members, invitations } = &mut self.members;
-        let role = members.get(name).map_or(Role::User, |member| member.role);
+        let Principals { accounts, invitations } = &mut self.principals;
+        let role = accounts.get(name).map_or(Role::User, |account| account.role);
         // A revoked principal must not rejoin with an invitation that it knows. A chunkserver knows the
         // invitation that all chunkservers share.
         invitations.retain(|_, invitation| {
@@ -374,13 +374,13 @@ impl Catalog {
                 || role == Role::User && invitation.name != name
         });
         if name == ROOT_USER
-            && let Some(root) = members.get_mut(name)
+            && let Some(root) = accounts.get_mut(name)
         {
             // Root must keep one key, so the newest stays.
             root.keys.drain(..root.keys.len().saturating_sub(1));
             root.since = root.keys.last().map_or(root.since, |newest| newest.joined);
         } else {
-            members.remove(name);
+            accounts.remove(name);
         }
         events.push(Event::Revoked(name.to_string()));
     }

@@ -97,10 +97,10 @@ impl Catalog {
 
     /// Returns the number of snapshots at or below each directory that has any.
     fn snapshots_by_directory(&self) -> BTreeMap<FileId, u64> {
-        let mut own = BTreeMap::new();
-        self.snapshots.directories().for_each(|directory| *own.entry(directory).or_default() += 1);
+        let mut counts = BTreeMap::new();
+        self.snapshots.directories().for_each(|directory| *counts.entry(directory).or_default() += 1);
         self.namespace
-            .sum_upwards(own, u64::saturating_add)
+            .sum_upwards(counts, u64::saturating_add)
             .into_iter()
             .map(|(id, _, count)| (id, count))
             .collect()
@@ -168,11 +168,11 @@ impl Catalog {
         // The status page of a secure cluster asks as the master. It counts every directory, and removes the names.
         let root = super::as_root();
         let identity = if identity.user == super::principals::MASTER { &root } else { identity };
-        let mut all = self.all_quotas();
-        let quotas = all.len() as u64;
-        all.retain(|status| status.percent_used() >= NEARLY_FULL_PERCENT);
-        all.sort_by_key(|status| Reverse(status.percent_used()));
-        let visible = all.into_iter().filter_map(|status| self.visible_quota(identity, status));
+        let mut statuses = self.all_quotas();
+        let quotas = statuses.len() as u64;
+        statuses.retain(|status| status.percent_used() >= NEARLY_FULL_PERCENT);
+        statuses.sort_by_key(|status| Reverse(status.percent_used()));
+        let visible = statuses.into_iter().filter_map(|status| self.visible_quota(identity, status));
         UsageSummary {
             counting: !self.namespace.is_counted(),
             largest: self.largest_directories(identity),
@@ -201,8 +201,8 @@ impl Catalog {
             for (tightest, (limit, used)) in
                 tightest.iter_mut().zip([(limits.bytes, usage.bytes), (limits.inodes, usage.inodes())])
             {
-                let own = limit.map(|limit| Capacity { limit, used });
-                *tightest = tightest.iter().copied().chain(own).min_by_key(Capacity::free);
+                let capacity = limit.map(|limit| Capacity { limit, used });
+                *tightest = tightest.iter().copied().chain(capacity).min_by_key(Capacity::free);
             }
         }
         tightest

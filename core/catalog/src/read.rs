@@ -223,7 +223,7 @@ impl Catalog {
             let located = self.locate(identity, &parsed)?;
             let Some(next) = located.node.symlink_target(&path) else {
                 let file = located.node.regular_file(|| parsed.text().into())?;
-                located.names.require(identity, &located.node, READ, parsed.text())?;
+                located.namespace.require(identity, &located.node, READ, parsed.text())?;
                 return Ok(self.build_read_plan(&located, file, range));
             };
             path = next;
@@ -247,7 +247,7 @@ impl Catalog {
         let missing = || MasterError::NotFound(id.to_string());
         if let Some(located) = self.snapshot_node(identity, id)? {
             let file = located.node.regular_file(|| id.to_string())?;
-            located.names.require(identity, &located.node, READ, &id.to_string())?;
+            located.namespace.require(identity, &located.node, READ, &id.to_string())?;
             return Ok(self.build_read_plan(&located, file, range));
         }
         let id = self.namespace.file_of_content(id).ok_or_else(missing)?;
@@ -255,7 +255,7 @@ impl Catalog {
         if self.check_ancestors(identity, id)? {
             cairn_core_types::reached!("catalog.located_in_trash");
         }
-        let located = Located { names: &self.namespace, id, node, snapshot: 0 };
+        let located = Located { namespace: &self.namespace, id, node, snapshot: 0 };
         let file = located.node.regular_file(|| self.name_for(identity, id))?;
         self.require_access_by_id(identity, id, &located.node, READ)?;
         Ok(self.build_read_plan(&located, file, range))
@@ -280,11 +280,14 @@ impl Catalog {
     }
 
     fn build_read_plan(&self, located: &Located<'_>, file: &File, range: ReadRange) -> FilePlan {
-        let Located { names, id, snapshot, .. } = *located;
+        let Located { namespace, id, snapshot, .. } = *located;
         let ReadRange { offset, length, max_extents } = range;
         let end = offset.saturating_add(length).min(file.length);
-        let covering =
-            names.extents.from(id, file, offset).take_while(|(_, start, _)| *start < end).take(max_extents);
+        let covering = namespace
+            .extents
+            .from(id, file, offset)
+            .take_while(|(_, start, _)| *start < end)
+            .take(max_extents);
         let extents = covering.filter_map(|(index, file_offset, extent)| {
             Some(ExtentPlan {
                 index,
@@ -299,8 +302,8 @@ impl Catalog {
                 decode: None,
             })
         });
-        let number = self.id_in_snapshot(snapshot, file.content.unwrap_or(id));
-        FilePlan { file: number, length: file.length, extents: extents.collect(), tail: None }
+        let content_id = self.id_in_snapshot(snapshot, file.content.unwrap_or(id));
+        FilePlan { file: content_id, length: file.length, extents: extents.collect(), tail: None }
     }
 
     /// Returns an extent's chunk, if it is sealed and contains the whole extent.
@@ -325,8 +328,8 @@ impl Catalog {
         if let Some(list) = self.list_of_snapshots(identity, id)? {
             return Ok(self.snapshot_node_status(identity, &list, &id.to_string()));
         }
-        if let Some(Located { names, id: found, node, snapshot }) = self.snapshot_node(identity, id)? {
-            let target = SnapshotTarget::Found { number: snapshot, names, id: found, node };
+        if let Some(Located { namespace, id: file_id, node, snapshot }) = self.snapshot_node(identity, id)? {
+            let target = SnapshotTarget::Found { number: snapshot, namespace, id: file_id, node };
             return Ok(self.snapshot_node_status(identity, &target, &id.to_string()));
         }
         // A reader knows only the content id, and needs the file's id to hold it, even if it is deleted.

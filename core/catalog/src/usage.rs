@@ -36,28 +36,28 @@ impl Catalog {
     ) -> Result<Usage, MasterError> {
         let parsed = Path::parse(path)?;
         let unknown = || MasterError::invalid(Reason::UsageUnknown, path);
-        let (names, (id, node), is_live) = match self.resolve_in_snapshot(identity, &parsed)? {
+        let (namespace, (id, node), is_live) = match self.resolve_in_snapshot(identity, &parsed)? {
             Some(SnapshotTarget::List(..)) => return Err(unknown()),
-            Some(SnapshotTarget::Found { names, id, node, .. }) => (names, (id, node), false),
+            Some(SnapshotTarget::Found { namespace, id, node, .. }) => (namespace, (id, node), false),
             None => (&self.namespace, self.namespace.find(identity, &parsed)?, true),
         };
         let mut usage = Usage::from(match node.directory() {
             Some(directory) => {
                 [READ, EXECUTE]
                     .into_iter()
-                    .try_for_each(|needs| names.require(identity, &node, needs, path))?;
-                names.is_counted().then_some(directory.below).ok_or_else(unknown)?
+                    .try_for_each(|needs| namespace.require(identity, &node, needs, path))?;
+                namespace.is_counted().then_some(directory.below).ok_or_else(unknown)?
             }
-            None => Weight { length: names.file_length(id), ..node.weight() },
+            None => Weight { length: namespace.file_length(id), ..node.weight() },
         });
         for (file, chunk) in self.tails_after(FileId(0)).filter(|_| is_live) {
             let links = self.namespace.links_of(file).chain([file]);
             let count = links.filter(|name| self.ancestry(*name).any(|above| above == id)).count() as u64;
             usage.bytes = usage.bytes.saturating_add(tail_length(chunk) * count);
-            if let Some(found) =
+            if let Some(file_node) =
                 self.namespace.node(file).filter(|_| self.ancestry(file).any(|above| above == id))
             {
-                let replicas = found.file().map_or(0, |file| u64::from(file.options.replication));
+                let replicas = file_node.file().map_or(0, |file| u64::from(file.options.replication));
                 usage.replicated_bytes = usage.replicated_bytes.saturating_add(tail_length(chunk) * replicas);
             }
         }
@@ -66,7 +66,7 @@ impl Catalog {
 
     /// Returns the open tails at or below `path`.
     pub fn tails_at(&self, path: &str) -> Vec<ChunkId> {
-        self.node_at(path).map_or_else(Vec::new, |id| self.tails_below(self.namespace.file_at(id)))
+        self.node_at(path).map_or_else(Vec::new, |id| self.tails_below(self.namespace.link_target(id)))
     }
 
     /// Whether `identity` may list and search a directory.
@@ -103,10 +103,10 @@ impl Catalog {
                 .then(|| (id, DirectoryUsage { path: format!("{path}/{name}"), usage: below.into() }))
         };
         let entries = self.namespace.named_entries(directory, "").take(MAX_ENTRIES_EXAMINED);
-        let mut found: Vec<_> = entries.filter_map(measure).collect();
-        found.sort_by_key(|(_, directory)| Reverse(directory.usage.bytes));
-        found.truncate(LARGEST);
-        found
+        let mut directories: Vec<_> = entries.filter_map(measure).collect();
+        directories.sort_by_key(|(_, directory)| Reverse(directory.usage.bytes));
+        directories.truncate(LARGEST);
+        directories
     }
 }
 

@@ -23,16 +23,16 @@ pub(super) struct SetXattr<'a> {
     pub(super) value: Option<&'a [u8]>,
 }
 
-fn row(file: FileId, name: &str) -> Vec<u8> {
-    let mut row = key(file.0);
-    row.extend_from_slice(name.as_bytes());
-    row
+fn xattr_key(file: FileId, name: &str) -> Vec<u8> {
+    let mut xattr_key = key(file.0);
+    xattr_key.extend_from_slice(name.as_bytes());
+    xattr_key
 }
 
 impl Catalog {
     fn xattrs_of(&self, file: FileId) -> Vec<Xattr> {
-        let Some((names, file, _)) = self.namespace_of(file) else { return Vec::new() };
-        let mut rows = names.metadata.from(&row(file, "\0"));
+        let Some((namespace, file, _)) = self.namespace_of(file) else { return Vec::new() };
+        let mut rows = namespace.metadata.from(&xattr_key(file, "\0"));
         let next = || {
             let (mut key, value) = rows.next()?;
             if take_key(&mut key)? != file.0 {
@@ -45,13 +45,13 @@ impl Catalog {
     }
 
     /// Checks that `identity` may read a file's extended attributes, or change them if `writes` is set.
-    fn check_xattrs(&self, identity: &Identity, file: FileId, writes: bool) -> Result<(), MasterError> {
+    fn check_xattrs(&self, identity: &Identity, file: FileId, is_write: bool) -> Result<(), MasterError> {
         let missing = || MasterError::NotFound(file.to_string());
         if self.check_ancestors(identity, file)? && !self.is_unlinked(file) || self.packs.contains(&file) {
             return Err(missing());
         }
         let node = self.namespace.node(file).ok_or_else(missing)?;
-        match writes {
+        match is_write {
             _ if self.namespace.owns(identity, &node) => Ok(()),
             true => {
                 self.check_xattr_owner(identity, file, &node)?;
@@ -67,7 +67,9 @@ impl Catalog {
             return Ok(Vec::new());
         }
         match self.snapshot_node(identity, file)? {
-            Some(Located { names, node, .. }) => names.require(identity, &node, READ, &file.to_string())?,
+            Some(Located { namespace, node, .. }) => {
+                namespace.require(identity, &node, READ, &file.to_string())?
+            }
             None => self.check_xattrs(identity, file, false)?,
         }
         Ok(self.xattrs_of(file))
@@ -92,17 +94,17 @@ impl Catalog {
                 "extended attributes need a `user.` name of at most 255 bytes and a value of at most 16 KiB";
             return Err(MasterError::InvalidArgument(text.into()));
         }
-        let is_present = self.namespace.metadata.get(&row(file, name)).is_some();
+        let is_present = self.namespace.metadata.get(&xattr_key(file, name)).is_some();
         match exists {
             Some(true) if !is_present => return Err(MasterError::NotFound(String::from(name))),
             Some(false) if is_present => return Err(MasterError::AlreadyExists(String::from(name))),
             _ => {}
         }
         let others = self.xattrs_of(file).into_iter().filter(|other| other.name != name);
-        let all: usize = others.map(|other| other.name.len() + other.value.len()).sum();
-        if value.is_some() && all + name.len() + length > Xattr::MAX_TOTAL_BYTES {
+        let other_bytes: usize = others.map(|other| other.name.len() + other.value.len()).sum();
+        if value.is_some() && other_bytes + name.len() + length > Xattr::MAX_TOTAL_BYTES {
             let text = format!(
-                "{file} has {all} bytes of extended attributes; at most {} are allowed",
+                "{file} has {other_bytes} bytes of extended attributes; at most {} are allowed",
                 Xattr::MAX_TOTAL_BYTES
             );
             return Err(MasterError::InvalidArgument(text));
@@ -112,22 +114,22 @@ impl Catalog {
 
     pub(super) fn commit_set_xattr(&mut self, file: FileId, name: &str, value: Option<&[u8]>, at: UnixMs) {
         match value {
-            Some(value) => drop(self.namespace.metadata.insert(&row(file, name), value)),
-            None => drop(self.namespace.metadata.remove(&row(file, name))),
+            Some(value) => drop(self.namespace.metadata.insert(&xattr_key(file, name), value)),
+            None => drop(self.namespace.metadata.remove(&xattr_key(file, name))),
         }
         self.namespace.touch(file, at);
     }
 
     pub(super) fn copy_xattrs(&mut self, from: FileId, to: FileId) {
         for xattr in self.xattrs_of(from) {
-            self.namespace.metadata.insert(&row(to, &xattr.name), &xattr.value);
+            self.namespace.metadata.insert(&xattr_key(to, &xattr.name), &xattr.value);
         }
     }
 
     /// Removes all extended attributes of a file.
     pub(super) fn erase_xattrs(&mut self, file: FileId) {
         for xattr in self.xattrs_of(file) {
-            self.namespace.metadata.remove(&row(file, &xattr.name));
+            self.namespace.metadata.remove(&xattr_key(file, &xattr.name));
         }
     }
 }

@@ -164,7 +164,7 @@ impl Catalog {
     /// Removes the floor of a name, and the one that its file got while it had a single name.
     fn remove_floors(&mut self, name: FileId) {
         self.classes.floors.remove(name);
-        self.classes.floors.remove(self.namespace.file_at(name));
+        self.classes.floors.remove(self.namespace.link_target(name));
     }
 
     /// Removes the floors of a node and of all its names.
@@ -175,7 +175,7 @@ impl Catalog {
     }
 
     fn owner_name(&self, id: FileId) -> Option<&str> {
-        let node = self.namespace.node(self.namespace.file_at(id))?;
+        let node = self.namespace.node(self.namespace.link_target(id))?;
         Some(self.namespace.names.text(node.owner))
     }
 

@@ -25,7 +25,7 @@ impl Catalog {
     pub(crate) fn inherit_class_from(&mut self, from: FileId, to: FileId, is_by_owner: bool) {
         // A class is set on a file. Only earlier levels passed it to a hard link.
         let file =
-            |name| if self.rules.level >= levels::SAFETY { self.namespace.file_at(name) } else { name };
+            |name| if self.rules.level >= levels::SAFETY { self.namespace.link_target(name) } else { name };
         let source = |id: FileId| Some((id, *self.classes.assigned.get(&id)?));
         let to = file(to);
         if let Some((from, keeping)) = source(file(from)).or_else(|| source(from))

@@ -71,7 +71,7 @@ impl Catalog {
 
     /// The number of replicas that a file has while no class applies to it; 0 for anything else.
     pub fn default_replicas(&self, id: FileId) -> u8 {
-        let id = self.namespace.file_at(id);
+        let id = self.namespace.link_target(id);
         let node = self.namespace.node(id);
         node.as_ref()
             .and_then(Node::file)
@@ -93,40 +93,40 @@ impl Catalog {
 
     /// Walks from one name of a file up to the root. A file with a single name is its own name.
     pub(super) fn name_class(&self, file: FileId, name: FileId) -> NameClass {
-        let mut found =
+        let mut resolved =
             NameClass { nearest: None, floor: Floor::NONE, floor_at: NOWHERE, is_reachable: false };
         if file != name {
-            self.visit(file, &mut found);
+            self.visit(file, &mut resolved);
         }
-        let mut at = name;
+        let mut ancestor = name;
         loop {
-            self.visit(at, &mut found);
-            match self.namespace.node(at) {
-                _ if at == ROOT => return NameClass { is_reachable: true, ..found },
-                Some(node) if node.parent != NOWHERE => at = node.parent,
-                _ => return found,
+            self.visit(ancestor, &mut resolved);
+            match self.namespace.node(ancestor) {
+                _ if ancestor == ROOT => return NameClass { is_reachable: true, ..resolved },
+                Some(node) if node.parent != NOWHERE => ancestor = node.parent,
+                _ => return resolved,
             }
         }
     }
 
     /// A class that is set on a node hides the node's own floor and everything above it.
-    fn visit(&self, id: FileId, found: &mut NameClass) {
-        found.nearest =
-            found.nearest.or_else(|| self.classes.assigned.get(&id).map(|keeping| (id, *keeping)));
-        if found.nearest.is_none()
+    fn visit(&self, id: FileId, resolved: &mut NameClass) {
+        resolved.nearest =
+            resolved.nearest.or_else(|| self.classes.assigned.get(&id).map(|keeping| (id, *keeping)));
+        if resolved.nearest.is_none()
             && let Some(floor) = self.classes.floors.get(id)
         {
-            if found.floor == Floor::NONE {
-                found.floor_at = id;
+            if resolved.floor == Floor::NONE {
+                resolved.floor_at = id;
             }
-            found.floor = found.floor.and(floor);
+            resolved.floor = resolved.floor.and(floor);
         }
     }
 
     /// The class of one name, raised to its floor.
     fn with_floor(&self, name: NameClass, default: Keeping) -> Option<Source> {
-        let of_root = || self.classes.assigned.get(&ROOT).copied().unwrap_or(default);
-        let floors = name.floor.class.into_iter().chain(name.floor.includes_default.then(of_root));
+        let root_class = || self.classes.assigned.get(&ROOT).copied().unwrap_or(default);
+        let floors = name.floor.class.into_iter().chain(name.floor.includes_default.then(root_class));
         let Some(minimum) = floors.reduce(max_keeping) else { return name.nearest };
         match name.nearest {
             Some((source, keeping)) => Some((source, target_if_in_snapshot(keeping, minimum))),

@@ -199,8 +199,10 @@ impl Catalog {
             return;
         }
         let node = self.namespace.node(file);
-        let Some(wanted) =
-            node.as_ref().and_then(Node::file).and_then(|found| self.effective_class_of(file, found))
+        let Some(wanted) = node
+            .as_ref()
+            .and_then(Node::file)
+            .and_then(|regular_file| self.effective_class_of(file, regular_file))
         else {
             return;
         };

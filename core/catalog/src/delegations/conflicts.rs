@@ -41,7 +41,7 @@ impl ConflictCheck<'_> {
     fn path_following_links(&mut self, path: &str) {
         let Catalog { namespace, .. } = self.catalog;
         let target = |path: &String| {
-            namespace.node(namespace.file_at(self.catalog.node_at(path)?))?.symlink_target(path)
+            namespace.node(namespace.link_target(self.catalog.node_at(path)?))?.symlink_target(path)
         };
         let link_chain: Vec<String> =
             core::iter::successors(Some(path.into()), target).take(MAX_LINKS + 1).collect();
@@ -215,19 +215,19 @@ impl Catalog {
     /// Returns the deepest existing node on `path`, ignoring permissions, and whether it is the path's last
     /// component.
     pub(crate) fn deepest_at(&self, path: &str) -> (FileId, bool) {
-        let (mut at, rest) = self.split_relative(path).unwrap_or((ROOT, path));
+        let (mut current, rest) = self.split_relative(path).unwrap_or((ROOT, path));
         for name in rest.split('/').filter(|name| !name.is_empty()) {
-            match self.namespace.entry(at, name) {
-                Some(next) => at = next,
-                None => return (at, false),
+            match self.namespace.entry(current, name) {
+                Some(next) => current = next,
+                None => return (current, false),
             }
         }
-        (at, true)
+        (current, true)
     }
 
     /// Resolves `path`, ignoring permissions.
     pub(crate) fn node_at(&self, path: &str) -> Option<FileId> {
-        let (id, is_end) = self.deepest_at(path);
-        is_end.then_some(id)
+        let (id, exists) = self.deepest_at(path);
+        exists.then_some(id)
     }
 }

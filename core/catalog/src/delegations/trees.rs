@@ -25,9 +25,9 @@ const NUMERIC_FIELDS_BYTES: usize = 100;
 
 /// Returns an upper bound on the encoded size of a node's ACLs.
 fn acl_bytes(status: &FileStatus) -> usize {
-    let all =
+    let acls =
         status.acl.as_deref().into_iter().chain(status.default_acl.iter().flat_map(|acl| &acl.extended));
-    all.flat_map(|acl| acl.named()).map(|(_, name, _)| name.len() + 8).sum()
+    acls.flat_map(|acl| acl.named()).map(|(_, name, _)| name.len() + 8).sum()
 }
 
 /// Returns the error that declines a delegation. The mount then sends each change in that directory to the

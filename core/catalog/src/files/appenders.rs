@@ -12,25 +12,25 @@ const SEARCH_BITS: u16 = 0o111;
 impl Catalog {
     /// The file or directory on which `plan` may take a permission away from a running appender.
     pub(crate) fn restricted_by(&self, plan: &Plan<'_>) -> Option<FileId> {
-        if let Plan::SetAcl(new) = plan {
-            let is_directory = self.namespace.node(new.file)?.directory().is_some();
-            let may_govern_tail = self.tails.chunk(new.file).is_some()
+        if let Plan::SetAcl(requested) = plan {
+            let is_directory = self.namespace.node(requested.file)?.directory().is_some();
+            let may_govern_tail = self.tails.chunk(requested.file).is_some()
                 || is_directory && self.tails_after(FileId(0)).next().is_some();
-            return (new.access.is_some() && may_govern_tail).then_some(new.file);
+            return (requested.access.is_some() && may_govern_tail).then_some(requested.file);
         }
-        let (Plan::Attributes(new) | Plan::SetAttributes(_, new)) = plan else { return None };
-        if new.mode.is_none() && new.owner.is_none() && new.group.is_none() {
+        let (Plan::Attributes(requested) | Plan::SetAttributes(_, requested)) = plan else { return None };
+        if requested.mode.is_none() && requested.owner.is_none() && requested.group.is_none() {
             return None;
         }
-        let node = self.namespace.node(new.node)?;
+        let node = self.namespace.node(requested.node)?;
         if node.directory().is_none() {
-            return self.tails.chunk(new.node).map(|_| new.node);
+            return self.tails.chunk(requested.node).map(|_| requested.node);
         }
         let names = &self.namespace.names;
-        let may_restrict = new.mode.is_some_and(|mode| node.mode & !mode & SEARCH_BITS != 0)
-            || new.owner.is_some_and(|owner| owner != names.text(node.owner))
-            || new.group.is_some_and(|group| group != names.text(node.group));
-        (may_restrict && self.tails_after(FileId(0)).next().is_some()).then_some(new.node)
+        let may_restrict = requested.mode.is_some_and(|mode| node.mode & !mode & SEARCH_BITS != 0)
+            || requested.owner.is_some_and(|owner| owner != names.text(node.owner))
+            || requested.group.is_some_and(|group| group != names.text(node.group));
+        (may_restrict && self.tails_after(FileId(0)).next().is_some()).then_some(requested.node)
     }
 
     /// Whether the attributes of a file, or of a directory above it, may have changed since its tail was opened. The catalog does not record when
@@ -40,9 +40,9 @@ impl Catalog {
         // A modification time in the future was set by a user, and says nothing about writes.
         let written = if node.modified > self.latest.into() { UnixNs::EPOCH } else { node.modified };
         let is_changed_above = |name: FileId| {
-            let path =
+            let ancestors =
                 core::iter::successors(self.namespace.node(name), |node| self.namespace.node(node.parent));
-            path.skip(1).any(|directory| directory.changed.is_some_and(|changed| changed >= written))
+            ancestors.skip(1).any(|directory| directory.changed.is_some_and(|changed| changed >= written))
         };
         node.changed.is_some() || self.namespace.links_of(file).chain([file]).any(is_changed_above)
     }

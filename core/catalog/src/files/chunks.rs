@@ -34,7 +34,7 @@ const SCRATCH: u64 = 16;
 const COLD: u64 = 32;
 /// The bits from this position up hold the chunk's role in its stripe, if any. The stripe id is at the end of
 /// the row.
-const ROLE: u32 = 6;
+const ROLE_SHIFT: u32 = 6;
 
 /// The table entry of a sealed, partially referenced chunk.
 pub(crate) struct PartialChunk {
@@ -134,7 +134,7 @@ impl ChunkTable {
             let length = take(row)?;
             ChunkState::Sealed { length, crc: u32::from_le_bytes(*row.first_chunk()?) }
         };
-        let group = match (flags >> ROLE).checked_sub(1) {
+        let group = match (flags >> ROLE_SHIFT).checked_sub(1) {
             Some(role) => Some((ChunkId(take(&mut row.get(4..)?)?), *ShardRole::ALL.get(role as usize)?)),
             None => None,
         };
@@ -169,13 +169,13 @@ impl ChunkTable {
             self.dead_bytes -= self.chunk(id).map_or(0, |before| before.dead_bytes());
             self.dead_bytes += chunk.dead_bytes();
         }
-        let (of_upload, owner) = match chunk.owner {
+        let (owner_flag, owner) = match chunk.owner {
             Owner::Upload(upload) => (OWNED_BY_UPLOAD, upload.0),
             Owner::File(file) => (0, file.0),
         };
-        let is_open = if chunk.open().is_some() { OPEN } else { 0 };
-        let in_parts = if chunk.in_parts { PARTIALLY_REFERENCED } else { 0 };
-        let class = match chunk.class {
+        let open_flag = if chunk.open().is_some() { OPEN } else { 0 };
+        let partial_flag = if chunk.in_parts { PARTIALLY_REFERENCED } else { 0 };
+        let class_flag = match chunk.class {
             StorageClass::Standard => 0,
             StorageClass::Hot => HOT,
             StorageClass::Scratch => SCRATCH,
@@ -183,7 +183,7 @@ impl ChunkTable {
         };
         let role = chunk.group.map_or(0, |(_, role)| role as u64 + 1);
         let mut row = Vec::with_capacity(32);
-        let flags = of_upload | is_open | in_parts | class | role << ROLE;
+        let flags = owner_flag | open_flag | partial_flag | class_flag | role << ROLE_SHIFT;
         let numbers = [flags, chunk.version.0.into(), owner, chunk.refs, chunk.goal.into()];
         put_each(&mut row, numbers);
         if let ChunkState::Sealed { length, crc } = &chunk.state {
@@ -201,8 +201,8 @@ impl ChunkTable {
     }
 
     /// Skips ids that another log may have allocated. No chunk in the resulting gap was ever in this catalog.
-    pub(crate) fn skip(&mut self, leap: IdSkip) {
-        let next = ChunkId(leap.id(self.next.0));
+    pub(crate) fn skip(&mut self, id_skip: IdSkip) {
+        let next = ChunkId(id_skip.id(self.next.0));
         self.gaps.push((self.next, next));
         self.next = next;
     }
@@ -213,8 +213,8 @@ impl ChunkTable {
     }
 
     fn is_in_gap(&self, chunk: ChunkId) -> bool {
-        let before = self.gaps.partition_point(|(from, _)| *from <= chunk);
-        self.gaps[..before].last().is_some_and(|(_, to)| chunk < *to)
+        let earlier_gaps = self.gaps.partition_point(|(from, _)| *from <= chunk);
+        self.gaps[..earlier_gaps].last().is_some_and(|(_, to)| chunk < *to)
     }
 
     /// Whether the chunk existed when an operator accepted this log. The abandoned, longer log may have
@@ -306,19 +306,19 @@ impl ChunkTable {
     }
 
     /// Sets a chunk's class and replication target. Returns whether they changed.
-    pub(crate) fn set_class_and_target(&mut self, id: ChunkId, to: Keeping) -> bool {
+    pub(crate) fn set_class_and_target(&mut self, id: ChunkId, target: Keeping) -> bool {
         let Some(mut chunk) = self.chunk(id).filter(Chunk::is_live_data) else { return false };
-        let to = chunk.clamp_keeping(to);
-        if chunk.keeping() == to {
+        let target = chunk.clamp_keeping(target);
+        if chunk.keeping() == target {
             return false;
         }
-        let others = if chunk.in_parts { 0 } else { chunk.refs.saturating_sub(1) };
+        let extra_references = if chunk.in_parts { 0 } else { chunk.refs.saturating_sub(1) };
         self.upload_bytes -= chunk.upload_bytes();
-        self.shared_bytes -= chunk.bytes() * others;
+        self.shared_bytes -= chunk.bytes() * extra_references;
         self.scratch -= chunk.scratch();
-        (chunk.class, chunk.goal) = (to.class, to.replicas);
+        (chunk.class, chunk.goal) = (target.class, target.replicas);
         self.upload_bytes += chunk.upload_bytes();
-        self.shared_bytes += chunk.bytes() * others;
+        self.shared_bytes += chunk.bytes() * extra_references;
         self.scratch += chunk.scratch();
         self.put(id, &chunk);
         true
@@ -373,6 +373,11 @@ impl ChunkTable {
             self.chunk(id).is_some_and(|chunk| chunk.is_live_data()),
             "{file} refers to the freed {id}"
         );
+        self.share_if_present(id, file, length);
+    }
+
+    /// Like [`Self::share`], for a chunk that may have been freed.
+    pub(crate) fn share_if_present(&mut self, id: ChunkId, file: FileId, length: u32) {
         if let Some(mut chunk) = self.chunk(id) {
             let was_snapshot_only = self.clear_snapshot_only(id, &chunk);
             if chunk.in_parts {
@@ -463,7 +468,7 @@ impl ChunkTable {
         self.snapshot_only.chunks.insert(id, self.snapshot_only.now);
         self.snapshot_only.latest = self.snapshot_only.now;
         self.snapshot_only.bytes += chunk.bytes();
-        self.snapshot_only.in_parts += chunk.dead_bytes();
+        self.snapshot_only.dead_bytes += chunk.dead_bytes();
         true
     }
 
@@ -473,7 +478,7 @@ impl ChunkTable {
         let was_snapshot_only = self.snapshot_only.chunks.remove(&id).is_some();
         if was_snapshot_only {
             self.snapshot_only.bytes = self.snapshot_only.bytes.saturating_sub(chunk.bytes());
-            self.snapshot_only.in_parts = self.snapshot_only.in_parts.saturating_sub(chunk.dead_bytes());
+            self.snapshot_only.dead_bytes = self.snapshot_only.dead_bytes.saturating_sub(chunk.dead_bytes());
         }
         was_snapshot_only
     }

@@ -52,9 +52,9 @@ impl Catalog {
         let mut extents = 0;
         for source in sources {
             let path = Path::parse(source)?;
-            let Located { names, id, node, snapshot } = self.locate(identity, &path)?;
+            let Located { namespace, id, node, snapshot } = self.locate(identity, &path)?;
             let file = node.regular_file(|| path.text().into())?;
-            names.require(identity, &node, READ, path.text())?;
+            namespace.require(identity, &node, READ, path.text())?;
             let first = options.get_or_insert(file.options);
             if first.replication != file.options.replication && !self.has_classes() {
                 return Err(MasterError::InvalidArgument(format!(
@@ -99,10 +99,10 @@ impl Catalog {
     ) -> MasterReply {
         let (mut extents, mut new) = (Vec::new(), File::new(plan.options));
         for id in &plan.sources {
-            let Some((names, id, _)) = self.namespace_of(*id) else { continue };
-            let node = names.node(id);
+            let Some((namespace, id, _)) = self.namespace_of(*id) else { continue };
+            let node = namespace.node(id);
             let Some(file) = node.as_ref().and_then(Node::file) else { continue };
-            extents.extend(names.extents.from(id, file, 0).map(|(_, _, extent)| extent));
+            extents.extend(namespace.extents.from(id, file, 0).map(|(_, _, extent)| extent));
             let crc = if file.is_crc_unknown { None } else { Some(file.crc) };
             new.extend_crc(crc, file.length);
         }

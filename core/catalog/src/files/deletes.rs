@@ -63,13 +63,15 @@ impl Catalog {
         files: &[FileToDelete],
         first: TrashId,
     ) -> MasterReply {
-        let at = self.trash.entry(first).map(|deleted| deleted.deleted);
+        let deleted_at = self.trash.entry(first).map(|deleted| deleted.deleted);
         let mut next = first;
         let outcome = |file: &FileToDelete| {
-            let is_next_entry = |at| {
-                self.trash.entry(next).is_some_and(|entry| *entry.path == *file.path && entry.deleted == at)
+            let is_next_entry = |deleted_at| {
+                self.trash
+                    .entry(next)
+                    .is_some_and(|entry| *entry.path == *file.path && entry.deleted == deleted_at)
             };
-            if at.is_some_and(is_next_entry) {
+            if deleted_at.is_some_and(is_next_entry) {
                 let entry = next;
                 next = TrashId(entry.0 + 1);
                 return Deletion::Trashed(entry);

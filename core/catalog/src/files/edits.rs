@@ -220,9 +220,9 @@ impl Catalog {
         let mut node = self.editable_node(plan.identity, id)?;
         let Some(file) = node.file().cloned() else { return Err(MasterError::IsADirectory(id.to_string())) };
         let length = file.length;
-        let wanted = file.options.replication;
+        let required_replicas = file.options.replication;
         if let Some(pack) = self.namespace.node(plan.pack).as_ref().and_then(Node::file)
-            && pack.options.replication < wanted
+            && pack.options.replication < required_replicas
             && !self.has_classes()
         {
             return Err(MasterError::InvalidArgument(format!(
@@ -306,16 +306,16 @@ impl Catalog {
                 let new = Vec::from([self.extent_of(plan.pack, piece)?]);
                 Splice { from: length, to: length, new, crc: Some(piece.crc) }
             }
-            Edit::Fill { length: wanted, piece, .. } => {
-                let new = hole(piece, wanted.saturating_sub(length))?;
+            Edit::Fill { length: new_length, piece, .. } => {
+                let new = hole(piece, new_length.saturating_sub(length))?;
                 Splice { from: length, to: length, new, crc: None }
             }
             Edit::Hole { offset, length: size, piece, .. } => {
                 let new = hole(piece, *size)?;
                 Splice { from: *offset, to: offset.saturating_add(*size).min(length), new, crc: None }
             }
-            Edit::Cut { length: wanted, .. } => {
-                Splice { from: (*wanted).min(length), to: length, new: Vec::new(), crc: Some(0) }
+            Edit::Cut { length: new_length, .. } => {
+                Splice { from: (*new_length).min(length), to: length, new: Vec::new(), crc: Some(0) }
             }
             Edit::Guard { holder, .. } if self.packs.contains(holder) => {
                 Splice { from: length, to: length, new: Vec::new(), crc: None }
@@ -377,9 +377,9 @@ impl Catalog {
         identity: &Identity,
         id: FileId,
         file: &File,
-        more: u64,
+        added_extents: u64,
     ) -> Result<(), MasterError> {
-        let extents = u64::from(file.extents).saturating_add(more);
+        let extents = u64::from(file.extents).saturating_add(added_extents);
         let by_length = (MAX_EDITED_EXTENTS + file.length / BYTES_PER_EXTENT).min(u64::from(u32::MAX / 2));
         let max = if self.has_joined_level() { by_length } else { MAX_EXTENTS };
         if extents <= max {

@@ -47,7 +47,7 @@ pub(crate) struct File {
     pub(crate) extents: u32,
     /// The chunk and offset of a file with a single extent, which is the common case. Other files have one
     /// row per extent in [`Extents`].
-    pub(crate) only: Option<(ChunkId, u32)>,
+    pub(crate) inline: Option<(ChunkId, u32)>,
     /// The content id, if the file was overwritten. Otherwise the file's own id serves as its content id.
     pub(crate) content: Option<FileId>,
     /// The file's checksum is unknown.
@@ -65,7 +65,7 @@ impl File {
             options,
             original: None,
             extents: 0,
-            only: None,
+            inline: None,
             content: None,
             is_crc_unknown: false,
             holes: 0,
@@ -74,7 +74,7 @@ impl File {
 
     /// Returns the extent of a single-extent file.
     pub(crate) fn inline_extent(&self) -> Option<Extent> {
-        self.only.map(|(chunk, offset)| Extent {
+        self.inline.map(|(chunk, offset)| Extent {
             chunk,
             offset,
             length: self.length as u32,
@@ -166,9 +166,9 @@ impl Extents {
         file: &File,
         offset: u64,
     ) -> impl Iterator<Item = (u32, u64, Extent)> + use<'_> {
-        let only = file.inline_extent().filter(|_| offset < file.length).map(|extent| (0, 0, extent));
-        let has_rows = file.extents > 0 && file.only.is_none();
-        only.into_iter().chain(has_rows.then(|| self.rows_from(id, offset)).into_iter().flatten())
+        let inline = file.inline_extent().filter(|_| offset < file.length).map(|extent| (0, 0, extent));
+        let has_rows = file.extents > 0 && file.inline.is_none();
+        inline.into_iter().chain(has_rows.then(|| self.rows_from(id, offset)).into_iter().flatten())
     }
 
     fn rows_from(&self, id: FileId, offset: u64) -> impl Iterator<Item = (u32, u64, Extent)> + '_ {
@@ -203,7 +203,7 @@ impl Extents {
     pub(crate) fn push(&mut self, id: FileId, file: &mut File, extent: Extent) {
         self.move_inline_to_row(id, file);
         if file.extents == 0 && file.length == 0 {
-            file.only = Some((extent.chunk, extent.offset));
+            file.inline = Some((extent.chunk, extent.offset));
         } else {
             self.insert(id, file.length, file.extents, extent);
         }
@@ -215,7 +215,7 @@ impl Extents {
     /// Moves the inline extent of a single-extent file into a row.
     fn move_inline_to_row(&mut self, id: FileId, file: &mut File) {
         if let Some(extent) = file.inline_extent() {
-            file.only = None;
+            file.inline = None;
             self.insert(id, 0, 0, extent);
         }
     }
@@ -271,10 +271,10 @@ impl Extents {
     /// Merges contiguous extents, from the one that ends at `from` to the one that starts at `to`.
     fn merge_contiguous(&mut self, id: FileId, file: &mut File, from: u64, to: u64) {
         let rows = self.rows_from(id, from.saturating_sub(1)).take_while(|(_, start, _)| *start <= to);
-        let mut joined: Vec<(u64, Extent, u32)> = Vec::new();
+        let mut merged: Vec<(u64, Extent, u32)> = Vec::new();
         let mut removed = Vec::new();
         for (_, start, extent) in rows {
-            match joined.last_mut() {
+            match merged.last_mut() {
                 Some((_, last, count))
                     if (last.chunk, last.is_hole) == (extent.chunk, extent.is_hole)
                         && last.offset + last.length == extent.offset =>
@@ -283,14 +283,14 @@ impl Extents {
                     *count += 1;
                     removed.push(start);
                 }
-                _ => joined.push((start, extent, 1)),
+                _ => merged.push((start, extent, 1)),
             }
         }
         file.extents -= removed.len() as u32;
         for start in removed {
             self.rows.remove(&key(id, start));
         }
-        for (start, extent, _) in joined.into_iter().filter(|(.., count)| *count > 1) {
+        for (start, extent, _) in merged.into_iter().filter(|(.., count)| *count > 1) {
             self.insert(id, start, 0, extent);
         }
     }
@@ -302,7 +302,7 @@ impl Extents {
             && u64::from(extent.length) == file.length
         {
             self.rows.remove(&key(id, 0));
-            file.only = Some((extent.chunk, extent.offset));
+            file.inline = Some((extent.chunk, extent.offset));
         }
     }
 
@@ -316,7 +316,7 @@ impl Extents {
             return None;
         }
         file.extents -= 1;
-        if let Some((chunk, offset)) = file.only.take() {
+        if let Some((chunk, offset)) = file.inline.take() {
             return Some(Extent::new(chunk, offset, file.length as u32));
         }
         let (last, row) = self.rows.before(&key(FileId(id.0 + 1), 0))?;

@@ -45,29 +45,29 @@ impl Catalog {
         (now, idle_ms): (UnixMs, u64),
         chunk_bytes: u64,
     ) -> (Vec<LivePart>, Option<PartPlace>) {
-        let mut found = Vec::new();
+        let mut candidates = Vec::new();
         if !self.has_joined_level() {
-            return (found, None);
+            return (candidates, None);
         }
         let from = from.unwrap_or(PartPlace { file: FileId(0), offset: 0 });
         let max_small_bytes = MAX_SMALL_EXTENT_BYTES.min(chunk_bytes / 8);
-        let mut last = None;
+        let mut previous = None;
         let mut run = ExtentRun { place: from, extents: Vec::new(), bytes: 0 };
         for (examined, (file, offset, extent)) in
             self.namespace.extents.all_from(from.file, from.offset).enumerate()
         {
             let (place, length) = (PartPlace { file, offset }, u64::from(extent.length));
             // A hole repeats the same extent of zeros, and takes no space as long as it is not rewritten.
-            let is_hole = last.replace((file, extent)) == Some((file, extent));
-            if is_hole && run.extents.pop_if(|last| *last == extent).is_some() {
+            let is_repeated = previous.replace((file, extent)) == Some((file, extent));
+            if is_repeated && run.extents.pop_if(|previous| *previous == extent).is_some() {
                 run.bytes -= length;
             }
-            let is_skipped = is_hole || length > max_small_bytes * 4;
+            let is_skipped = is_repeated || length > max_small_bytes * 4;
             let is_full = run.extents.len() == MAX_EDITS || run.bytes + length > MAX_RUN_BYTES;
             if file != run.place.file || is_skipped || is_full || run.extents.is_empty() {
-                found.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
-                if found.len() == MAX_RUNS || examined >= SCAN_BUDGET {
-                    return (found, Some(place));
+                candidates.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
+                if candidates.len() == MAX_RUNS || examined >= SCAN_BUDGET {
+                    return (candidates, Some(place));
                 }
                 run.extents.clear();
                 (run.place, run.bytes) = (place, 0);
@@ -77,8 +77,8 @@ impl Catalog {
                 run.bytes += length;
             }
         }
-        found.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
-        (found, None)
+        candidates.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
+        (candidates, None)
     }
 
     fn defragmentation_candidate(

@@ -30,26 +30,26 @@ impl Catalog {
             Some(Chunk { state: ChunkState::Sealed { length, .. }, .. }) => length,
             _ => u64::MAX,
         };
-        let (mut found, mut next, mut examined) = (Vec::new(), first, 0);
+        let (mut files, mut next, mut examined) = (Vec::new(), first, 0);
         // Consecutive extents are usually in the same chunk, so cache the last lookup.
-        let mut last = (ChunkId(0), u64::MAX);
-        while examined < SCAN_BUDGET && found.len() < limit {
-            let Some((id, node)) = self.namespace.node_from(next) else { return (found, None) };
+        let mut last_readable = (ChunkId(0), u64::MAX);
+        while examined < SCAN_BUDGET && files.len() < limit {
+            let Some((id, node)) = self.namespace.node_from(next) else { return (files, None) };
             next = FileId(id.0 + 1);
             examined += 1;
             // A nameless file is a pack, or holds the old extents of moved data.
             let Some(file) = node.file().filter(|_| !node.name.is_empty()) else { continue };
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
                 examined += 1;
-                if last.0 != extent.chunk {
-                    last = (extent.chunk, readable_length(extent.chunk));
+                if last_readable.0 != extent.chunk {
+                    last_readable = (extent.chunk, readable_length(extent.chunk));
                 }
-                if u64::from(extent.offset) + u64::from(extent.length) > last.1 {
-                    found.push((id, extent.chunk));
+                if u64::from(extent.offset) + u64::from(extent.length) > last_readable.1 {
+                    files.push((id, extent.chunk));
                     break;
                 }
             }
         }
-        (found, Some(next))
+        (files, Some(next))
     }
 }

@@ -53,7 +53,7 @@ impl Catalog {
             self.check_not_in_snapshot([path.text(), ""])?;
             let slot = self.namespace.slot(identity, path)?;
             if let Some(existing) = slot.existing {
-                let old = self.namespace.existing_node(self.namespace.file_at(existing));
+                let old = self.namespace.existing_node(self.namespace.link_target(existing));
                 old.regular_file(|| path.text().into())?;
                 self.namespace.require(identity, &old, WRITE, path.text())?;
                 return Ok(slot);
@@ -70,7 +70,7 @@ impl Catalog {
             let attributes = self.new_file_attributes(creator, slot.parent, overwrite.unwrap_or(mode));
             return self.namespace.create_file(slot, attributes, contents, at);
         };
-        let old = self.namespace.file_at(existing);
+        let old = self.namespace.link_target(existing);
         let Node { owner, group, mode, acls, .. } = self.namespace.existing_node(old);
         let attributes = Attributes { owner, group, mode: mode & !SET_ID_BITS, acls };
         let new = self.namespace.create_file(slot, attributes, contents, at);

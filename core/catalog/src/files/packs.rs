@@ -186,8 +186,8 @@ impl Catalog {
                 (file.length, capacity, Extent::new(chunk, 0, 0))
             }
             _ => {
-                let found = self.namespace.extents.from(pack, file, piece.at).next();
-                let (_, start, extent) = found.ok_or_else(missing)?;
+                let first_extent = self.namespace.extents.from(pack, file, piece.at).next();
+                let (_, start, extent) = first_extent.ok_or_else(missing)?;
                 (start, extent.length.into(), extent)
             }
         };

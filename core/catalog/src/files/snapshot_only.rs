@@ -21,7 +21,7 @@ pub(crate) struct SnapshotOnly {
     /// The disk space of these chunks.
     pub(crate) bytes: u64,
     /// The share of `bytes` in partially referenced chunks, which the chunk table also counts as dead.
-    pub(crate) in_parts: u64,
+    pub(crate) dead_bytes: u64,
     /// Counts updates of partially referenced chunks since this master started.
     #[serde(skip)]
     pub(crate) changes: u64,
@@ -33,7 +33,7 @@ pub(crate) struct SnapshotOnly {
 /// Omits the fields that a checkpoint does not store.
 impl Hash for SnapshotOnly {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.before, &self.chunks, self.latest, self.bytes, self.in_parts).hash(state);
+        (self.before, &self.chunks, self.latest, self.bytes, self.dead_bytes).hash(state);
     }
 }
 

@@ -175,7 +175,7 @@ pub fn parity_of(stripe_id: ChunkId, code: Code, index: u8, data: &[SealedChunk]
     )
 }
 
-fn changed(chunk: ChunkId) -> MasterError {
+fn changed_error(chunk: ChunkId) -> MasterError {
     MasterError::Changed(format!("{chunk}"))
 }
 
@@ -229,7 +229,7 @@ impl Catalog {
     /// Returns a sealed chunk that files or snapshots may refer to.
     fn live_sealed_chunk(&self, id: ChunkId) -> Result<Chunk, MasterError> {
         let is_live = |chunk: &Chunk| chunk.open().is_none() && chunk.is_live_data();
-        self.chunk(id).filter(is_live).ok_or_else(|| changed(id))
+        self.chunk(id).filter(is_live).ok_or_else(|| changed_error(id))
     }
 
     pub(crate) fn prepare_begin_stripe<'a>(
@@ -262,11 +262,11 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let begun =
             self.pending_stripes().get(&stripe_id).filter(|stripe| crcs.len() == usize::from(stripe.parity));
-        let stripe = begun.ok_or_else(|| changed(stripe_id))?;
+        let stripe = begun.ok_or_else(|| changed_error(stripe_id))?;
         for chunk in &stripe.data {
             let entry = self.live_sealed_chunk(*chunk)?;
             if entry.class == StorageClass::Scratch {
-                return Err(changed(*chunk));
+                return Err(changed_error(*chunk));
             }
             if let Some((old, _)) = entry.group {
                 self.check_unneeded(old, &stripe.data)?;
@@ -277,11 +277,11 @@ impl Catalog {
 
     /// Checks that a stripe may end: no chunk outside `replacement_data` relies on it for redundancy.
     fn check_unneeded(&self, stripe_id: ChunkId, replacement_data: &[ChunkId]) -> Result<(), MasterError> {
-        let stripe = self.group(stripe_id).ok_or_else(|| changed(stripe_id))?;
+        let stripe = self.group(stripe_id).ok_or_else(|| changed_error(stripe_id))?;
         let depends = |id: &ChunkId| {
             !replacement_data.contains(id) && self.chunk(*id).is_some_and(|chunk| chunk.is_encoded())
         };
-        stripe.data.into_iter().find(depends).map_or(Ok(()), |chunk| Err(changed(chunk)))
+        stripe.data.into_iter().find(depends).map_or(Ok(()), |chunk| Err(changed_error(chunk)))
     }
 
     pub(crate) fn commit_seal_stripe(&mut self, stripe_id: ChunkId, crcs: &[u32], events: &mut Vec<Event>) {
@@ -357,9 +357,9 @@ impl Catalog {
     /// Handles chunks that have lost their last reference. A shard stays as long as its stripe has a live
     /// data chunk.
     pub(crate) fn retire_chunks(&mut self, mut chunks: Vec<ChunkId>, at_once: bool, events: &mut Vec<Event>) {
-        let stripe_id = |chunk: &ChunkId| Some(self.chunk(*chunk)?.group?.0);
-        let stripe_ids: BTreeSet<ChunkId> = chunks.iter().filter_map(stripe_id).collect();
-        let dead: Vec<ChunkId> = chunks.extract_if(.., |chunk| stripe_id(chunk).is_some()).collect();
+        let stripe_of = |chunk: &ChunkId| Some(self.chunk(*chunk)?.group?.0);
+        let stripe_ids: BTreeSet<ChunkId> = chunks.iter().filter_map(stripe_of).collect();
+        let dead: Vec<ChunkId> = chunks.extract_if(.., |chunk| stripe_of(chunk).is_some()).collect();
         if !chunks.is_empty() {
             events.push(Event::ChunksRemoved { chunks, at_once });
         }

@@ -183,9 +183,9 @@ impl Catalog {
         file: FileId,
         node: &'a Node,
     ) -> Result<&'a File, MasterError> {
-        let found = node.regular_file(|| self.name_for(identity, file))?;
+        let regular = node.regular_file(|| self.name_for(identity, file))?;
         self.require_access_by_id(identity, file, node, WRITE)?;
-        Ok(found)
+        Ok(regular)
     }
 
     /// Checks that `identity` may request a seal of a file's tail, even if the file was moved or deleted.

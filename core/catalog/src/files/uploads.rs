@@ -60,8 +60,8 @@ pub(crate) struct Completion<'a> {
 
 impl Uploads {
     /// Skips ids that another log may have allocated.
-    pub(crate) fn skip(&mut self, leap: IdSkip) {
-        self.last.0 = leap.id(self.last.0);
+    pub(crate) fn skip(&mut self, id_skip: IdSkip) {
+        self.last.0 = id_skip.id(self.last.0);
     }
 
     pub(crate) fn len(&self) -> u64 {
@@ -82,11 +82,11 @@ impl Catalog {
 
     /// Returns the upload, if it exists and `identity` began it or is root.
     pub fn writable_upload(&self, identity: &Identity, upload: UploadId) -> Result<&Upload, MasterError> {
-        let found = self.upload(upload).ok_or(MasterError::UploadGone(upload))?;
-        if found.identity.user != identity.user && !permission::is_root(identity) {
+        let entry = self.upload(upload).ok_or(MasterError::UploadGone(upload))?;
+        if entry.identity.user != identity.user && !permission::is_root(identity) {
             return Err(MasterError::denied(upload.to_string(), Denial::ForeignUpload));
         }
-        Ok(found)
+        Ok(entry)
     }
 
     pub(crate) fn prepare_begin_upload<'a>(

@@ -146,8 +146,8 @@ impl Namespace {
     }
 
     /// Skips ids that another log may have allocated.
-    pub(crate) fn skip(&mut self, leap: IdSkip) {
-        self.next.0 = leap.id(self.next.0);
+    pub(crate) fn skip(&mut self, id_skip: IdSkip) {
+        self.next.0 = id_skip.id(self.next.0);
     }
 
     /// Reserves `count` consecutive ids and returns the first.
@@ -234,12 +234,12 @@ impl Namespace {
         longest = 0;
         let mut pending = Vec::from([(0, id, node)]);
         let mut visited = 0;
-        while let Some((above, id, node)) = pending.pop() {
-            let length = above + node.name.len() as u32 + 1;
+        while let Some((prefix_length, id, node)) = pending.pop() {
+            let length = prefix_length + node.name.len() as u32 + 1;
             longest = longest.max(length);
             visited += 1;
             let Some(directory) = node.directory().filter(|_| visited < max_nodes) else { continue };
-            if length + directory.reach > limit {
+            if length + directory.path_bytes > limit {
                 pending.extend(self.entries(id).filter_map(|id| Some((length, id, self.node(id)?))));
             }
         }
@@ -289,18 +289,18 @@ impl Namespace {
     fn descend_from(
         &self,
         identity: &Identity,
-        mut at: FileId,
+        mut current: FileId,
         path: &Path<'_>,
         range: core::ops::Range<usize>,
     ) -> Result<FileId, MasterError> {
         for depth in range {
             let name = path.parts()[depth];
             let missing = || MasterError::NotFound(path.prefix(depth + 1).into());
-            let node = self.directory_at(at, path.prefix(depth))?;
+            let node = self.directory_at(current, path.prefix(depth))?;
             self.require(identity, &node, EXECUTE, path.prefix(depth))?;
-            at = self.entry(at, name).ok_or_else(missing)?;
+            current = self.entry(current, name).ok_or_else(missing)?;
         }
-        Ok(at)
+        Ok(current)
     }
 
     fn directory_at(&self, id: FileId, path: &str) -> Result<Node, MasterError> {
@@ -326,39 +326,39 @@ impl Namespace {
         path: &Path<'_>,
         first: usize,
     ) -> Result<(FileId, Node), MasterError> {
-        let found = self.descend_from(identity, directory, path, first..path.parts().len())?;
-        let id = self.file_at(found);
+        let entry = self.descend_from(identity, directory, path, first..path.parts().len())?;
+        let id = self.link_target(entry);
         let node = self.node(id).ok_or_else(|| MasterError::NotFound(path.text().into()))?;
         Ok((id, node))
     }
 
     /// Whether `name` is at or below `top`, and `identity` may search every directory from `top` down to it.
     pub(crate) fn is_searchable_from(&self, identity: &Identity, name: FileId, top: FileId) -> bool {
-        let mut at = name;
-        while at != top {
-            let above = self.node(at).map_or(NOWHERE, |node| node.parent);
-            let Some(directory) = self.node(above) else { return false };
+        let mut current = name;
+        while current != top {
+            let parent = self.node(current).map_or(NOWHERE, |node| node.parent);
+            let Some(directory) = self.node(parent) else { return false };
             if self.require(identity, &directory, EXECUTE, "").is_err() {
                 return false;
             }
-            at = above;
+            current = parent;
         }
         true
     }
 
     /// Whether a node is `directory` or lies below it, under any of its names.
     pub(crate) fn is_below(&self, id: FileId, directory: FileId) -> bool {
-        let is_inside = |mut at: FileId| {
-            while at != directory && at != NOWHERE {
-                at = self.node(at).map_or(NOWHERE, |node| node.parent);
+        let is_inside = |mut current: FileId| {
+            while current != directory && current != NOWHERE {
+                current = self.node(current).map_or(NOWHERE, |node| node.parent);
             }
-            at == directory
+            current == directory
         };
         is_inside(id) || self.links_of(id).any(is_inside)
     }
 
     /// Resolves a hard link to its file. Any other id is returned unchanged.
-    pub(crate) fn file_at(&self, id: FileId) -> FileId {
+    pub(crate) fn link_target(&self, id: FileId) -> FileId {
         match self.node(id).map(|node| node.kind) {
             Some(Kind::HardLink(file)) => file,
             _ => id,
@@ -386,13 +386,13 @@ impl Namespace {
 
     /// Returns the directory entry that `path` names. The directory must exist, but the entry need not.
     pub(crate) fn slot(&self, identity: &Identity, path: &Path<'_>) -> Result<EntrySlot, MasterError> {
-        let Some((name, above)) = path.parts().split_last() else {
+        let Some((name, ancestors)) = path.parts().split_last() else {
             return Err(MasterError::InvalidArgument(
                 "the root directory can't be moved, replaced or deleted".into(),
             ));
         };
-        let parent = self.descend(identity, path, above.len())?;
-        let parent_path = path.prefix(above.len());
+        let parent = self.descend(identity, path, ancestors.len())?;
+        let parent_path = path.prefix(ancestors.len());
         let node = self.directory_at(parent, parent_path)?;
         self.require(identity, &node, EXECUTE, parent_path)?;
         Ok(EntrySlot { parent, name: Arc::from(*name), existing: self.entry(parent, name) })
@@ -405,10 +405,10 @@ impl Namespace {
         slot: &EntrySlot,
         path: &Path<'_>,
     ) -> Result<(), MasterError> {
-        let above = path.prefix(path.parts().len() - 1);
+        let parent_path = path.prefix(path.parts().len() - 1);
         match self.node(slot.parent) {
-            Some(node) => self.require(identity, &node, WRITE | EXECUTE, above),
-            None => Err(MasterError::NotFound(above.into())),
+            Some(node) => self.require(identity, &node, WRITE | EXECUTE, parent_path),
+            None => Err(MasterError::NotFound(parent_path.into())),
         }
     }
 
@@ -419,16 +419,16 @@ impl Namespace {
         identity: &Identity,
         path: &Path<'_>,
     ) -> Result<(FileId, usize), MasterError> {
-        let mut at = ROOT;
+        let mut current = ROOT;
         for (depth, name) in path.parts().iter().enumerate() {
-            let node = self.directory_at(at, path.prefix(depth))?;
+            let node = self.directory_at(current, path.prefix(depth))?;
             self.require(identity, &node, EXECUTE, path.prefix(depth))?;
-            match self.entry(at, name) {
-                Some(child) => at = child,
-                None => return Ok((at, depth)),
+            match self.entry(current, name) {
+                Some(child) => current = child,
+                None => return Ok((current, depth)),
             }
         }
-        Ok((at, path.parts().len()))
+        Ok((current, path.parts().len()))
     }
 
     /// Applies the sticky bit to the removal of the entry `id`: if the bit is set, only the owner of the
@@ -440,9 +440,10 @@ impl Namespace {
         path: &str,
     ) -> Result<(), MasterError> {
         let entry = self.node(id).ok_or_else(|| MasterError::NotFound(path.into()))?;
-        let node = self.node(self.file_at(id)).ok_or_else(|| MasterError::NotFound(path.into()))?;
-        let sticky = |parent: &Node| parent.mode & STICKY != 0 && !self.owns(identity, parent);
-        if self.node(entry.parent).is_some_and(|parent| sticky(&parent)) && !self.owns(identity, &node) {
+        let node = self.node(self.link_target(id)).ok_or_else(|| MasterError::NotFound(path.into()))?;
+        let is_protected = |parent: &Node| parent.mode & STICKY != 0 && !self.owns(identity, parent);
+        if self.node(entry.parent).is_some_and(|parent| is_protected(&parent)) && !self.owns(identity, &node)
+        {
             return Err(MasterError::denied(path, Denial::StickyDirectory));
         }
         Ok(())
@@ -463,9 +464,9 @@ impl Namespace {
         // Nodes to visit, each with the length of its directory's path and the length of the prefix that an
         // error may reveal. No name below an unreadable directory is revealed.
         let mut pending = Vec::from([(path.rfind('/').unwrap_or(0), usize::MAX, top)]);
-        while let Some((above, visible_length, id)) = pending.pop() {
+        while let Some((parent_length, visible_length, id)) = pending.pop() {
             let Some(node) = self.node(id) else { continue };
-            path.truncate(above);
+            path.truncate(parent_length);
             path.extend(["/", &*node.name]);
             let name = &path[..visible_length.min(path.len())];
             self.check_sticky_bit(identity, id, name)?;
@@ -484,15 +485,15 @@ impl Namespace {
     }
 
     /// Returns the file whose current content id is `number`.
-    pub(crate) fn file_of_content(&self, number: FileId) -> Option<FileId> {
-        if let Some(mut row) = self.contents.get(&key(number.0)) {
+    pub(crate) fn file_of_content(&self, content_id: FileId) -> Option<FileId> {
+        if let Some(mut row) = self.contents.get(&key(content_id.0)) {
             return take(&mut row).map(FileId);
         }
-        self.node(number)?.file().is_none_or(|file| file.content.is_none()).then_some(number)
+        self.node(content_id)?.file().is_none_or(|file| file.content.is_none()).then_some(content_id)
     }
 
     pub(crate) fn content_of(&self, id: FileId) -> FileId {
-        let id = self.file_at(id);
+        let id = self.link_target(id);
         self.node(id).and_then(|node| node.file()?.content).unwrap_or(id)
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct Directory {
     pub(crate) below: Weight,
     /// An upper bound on the length in bytes of any path below this directory. It is not lowered when nodes
     /// are removed.
-    pub(crate) reach: u32,
+    pub(crate) path_bytes: u32,
 }
 
 /// The totals of a file or subtree.
@@ -71,7 +71,7 @@ const ONE_CHUNK: u64 = 4;
 /// The file has one extent, which starts at an offset in its chunk.
 const ONE_EXTENT_AT_OFFSET: u64 = 8;
 /// The file has a content id, or its checksum is unknown.
-const CHANGED: u64 = 16;
+const EDITED: u64 = 16;
 /// The node is a special file without data.
 const SPECIAL: u64 = 32;
 /// The node is a hard link.
@@ -147,7 +147,7 @@ impl Node {
     /// Returns an upper bound on the length of any path from the node's directory to the node or a
     /// descendant.
     pub(crate) fn path_bound(&self) -> u32 {
-        self.name.len() as u32 + 1 + self.directory().map_or(0, |directory| directory.reach)
+        self.name.len() as u32 + 1 + self.directory().map_or(0, |directory| directory.path_bytes)
     }
 
     /// Encodes the node as a row.
@@ -159,15 +159,15 @@ impl Node {
             Kind::HardLink(_) => HARD_LINK,
             Kind::File(file) => {
                 let is_async = if file.options.durability == Durability::Async { ASYNC } else { 0 };
-                let extents = match file.only {
+                let extents = match file.inline {
                     Some((_, 0)) => ONE_CHUNK,
                     Some(_) => ONE_EXTENT_AT_OFFSET,
                     None => 0,
                 };
-                let is_changed = file.content.is_some() || file.is_crc_unknown;
+                let is_edited = file.content.is_some() || file.is_crc_unknown;
                 is_async
                     | extents
-                    | if is_changed { CHANGED } else { 0 }
+                    | if is_edited { EDITED } else { 0 }
                     | file.original.map_or(0, |_| HAS_ORIGINAL)
                     | if file.holes > 0 { HAS_HOLES } else { 0 }
             }
@@ -196,8 +196,8 @@ impl Node {
             put_each(&mut row, [mode.into(), number.0.into()]);
         }
         match &self.kind {
-            Kind::Directory(Directory { entries, below, reach }) => {
-                let numbers = [*entries, below.files, below.directories, below.bytes, u64::from(*reach)];
+            Kind::Directory(Directory { entries, below, path_bytes }) => {
+                let numbers = [*entries, below.files, below.directories, below.bytes, u64::from(*path_bytes)];
                 put_each(&mut row, numbers);
                 if flags & HAS_LENGTH != 0 {
                     put(&mut row, below.length);
@@ -214,11 +214,11 @@ impl Node {
                 row.extend_from_slice(&file.crc.to_le_bytes());
                 row.extend_from_slice(&[replication, quorum]);
                 put(&mut row, size_code(chunk_bytes));
-                put(&mut row, file.only.map_or(u64::from(file.extents), |(chunk, _)| chunk.0));
-                if let Some((_, offset @ 1..)) = file.only {
+                put(&mut row, file.inline.map_or(u64::from(file.extents), |(chunk, _)| chunk.0));
+                if let Some((_, offset @ 1..)) = file.inline {
                     put(&mut row, offset.into());
                 }
-                if flags & CHANGED != 0 {
+                if flags & EDITED != 0 {
                     put(&mut row, file.content.unwrap_or_default().0);
                     put(&mut row, file.is_crc_unknown.into());
                 }
@@ -249,9 +249,14 @@ impl Node {
         }
         let kind = if flags & DIRECTORY != 0 {
             let entries = take(row)?;
-            let (files, directories, bytes, reach) = (take(row)?, take(row)?, take(row)?, take(row)? as u32);
+            let (files, directories, bytes, path_bytes) =
+                (take(row)?, take(row)?, take(row)?, take(row)? as u32);
             let length = if flags & HAS_LENGTH != 0 { take(row)? } else { 0 };
-            Kind::Directory(Directory { entries, below: Weight { files, directories, bytes, length }, reach })
+            Kind::Directory(Directory {
+                entries,
+                below: Weight { files, directories, bytes, length },
+                path_bytes,
+            })
         } else if flags & HARD_LINK != 0 {
             Kind::HardLink(FileId(take(row)?))
         } else if flags & SPECIAL != 0 {
@@ -268,12 +273,13 @@ impl Node {
             let durability = if flags & ASYNC != 0 { Durability::Async } else { Durability::Sync };
             let (replication, quorum, chunk_bytes) = (*replication, *quorum, size_of_code(take(row)?));
             let options = StorageOptions { replication, quorum, chunk_bytes, durability };
-            let last = take(row)?;
+            let chunk_or_count = take(row)?;
             let offset = if flags & ONE_EXTENT_AT_OFFSET != 0 { take(row)? as u32 } else { 0 };
-            let only = (flags & (ONE_CHUNK | ONE_EXTENT_AT_OFFSET) != 0).then_some((ChunkId(last), offset));
-            let extents = if only.is_some() { 1 } else { last as u32 };
+            let inline = (flags & (ONE_CHUNK | ONE_EXTENT_AT_OFFSET) != 0)
+                .then_some((ChunkId(chunk_or_count), offset));
+            let extents = if inline.is_some() { 1 } else { chunk_or_count as u32 };
             let (mut content, mut is_crc_unknown) = (None, false);
-            if flags & CHANGED != 0 {
+            if flags & EDITED != 0 {
                 content = Some(FileId(take(row)?)).filter(|content| content.0 != 0);
                 is_crc_unknown = take(row)? != 0;
             }
@@ -281,7 +287,17 @@ impl Node {
             let original =
                 if flags & HAS_ORIGINAL != 0 { Some([take(row)? as u8, take(row)? as u8]) } else { None };
             let crc = u32::from_le_bytes(*crc);
-            Kind::File(File { length, crc, options, original, extents, only, content, is_crc_unknown, holes })
+            Kind::File(File {
+                length,
+                crc,
+                options,
+                original,
+                extents,
+                inline,
+                content,
+                is_crc_unknown,
+                holes,
+            })
         };
         let name = Arc::from(core::str::from_utf8(row).ok()?);
         Some(Node { parent, name, modified, owner, group, mode, acls, kind, changed, link_count })
@@ -375,20 +391,24 @@ mod tests {
     prop_compose! {
         fn file()(
             (length, crc, extents, holes) in any::<(u64, u32, u32, u64)>(),
-            (only, original) in any::<(Option<(u32, u32)>, Option<[u8; 2]>)>(),
+            (inline, original) in any::<(Option<(u32, u32)>, Option<[u8; 2]>)>(),
             (content, is_crc_unknown) in any::<(Option<core::num::NonZeroU32>, bool)>(),
             options in storage_options(),
         ) -> File {
-            let only = only.map(|(chunk, offset)| (ChunkId(chunk.into()), offset));
+            let inline = inline.map(|(chunk, offset)| (ChunkId(chunk.into()), offset));
             let content = content.map(|content| FileId(content.get().into()));
-            let extents = if only.is_some() { 1 } else { extents };
-            File { length, crc, options, original, extents, only, content, is_crc_unknown, holes }
+            let extents = if inline.is_some() { 1 } else { extents };
+            File { length, crc, options, original, extents, inline, content, is_crc_unknown, holes }
         }
     }
 
     fn kind() -> impl Strategy<Value = Kind> {
-        let directory = |(entries, [files, directories, bytes, length], reach): (u64, [u64; 4], u32)| {
-            Kind::Directory(Directory { entries, below: Weight { files, directories, bytes, length }, reach })
+        let directory = |(entries, [files, directories, bytes, length], path_bytes): (u64, [u64; 4], u32)| {
+            Kind::Directory(Directory {
+                entries,
+                below: Weight { files, directories, bytes, length },
+                path_bytes,
+            })
         };
         let special =
             |(code, target): (u64, String)| Kind::Special(kind_of_code(code).unwrap(), target.into());

@@ -38,17 +38,20 @@ impl Catalog {
         if self.namespace.node(id).is_none_or(|node| node.directory().is_none()) {
             return Err(MasterError::NotADirectory(id.to_string()));
         }
-        let (_, above) = self.namespace.path_from_top(id).ok_or_else(missing)?;
-        let path = format!("{above}{rest}");
+        let (_, directory_path) = self.namespace.path_from_top(id).ok_or_else(missing)?;
+        let path = format!("{directory_path}{rest}");
         operation(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
             // Ids can be guessed, and the caller may not be allowed to see the names above the directory.
             let visible_name = self.name_for(identity, id);
-            if !above.is_empty()
-                && visible_name != above
+            if !directory_path.is_empty()
+                && visible_name != directory_path
                 && let Some(text) = text_of(&mut error)
             {
-                *text =
-                    if text.ends_with('…') { visible_name } else { text.replace(&above, &visible_name) };
+                *text = if text.ends_with('…') {
+                    visible_name
+                } else {
+                    text.replace(&directory_path, &visible_name)
+                };
             }
             error
         })
@@ -106,21 +109,21 @@ impl Catalog {
         let Some((mut id, rest)) = self.split_relative(path).filter(|(id, _)| id.of_present() != *id) else {
             return Ok(None);
         };
-        let (rest, mut first) = (Path::parse(if rest.is_empty() { "/" } else { rest })?, 0);
+        let (rest, mut resolved_parts) = (Path::parse(if rest.is_empty() { "/" } else { rest })?, 0);
         if let Some(list) = self.list_of_snapshots(identity, id)? {
             let Some(name) = rest.parts().first() else { return Ok(Some(list)) };
-            let (all, _) =
+            let (snapshots, _) =
                 self.snapshot_page(identity, list, "", PageRange { after: None, limit: usize::MAX })?;
-            let found = all.iter().find(|snapshot| snapshot.path == *name);
-            (id, first) = (found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node, 1);
+            let found = snapshots.iter().find(|snapshot| snapshot.path == *name);
+            (id, resolved_parts) = (found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node, 1);
         }
-        let Some(Located { names, id: directory, snapshot: number, .. }) =
+        let Some(Located { namespace, id: directory, snapshot: number, .. }) =
             self.snapshot_node(identity, id)?
         else {
             return Ok(None);
         };
-        let (id, node) = names.find_below(identity, directory, &rest, first)?;
-        Ok(Some(SnapshotTarget::Found { number, names, id, node }))
+        let (id, node) = namespace.find_below(identity, directory, &rest, resolved_parts)?;
+        Ok(Some(SnapshotTarget::Found { number, namespace, id, node }))
     }
 }
 

@@ -58,10 +58,10 @@ impl Catalog {
     ) -> Result<bool, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
         let denied = || permission::missing_bits_error(&id.to_string(), EXECUTE);
-        let (mut top, mut above) = (name, self.namespace.node(name).ok_or_else(missing)?.parent);
-        while let Some(directory) = self.namespace.node(above) {
+        let (mut top, mut parent) = (name, self.namespace.node(name).ok_or_else(missing)?.parent);
+        while let Some(directory) = self.namespace.node(parent) {
             self.namespace.require(identity, &directory, EXECUTE, "").map_err(|_| denied())?;
-            (top, above) = (above, directory.parent);
+            (top, parent) = (parent, directory.parent);
         }
         if top == ROOT || self.packs.contains(&top) {
             return Ok(false);
@@ -90,15 +90,15 @@ impl Catalog {
         path: &Path<'_>,
         mut depth: usize,
     ) -> Result<(), MasterError> {
-        let above = path.parts().len().saturating_sub(1);
-        if depth >= above {
+        let parent_depth = path.parts().len().saturating_sub(1);
+        if depth >= parent_depth {
             return Ok(());
         }
         let mut next =
             self.trash.deleted_from(path.prefix(depth + 1)).next().map(|(_, deleted)| deleted.node);
         while let Some((id, node)) = next.and_then(|id| Some((id, self.namespace.node(id)?)))
             && node.directory().is_some()
-            && depth < above
+            && depth < parent_depth
         {
             self.namespace.require(identity, &node, EXECUTE, "")?;
             depth += 1;
@@ -138,10 +138,11 @@ impl Catalog {
         let name = self.namespace.locating_link(id);
         let (mut top, mut next) = (name, self.namespace.node(name).map(|node| node.parent));
         let mut is_shown = true;
-        while let Some((above, directory)) = next.and_then(|above| Some((above, self.namespace.node(above)?)))
+        while let Some((parent, directory)) =
+            next.and_then(|parent| Some((parent, self.namespace.node(parent)?)))
         {
             is_shown &= self.namespace.require(identity, &directory, READ | EXECUTE, "").is_ok();
-            (top, next) = (above, Some(directory.parent));
+            (top, next) = (parent, Some(directory.parent));
         }
         if top != ROOT {
             is_shown &=

@@ -89,7 +89,7 @@ pub(crate) struct Trash {
     last: TrashId,
     bytes: u64,
     /// The offset of the trash clock from the wall clock, in milliseconds.
-    ahead: i64,
+    clock_offset_ms: i64,
     #[serde(skip)]
     retained: Retained,
 }
@@ -122,18 +122,22 @@ impl Trash {
 
     /// Converts a wall-clock time to the trash clock.
     pub(crate) fn time(&self, at: UnixMs) -> UnixMs {
-        UnixMs(at.0.saturating_add_signed(self.ahead))
+        UnixMs(at.0.saturating_add_signed(self.clock_offset_ms))
     }
 
     /// Converts a time on the trash clock to the wall clock.
     pub(crate) fn to_wall_time(&self, time: UnixMs) -> UnixMs {
-        UnixMs(time.0.saturating_add_signed(self.ahead.saturating_neg()))
+        UnixMs(time.0.saturating_add_signed(self.clock_offset_ms.saturating_neg()))
     }
 
     /// Compensates for a jump of the wall clock by `by_ms`, so that the trash clock continues smoothly.
     pub(crate) fn step_clock(&mut self, forward: bool, by_ms: u64) {
-        let by = i64::try_from(by_ms).unwrap_or(i64::MAX);
-        self.ahead = if forward { self.ahead.saturating_sub(by) } else { self.ahead.saturating_add(by) };
+        let step_ms = i64::try_from(by_ms).unwrap_or(i64::MAX);
+        self.clock_offset_ms = if forward {
+            self.clock_offset_ms.saturating_sub(step_ms)
+        } else {
+            self.clock_offset_ms.saturating_add(step_ms)
+        };
     }
 
     pub(crate) fn insert(&mut self, deleted: Deleted) -> TrashId {
@@ -179,19 +183,19 @@ impl Trash {
         limit: usize,
     ) -> (Vec<(TrashId, &Deleted)>, bool) {
         let after = after.unwrap_or_default();
-        let take = |ids: &mut dyn Iterator<Item = TrashId>| -> (Vec<(TrashId, &Deleted)>, bool) {
-            let mut found = ids.filter_map(|id| Some((id, self.restorable(id)?)));
-            let page = found.by_ref().take(limit).collect();
-            (page, found.next().is_some())
+        let page_of = |ids: &mut dyn Iterator<Item = TrashId>| -> (Vec<(TrashId, &Deleted)>, bool) {
+            let mut entries = ids.filter_map(|id| Some((id, self.restorable(id)?)));
+            let page = entries.by_ref().take(limit).collect();
+            (page, entries.next().is_some())
         };
         match user {
             Some(user) => {
                 let range = (Bound::Excluded((user, after)), Bound::Included((user, TrashId(u64::MAX))));
-                take(&mut self.by_user.range(range).map(|(_, id)| *id))
+                page_of(&mut self.by_user.range(range).map(|(_, id)| *id))
             }
             None => {
                 let range = (Bound::Excluded(after), Bound::Unbounded);
-                take(&mut self.entries.range(range).map(|(id, _)| *id))
+                page_of(&mut self.entries.range(range).map(|(id, _)| *id))
             }
         }
     }

@@ -67,13 +67,13 @@ impl Catalog {
             return Some((file, 0));
         }
         let parents = self.namespace.parents_of(file, &node);
-        let names = parents.values().sum::<u64>().max(1);
+        let link_count = parents.values().sum::<u64>().max(1);
         let former = self.former_directory(file);
         let uncharged = former.and(node.file()).map_or(0, |file| file.length);
         let quotas = parents.keys().copied().chain(former).flat_map(|parent| self.quotas_above(parent));
         let rooms = quotas.filter_map(|(directory, limits)| {
             let used = self.counters(directory)?.bytes.saturating_add(uncharged);
-            Some((directory, limits.bytes?.saturating_sub(used) / names))
+            Some((directory, limits.bytes?.saturating_sub(used) / link_count))
         });
         rooms.reduce(|inner, outer| (outer.0, inner.1.min(outer.1)))
     }

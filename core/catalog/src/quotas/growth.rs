@@ -94,7 +94,7 @@ impl Growth {
             directory,
             Delta { bytes: length.into(), inodes: (files + directories).into(), appendable: 1 },
         );
-        self.arriving.push(catalog.namespace.file_at(id));
+        self.arriving.push(catalog.namespace.link_target(id));
     }
 
     fn rename(&mut self, catalog: &Catalog, rename: &Rename<'_>) {
@@ -207,10 +207,10 @@ impl Catalog {
             return Ok(());
         }
         let mut growth = Growth { overshoot, ..Growth::default() };
-        for (parent, names) in self.namespace.parents_of(id, node).iter() {
+        for (parent, link_count) in self.namespace.parents_of(id, node).iter() {
             growth.apply(
                 *parent,
-                Delta { bytes: i128::from(increase) * i128::from(*names), ..Delta::default() },
+                Delta { bytes: i128::from(increase) * i128::from(*link_count), ..Delta::default() },
             );
         }
         // A deleted file is not charged, but must not grow without bound: all of it must fit where it was.
@@ -245,11 +245,11 @@ impl Catalog {
                         .filter(|node| brings_tail(node))
                         .any(|node| !self.tails_below(*node).is_empty()));
             let bytes = if gets_tail { delta.bytes.max(1) } else { delta.bytes };
-            let all = [
+            let resources = [
                 (QuotaResource::Inodes, limits.inodes, files + directories, delta.inodes),
                 (QuotaResource::Bytes, limits.bytes, length, bytes),
             ];
-            for (resource, limit, used, increase) in all {
+            for (resource, limit, used, increase) in resources {
                 if let Some(limit) = limit.filter(|limit| {
                     increase > 0 && i128::from(used) + increase > i128::from(*limit) + i128::from(overshoot)
                 }) && self.namespace.top_of(id) == Some(ROOT)
@@ -277,8 +277,8 @@ impl Catalog {
         if directory == ROOT { "/".into() } else { self.name_for(identity, directory) }
     }
 
-    fn check_snapshot_quota(&self, identity: &Identity, of: FileId) -> Result<(), MasterError> {
-        for (id, limit) in self.quotas_above(of).filter_map(|(id, limits)| Some((id, limits.snapshots?))) {
+    fn check_snapshot_quota(&self, identity: &Identity, top: FileId) -> Result<(), MasterError> {
+        for (id, limit) in self.quotas_above(top).filter_map(|(id, limits)| Some((id, limits.snapshots?))) {
             let used =
                 self.snapshots.directories().filter(|directory| self.is_below(*directory, id)).count() as u64;
             if used >= limit {
@@ -299,10 +299,10 @@ impl Catalog {
                 .node(file)
                 .map(|node| self.namespace.parents_of(file, &node))
                 .unwrap_or_default();
-            for (id, _, names) in self.namespace.sum_upwards((*parents).clone(), u64::saturating_add) {
+            for (id, _, link_count) in self.namespace.sum_upwards((*parents).clone(), u64::saturating_add) {
                 if self.quotas.contains(id) {
                     let (bytes, chunks) = trees.entry(id).or_default();
-                    *bytes = bytes.saturating_add(committed(chunk) * names);
+                    *bytes = bytes.saturating_add(committed(chunk) * link_count);
                     chunks.push(chunk);
                 }
             }

@@ -20,7 +20,7 @@ const MAX_LINKS_VISITED: u64 = 20_000;
 pub(crate) struct LinkBudget {
     visited: Cell<u64>,
     /// A length up to which the file that is being edited is known to fit its quotas.
-    fits: Cell<u64>,
+    max_length: Cell<u64>,
     /// The file whose edits are marked as buffered.
     pub(crate) buffered_file: Cell<Option<FileId>>,
 }
@@ -41,9 +41,9 @@ impl Catalog {
         {
             return self.check_length_quota(identity, resize, overshoot);
         }
-        let old = node.file().map_or(0, |file| file.length);
+        let old_length = node.file().map_or(0, |file| file.length);
         let is_deferred = self.namespace.deferred_file() == Some(id);
-        if is_deferred && length <= budget.fits.get().max(old) {
+        if is_deferred && length <= budget.max_length.get().max(old_length) {
             return Ok(());
         }
         if !is_deferred && budget.visited.get() >= MAX_LINKS_VISITED {
@@ -53,19 +53,19 @@ impl Catalog {
         }
         let parents = self.namespace.defer_lengths(id, node);
         budget.visited.set(budget.visited.get() + parents.values().sum::<u64>());
-        let above = self.namespace.sum_upwards((*parents).clone(), u64::saturating_add);
-        let fits = above.iter().filter_map(|(id, directory, names)| {
+        let ancestors = self.namespace.sum_upwards((*parents).clone(), u64::saturating_add);
+        let max_length = ancestors.iter().filter_map(|(id, directory, link_count)| {
             let free = self
                 .limits_of(*id)?
                 .bytes?
                 .saturating_add(overshoot)
                 .checked_sub(directory.directory()?.below.length);
-            Some(free.map_or(0, |free| old.saturating_add(free / names)))
+            Some(free.map_or(0, |free| old_length.saturating_add(free / link_count)))
         });
         // A file whose names are all deleted has another rule.
-        let is_live = above.iter().any(|(id, ..)| *id == ROOT);
-        budget.fits.set(if is_live { fits.min().unwrap_or(0) } else { 0 });
-        if length <= budget.fits.get() {
+        let is_live = ancestors.iter().any(|(id, ..)| *id == ROOT);
+        budget.max_length.set(if is_live { max_length.min().unwrap_or(0) } else { 0 });
+        if length <= budget.max_length.get() {
             Ok(())
         } else {
             self.check_length_quota(identity, resize, overshoot)

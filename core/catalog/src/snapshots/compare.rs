@@ -12,28 +12,30 @@ use cairn_core_types::id::FileId;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct ChangedNodeScan {
     /// The number of tables that are finished.
-    tables: usize,
+    finished_tables: usize,
     from: Vec<u8>,
 }
 
 impl ChangedNodeScan {
-    /// Examines about `budget` rows, and calls `each` for every differing node, possibly more than once.
+    /// Examines about `budget` rows, and calls `visit` for every differing node, possibly more than once.
     /// Returns whether the scan is finished. Directory entries and extents need no scan, because they change
     /// together with their nodes.
     pub(super) fn step(
         &mut self,
-        both: [&Namespace; 2],
+        namespaces: [&Namespace; 2],
         budget: usize,
-        mut each: impl FnMut(FileId),
+        mut visit: impl FnMut(FileId),
     ) -> bool {
-        while let Some([a, b]) = [both.map(|all| &all.nodes), both.map(|all| &all.metadata)].get(self.tables)
+        while let Some([a, b]) =
+            [namespaces.map(|namespace| &namespace.nodes), namespaces.map(|namespace| &namespace.metadata)]
+                .get(self.finished_tables)
         {
-            let found = |mut key: &[u8]| take_key(&mut key).into_iter().for_each(|id| each(FileId(id)));
-            if let Some(from) = a.differences(b, &self.from, budget, found) {
+            let visit_key = |mut key: &[u8]| take_key(&mut key).into_iter().for_each(|id| visit(FileId(id)));
+            if let Some(from) = a.differences(b, &self.from, budget, visit_key) {
                 self.from = from;
                 return false;
             }
-            *self = ChangedNodeScan { tables: self.tables + 1, from: Vec::new() };
+            *self = ChangedNodeScan { finished_tables: self.finished_tables + 1, from: Vec::new() };
         }
         true
     }
@@ -41,19 +43,19 @@ impl ChangedNodeScan {
 
 /// A file or directory in one version of the namespace, independent of its names.
 pub(super) struct ResolvedNode<'a> {
-    names: &'a Namespace,
+    namespace: &'a Namespace,
     pub(super) id: FileId,
     pub(super) node: Node,
 }
 
 impl<'a> ResolvedNode<'a> {
     /// Returns the node behind a directory entry, resolving a hard link.
-    pub(super) fn of_entry(names: &'a Namespace, entry: FileId) -> ResolvedNode<'a> {
-        match names.existing_node(entry) {
+    pub(super) fn of_entry(namespace: &'a Namespace, entry: FileId) -> ResolvedNode<'a> {
+        match namespace.existing_node(entry) {
             Node { kind: Kind::HardLink(id), .. } => {
-                ResolvedNode { names, id, node: names.existing_node(id) }
+                ResolvedNode { namespace, id, node: namespace.existing_node(id) }
             }
-            node => ResolvedNode { names, id: entry, node },
+            node => ResolvedNode { namespace, id: entry, node },
         }
     }
 
@@ -63,14 +65,14 @@ impl<'a> ResolvedNode<'a> {
 
     /// Whether the file has hard links.
     pub(super) fn is_linked(&self) -> bool {
-        self.names.links_of(self.id).next().is_some()
+        self.namespace.links_of(self.id).next().is_some()
     }
 
     /// Returns the node's object metadata and extended attributes, each with the part of its key after the
     /// file id.
     pub(super) fn metadata(&self) -> Vec<(Vec<u8>, &'a [u8])> {
         let prefix = key(self.id.0);
-        let mut rows = self.names.metadata.from(&prefix);
+        let mut rows = self.namespace.metadata.from(&prefix);
         core::iter::from_fn(|| {
             let (key, value) = rows.next()?;
             Some((key.strip_prefix(&prefix[..])?.to_vec(), value))
@@ -96,8 +98,8 @@ impl<'a> ResolvedNode<'a> {
             (Kind::Directory(_), Kind::Directory(_)) => true,
             _ if a.modified != b.modified => false,
             (Kind::File(x), Kind::File(y)) => {
-                let extents = |seen: &ResolvedNode<'_>, file| -> Vec<_> {
-                    seen.names.extents.from(seen.id, file, 0).map(|(.., extent)| extent).collect()
+                let extents = |resolved: &ResolvedNode<'_>, file| -> Vec<_> {
+                    resolved.namespace.extents.from(resolved.id, file, 0).map(|(.., extent)| extent).collect()
                 };
                 // Compacted data has other extents but the same content id. A restored file has the same
                 // extents but another id.

@@ -45,7 +45,7 @@ struct Entry {
 /// One of the two versions.
 #[derive(Clone, Debug)]
 struct Side {
-    names: Arc<Namespace>,
+    namespace: Arc<Namespace>,
     /// A cache of directory lookups, with `None` for directories outside the compared tree.
     directories: BTreeMap<FileId, Option<DirectoryPath>>,
 }
@@ -97,21 +97,21 @@ impl Catalog {
         self.namespace.require(identity, &node, READ | EXECUTE, path)?;
         let base = path.trim_end_matches('/');
         let side = |name: Option<&str>| {
-            let names = match name {
+            let namespace = match name {
                 None => Arc::new(self.namespace.clone()),
                 Some(name) => {
-                    let names = self
+                    let namespace = self
                         .snapshots
                         .number_of(top, name)
-                        .and_then(|n| self.snapshots.all[&n].names.clone());
-                    names
+                        .and_then(|n| self.snapshots.all[&n].namespace.clone());
+                    namespace
                         .ok_or_else(|| MasterError::NotFound(format!("{base}/{SNAPSHOT_DIRECTORY}/{name}")))?
                 }
             };
-            names.require(identity, &names.existing_node(top), READ | EXECUTE, path)?;
+            namespace.require(identity, &namespace.existing_node(top), READ | EXECUTE, path)?;
             let directories =
                 BTreeMap::from([(top, Some(DirectoryPath { path: "".into(), unlistable: None }))]);
-            Ok::<_, MasterError>(Side { names, directories })
+            Ok::<_, MasterError>(Side { namespace, directories })
         };
         let tails = self.tails_after(FileId(0)).filter(|_| to.is_none());
         let mut diff = Diff {
@@ -126,21 +126,21 @@ impl Catalog {
             queued: BTreeSet::new(),
             lines: BTreeSet::new(),
         };
-        diff.growing.iter().for_each(|file| enqueue_names(&mut diff.pending, &diff.sides, *file));
+        diff.growing.iter().for_each(|file| enqueue_links(&mut diff.pending, &diff.sides, *file));
         Ok(diff)
     }
 }
 
 /// Queues a file and all its hard links for classification.
-fn enqueue_names(pending: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
+fn enqueue_links(pending: &mut Vec<FileId>, sides: &[Side; 2], file: FileId) {
     pending.push(file);
-    pending.extend(sides.iter().flat_map(|side| side.names.links_of(file)));
+    pending.extend(sides.iter().flat_map(|side| side.namespace.links_of(file)));
 }
 
 /// What the other version has at the location of a name that exists in only one version.
 enum Counterpart {
-    Is(FileId),
-    Nothing,
+    Found(FileId),
+    Missing,
     /// Its directory is missing too.
     NoDirectory,
 }
@@ -153,13 +153,13 @@ impl Diff {
                 self.classify(name)?;
             } else if let Some((side, directory, from)) = self.replaced.pop() {
                 let entries: Vec<_> =
-                    self.sides[side].names.named_entries(directory, &from).take(BATCH).collect();
+                    self.sides[side].namespace.named_entries(directory, &from).take(BATCH).collect();
                 self.replaced.extend(entries.last().map(|(last, _)| (side, directory, format!("{last}\0"))));
                 self.pending.extend(entries.into_iter().map(|(_, name)| name));
             } else {
                 let Diff { sides, changed_nodes, pending, .. } = self;
-                let both = [&*sides[OLD].names, &*sides[NEW].names];
-                if changed_nodes.step(both, BATCH, |file| enqueue_names(pending, sides, file))
+                let namespaces = [&*sides[OLD].namespace, &*sides[NEW].namespace];
+                if changed_nodes.step(namespaces, BATCH, |file| enqueue_links(pending, sides, file))
                     && pending.is_empty()
                 {
                     return Ok(true);
@@ -185,32 +185,32 @@ impl Diff {
 
     /// Returns a directory's location in one version, if it is inside the compared tree.
     fn directory(&mut self, side: usize, mut at: FileId) -> Option<DirectoryPath> {
-        let Side { names, directories } = &mut self.sides[side];
+        let Side { namespace, directories } = &mut self.sides[side];
         let mut ancestors = Vec::new();
         while !directories.contains_key(&at) {
-            let Some(node) = names.node(at) else { break };
+            let Some(node) = namespace.node(at) else { break };
             let parent = node.parent;
             ancestors.push((at, node));
             at = parent;
         }
-        let mut inside = directories.get(&at).cloned().flatten();
+        let mut directory_path = directories.get(&at).cloned().flatten();
         for (id, node) in ancestors.into_iter().rev() {
-            inside = inside.map(|above| {
-                let path: Arc<str> = format!("{}{}/", above.path, node.name).into();
-                let is_unlistable = names.require(&self.identity, &node, READ | EXECUTE, "").is_err();
+            directory_path = directory_path.map(|parent_path| {
+                let path: Arc<str> = format!("{}{}/", parent_path.path, node.name).into();
+                let is_unlistable = namespace.require(&self.identity, &node, READ | EXECUTE, "").is_err();
                 DirectoryPath {
-                    unlistable: above.unlistable.or_else(|| is_unlistable.then(|| path.clone())),
+                    unlistable: parent_path.unlistable.or_else(|| is_unlistable.then(|| path.clone())),
                     path,
                 }
             });
-            directories.insert(id, inside.clone());
+            directories.insert(id, directory_path.clone());
         }
-        inside
+        directory_path
     }
 
     /// Returns a node and the location of its directory in one version, if that is inside the compared tree.
     fn entry_in(&mut self, side: usize, name: FileId) -> Option<Entry> {
-        let node = self.sides[side].names.node(name)?;
+        let node = self.sides[side].namespace.node(name)?;
         let directory = self.directory(side, node.parent)?;
         Some(Entry { node, directory })
     }
@@ -233,30 +233,31 @@ impl Diff {
         let other = 1 - side;
         let (mut ancestors, mut at) = (Vec::from([node.clone()]), node.parent);
         while self.directory(other, at).is_none() {
-            let above = self.sides[side].names.existing_node(at);
-            at = above.parent;
-            ancestors.push(above);
+            let parent_node = self.sides[side].namespace.existing_node(at);
+            at = parent_node.parent;
+            ancestors.push(parent_node);
         }
         while let Some(node) = ancestors.pop() {
-            let is_directory = |side: &Side, id| side.names.existing_node(id).directory().is_some();
-            let found = self.sides[other].names.entry(at, &node.name);
+            let is_directory = |side: &Side, id| side.namespace.existing_node(id).directory().is_some();
+            let found = self.sides[other].namespace.entry(at, &node.name);
             let found =
                 found.filter(|id| is_directory(&self.sides[other], *id) == node.directory().is_some());
             // A node that was moved there is reported separately.
             match found.filter(|id| self.entry_in(side, *id).is_none()) {
                 Some(id) => at = id,
-                None if ancestors.is_empty() => return Counterpart::Nothing,
+                None if ancestors.is_empty() => return Counterpart::Missing,
                 None => return Counterpart::NoDirectory,
             }
         }
-        Counterpart::Is(at)
+        Counterpart::Found(at)
     }
 
     /// Records the change of one name. Descendants of a created, moved or deleted directory are reported only
     /// if they have changes of their own.
     fn classify(&mut self, name: FileId) -> Result<(), MasterError> {
         if name == self.top {
-            let [before, after] = self.sides.each_ref().map(|side| ResolvedNode::of_entry(&side.names, name));
+            let [before, after] =
+                self.sides.each_ref().map(|side| ResolvedNode::of_entry(&side.namespace, name));
             if !before.looks_same(&after) {
                 self.lines.insert((false, ".".into(), DifferenceKind::Changed, None));
             }
@@ -265,18 +266,18 @@ impl Diff {
         let (old, new, new_name) = match (self.entry_in(OLD, name), self.entry_in(NEW, name)) {
             (None, None) => return Ok(()),
             (None, Some(new)) => {
-                if matches!(self.counterpart(NEW, &new.node), Counterpart::Nothing) {
+                if matches!(self.counterpart(NEW, &new.node), Counterpart::Missing) {
                     self.lines.insert((true, self.path(&new)?, DifferenceKind::Made, None));
                 }
                 return Ok(());
             }
             (Some(old), None) => match self.counterpart(OLD, &old.node) {
                 Counterpart::NoDirectory => return Ok(()),
-                Counterpart::Nothing => {
+                Counterpart::Missing => {
                     self.lines.insert((false, self.path(&old)?, DifferenceKind::Deleted, None));
                     return Ok(());
                 }
-                Counterpart::Is(new_name) => {
+                Counterpart::Found(new_name) => {
                     let Some(new) = self.entry_in(NEW, new_name) else { return Ok(()) };
                     if old.node.directory().is_some() && self.queued.insert(name) {
                         self.replaced.extend([(OLD, name, String::new()), (NEW, new_name, String::new())]);
@@ -299,8 +300,8 @@ impl Diff {
             }
         };
         let (before, after) = (
-            ResolvedNode::of_entry(&self.sides[OLD].names, name),
-            ResolvedNode::of_entry(&self.sides[NEW].names, new_name),
+            ResolvedNode::of_entry(&self.sides[OLD].namespace, name),
+            ResolvedNode::of_entry(&self.sides[NEW].namespace, new_name),
         );
         if !before.looks_same(&after) || self.growing.contains(&after.id) {
             let (from, to) = (self.path(&old)?, self.path(&new)?);

@@ -27,7 +27,7 @@ pub(super) struct Version {
     pub(super) directory: FileId,
     /// Chunks from this id on are not in this version.
     next_chunk: ChunkId,
-    pub(super) names: Arc<Namespace>,
+    pub(super) namespace: Arc<Namespace>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,22 +40,22 @@ pub(crate) struct ExtentLocation {
 
 impl Version {
     /// Whether this version has the extent at that location.
-    pub(super) fn has(&self, ExtentLocation { file, offset, extent }: &ExtentLocation) -> bool {
+    pub(super) fn contains(&self, ExtentLocation { file, offset, extent }: &ExtentLocation) -> bool {
         if extent.chunk >= self.next_chunk {
             return false;
         }
         let stored = match offset {
-            Some(offset) => self.names.extents.at(*file, *offset),
-            None => self.names.node(*file).and_then(|node| node.file()?.inline_extent()),
+            Some(offset) => self.namespace.extents.at(*file, *offset),
+            None => self.namespace.node(*file).and_then(|node| node.file()?.inline_extent()),
         };
-        stored == Some(*extent) && self.names.is_below(*file, self.directory)
+        stored == Some(*extent) && self.namespace.is_below(*file, self.directory)
     }
 }
 
 /// A resumable scan of the extents of all versions.
 #[derive(Clone, Debug)]
 pub(super) struct ExtentScan {
-    pub(super) all: Vec<Version>,
+    pub(super) versions: Vec<Version>,
     walk: Walk,
 }
 
@@ -63,14 +63,19 @@ impl ExtentScan {
     /// Starts a scan. The live state comes first, followed by the snapshots in order of `key` and then of
     /// their numbers.
     pub(super) fn of(catalog: &Catalog, key: &dyn Fn(u16, FileId) -> u64) -> ExtentScan {
-        let names = Arc::new(catalog.namespace.clone());
-        let live = Version { number: 0, directory: NOWHERE, next_chunk: ChunkId(u64::MAX), names };
+        let namespace = Arc::new(catalog.namespace.clone());
+        let live = Version { number: 0, directory: NOWHERE, next_chunk: ChunkId(u64::MAX), namespace };
         let Snapshots { all, .. } = &catalog.snapshots;
         let mut versions: Vec<Version> = all
             .iter()
             .filter_map(|(number, snapshot)| {
                 let (directory, next_chunk) = (snapshot.directory, snapshot.next_chunk);
-                Some(Version { number: *number, directory, next_chunk, names: snapshot.names.clone()? })
+                Some(Version {
+                    number: *number,
+                    directory,
+                    next_chunk,
+                    namespace: snapshot.namespace.clone()?,
+                })
             })
             .collect();
         versions.sort_by_key(|version| key(version.number, version.directory));
@@ -78,8 +83,8 @@ impl ExtentScan {
         // Each version has two trees: the nodes hold inline extents, and the extent rows hold all others.
         let trees = versions
             .iter()
-            .flat_map(|version| [version.names.nodes.clone(), version.names.extents.rows.clone()]);
-        ExtentScan { walk: Walk::through(trees.collect::<Vec<_>>().into_iter()), all: versions }
+            .flat_map(|version| [version.namespace.nodes.clone(), version.namespace.extents.rows.clone()]);
+        ExtentScan { walk: Walk::through(trees.collect::<Vec<_>>().into_iter()), versions }
     }
 
     /// Calls `each` for every extent on the next page, with the index in `all` of the version that has the
@@ -129,7 +134,7 @@ pub(super) struct Ranges(BTreeMap<(ChunkId, u32), u32>);
 
 impl Ranges {
     /// Whether the set contains the whole extent.
-    pub(super) fn has(&self, Extent { chunk, offset, length, .. }: Extent) -> bool {
+    pub(super) fn contains(&self, Extent { chunk, offset, length, .. }: Extent) -> bool {
         let before = self.0.range((chunk, 0)..=(chunk, offset)).next_back();
         before.is_some_and(|(_, end)| *end >= offset + length)
     }
@@ -169,8 +174,8 @@ mod tests {
             let (mut ranges, mut bytes) = (Ranges::default(), BTreeSet::new());
             for (chunk, offset, length) in parts {
                 let before = bytes.len();
-                let has = (offset..offset + length).all(|byte| bytes.contains(&(chunk, byte)));
-                prop_assert_eq!(ranges.has(Extent::new(ChunkId(chunk), offset, length)), has);
+                let contains = (offset..offset + length).all(|byte| bytes.contains(&(chunk, byte)));
+                prop_assert_eq!(ranges.contains(Extent::new(ChunkId(chunk), offset, length)), contains);
                 bytes.extend((offset..offset + length).map(|byte| (chunk, byte)));
                 let new = ranges.add(Extent::new(ChunkId(chunk), offset, length));
                 prop_assert_eq!(new, (bytes.len() - before) as u64);

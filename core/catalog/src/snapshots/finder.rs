@@ -26,7 +26,7 @@ const MAX_LISTED_USERS: usize = 100;
 /// A found extent, in sort order: its chunk's priority (lowest first), its chunk, its offset there, and its
 /// length (longest first). Extents that share data are therefore adjacent. The last fields are the snapshot
 /// number and the extent's location.
-type Found = (u8, ChunkId, u32, Reverse<u32>, u16, ExtentLocation);
+type Match = (u8, ChunkId, u32, Reverse<u32>, u16, ExtentLocation);
 
 /// A resumable search for the extents in given chunks.
 #[derive(Clone, Debug)]
@@ -36,9 +36,9 @@ pub struct Finder {
     scan: ExtentScan,
     visited: Visited,
     /// The chunks to search for, with their priorities (lowest first).
-    wanted: BTreeMap<ChunkId, u8>,
+    priorities: BTreeMap<ChunkId, u8>,
     lookups: Vec<(ExtentLocation, usize)>,
-    found: BTreeSet<Found>,
+    found: BTreeSet<Match>,
     /// The maximum number of extents to collect.
     max: usize,
     /// More extents were found than could be collected.
@@ -47,17 +47,17 @@ pub struct Finder {
 
 impl Hash for Finder {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.since, &self.wanted, &self.lookups, &self.found, self.is_cut).hash(state);
+        (self.since, &self.priorities, &self.lookups, &self.found, self.is_cut).hash(state);
     }
 }
 
 impl Finder {
-    pub fn new(catalog: &Catalog, wanted: BTreeMap<ChunkId, u8>, max: usize) -> Finder {
+    pub fn new(catalog: &Catalog, priorities: BTreeMap<ChunkId, u8>, max: usize) -> Finder {
         Finder {
             since: catalog.applied(),
             scan: ExtentScan::of(catalog, &|_, directory| directory.0),
             visited: Visited::default(),
-            wanted,
+            priorities,
             lookups: Vec::new(),
             found: BTreeSet::new(),
             max,
@@ -68,33 +68,35 @@ impl Finder {
     /// Continues for about `budget` rows. Returns whether the search is finished.
     pub fn step(&mut self, budget: usize) -> bool {
         let mut cost = 0;
-        while cost < budget && !self.wanted.is_empty() {
+        while cost < budget && !self.priorities.is_empty() {
             cost += LOOKUP_COST;
             if let Some((location, next)) = self.lookups.pop() {
                 self.look_up(location, next);
                 continue;
             }
-            let Finder { scan, visited, wanted, lookups, .. } = self;
+            let Finder { scan, visited, priorities, lookups, .. } = self;
             let page = scan.next_page(|version, location| {
-                if wanted.contains_key(&location.extent.chunk) && visited.is_new(version, location) {
+                if priorities.contains_key(&location.extent.chunk) && visited.is_new(version, location) {
                     lookups.push((location, 0));
                 }
             });
             let Some(entries) = page else { return true };
             cost += entries;
         }
-        self.wanted.is_empty()
+        self.priorities.is_empty()
     }
 
     /// Checks whether version number `next` has the extent. After a match, the other snapshots of the same
     /// directory are skipped, because a move applies to all of them.
     fn look_up(&mut self, location: ExtentLocation, next: usize) {
-        let all = &self.scan.all;
-        let Some(version) = all.get(next) else { return };
-        let is_match = version.has(&location);
-        let others =
-            all[next..].iter().take_while(|other| is_match && other.directory == version.directory).count();
-        if is_match && let Some(priority) = self.wanted.get(&location.extent.chunk) {
+        let versions = &self.scan.versions;
+        let Some(version) = versions.get(next) else { return };
+        let is_match = version.contains(&location);
+        let same_directory_count = versions[next..]
+            .iter()
+            .take_while(|other| is_match && other.directory == version.directory)
+            .count();
+        if is_match && let Some(priority) = self.priorities.get(&location.extent.chunk) {
             let Extent { chunk, offset, length, .. } = location.extent;
             self.found.insert((*priority, chunk, offset, Reverse(length), version.number, location));
             if self.found.len() > self.max {
@@ -102,7 +104,7 @@ impl Finder {
                 self.is_cut = true;
             }
         }
-        self.lookups.push((location, next + others.max(1)));
+        self.lookups.push((location, next + same_directory_count.max(1)));
     }
 
     /// Returns the number of pending and found extents.
@@ -126,18 +128,18 @@ impl Catalog {
     /// because a move helps even if the chunk stays.
     pub fn movable(&self, finder: Finder, mixed: &BTreeSet<ChunkId>) -> Vec<LivePart> {
         let (mut parts, mut unmovable) = (Vec::with_capacity(finder.found.len()), BTreeSet::new());
-        for (.., number, place) in finder.found {
+        for (.., number, location) in finder.found {
             // The search took time. A file that has changed since then has other data at this offset.
-            if !self.has_extent_at(number, &place) {
+            if !self.has_extent_at(number, &location) {
                 continue;
             }
-            let part = self.live_part(number, &place);
+            let part = self.live_part(number, &location);
             // An extent of a snapshot must be moved whole, in one record.
             let movable_part = part.filter(|part| number == 0 || u64::from(part.length) <= MAX_BATCH);
             match movable_part {
                 Some(part) => parts.push(part),
-                None if part.is_none() && mixed.contains(&place.extent.chunk) => {}
-                None => drop(unmovable.insert(place.extent.chunk)),
+                None if part.is_none() && mixed.contains(&location.extent.chunk) => {}
+                None => drop(unmovable.insert(location.extent.chunk)),
             }
         }
         parts.retain(|part| !unmovable.contains(&part.chunk));
@@ -146,25 +148,25 @@ impl Catalog {
 
     /// Whether a file still has this extent at this offset.
     fn has_extent_at(&self, number: u16, location: &ExtentLocation) -> bool {
-        let Some((names, ..)) = self.namespace_of(self.id_in_snapshot(number, location.file)) else {
+        let Some((namespace, ..)) = self.namespace_of(self.id_in_snapshot(number, location.file)) else {
             return false;
         };
-        let node = names.node(location.file);
+        let node = namespace.node(location.file);
         let Some(file) = node.as_ref().and_then(Node::file) else { return false };
         match location.offset {
             None => file.inline_extent() == Some(location.extent),
             Some(offset) => {
                 file.inline_extent().is_none()
-                    && names.extents.at(location.file, offset) == Some(location.extent)
+                    && namespace.extents.at(location.file, offset) == Some(location.extent)
             }
         }
     }
 
-    fn live_part(&self, number: u16, place: &ExtentLocation) -> Option<LivePart> {
-        let ExtentLocation { file: id, offset, extent: Extent { chunk, offset: at, length, .. } } = *place;
-        let (names, ..) = self.namespace_of(self.id_in_snapshot(number, id))?;
+    fn live_part(&self, number: u16, location: &ExtentLocation) -> Option<LivePart> {
+        let ExtentLocation { file: id, offset, extent: Extent { chunk, offset: at, length, .. } } = *location;
+        let (namespace, ..) = self.namespace_of(self.id_in_snapshot(number, id))?;
         // A nameless file is a pack, or holds the old extents of moved data.
-        let node = names.node(id).filter(|node| !node.name.is_empty())?;
+        let node = namespace.node(id).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
         let (content, replication) =
             (self.id_in_snapshot(number, file.content.unwrap_or(id)), file.options.replication);
@@ -184,7 +186,7 @@ impl Catalog {
         }
         let (mut count, length) =
             (users.len() as u64, entry.sealed(chunk).map_or(needed, |sealed| sealed.length));
-        let mut named: Vec<ChunkUser> = users
+        let mut listed_users: Vec<ChunkUser> = users
             .into_iter()
             .take(MAX_LISTED_USERS)
             .map(|((number, file), bytes)| {
@@ -194,24 +196,24 @@ impl Catalog {
             .collect();
         if let Owner::Upload(upload) = entry.owner {
             let path = self.upload(upload).map_or_else(String::new, |upload| upload.path.clone());
-            named.push(ChunkUser { kind: UserKind::Upload, path, bytes: length });
+            listed_users.push(ChunkUser { kind: UserKind::Upload, path, bytes: length });
             (count, needed) = (count + 1, length);
         }
-        ChunkUsers { length, replicas: entry.replicas(), needed, users: named, count, group: None }
+        ChunkUsers { length, replicas: entry.replicas(), needed, users: listed_users, count, group: None }
     }
 
     fn user(&self, number: u16, file: FileId) -> (UserKind, String) {
         if let Some(snapshot) = self.snapshots.all.get(&number) {
-            let path = |id| Some(snapshot.names.as_ref()?.path_from_top(id)?.1);
-            let below = path(file).zip(path(snapshot.directory));
-            let inside =
-                below.and_then(|(file, directory)| Some(String::from(file.strip_prefix(&*directory)?)));
+            let path = |id| Some(snapshot.namespace.as_ref()?.path_from_top(id)?.1);
+            let paths = path(file).zip(path(snapshot.directory));
+            let relative_path =
+                paths.and_then(|(file, directory)| Some(String::from(file.strip_prefix(&*directory)?)));
             let directory = self.path_of(snapshot.directory).unwrap_or_default();
             let directory = directory.trim_end_matches('/');
             let path = alloc::format!(
                 "{directory}/{SNAPSHOT_DIRECTORY}/{}{}",
                 snapshot.name,
-                inside.unwrap_or_default()
+                relative_path.unwrap_or_default()
             );
             return (UserKind::Snapshot, path);
         }

@@ -26,7 +26,7 @@ enum Dependents {
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct LiveBytes {
     primary: u64,
-    all: u64,
+    total: u64,
 }
 
 /// An extent that is being looked up in one version after another.
@@ -56,13 +56,13 @@ pub struct GcPass {
     deferred: Vec<Extent>,
     ranges: Ranges,
     bytes: BTreeMap<ChunkId, LiveBytes>,
-    needs: BTreeMap<ChunkId, Dependents>,
+    dependents: BTreeMap<ChunkId, Dependents>,
 }
 
 /// Hashes the progress and results, which determine all later steps.
 impl Hash for GcPass {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.since, self.scan.all.len(), &self.lookups, &self.bytes, &self.needs).hash(state);
+        (self.since, self.scan.versions.len(), &self.lookups, &self.bytes, &self.dependents).hash(state);
     }
 }
 
@@ -107,7 +107,7 @@ impl GcPass {
     /// snapshots.
     pub fn of_snapshots(catalog: &Catalog, numbers: &[u16]) -> GcPass {
         let scan = ExtentScan::of(catalog, &|number, _| numbers.contains(&number).into());
-        GcPass::with(catalog, scan.all.len() - numbers.len(), scan)
+        GcPass::with(catalog, scan.versions.len() - numbers.len(), scan)
     }
 
     fn with(catalog: &Catalog, primary_versions: usize, scan: ExtentScan) -> GcPass {
@@ -122,7 +122,7 @@ impl GcPass {
             deferred: Vec::new(),
             ranges: Ranges::default(),
             bytes: BTreeMap::new(),
-            needs: BTreeMap::new(),
+            dependents: BTreeMap::new(),
         }
     }
 
@@ -135,13 +135,15 @@ impl GcPass {
                 self.look_up(catalog, lookup);
                 continue;
             }
-            let GcPass { scan, visited, chunks, lookups, ranges, bytes, page_version: at, .. } = self;
+            let GcPass {
+                scan, visited, chunks, lookups, ranges, bytes, page_version: current_version, ..
+            } = self;
             // Consecutive extents are usually in the same chunk.
             let mut last_chunk = ChunkId(0);
             let mut is_snapshot_only = false;
             let mut is_partial = false;
             let page = scan.next_page(|version, location| {
-                *at = version;
+                *current_version = version;
                 let chunk = location.extent.chunk;
                 if chunk != last_chunk {
                     last_chunk = chunk;
@@ -150,7 +152,7 @@ impl GcPass {
                 }
                 // A snapshot-only chunk is attributed to its snapshots. For other chunks it only matters
                 // whether a byte is live, and most are found in the live state.
-                if !is_snapshot_only && (!is_partial || ranges.has(location.extent)) {
+                if !is_snapshot_only && (!is_partial || ranges.contains(location.extent)) {
                     return;
                 }
                 if version == 0 {
@@ -174,18 +176,20 @@ impl GcPass {
     fn look_up(&mut self, catalog: &Catalog, lookup: Lookup) {
         let Lookup { location, next_version: next, is_counted } = lookup;
         let chunk = location.extent.chunk;
-        let need = self.needs.get(&chunk).copied();
-        let Some(version) = self.scan.all.get(next) else { return };
+        let known = self.dependents.get(&chunk).copied();
+        let Some(version) = self.scan.versions.get(next) else { return };
         // A counted extent needs further checks only to attribute a snapshot-only chunk to a single snapshot.
-        if is_counted && (need == Some(Dependents::Several) || !catalog.is_snapshot_only(chunk)) {
+        if is_counted && (known == Some(Dependents::Several) || !catalog.is_snapshot_only(chunk)) {
             return;
         }
-        let is_new = !is_counted || need != Some(Dependents::One(version.number));
-        let is_match = is_new && version.has(&location);
+        let is_new = !is_counted || known != Some(Dependents::One(version.number));
+        let is_match = is_new && version.contains(&location);
         if is_match && version.number > 0 {
-            let one = Dependents::One(version.number);
-            self.needs
-                .insert(chunk, if need.is_none_or(|need| need == one) { one } else { Dependents::Several });
+            let only_this = Dependents::One(version.number);
+            self.dependents.insert(
+                chunk,
+                if known.is_none_or(|known| known == only_this) { only_this } else { Dependents::Several },
+            );
         }
         if is_match && !is_counted {
             match next < self.primary_versions {
@@ -199,15 +203,17 @@ impl GcPass {
 
     /// Returns the snapshot-only chunks that no snapshot needs. The pass must be finished.
     pub fn unneeded(&self, catalog: &Catalog) -> Vec<ChunkId> {
-        let is_unneeded = |(chunk, at): &(ChunkId, u64)| *at <= self.since && !self.needs.contains_key(chunk);
+        let is_unneeded = |(chunk, released_at): &(ChunkId, u64)| {
+            *released_at <= self.since && !self.dependents.contains_key(chunk)
+        };
         catalog.snapshot_only_chunks().filter(is_unneeded).map(|(chunk, _)| chunk).collect()
     }
 
     /// Returns for each snapshot the disk space of the snapshot-only chunks that it alone needs.
     pub fn alone(&self, catalog: &Catalog) -> BTreeMap<u16, u64> {
         let mut frees = BTreeMap::new();
-        for (chunk, need) in self.needs.iter().filter(|(chunk, _)| catalog.is_snapshot_only(**chunk)) {
-            if let Dependents::One(number) = need {
+        for (chunk, known) in self.dependents.iter().filter(|(chunk, _)| catalog.is_snapshot_only(**chunk)) {
+            if let Dependents::One(number) = known {
                 *frees.entry(*number).or_default() += catalog.chunk(*chunk).map_or(0, |chunk| chunk.bytes());
             }
         }
@@ -217,13 +223,13 @@ impl GcPass {
     /// Returns the disk space that only the non-primary versions need.
     pub fn rest(&self, catalog: &Catalog) -> u64 {
         let goal = |chunk| catalog.chunk(chunk).map_or(0, |chunk| u64::from(chunk.goal));
-        self.bytes.iter().map(|(chunk, LiveBytes { primary, all })| (all - primary) * goal(*chunk)).sum()
+        self.bytes.iter().map(|(chunk, LiveBytes { primary, total })| (total - primary) * goal(*chunk)).sum()
     }
 
     /// Returns the results for partially referenced chunks.
     pub fn uses(&self, catalog: &Catalog) -> Uses {
         let mut uses = Uses::default();
-        for (chunk, LiveBytes { primary, all }) in &self.bytes {
+        for (chunk, LiveBytes { primary, total }) in &self.bytes {
             let Some(PartialChunk { refs, length, goal, owner }) = PartialChunk::of(&self.chunks, *chunk)
             else {
                 continue;
@@ -232,30 +238,30 @@ impl GcPass {
             if catalog.packs.contains(&owner) {
                 continue;
             }
-            uses.chunks.insert(*chunk, (refs, *all));
-            let dead = length.saturating_sub(*all);
+            uses.chunks.insert(*chunk, (refs, *total));
+            let dead = length.saturating_sub(*total);
             uses.dead_by_tenths[(dead * 10 / length.max(1)) as usize] += dead;
             if !catalog.chunk(*chunk).is_some_and(|entry| entry.is_encoded()) {
                 uses.replicated_dead += dead;
-                uses.replicated_live += all;
+                uses.replicated_live += total;
             }
             let on_disks = |more: u64, less: u64| (more as i64 - less as i64) * i64::from(goal);
             if catalog.is_snapshot_only(*chunk) {
                 // The table attributes the whole chunk to snapshots.
-                uses.kept -= on_disks(length, *all);
-                uses.dead += on_disks(length, *all);
+                uses.kept -= on_disks(length, *total);
+                uses.dead += on_disks(length, *total);
                 continue;
             }
             uses.shared += on_disks(refs, *primary);
-            uses.kept += on_disks(*all, *primary);
-            uses.dead += on_disks(length.saturating_sub(*all), length.saturating_sub(refs));
+            uses.kept += on_disks(*total, *primary);
+            uses.dead += on_disks(length.saturating_sub(*total), length.saturating_sub(refs));
         }
         uses
     }
 
     /// Returns the number of extents and chunks that the pass is tracking.
     pub fn entry_count(&self) -> usize {
-        self.bytes.len() + self.needs.len() + self.lookups.len() + self.deferred.len()
+        self.bytes.len() + self.dependents.len() + self.lookups.len() + self.deferred.len()
     }
 }
 
@@ -265,10 +271,10 @@ fn count_live(
     extent: Extent,
     is_primary: bool,
 ) {
-    let new = ranges.add(extent);
+    let added = ranges.add(extent);
     let needed = bytes.entry(extent.chunk).or_default();
-    needed.all += new;
-    needed.primary += if is_primary { new } else { 0 };
+    needed.total += added;
+    needed.primary += if is_primary { added } else { 0 };
 }
 
 impl Catalog {

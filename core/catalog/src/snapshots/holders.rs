@@ -54,8 +54,8 @@ impl Holders {
             cost += LOOKUP_COST;
             if let Some((location, next)) = lookups.pop() {
                 let chunk = location.extent.chunk;
-                match scan.all.get(next).filter(|_| free.contains_key(&chunk)) {
-                    Some(version) if version.has(&location) => {
+                match scan.versions.get(next).filter(|_| free.contains_key(&chunk)) {
+                    Some(version) if version.contains(&location) => {
                         held.extend(free.remove(&chunk).map(|_| chunk))
                     }
                     Some(_) => lookups.push((location, next + 1)),

@@ -16,19 +16,19 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileStatus, Identity};
 
-const BITS: u32 = FileId::SNAPSHOT_BIT;
+const SNAPSHOT_BIT: u32 = FileId::SNAPSHOT_BIT;
 
 /// The target of a path that passes through [`SNAPSHOT_DIRECTORY`].
 pub(crate) enum SnapshotTarget<'a> {
     /// The virtual directory that lists the snapshots of this directory.
     List(FileId, Node),
     /// A node in a snapshot.
-    Found { number: u16, names: &'a Namespace, id: FileId, node: Node },
+    Found { number: u16, namespace: &'a Namespace, id: FileId, node: Node },
 }
 
 /// A node of the live state or of a snapshot.
 pub(crate) struct Located<'a> {
-    pub(crate) names: &'a Namespace,
+    pub(crate) namespace: &'a Namespace,
     pub(crate) id: FileId,
     pub(crate) node: Node,
     /// The snapshot number, or 0 for the live state.
@@ -38,7 +38,7 @@ pub(crate) struct Located<'a> {
 impl Catalog {
     /// The id under which clients know a file of snapshot `number`. [`Catalog::namespace_of`] is the inverse.
     pub(crate) fn id_in_snapshot(&self, number: u16, id: FileId) -> FileId {
-        FileId(u64::from(number) << BITS | (id.0 ^ self.snapshots.generations.mask(number)))
+        FileId(u64::from(number) << SNAPSHOT_BIT | (id.0 ^ self.snapshots.generations.mask(number)))
     }
 
     fn to_snapshot_ids(&self, number: u16, status: &mut FileStatus) {
@@ -70,19 +70,19 @@ impl Catalog {
         };
         let missing = || MasterError::NotFound(path.prefix(depth + 2).into());
         let number = self.snapshots.number_of(directory, name).ok_or_else(missing)?;
-        let names = self.snapshot_namespace(number).ok_or_else(missing)?;
-        let (id, node) = names.find_below(identity, directory, path, depth + 2)?;
-        Ok(Some(SnapshotTarget::Found { number, names, id, node }))
+        let namespace = self.snapshot_namespace(number).ok_or_else(missing)?;
+        let (id, node) = namespace.find_below(identity, directory, path, depth + 2)?;
+        Ok(Some(SnapshotTarget::Found { number, namespace, id, node }))
     }
 
     pub(super) fn snapshot_namespace(&self, number: u16) -> Option<&Namespace> {
-        self.snapshots.all.get(&number)?.names.as_deref()
+        self.snapshots.all.get(&number)?.namespace.as_deref()
     }
 
     /// Splits a file id into the namespace that it belongs to, the id within that namespace, and the snapshot
     /// number, which is 0 for the live state.
     pub(crate) fn namespace_of(&self, id: FileId) -> Option<(&Namespace, FileId, u16)> {
-        match (id.0 >> BITS) as u16 {
+        match (id.0 >> SNAPSHOT_BIT) as u16 {
             0 => Some((&self.namespace, id, 0)),
             number => {
                 let id = FileId(id.of_present().0 ^ self.snapshots.generations.mask(number));
@@ -98,24 +98,24 @@ impl Catalog {
         identity: &Identity,
         id: FileId,
     ) -> Result<Option<Located<'_>>, MasterError> {
-        if id.0 >> BITS == 0 {
+        if id.0 >> SNAPSHOT_BIT == 0 {
             return Ok(None);
         }
         let missing = || MasterError::NotFound(id.to_string());
-        let (names, found, number) = self.namespace_of(id).ok_or_else(missing)?;
+        let (namespace, file_id, number) = self.namespace_of(id).ok_or_else(missing)?;
         let snapshot = self.snapshots.all.get(&number).ok_or_else(missing)?;
         self.check_ancestors(identity, snapshot.directory)?;
         let directory = self.namespace.node(snapshot.directory).ok_or_else(missing)?;
         self.namespace.require(identity, &directory, READ | EXECUTE, &id.to_string())?;
-        let found = names.file_of_content(found).unwrap_or(found);
-        let node = names.node(found).ok_or_else(missing)?;
-        let mut of_file = names.links_of(found).peekable();
-        let is_reachable = match of_file.peek() {
-            None => names.is_searchable_from(identity, found, snapshot.directory),
-            Some(_) => of_file.any(|name| names.is_searchable_from(identity, name, snapshot.directory)),
+        let file_id = namespace.file_of_content(file_id).unwrap_or(file_id);
+        let node = namespace.node(file_id).ok_or_else(missing)?;
+        let mut links = namespace.links_of(file_id).peekable();
+        let is_reachable = match links.peek() {
+            None => namespace.is_searchable_from(identity, file_id, snapshot.directory),
+            Some(_) => links.any(|name| namespace.is_searchable_from(identity, name, snapshot.directory)),
         };
         if is_reachable {
-            Ok(Some(Located { names, id: found, node, snapshot: number }))
+            Ok(Some(Located { namespace, id: file_id, node, snapshot: number }))
         } else {
             Err(missing())
         }
@@ -124,15 +124,15 @@ impl Catalog {
     /// Resolves a path in the live state or in a snapshot.
     pub(crate) fn locate(&self, identity: &Identity, path: &Path<'_>) -> Result<Located<'_>, MasterError> {
         match self.resolve_in_snapshot(identity, path)? {
-            Some(SnapshotTarget::Found { number, names, id, node }) => {
-                Ok(Located { names, id, node, snapshot: number })
+            Some(SnapshotTarget::Found { number, namespace, id, node }) => {
+                Ok(Located { namespace, id, node, snapshot: number })
             }
             Some(SnapshotTarget::List(id, node)) => {
-                Ok(Located { names: &self.namespace, id, node, snapshot: SNAPSHOT_LIST_NUMBER })
+                Ok(Located { namespace: &self.namespace, id, node, snapshot: SNAPSHOT_LIST_NUMBER })
             }
             None => {
                 let (id, node) = self.namespace.find(identity, path)?;
-                Ok(Located { names: &self.namespace, id, node, snapshot: 0 })
+                Ok(Located { namespace: &self.namespace, id, node, snapshot: 0 })
             }
         }
     }
@@ -154,8 +154,8 @@ impl Catalog {
                 self.to_snapshot_ids(SNAPSHOT_LIST_NUMBER, &mut status);
                 status
             }
-            SnapshotTarget::Found { number, names, id, node } => {
-                let mut status = names.status(*id, node, path);
+            SnapshotTarget::Found { number, namespace, id, node } => {
+                let mut status = namespace.status(*id, node, path);
                 self.to_snapshot_ids(*number, &mut status);
                 status
             }
@@ -176,8 +176,9 @@ impl Catalog {
         let (mut page, more) = match target {
             SnapshotTarget::List(directory, _) => {
                 let status_of = |(number, snapshot): (&u16, &Snapshot)| {
-                    let names = snapshot.names.as_ref().filter(|_| snapshot.directory == directory)?;
-                    let mut status = names.status(directory, &names.node(directory)?, &snapshot.name);
+                    let namespace =
+                        snapshot.namespace.as_ref().filter(|_| snapshot.directory == directory)?;
+                    let mut status = namespace.status(directory, &namespace.node(directory)?, &snapshot.name);
                     self.to_snapshot_ids(*number, &mut status);
                     Some(status)
                 };
@@ -188,9 +189,9 @@ impl Catalog {
                 all.truncate(limit);
                 (all, more)
             }
-            SnapshotTarget::Found { number, names, id, node } if node.directory().is_some() => {
-                names.require(identity, &node, READ, path)?;
-                let (mut page, more) = names.page(id, after, limit);
+            SnapshotTarget::Found { number, namespace, id, node } if node.directory().is_some() => {
+                namespace.require(identity, &node, READ, path)?;
+                let (mut page, more) = namespace.page(id, after, limit);
                 page.iter_mut().for_each(|status| self.to_snapshot_ids(number, status));
                 (page, more)
             }

@@ -68,15 +68,15 @@ pub(super) struct Snapshot {
     by_schedule: bool,
     /// The whole namespace at the time of the snapshot.
     #[serde(skip)]
-    names: Option<Arc<Namespace>>,
+    namespace: Option<Arc<Namespace>>,
 }
 
 impl Snapshot {
     /// Iterates over the snapshot's trees. User and group names are never removed, so the snapshot can use
     /// the current ones.
     fn trees(&self) -> impl Iterator<Item = &Tree> {
-        self.names.iter().flat_map(|names| {
-            let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &**names;
+        self.namespace.iter().flat_map(|namespace| {
+            let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &**namespace;
             [nodes, entries, &extents.rows, metadata, contents, links]
         })
     }
@@ -168,7 +168,7 @@ impl Snapshots {
 
     /// Iterates over how far the file lengths in each snapshot were counted, for a checkpoint.
     pub(super) fn recount_cursors(&self) -> impl Iterator<Item = FileId> + '_ {
-        self.all.values().flat_map(|snapshot| &snapshot.names).map(|names| names.lengths.cursor)
+        self.all.values().flat_map(|snapshot| &snapshot.namespace).map(|namespace| namespace.lengths.cursor)
     }
 
     /// Iterates over the trees of all snapshots, for a checkpoint.
@@ -185,19 +185,19 @@ impl Snapshots {
     ) -> Option<()> {
         let (mut trees, mut cursors) = (trees.into_iter(), cursors.into_iter());
         for snapshot in self.all.values_mut() {
-            let mut names = Namespace::with_names_of(present);
-            names.lengths.cursor = cursors.next().unwrap_or_default();
+            let mut namespace = Namespace::with_names_of(present);
+            namespace.lengths.cursor = cursors.next().unwrap_or_default();
             for tree in [
-                &mut names.nodes,
-                &mut names.entries,
-                &mut names.extents.rows,
-                &mut names.metadata,
-                &mut names.contents,
-                &mut names.links,
+                &mut namespace.nodes,
+                &mut namespace.entries,
+                &mut namespace.extents.rows,
+                &mut namespace.metadata,
+                &mut namespace.contents,
+                &mut namespace.links,
             ] {
                 *tree = trees.next()?;
             }
-            snapshot.names = Some(Arc::new(names));
+            snapshot.namespace = Some(Arc::new(namespace));
         }
         trees.next().is_none().then_some(())
     }
@@ -250,8 +250,8 @@ impl Catalog {
         }
         let is_below = |snapshot: &&Snapshot| self.is_below(snapshot.directory, id);
         let Some(snapshot) = self.snapshots.all.values().find(is_below) else { return Ok(()) };
-        let of = self.name_for(identity, snapshot.directory);
-        let detail = format!("cannot delete {path} while {of} has snapshots");
+        let directory_name = self.name_for(identity, snapshot.directory);
+        let detail = format!("cannot delete {path} while {directory_name} has snapshots");
         Err(MasterError::invalid(Reason::HasSnapshots, detail))
     }
 
@@ -290,10 +290,10 @@ impl Catalog {
         if self.snapshots.number_of(id, name).is_some() {
             return Err(MasterError::AlreadyExists(format!("{path}/{SNAPSHOT_DIRECTORY}/{name}")));
         }
-        let own = self.snapshots.all.values().filter(|snapshot| snapshot.directory == id).count();
-        if own >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= MAX_SNAPSHOTS {
+        let count = self.snapshots.all.values().filter(|snapshot| snapshot.directory == id).count();
+        if count >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= MAX_SNAPSHOTS {
             let text = format!(
-                "{path} has {own} snapshots, and the cluster has {}; \
+                "{path} has {count} snapshots, and the cluster has {}; \
             at most {MAX_PER_DIRECTORY} and {MAX_SNAPSHOTS} are allowed: delete some first",
                 self.snapshots.all.len()
             );
@@ -322,9 +322,9 @@ impl Catalog {
         let has_wrapped = number <= self.snapshots.last;
         self.snapshots.generations.assign(number, has_wrapped && self.rules.level >= levels::SAFETY);
         self.snapshots.last = number;
-        let names = Some(Arc::new(self.namespace.clone()));
+        let namespace = Some(Arc::new(self.namespace.clone()));
         let next_chunk = self.chunks.next();
-        let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, names };
+        let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, namespace };
         if self.has_joined_level() {
             let stamp = Stamp { record: self.applied, ..self.stamp(number, &snapshot) };
             self.snapshots.ledger.stamps.insert(number, stamp);
@@ -430,9 +430,9 @@ impl Catalog {
         &self,
         identity: &Identity,
         path: &str,
-        names: &[String],
+        snapshot_names: &[String],
     ) -> Result<Vec<u16>, MasterError> {
-        names.iter().map(|name| self.own_snapshot(identity, path, name)).collect()
+        snapshot_names.iter().map(|name| self.own_snapshot(identity, path, name)).collect()
     }
 
     pub(super) fn commit_drop_snapshot(&mut self, number: u16) {
@@ -456,7 +456,7 @@ impl Catalog {
             Some(path) => Some(self.namespace.find(identity, &Path::parse(path)?)?.0),
             None => None,
         };
-        let shown = |id: FileId| {
+        let visible_path = |id: FileId| {
             let is_shown =
                 only.is_none_or(|only| only == id) && self.check_ancestors(identity, id) == Ok(false);
             is_shown.then(|| self.path_of(id))?
@@ -465,7 +465,7 @@ impl Catalog {
             let Snapshot { name, at, by_schedule, .. } = snapshot;
             let Stamp { record, period, .. } = self.stamp(*number, snapshot);
             let status = SnapshotStatus {
-                path: shown(snapshot.directory)?,
+                path: visible_path(snapshot.directory)?,
                 name: name.clone(),
                 at: *at,
                 by_schedule: *by_schedule,
@@ -478,7 +478,7 @@ impl Catalog {
         all.sort_by_key(|(record, snapshot)| (*record, snapshot.at));
         let all = all.into_iter().map(|(_, snapshot)| snapshot).collect();
         let schedule = |(id, schedule): (&FileId, &Schedule)| {
-            Some(ScheduleStatus { path: shown(*id)?, schedule: *schedule })
+            Some(ScheduleStatus { path: visible_path(*id)?, schedule: *schedule })
         };
         Ok((all, self.snapshots.schedules.iter().filter_map(schedule).collect()))
     }
@@ -502,12 +502,12 @@ impl Catalog {
 
     /// Whether a directory above `file` has a snapshot that is not older than `chunk`.
     pub(super) fn may_share_with_snapshot(&self, file: FileId, chunk: ChunkId) -> bool {
-        let names = self.namespace.links_of(file).chain([file]);
-        let above: Vec<FileId> = names.flat_map(|name| self.ancestry(name)).collect();
+        let links = self.namespace.links_of(file).chain([file]);
+        let ancestors: Vec<FileId> = links.flat_map(|name| self.ancestry(name)).collect();
         self.snapshots
             .all
             .values()
-            .any(|snapshot| chunk < snapshot.next_chunk && above.contains(&snapshot.directory))
+            .any(|snapshot| chunk < snapshot.next_chunk && ancestors.contains(&snapshot.directory))
     }
 
     /// Whether a snapshot was taken after the record with this index.

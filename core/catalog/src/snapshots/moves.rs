@@ -38,16 +38,16 @@ impl Catalog {
             return Err(MasterError::denied(id.to_string(), Denial::Root));
         }
         let changed = || MasterError::Changed(id.to_string());
-        let (names, file_id, number) =
+        let (namespace, file_id, number) =
             self.namespace_of(*id).filter(|_| self.has_joined_level()).ok_or_else(changed)?;
-        let node = names.node(file_id).ok_or_else(changed)?;
+        let node = namespace.node(file_id).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?;
         let old = Extent::new(*chunk, *from, piece.length);
         let location = match file.inline_extent() {
-            Some(whole) if whole.as_data() == old && *offset == 0 => {
+            Some(inline) if inline.as_data() == old && *offset == 0 => {
                 ExtentLocation { file: file_id, offset: None, extent: old }
             }
-            None if names.extents.at(file_id, *offset).map(Extent::as_data) == Some(old) => {
+            None if namespace.extents.at(file_id, *offset).map(Extent::as_data) == Some(old) => {
                 ExtentLocation { file: file_id, offset: Some(*offset), extent: old }
             }
             _ => return Err(changed()),
@@ -60,7 +60,8 @@ impl Catalog {
         moves.entry(directory).or_default().push((location, new));
         if *keep {
             self.chunks.make_partially_referenced(old.chunk);
-            self.chunks.share(old.chunk, file_id, old.length);
+            // The request may name a file outside the snapshot's directory, whose chunks the snapshot does not retain.
+            self.chunks.share_if_present(old.chunk, file_id, old.length);
             retained.push(old);
         }
         Ok(done)
@@ -109,7 +110,7 @@ impl Catalog {
                 if file.inline_extent().map(Extent::as_data) != Some(*old) {
                     return None;
                 }
-                file.only = Some((new.chunk, new.offset));
+                file.inline = Some((new.chunk, new.offset));
                 Some(node.write())
             };
             let update_row = |key: &[u8], row: &[u8]| {
@@ -120,9 +121,9 @@ impl Catalog {
             let snapshots =
                 self.snapshots.all.values_mut().filter(|snapshot| snapshot.directory == directory);
             for snapshot in snapshots {
-                let Some(names) = snapshot.names.as_mut().map(Arc::make_mut) else { continue };
-                names.nodes.change_with(&keys_of_files, &update_file, &mut changed_files);
-                names.extents.rows.change_with(&keys_of_rows, &update_row, &mut changed_rows);
+                let Some(namespace) = snapshot.namespace.as_mut().map(Arc::make_mut) else { continue };
+                namespace.nodes.change_with(&keys_of_files, &update_file, &mut changed_files);
+                namespace.extents.rows.change_with(&keys_of_rows, &update_row, &mut changed_rows);
                 snapshot.next_chunk = snapshot.next_chunk.max(ChunkId(latest.0 + 1));
             }
         }

@@ -110,9 +110,9 @@ impl RestorableScan {
             if let Some((version, location)) = self.page.pop() {
                 let holders = self.holders_of(catalog, version, &location, &mut cost);
                 self.record(location.extent, holders);
-                let mut snapshots = self.scan.iter().flat_map(|scan| &scan.all[1..]);
+                let mut snapshots = self.scan.iter().flat_map(|scan| &scan.versions[1..]);
                 if u64::from(location.extent.length) > MAX_BATCH
-                    && snapshots.any(|snapshot_version| snapshot_version.has(&location))
+                    && snapshots.any(|snapshot_version| snapshot_version.contains(&location))
                 {
                     self.unmovable.insert(location.extent.chunk);
                 }
@@ -128,7 +128,7 @@ impl RestorableScan {
                 }
             } else if let Some(((_, extent), holders)) = self.deletable.pop_last() {
                 // Shared bytes belong to the candidate that is deleted last, but need the earlier ones deleted too.
-                if !self.permanent.has(extent) {
+                if !self.permanent.contains(extent) {
                     let bytes = self.count_as_live(extent);
                     self.candidates.push(Candidate { chunk: extent.chunk, bytes, holders });
                 }
@@ -147,15 +147,17 @@ impl RestorableScan {
         location: &ExtentLocation,
         cost: &mut usize,
     ) -> Option<Vec<Restorable>> {
-        let (live, snapshots) = self.scan.as_ref()?.all.split_first()?;
+        let (live, snapshots) = self.scan.as_ref()?.versions.split_first()?;
         let mut holders = Vec::new();
         // The leader ends a pack that holds garbage.
-        if (version == 0 || live.has(location)) && !catalog.packs.contains(&location.file) {
+        if (version == 0 || live.contains(location)) && !catalog.packs.contains(&location.file) {
             holders = catalog.trash_entries_with(location.file)?;
         }
         *cost += snapshots.len() * LOOKUP_COST;
         let mut newest: BTreeMap<FileId, Restorable> = BTreeMap::new();
-        for snapshot_version in snapshots.iter().filter(|snapshot_version| snapshot_version.has(location)) {
+        for snapshot_version in
+            snapshots.iter().filter(|snapshot_version| snapshot_version.contains(location))
+        {
             let snapshot =
                 catalog.restorable_snapshot(snapshot_version.number).filter(|_| self.includes_snapshots)?;
             newest

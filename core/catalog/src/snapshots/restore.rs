@@ -67,7 +67,7 @@ pub(crate) struct SnapshotRestore<'a> {
     /// Directories whose attributes are restored.
     resets: Vec<DirectoryPair>,
     /// The number of names that are created or deleted.
-    names: u64,
+    entry_count: u64,
 }
 
 impl SnapshotRestore<'_> {
@@ -89,8 +89,13 @@ impl SnapshotRestore<'_> {
     }
 
     /// Plans to recreate the snapshot's entry `original` in the directory whose path is `above`.
-    fn plan_recreation(&mut self, original: FileId, slot: EntrySlot, above: &str) -> Result<(), MasterError> {
-        let limit = MAX_PATH_BYTES.saturating_sub(above.len()) as u32;
+    fn plan_recreation(
+        &mut self,
+        original: FileId,
+        slot: EntrySlot,
+        parent_path: &str,
+    ) -> Result<(), MasterError> {
+        let limit = MAX_PATH_BYTES.saturating_sub(parent_path.len()) as u32;
         if self.frozen.longest_path(original, limit, MAX_PATH_SCAN_NODES) > limit {
             return Err(MasterError::InvalidArgument(format!(
                 "paths below {} would exceed {MAX_PATH_BYTES} bytes; move it to a shorter path first",
@@ -98,13 +103,13 @@ impl SnapshotRestore<'_> {
             )));
         }
         let weight = self.frozen.existing_node(original).weight();
-        self.names += weight.files + weight.directories;
+        self.entry_count += weight.files + weight.directories;
         let mut pending = Vec::from_iter((!permission::is_root(self.identity)).then_some(original));
         while let Some(entry) = pending.pop() {
             let resolved = ResolvedNode::of_entry(&self.frozen, entry);
             self.require(self.frozen.owns(self.identity, &resolved.node))?;
             if resolved.is_directory() {
-                pending.extend(self.frozen.named_entries(entry, "").map(|(_, below)| below));
+                pending.extend(self.frozen.named_entries(entry, "").map(|(_, child)| child));
             }
         }
         self.recreations.push((original, slot));
@@ -121,8 +126,10 @@ impl Catalog {
         let RestoreArgs { path, name, keep_as, undelete_ms } = args;
         let number = self.own_snapshot(identity, path, name)?;
         let top = self.check_new_snapshot(identity, path, keep_as)?;
-        let frozen =
-            self.snapshots.all[&number].names.clone().ok_or_else(|| MasterError::NotFound(name.into()))?;
+        let frozen = self.snapshots.all[&number]
+            .namespace
+            .clone()
+            .ok_or_else(|| MasterError::NotFound(name.into()))?;
         let scope =
             Scope { differing: self.differing_entries(&frozen, top), pinned: self.pinned_directories() };
         let (discards, recreations, resets) = Default::default();
@@ -136,7 +143,7 @@ impl Catalog {
             discards,
             recreations,
             resets,
-            names: 0,
+            entry_count: 0,
         };
         let mut pending = Vec::from([(
             DirectoryPair { snapshot: top, live: top },
@@ -144,7 +151,7 @@ impl Catalog {
         )]);
         while let Some((pair, path)) = pending.pop() {
             pending.extend(self.plan_directory(&mut plan, pair, &path, &scope)?);
-            if plan.names > MAX_RESTORED_NAMES {
+            if plan.entry_count > MAX_RESTORED_NAMES {
                 return Err(MasterError::InvalidArgument(format!(
                     "restoring {} would create or delete more than {MAX_RESTORED_NAMES} entries in one step; \
             copy some of them back first with `cairn cp -r -p`",
@@ -158,38 +165,41 @@ impl Catalog {
     /// Returns the entries below `top`, in the snapshot or the live state, at or below which anything
     /// differs.
     fn differing_entries(&self, frozen: &Namespace, top: FileId) -> EntrySet {
-        let (both, mut differing_entries) = ([frozen, &self.namespace], EntrySet::new());
-        let mut inside = [BTreeMap::new(), BTreeMap::new()];
+        let (namespaces, mut entries) = ([frozen, &self.namespace], EntrySet::new());
+        let mut inside_cache = [BTreeMap::new(), BTreeMap::new()];
         let mut mark = |file: FileId| {
-            for (names, inside) in both.into_iter().zip(&mut inside) {
-                for name in names.links_of(file).chain([file]) {
+            for (namespace, inside_cache) in namespaces.into_iter().zip(&mut inside_cache) {
+                for name in namespace.links_of(file).chain([file]) {
                     let is_inside = |node: &Node| {
                         node.parent != NOWHERE
-                            && *inside.entry(node.parent).or_insert_with(|| names.is_below(node.parent, top))
+                            && *inside_cache
+                                .entry(node.parent)
+                                .or_insert_with(|| namespace.is_below(node.parent, top))
                     };
-                    let mut next = names.node(name).filter(is_inside);
+                    let mut next = namespace.node(name).filter(is_inside);
                     while let Some(Node { parent, name, .. }) = next {
-                        next = (differing_entries.insert((parent, name)) && parent != top)
-                            .then(|| names.existing_node(parent));
+                        next = (entries.insert((parent, name)) && parent != top)
+                            .then(|| namespace.existing_node(parent));
                     }
                 }
             }
         };
         self.tails_after(FileId(0)).for_each(|(file, _)| mark(file));
-        ChangedNodeScan::default().step(both, usize::MAX, mark);
-        differing_entries
+        ChangedNodeScan::default().step(namespaces, usize::MAX, mark);
+        entries
     }
 
     /// Returns the directories that have snapshots or a quota, and all their ancestors. They must keep their ids.
     fn pinned_directories(&self) -> BTreeSet<FileId> {
-        let mut all = BTreeSet::new();
-        for mut at in self.snapshots.directories().chain(self.quota_limits().map(|(directory, _)| directory))
+        let mut pinned = BTreeSet::new();
+        for mut ancestor in
+            self.snapshots.directories().chain(self.quota_limits().map(|(directory, _)| directory))
         {
-            while at != NOWHERE && all.insert(at) {
-                at = self.namespace.existing_node(at).parent;
+            while ancestor != NOWHERE && pinned.insert(ancestor) {
+                ancestor = self.namespace.existing_node(ancestor).parent;
             }
         }
-        all
+        pinned
     }
 
     /// Plans the changes in one directory. Returns the subdirectories that stay but may contain differences.
@@ -218,7 +228,7 @@ impl Catalog {
                 .map(|(name, _)| name.into())
                 .collect(),
         };
-        let (mut below, before) = (Vec::new(), plan.names);
+        let (mut subdirectories, count_before) = (Vec::new(), plan.entry_count);
         for name in names {
             let (original, existing) =
                 (frozen.entry(old_directory, &name), current.entry(live_directory, &name));
@@ -229,7 +239,7 @@ impl Catalog {
                 // A node that was elsewhere in the snapshot cannot stay, or a diff would report it as moved.
                 let is_moved = old.id != new.id && frozen.is_below(new.id, plan.top);
                 if old.is_directory() && new.is_directory() && (!is_moved || scope.pinned.contains(&new.id)) {
-                    below.push((DirectoryPair { snapshot, live }, path_below()));
+                    subdirectories.push((DirectoryPair { snapshot, live }, path_below()));
                     continue;
                 }
                 // Hard links must also be grouped as they were.
@@ -252,17 +262,21 @@ impl Catalog {
                     )));
                 }
                 plan.discards.push((obsolete, path_below()));
-                plan.names += u64::from(original.is_none());
+                plan.entry_count += u64::from(original.is_none());
             }
             if let Some(original) = original {
                 plan.plan_recreation(original, EntrySlot { parent: live_directory, name, existing }, path)?;
             }
         }
-        plan.require(is_own || plan.names == before && old.is_same(&new))?;
-        if is_own && (plan.names > before || old.node.modified != new.node.modified || !old.is_same(&new)) {
+        plan.require(is_own || plan.entry_count == count_before && old.is_same(&new))?;
+        if is_own
+            && (plan.entry_count > count_before
+                || old.node.modified != new.node.modified
+                || !old.is_same(&new))
+        {
             plan.resets.push(pair);
         }
-        Ok(below)
+        Ok(subdirectories)
     }
 
     pub(crate) fn commit_restore_snapshot(
@@ -360,7 +374,7 @@ impl Catalog {
         self.copy_metadata(old, id);
         // A class belongs to the location, not to the snapshot.
         if let Some(entry) = slot.existing {
-            self.inherit_class(self.namespace.file_at(entry), id);
+            self.inherit_class(self.namespace.link_target(entry), id);
         }
         // A file that was moved elsewhere may have been given a class for its new location.
         if self.is_discarded(old.id) {

@@ -60,10 +60,10 @@ impl Catalog {
             return Err(MasterError::NotADirectory(path.into()));
         }
         self.require_owner(identity, &node, path)?;
-        let all = [schedule.hourly, schedule.daily, schedule.weekly].map(usize::from).iter().sum::<usize>();
-        if all + HEADROOM > MAX_PER_DIRECTORY {
+        let total = [schedule.hourly, schedule.daily, schedule.weekly].map(usize::from).iter().sum::<usize>();
+        if total + HEADROOM > MAX_PER_DIRECTORY {
             let text = format!(
-                "cannot schedule {all} snapshots of {path}; at most {} are allowed, so choose fewer",
+                "cannot schedule {total} snapshots of {path}; at most {} are allowed, so choose fewer",
                 MAX_PER_DIRECTORY - HEADROOM
             );
             return Err(MasterError::InvalidArgument(text));
@@ -122,8 +122,9 @@ impl Catalog {
         directory: FileId,
         kind: PeriodKind,
     ) -> impl Iterator<Item = (u64, Stamp, &Snapshot)> {
-        let own = self.snapshots.all.iter().filter(move |(_, snapshot)| snapshot.directory == directory);
-        own.filter_map(move |(number, snapshot)| {
+        let of_directory =
+            self.snapshots.all.iter().filter(move |(_, snapshot)| snapshot.directory == directory);
+        of_directory.filter_map(move |(number, snapshot)| {
             let stamp = self.stamp(*number, snapshot);
             Some((stamp.period.filter(|period| period.kind == kind)?.number, stamp, snapshot))
         })
@@ -161,13 +162,13 @@ impl Catalog {
         let is_young = |stamp: &Stamp| {
             keep > 0 && has_room && self.trash.time(now).0 < stamp.steady.0.saturating_add(retention_ms)
         };
-        let mut own: Vec<_> = self.scheduled(directory, kind).collect();
-        own.sort_by_key(|(period, stamp, _)| (*period, stamp.record));
-        let (mut surplus, mut later, mut has_jumped) = (Vec::new(), 0, false);
+        let mut of_kind: Vec<_> = self.scheduled(directory, kind).collect();
+        of_kind.sort_by_key(|(period, stamp, _)| (*period, stamp.record));
+        let (mut surplus, mut newer_periods, mut has_jumped) = (Vec::new(), 0, false);
         // The period of the next newer snapshot, and the offset of the wall clock from the trash clock when
         // it was taken.
         let mut next: Option<(u64, i128)> = None;
-        for (period, stamp, snapshot) in own.into_iter().rev() {
+        for (period, stamp, snapshot) in of_kind.into_iter().rev() {
             if self.is_from_future(&stamp, present) {
                 if !is_young(&stamp) {
                     surplus.push(snapshot);
@@ -181,10 +182,10 @@ impl Catalog {
                     > jump_threshold_ms.into();
             }
             if let Some((next_period, next_clock_offset)) = next.replace((period, clock_offset)) {
-                later += usize::from(next_period != period);
+                newer_periods += usize::from(next_period != period);
                 has_jumped |= next_clock_offset - clock_offset > jump_threshold_ms.into();
             }
-            if later >= keep.into() && !(has_jumped && is_young(&stamp)) {
+            if newer_periods >= keep.into() && !(has_jumped && is_young(&stamp)) {
                 surplus.push(snapshot);
             }
         }
@@ -229,8 +230,8 @@ fn day_and_hour(hours: u64, with_hour: bool) -> String {
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    let year = era * 400 + year_of_era + next;
+    let (month, year_carry) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
+    let year = era * 400 + year_of_era + year_carry;
     let date = format!("{year:04}-{month:02}-{day:02}");
     if with_hour { format!("{date}T{:02}Z", hours % 24) } else { date }
 }

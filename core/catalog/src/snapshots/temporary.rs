@@ -36,7 +36,7 @@ impl Ledger {
     /// Detaches a snapshot from its pack.
     pub(super) fn detach_from_pack(&mut self, number: u16) {
         for temporary in self.temporary.values_mut() {
-            temporary.snapshot.take_if(|own| *own == number);
+            temporary.snapshot.take_if(|own_number| *own_number == number);
         }
     }
 }

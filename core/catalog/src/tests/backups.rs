@@ -5,18 +5,19 @@ use super::*;
 #[test]
 fn chunks_of_uploads_unfinished_in_a_backup_are_disowned_on_expiry() {
     let mut fixture = Fixture::new();
-    let (one, two) = (fixture.begin("ann", "/f", false), fixture.begin("ann", "/g", false));
-    let chunks = [(one, 0), (two, 0), (one, 1), (two, 1)].map(|(upload, n)| fixture.grant(upload, n));
+    let (first, second) = (fixture.begin("ann", "/f", false), fixture.begin("ann", "/g", false));
+    let chunks =
+        [(first, 0), (second, 0), (first, 1), (second, 1)].map(|(upload, n)| fixture.grant(upload, n));
     fixture.ok(Change::Adopt {});
-    fixture.ok(Change::ExpireUpload { upload: two });
-    let known = chunks.map(|chunk| fixture.catalog.has_allocated(chunk));
-    assert_eq!(known, [true, false, true, false]);
+    fixture.ok(Change::ExpireUpload { upload: second });
+    let allocated = chunks.map(|chunk| fixture.catalog.has_allocated(chunk));
+    assert_eq!(allocated, [true, false, true, false]);
     assert!(chunks.iter().all(|chunk| fixture.catalog.predates_accepted_backup(*chunk)));
     let upload = fixture.begin("ann", "/h", false);
     let chunk = fixture.grant(upload, 0);
     fixture.ok(Change::ExpireUpload { upload });
     assert!(fixture.catalog.has_allocated(chunk) && !fixture.catalog.predates_accepted_backup(chunk));
-    fixture.ok(Change::ExpireUpload { upload: one });
+    fixture.ok(Change::ExpireUpload { upload: first });
     assert!(chunks.iter().all(|chunk| !fixture.catalog.has_allocated(*chunk)));
 }
 
@@ -36,7 +37,7 @@ fn assert_disowned(fixture: &Fixture, chunk: ChunkId) {
 
 #[test]
 fn snapshot_does_not_retain_the_sealed_chunk_of_an_unfinished_upload() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let upload = fixture.begin("ann", "/f", false);
     let chunk = fixture.grant(upload, 0);
     fixture.seal(chunk, 4096, 7);
@@ -47,7 +48,7 @@ fn snapshot_does_not_retain_the_sealed_chunk_of_an_unfinished_upload() {
 
 #[test]
 fn snapshot_does_not_retain_a_tail_that_is_sealed_as_empty() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let log = fixture.status_of(create("ann", "/log", 0o644)).id;
     let chunk = fixture.open_tail("ann", log);
     accept_with_snapshot(&mut fixture);
@@ -57,7 +58,7 @@ fn snapshot_does_not_retain_a_tail_that_is_sealed_as_empty() {
 
 #[test]
 fn pack_chunks_without_files_become_strays() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(create("ann", "/f", 0o644)).id;
     let (pack, used) = fixture.open_pack("ann");
     let piece = Piece { at: 0, length: 10, crc: 0 };
@@ -81,7 +82,7 @@ fn pack_chunks_without_files_become_strays() {
 #[test]
 fn chunks_released_after_a_start_become_strays_unless_the_log_was_confirmed() {
     for is_confirmed in [false, true] {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         let upload = fixture.begin("ann", "/f", false);
         let uploaded = fixture.grant(upload, 0);
         let (pack, packed) = fixture.open_pack("ann");
@@ -102,7 +103,7 @@ fn chunks_released_after_a_start_become_strays_unless_the_log_was_confirmed() {
 
 /// Returns the first chunk id, upload id and file id, and the epoch, of a log that an operator accepted at
 /// `now`.
-fn accepted(now: u64, level: u32, change: Change) -> [u64; 4] {
+fn ids_after_accepting(now: u64, level: u32, change: Change) -> [u64; 4] {
     let mut fixture = Fixture::new();
     if level > 2 {
         fixture.ok(raise(level));
@@ -120,14 +121,14 @@ fn accepted(now: u64, level: u32, change: Change) -> [u64; 4] {
 fn logs_from_one_backup_allocate_different_ids_regardless_of_the_clock() {
     let day = 1_766_000_000_000;
     for (now, other) in [(day, day), (day, day + 1_000), (day, 5_000), (5_000, 5_000), (0, u64::MAX / 2)] {
-        let one = accepted(now, 4, Change::Accept { drawn: 0x0012_3456_0078_9abc });
-        let other = accepted(other, 4, Change::Accept { drawn: 0x0034_5678_0056_7812 });
+        let one = ids_after_accepting(now, 4, Change::Accept { drawn: 0x0012_3456_0078_9abc });
+        let other = ids_after_accepting(other, 4, Change::Accept { drawn: 0x0034_5678_0056_7812 });
         for (one, other) in one.iter().zip(&other).take(3) {
             assert!(one.abs_diff(*other) >= 1 << 20, "{one} {other}");
         }
         assert_ne!(one[3], other[3]);
     }
-    let last = accepted(day, 4, Change::Accept { drawn: u64::MAX });
+    let last = ids_after_accepting(day, 4, Change::Accept { drawn: u64::MAX });
     assert!(last[0] < 1 << 53, "ids must be exact as floating-point numbers");
 }
 
@@ -136,11 +137,11 @@ fn logs_from_one_backup_allocate_different_ids_regardless_of_the_clock() {
 fn adopt_records_of_earlier_releases_keep_their_meaning() {
     let (day, second) = (1_766_000_000_000, 1_000);
     let by_time = (day / second) << 20;
-    assert_eq!(accepted(day, 3, Change::Adopt {}), [by_time, by_time + 1, by_time, day / second]);
+    assert_eq!(ids_after_accepting(day, 3, Change::Adopt {}), [by_time, by_time + 1, by_time, day / second]);
     let skipped = 1 << 40;
     for now in [day, day + second] {
         assert_eq!(
-            accepted(now, 2, Change::Adopt {}),
+            ids_after_accepting(now, 2, Change::Adopt {}),
             [skipped + 1, skipped + 1, skipped + 2, 1 + (1 << 16)]
         );
     }
@@ -148,7 +149,7 @@ fn adopt_records_of_earlier_releases_keep_their_meaning() {
 
 #[test]
 fn only_ids_outside_the_gap_of_an_accepted_backup_count_as_allocated() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let old = fixture.one_chunk("/old", 10);
     let upload = fixture.begin("ann", "/open", false);
     let open = fixture.grant(upload, 0);

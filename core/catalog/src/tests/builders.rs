@@ -115,7 +115,7 @@ pub(super) fn retargeted(chunks: &[ChunkId]) -> Event {
     Event::TargetsChanged(chunks.to_vec())
 }
 
-pub(super) fn for_user(user: &str) -> Acl {
+pub(super) fn acl_for_user(user: &str) -> Acl {
     Acl::new(
         0o770,
         Some(ExtendedAcl { group: 5, users: [(user.into(), 7)].into(), ..ExtendedAcl::default() }),
@@ -139,8 +139,8 @@ pub(super) fn unlink(user: &str, path: &str, directory: bool) -> Change {
 }
 
 /// An ACL that gives `bob` all permissions, the owning group read and search, and others none.
-pub(super) fn shared() -> Acl {
-    for_user("bob")
+pub(super) fn acl_for_bob() -> Acl {
+    acl_for_user("bob")
 }
 
 pub(super) fn set_default(user: &str, file: FileId, default: Option<Acl>) -> Change {

@@ -196,12 +196,12 @@ impl Fixture {
     }
 
     /// Returns a fixture at the latest feature level.
-    pub(super) fn raised() -> Fixture {
+    pub(super) fn at_latest_level() -> Fixture {
         Fixture::at_level(levels::LATEST)
     }
 
     pub(super) fn with_directories(paths: &[&str]) -> Fixture {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         fixture.directories(paths);
         fixture
     }

@@ -24,7 +24,7 @@ fn zeros(file: FileId) -> Edit {
 
 #[test]
 fn link_response_flags_a_file_with_an_open_tail_as_growing() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(make_node("ann", "/f", 0o644, FileKind::Regular, "")).node;
     let link = |to: &str| Change::Link { identity: caller("ann"), file, to: to.into() };
     let without_tail = fixture.status_of(link("/g"));
@@ -36,7 +36,7 @@ fn link_response_flags_a_file_with_an_open_tail_as_growing() {
 
 #[test]
 fn unlinked_file_stays_usable_and_cannot_be_restored() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(make_node("ann", "/f", 0o444, FileKind::Regular, "")).node;
     let (pack, _) = fixture.open_pack("ann");
     let MasterReply::Trashed(entry) = fixture.ok(unlink("ann", "/f", false)) else { panic!() };
@@ -44,8 +44,8 @@ fn unlinked_file_stays_usable_and_cannot_be_restored() {
     assert!(matches!(fixture.edit("ann", pack, vec![zeros(file)])[..], [Edited::Done { length: 9, .. }]));
     assert_eq!(fixture.catalog.stat_file(&caller("ann"), file).unwrap().length, 9);
     assert_eq!(fixture.catalog.plan_by_content_id(&caller("ann"), file, 0, 9, 9).unwrap().extents.len(), 1);
-    let (others, _) = fixture.open_pack("bob");
-    assert!(matches!(fixture.edit("bob", others, vec![zeros(file)])[..], [Edited::Refused(_)]));
+    let (bobs_pack, _) = fixture.open_pack("bob");
+    assert!(matches!(fixture.edit("bob", bobs_pack, vec![zeros(file)])[..], [Edited::Refused(_)]));
     fixture.ok(set_attributes("ann", file, Some(0o600), Some(UnixMs(7))));
     assert_eq!(fixture.catalog.list_trash(&caller("ann"), None, 10, DAY).0, []);
     let restore =
@@ -104,7 +104,7 @@ fn unlink_and_rename_follow_posix() {
 
 #[test]
 fn symbolic_links_report_their_target_and_have_no_data() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let link = fixture.status_of(make_node("ann", "/l", 0o777, FileKind::Link, "../somewhere else")).node;
     fixture.ok(make_node("ann", "/p", 0o600, FileKind::Fifo, ""));
     let status = fixture.catalog.stat(&caller("bob"), "/l").unwrap();
@@ -127,7 +127,7 @@ fn symbolic_links_report_their_target_and_have_no_data() {
 
 #[test]
 fn a_lock_has_one_holder_and_ends_with_its_pack() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(make_node("ann", "/db", 0o644, FileKind::Regular, "")).node;
     let (first_pack, second_pack) = (fixture.pack("ann"), fixture.pack("ann"));
     let lock = |holder, owner, kind, from, to| Change::SetLock {
@@ -159,13 +159,13 @@ fn a_lock_has_one_holder_and_ends_with_its_pack() {
     fixture.ok(Change::EndPack { identity: caller("ann"), pack: second_pack });
     assert!(fixture.catalog.locks.is_empty());
     // A former lock holder can no longer write, since another client may hold the lock now.
-    let (data, _) = fixture.open_pack("ann");
+    let (data_pack, _) = fixture.open_pack("ann");
     let guarded = |holder| vec![Edit::Guard { file, holder }, zeros(file)];
     assert!(matches!(
-        fixture.edit("ann", data, guarded(first_pack))[..],
+        fixture.edit("ann", data_pack, guarded(first_pack))[..],
         [Edited::Refused(_), Edited::Refused(_)]
     ));
-    let done = fixture.edit("ann", data, guarded(data));
+    let done = fixture.edit("ann", data_pack, guarded(data_pack));
     assert!(matches!(done[..], [Edited::Done { offset: 0, .. }, Edited::Done { length: 9, .. }]), "{done:?}");
 }
 
@@ -217,7 +217,7 @@ fn a_file_lives_as_long_as_its_last_name() {
 
 #[test]
 fn extended_attributes_are_validated_and_freed_with_their_file() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(make_node("ann", "/f", 0o640, FileKind::Regular, "")).node;
     let set = |user: &str, name: &str, value: Option<&[u8]>, exists| Change::SetXattr {
         identity: caller(user),
@@ -239,7 +239,7 @@ fn extended_attributes_are_validated_and_freed_with_their_file() {
         fixture.refused_for(reason, change);
     }
     let all = fixture.catalog.xattrs(&caller("ann"), file).unwrap();
-    let all: Vec<_> = all.iter().map(|index| (&*index.name, &*index.value)).collect();
+    let all: Vec<_> = all.iter().map(|xattr| (&*xattr.name, &*xattr.value)).collect();
     assert_eq!(all, [("user.a", &b"one"[..]), ("user.b", b"2")]);
     assert!(fixture.catalog.xattrs(&caller("bob"), file).is_err());
     fixture.ok(set("ann", "user.b", None, Some(true)));
@@ -259,40 +259,40 @@ proptest! {
         let paths = ["/a", "/b", "/c", "/d/a", "/d/b", "/d/c"];
         let mut names: BTreeMap<&str, FileId> = BTreeMap::new();
         let mut at = 0;
-        for (step, index, other) in steps {
-            let (index, other) = (paths[index], paths[other]);
-            match (step, names.get(index).copied(), names.get(other).copied()) {
+        for (step, from, to) in steps {
+            let (from, to) = (paths[from], paths[to]);
+            match (step, names.get(from).copied(), names.get(to).copied()) {
                 (0, None, _) => {
-                    let file = fixture.status_of(make_node("ann", index, 0o644, FileKind::Regular, "")).node;
+                    let file = fixture.status_of(make_node("ann", from, 0o644, FileKind::Regular, "")).node;
                     let piece = Piece { at, length: 7, crc: 1 };
                     fixture.edit("ann", pack, vec![Edit::Append { file, piece }]);
                     at += 7;
-                    names.insert(index, file);
+                    names.insert(from, file);
                 }
                 (1 | 2, Some(file), None) => {
-                    fixture.ok(Change::Link { identity: caller("ann"), file, to: other.into() });
-                    names.insert(other, file);
+                    fixture.ok(Change::Link { identity: caller("ann"), file, to: to.into() });
+                    names.insert(to, file);
                 }
                 (3, Some(_), _) => {
-                    fixture.ok(unlink("ann", index, false));
-                    names.remove(index);
+                    fixture.ok(unlink("ann", from, false));
+                    names.remove(from);
                 }
                 (4, Some(file), replaced) => {
-                    fixture.ok(posix_rename("ann", index, other, true));
+                    fixture.ok(posix_rename("ann", from, to, true));
                     if replaced != Some(file) {
-                        names.remove(index);
-                        names.insert(other, file);
+                        names.remove(from);
+                        names.insert(to, file);
                     }
                 }
                 (5, ..) => drop(fixture.empty_trash()),
                 _ => {}
             }
             for path in paths {
-                let found = fixture.catalog.stat(&caller("ann"), path).ok();
-                prop_assert_eq!(found.as_ref().map(|found| found.node), names.get(path).copied());
-                if let Some(found) = found {
-                    let others = names.values().filter(|file| **file == found.node).count();
-                    prop_assert_eq!((found.length, found.names as usize), (7, others));
+                let status = fixture.catalog.stat(&caller("ann"), path).ok();
+                prop_assert_eq!(status.as_ref().map(|status| status.node), names.get(path).copied());
+                if let Some(status) = status {
+                    let link_count = names.values().filter(|file| **file == status.node).count();
+                    prop_assert_eq!((status.length, status.names as usize), (7, link_count));
                 }
             }
             fixture.check_consistency();

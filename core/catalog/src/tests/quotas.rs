@@ -236,7 +236,7 @@ fn an_unlinked_file_must_fit_where_it_was() {
 
 #[test]
 fn the_root_has_an_implicit_limit() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(create("ann", "/f", 0o644)).node;
     let node = fixture.catalog.namespace.existing_node(file);
     fixture

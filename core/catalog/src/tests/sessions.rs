@@ -10,12 +10,14 @@ fn holds(user: &str, holder: FileId, hold: &[(FileId, bool)], release: &[FileId]
 
 #[test]
 fn unlocking_splits_a_range_and_the_last_unlock_frees_the_table() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (file, holder, other) = (fixture.empty_file("/f"), fixture.pack("ann"), fixture.pack("ann"));
     fixture.ok(set_lock(holder, file, range_lock(LockKind::Exclusive, 10, 29)));
     fixture.ok(set_lock(holder, file, range_lock(LockKind::Free, 11, 28)));
     fixture.ok(set_lock(other, file, range_lock(LockKind::Free, 0, u64::MAX)));
-    let conflict = |by, lock: &Lock| fixture.catalog.lock_conflict(&caller("ann"), by, file, lock).unwrap();
+    let conflict = |requester, lock: &Lock| {
+        fixture.catalog.lock_conflict(&caller("ann"), requester, file, lock).unwrap()
+    };
     for at in [9, 10, 11, 28, 29, 30] {
         let expected = matches!(at, 10 | 29).then(|| range_lock(LockKind::Exclusive, at, at));
         let wanted = range_lock(LockKind::Shared, at, at);
@@ -35,7 +37,7 @@ fn unlocking_splits_a_range_and_the_last_unlock_frees_the_table() {
 
 #[test]
 fn ending_a_pack_releases_only_its_own_locks_and_holds() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let files = ["/f", "/g"].map(|path| fixture.empty_file(path));
     let packs = [fixture.pack("ann"), fixture.pack("ann")];
     for pack in packs {
@@ -78,7 +80,7 @@ fn a_hold_grants_only_the_access_that_its_user_has() {
 
 #[test]
 fn an_orphan_keeps_its_space_until_its_last_hold_is_released() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let chunk = fixture.one_chunk("/f", 100);
     let (file, packs) = (fixture.id_of("/f"), [fixture.pack("ann"), fixture.pack("ann")]);
     fixture.ok(holds("ann", packs[0], &[(file, false)], &[]));
@@ -102,7 +104,7 @@ fn an_orphan_keeps_its_space_until_its_last_hold_is_released() {
 
 #[test]
 fn releasing_a_hold_leaves_a_deleted_file_restorable() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (file, pack) = (fixture.empty_file("/f"), fixture.pack("ann"));
     fixture.ok(holds("ann", pack, &[(file, true)], &[]));
     fixture.discard("/f");

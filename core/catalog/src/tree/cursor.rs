@@ -11,7 +11,7 @@ use super::{Inner, Page, Tree};
 #[derive(Clone, Debug)]
 pub struct Cursor<'a> {
     /// The ancestors of the leaf, each with the index of its next child.
-    above: Vec<(&'a Inner, usize)>,
+    ancestors: Vec<(&'a Inner, usize)>,
     leaf: Option<&'a Leaf>,
     at: usize,
     /// The key of the previous entry, which prefix decompression needs.
@@ -20,11 +20,11 @@ pub struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(root: &'a Page, from: &[u8]) -> Cursor<'a> {
-        let mut cursor = Cursor { above: Vec::new(), leaf: None, at: 0, key: Vec::from(from) };
+        let mut cursor = Cursor { ancestors: Vec::new(), leaf: None, at: 0, key: Vec::from(from) };
         let mut page = Some(root);
         while let Some(Page::Inner(inner)) = page {
             let at = inner.child_index(from);
-            cursor.above.push((inner, at + 1));
+            cursor.ancestors.push((inner, at + 1));
             page = inner.children.get(at).map(|page| &**page);
         }
         if let Some(Page::Leaf(leaf)) = page {
@@ -50,23 +50,23 @@ impl<'a> Cursor<'a> {
     fn skip_with(&mut self, other: &mut Cursor<'_>) {
         let Some((leaf, _)) = self.leaf.zip(other.leaf).filter(|(a, b)| ptr::eq(*a, *b)) else { return };
         (self.at, other.at) = (leaf.len(), leaf.len());
-        while self.above.last().zip(other.above.last()).is_some_and(|(a, b)| ptr::eq(a.0, b.0)) {
-            self.above.pop();
-            other.above.pop();
+        while self.ancestors.last().zip(other.ancestors.last()).is_some_and(|(a, b)| ptr::eq(a.0, b.0)) {
+            self.ancestors.pop();
+            other.ancestors.pop();
         }
     }
 
     fn next_leaf(&mut self) -> Option<&'a Leaf> {
         loop {
-            let (inner, at) = self.above.last_mut()?;
+            let (inner, at) = self.ancestors.last_mut()?;
             let Some(page) = inner.children.get(*at) else {
-                self.above.pop();
+                self.ancestors.pop();
                 continue;
             };
             *at += 1;
             match &**page {
                 Page::Leaf(leaf) => return Some(leaf),
-                Page::Inner(inner) => self.above.push((inner, 0)),
+                Page::Inner(inner) => self.ancestors.push((inner, 0)),
             }
         }
     }
@@ -86,10 +86,10 @@ impl Tree {
             cursor.next().map(|(_, value)| value)
         }
         let (mut a, mut b) = (self.from(from), other.from(from));
-        let (mut of_a, mut of_b) = (value(&mut a), value(&mut b));
+        let (mut value_a, mut value_b) = (value(&mut a), value(&mut b));
         let mut compared = 0;
         loop {
-            let order = match (of_a, of_b) {
+            let order = match (value_a, value_b) {
                 (None, None) => return None,
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
@@ -100,16 +100,16 @@ impl Tree {
                 return Some(key.clone());
             }
             compared += 1;
-            if order.is_ne() || of_a != of_b {
+            if order.is_ne() || value_a != value_b {
                 each(key);
             } else {
                 a.skip_with(&mut b);
             }
             if order.is_le() {
-                of_a = value(&mut a);
+                value_a = value(&mut a);
             }
             if order.is_ge() {
-                of_b = value(&mut b);
+                value_b = value(&mut b);
             }
         }
     }

@@ -32,13 +32,13 @@ pub fn checkpoint(input: &[u8]) {
     }
     let Some(image) = read(&file, usize::from(piece) + 1) else { return };
     let mut writer = ImageWriter::new(0, image.clone());
-    let again: Vec<u8> = core::iter::from_fn(|| writer.next_piece(1)).flatten().collect();
-    let again = read(&again, 7).expect("a decoded image round-trips");
-    assert_eq!(again.rest, image.rest);
-    for (mut tree, same) in image.trees.into_iter().zip(again.trees) {
+    let round_tripped: Vec<u8> = core::iter::from_fn(|| writer.next_piece(1)).flatten().collect();
+    let round_tripped = read(&round_tripped, 7).expect("a decoded image round-trips");
+    assert_eq!(round_tripped.rest, image.rest);
+    for (mut tree, copy) in image.trees.into_iter().zip(round_tripped.trees) {
         let all = keys(&tree);
         assert!(all.is_sorted_by(|a, b| a < b) && all.len() as u64 == tree.len());
-        assert_eq!(all, keys(&same));
+        assert_eq!(all, keys(&copy));
         for key in all {
             assert!(tree.remove(&key));
         }

@@ -20,7 +20,7 @@ use core::hash::{Hash, Hasher};
 use super::leaf::Leaf;
 use super::{Inner, Page, Tree, number};
 
-const HEAD: usize = 9;
+const HEADER_BYTES: usize = 9;
 const LEAF: u8 = 0;
 const INNER: u8 = 1;
 const END: u8 = 2;
@@ -64,7 +64,7 @@ pub struct ImageWriter {
 #[derive(Clone, Debug, Hash)]
 struct Step {
     page: Arc<Page>,
-    below: Vec<u64>,
+    child_offsets: Vec<u64>,
     is_shared: bool,
 }
 
@@ -123,7 +123,7 @@ impl ImageWriter {
     }
 
     fn step(&mut self, out: &mut Vec<u8>) {
-        let Some(Step { page, below, is_shared }) = self.path.last() else {
+        let Some(Step { page, child_offsets, is_shared }) = self.path.last() else {
             return match self.image.trees.get(self.roots.len()) {
                 Some(tree) => self.descend(tree.root.clone(), true),
                 None => self.end(out),
@@ -131,12 +131,12 @@ impl ImageWriter {
         };
         let (kind, body) = match &**page {
             Page::Leaf(leaf) => (LEAF, leaf.bytes().to_vec()),
-            Page::Inner(inner) => match inner.children.get(below.len()) {
+            Page::Inner(inner) => match inner.children.get(child_offsets.len()) {
                 Some(child) => {
                     let is_shared = Arc::strong_count(child) > 1;
                     return self.descend(child.clone(), is_shared);
                 }
-                None => (INNER, inner.write(below)),
+                None => (INNER, inner.write(child_offsets)),
             },
         };
         let (address, is_shared) = (address_of(page), *is_shared && self.image.shares);
@@ -152,13 +152,13 @@ impl ImageWriter {
     fn descend(&mut self, page: Arc<Page>, is_shared: bool) {
         match self.written.0.get(&address_of(&page)) {
             Some(at) if is_shared => self.record_offset(*at),
-            _ => self.path.push(Step { page, below: Vec::new(), is_shared }),
+            _ => self.path.push(Step { page, child_offsets: Vec::new(), is_shared }),
         }
     }
 
     fn record_offset(&mut self, at: u64) {
         match self.path.last_mut() {
-            Some(step) => step.below.push(at),
+            Some(step) => step.child_offsets.push(at),
             None => self.roots.push(at),
         }
     }
@@ -178,16 +178,16 @@ impl ImageWriter {
     fn put(&mut self, out: &mut Vec<u8>, kind: u8, body: &[u8]) -> u64 {
         let at = self.offset;
         put_page(out, at, kind, body);
-        self.offset += (HEAD + body.len()) as u64;
+        self.offset += (HEADER_BYTES + body.len()) as u64;
         at
     }
 }
 
 impl Inner {
-    fn write(&self, below: &[u64]) -> Vec<u8> {
+    fn write(&self, child_offsets: &[u64]) -> Vec<u8> {
         let first: Box<[u8]> = Box::default();
         let mut leaf = Leaf::default();
-        for (key, at) in core::iter::once(&first).chain(&self.keys).zip(below) {
+        for (key, at) in core::iter::once(&first).chain(&self.keys).zip(child_offsets) {
             let mut value = Vec::new();
             number::put(&mut value, *at);
             leaf.put(&leaf.seek(key), key, &value);
@@ -209,7 +209,7 @@ struct Subtree {
 pub struct ImageReader {
     offset: u64,
     bytes: Vec<u8>,
-    loose: BTreeMap<u64, Subtree>,
+    unclaimed: BTreeMap<u64, Subtree>,
     /// Shared pages, which further parents may still reference.
     shared: BTreeMap<u64, Subtree>,
     image: Option<Image>,
@@ -218,8 +218,8 @@ pub struct ImageReader {
 impl ImageReader {
     /// Creates a reader for an image that starts at file offset `offset`.
     pub fn new(offset: u64) -> ImageReader {
-        let (loose, shared) = Default::default();
-        ImageReader { offset, bytes: Vec::new(), loose, shared, image: None }
+        let (unclaimed, shared) = Default::default();
+        ImageReader { offset, bytes: Vec::new(), unclaimed, shared, image: None }
     }
 
     fn fail<T>(&self, what: &'static str) -> Result<T, ImageError> {
@@ -231,7 +231,7 @@ impl ImageReader {
         self.bytes.extend_from_slice(bytes);
         let all = core::mem::take(&mut self.bytes);
         let mut rest = &all[..];
-        while let Some((head, after)) = rest.split_first_chunk::<HEAD>() {
+        while let Some((head, after)) = rest.split_first_chunk::<HEADER_BYTES>() {
             let [l0, l1, l2, l3, c0, c1, c2, c3, kind] = *head;
             let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
             if self.image.is_some() {
@@ -246,7 +246,7 @@ impl ImageReader {
                 return self.fail("a page fails its checksum");
             }
             self.take(kind, body)?;
-            self.offset += (HEAD + length) as u64;
+            self.offset += (HEADER_BYTES + length) as u64;
             rest = after;
         }
         self.bytes = rest.to_vec();
@@ -264,7 +264,7 @@ impl ImageReader {
                 None => return self.fail("an inner page has invalid child references"),
             },
             _ => match self.end(body) {
-                Some(image) if self.loose.is_empty() => {
+                Some(image) if self.unclaimed.is_empty() => {
                     self.image = Some(image);
                     return Ok(());
                 }
@@ -274,13 +274,13 @@ impl ImageReader {
         if kind & SHARED != 0 {
             self.shared.insert(self.offset, subtree.clone());
         }
-        self.loose.insert(self.offset, subtree);
+        self.unclaimed.insert(self.offset, subtree);
         Ok(())
     }
 
     /// Resolves a reference to the page at file offset `at`, and marks the page as referenced.
     fn resolve_child(&mut self, at: u64) -> Option<Subtree> {
-        let subtree = self.loose.remove(&at);
+        let subtree = self.unclaimed.remove(&at);
         subtree.or_else(|| self.shared.get(&at).cloned())
     }
 
@@ -290,15 +290,15 @@ impl ImageReader {
         let (mut at, mut key) = (0, Vec::new());
         for number in 0..count {
             let (mut value, next) = leaf.step(at, &mut key)?;
-            let below = self.resolve_child(number::take(&mut value)?)?;
-            if key.is_empty() != (number == 0) || *height.get_or_insert(below.height) != below.height {
+            let child = self.resolve_child(number::take(&mut value)?)?;
+            if key.is_empty() != (number == 0) || *height.get_or_insert(child.height) != child.height {
                 return None;
             }
             if number > 0 {
                 inner.keys.push(key.as_slice().into());
             }
-            inner.children.push(below.page);
-            entries += below.entries;
+            inner.children.push(child.page);
+            entries += child.entries;
             at = next;
         }
         Some(Subtree { page: Arc::new(Page::Inner(inner)), entries, height: height? + 1 })

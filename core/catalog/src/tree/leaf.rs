@@ -16,7 +16,7 @@ use core::ops::Range;
 use super::number;
 
 /// Capacity grows in steps of this many bytes. Doubling would leave a third of the memory unused.
-const STEP: usize = 64;
+const CAPACITY_STEP: usize = 64;
 
 /// A leaf page in its encoded form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -120,9 +120,9 @@ impl Leaf {
                 Ordering::Less => break,
                 Ordering::Equal => {
                     let (rest, wanted) = (&self.bytes[entry.rest.clone()], &key[shared..]);
-                    let same = common_prefix_length(rest, wanted);
-                    match rest[same..].first().cmp(&wanted[same..].first()) {
-                        Ordering::Less => shared += same,
+                    let common_length = common_prefix_length(rest, wanted);
+                    match rest[common_length..].first().cmp(&wanted[common_length..].first()) {
+                        Ordering::Less => shared += common_length,
                         Ordering::Equal => return Position { at, shared, found: Some(entry) },
                         Ordering::Greater => break,
                     }
@@ -145,9 +145,9 @@ impl Leaf {
             // The next entry may share a longer prefix with the new key than with its old predecessor.
             (None, Some(next)) if next.shared == position.shared => {
                 let old = &self.bytes[next.rest.clone()];
-                let more = common_prefix_length(old, rest);
-                put_head(&mut new, next.shared + more, old.len() - more, next.value.len());
-                new.extend_from_slice(&old[more..]);
+                let extra_shared = common_prefix_length(old, rest);
+                put_head(&mut new, next.shared + extra_shared, old.len() - extra_shared, next.value.len());
+                new.extend_from_slice(&old[extra_shared..]);
                 next.rest.end
             }
             (None, _) => position.at,
@@ -160,9 +160,9 @@ impl Leaf {
         let mut end = entry.value.end;
         if let Some(next) = self.entry(end).filter(|next| next.shared > entry.shared) {
             // The next entry must now store the prefix bytes that it shared with the removed key.
-            let lost = next.shared - entry.shared;
-            put_head(&mut new, entry.shared, lost + next.rest.len(), next.value.len());
-            new.extend_from_slice(&self.bytes[entry.rest.start..entry.rest.start + lost]);
+            let unshared = next.shared - entry.shared;
+            put_head(&mut new, entry.shared, unshared + next.rest.len(), next.value.len());
+            new.extend_from_slice(&self.bytes[entry.rest.start..entry.rest.start + unshared]);
             new.extend_from_slice(&self.bytes[next.rest.clone()]);
             end = next.rest.end;
         }
@@ -173,7 +173,7 @@ impl Leaf {
         let (old, end) = (self.bytes.len(), range.start + new.len());
         let length = old - range.len() + new.len();
         if length > self.bytes.capacity() {
-            self.bytes.reserve_exact(length.next_multiple_of(STEP) - old);
+            self.bytes.reserve_exact(length.next_multiple_of(CAPACITY_STEP) - old);
         }
         if length > old {
             self.bytes.resize(length, 0);
@@ -181,8 +181,8 @@ impl Leaf {
         self.bytes.copy_within(range.end..old, end);
         self.bytes[range.start..end].copy_from_slice(new);
         self.bytes.truncate(length);
-        if length + 4 * STEP < self.bytes.capacity() {
-            self.bytes.shrink_to(length.next_multiple_of(STEP));
+        if length + 4 * CAPACITY_STEP < self.bytes.capacity() {
+            self.bytes.shrink_to(length.next_multiple_of(CAPACITY_STEP));
         }
     }
 

@@ -12,9 +12,9 @@ pub struct Walk {
     /// The trees. They are held until the end, so that the address of a visited page is not reused.
     trees: Vec<Tree>,
     /// The number of trees started so far.
-    begun: usize,
+    next_tree: usize,
     /// The ancestors of the next page, each with the index of its next child.
-    above: Vec<(Arc<Page>, usize)>,
+    ancestors: Vec<(Arc<Page>, usize)>,
     /// The addresses of the visited pages.
     seen: BTreeSet<usize>,
 }
@@ -33,11 +33,11 @@ impl Walk {
                 continue;
             }
             match &*page {
-                Page::Inner(_) => self.above.push((page, 0)),
+                Page::Inner(_) => self.ancestors.push((page, 0)),
                 Page::Leaf(leaf) => {
                     let (mut at, mut key) = (0, Vec::new());
                     while let Some((value, next)) = leaf.step(at, &mut key) {
-                        each(self.begun - 1, &key, value);
+                        each(self.next_tree - 1, &key, value);
                         at = next;
                     }
                     return true;
@@ -48,17 +48,17 @@ impl Walk {
     }
 
     fn next(&mut self) -> Option<Arc<Page>> {
-        while let Some((page, at)) = self.above.last_mut() {
+        while let Some((page, at)) = self.ancestors.last_mut() {
             if let Page::Inner(inner) = &**page
                 && let Some(child) = inner.children.get(*at)
             {
                 *at += 1;
                 return Some(child.clone());
             }
-            self.above.pop();
+            self.ancestors.pop();
         }
-        let tree = self.trees.get(self.begun)?;
-        self.begun += 1;
+        let tree = self.trees.get(self.next_tree)?;
+        self.next_tree += 1;
         Some(tree.root.clone())
     }
 }

@@ -121,19 +121,19 @@ impl Namespace {
         (node.parent, node.name) = (parent, name);
         self.count_link(&node, 1);
         self.put(id, &node);
-        let (weight, mut reach) = (self.weight_of(id, &node), node.path_bound());
-        let mut above = self.existing_node(parent);
-        self.clock.on_entries_changed(&mut above, at);
-        if let Kind::Directory(directory) = &mut above.kind {
+        let (weight, mut path_bytes) = (self.weight_of(id, &node), node.path_bound());
+        let mut parent_node = self.existing_node(parent);
+        self.clock.on_entries_changed(&mut parent_node, at);
+        if let Kind::Directory(directory) = &mut parent_node.kind {
             directory.entries += u64::from(is_new);
         }
-        self.update_ancestors(parent, above, |name, directory| {
+        self.update_ancestors(parent, parent_node, |name, directory| {
             directory.below.files += weight.files;
             directory.below.directories += weight.directories;
             directory.below.bytes += weight.bytes;
             directory.below.length = directory.below.length.wrapping_add(weight.length);
-            directory.reach = directory.reach.max(reach);
-            reach += name.len() as u32 + 1;
+            directory.path_bytes = directory.path_bytes.max(path_bytes);
+            path_bytes += name.len() as u32 + 1;
         });
     }
 
@@ -143,12 +143,12 @@ impl Namespace {
         let (parent, weight) = (node.parent, self.weight_of(id, &node));
         let was_present = self.entries.remove(&entry_key(parent, &node.name));
         invariant!(was_present, "{id} is not in its directory {parent}");
-        let mut above = self.existing_node(parent);
-        self.clock.on_entries_changed(&mut above, at);
-        if let Kind::Directory(directory) = &mut above.kind {
+        let mut parent_node = self.existing_node(parent);
+        self.clock.on_entries_changed(&mut parent_node, at);
+        if let Kind::Directory(directory) = &mut parent_node.kind {
             directory.entries -= u64::from(was_present);
         }
-        self.update_ancestors(parent, above, |_, directory| {
+        self.update_ancestors(parent, parent_node, |_, directory| {
             directory.below.files -= weight.files;
             directory.below.directories -= weight.directories;
             directory.below.bytes -= weight.bytes;
@@ -202,8 +202,8 @@ impl Namespace {
     pub(super) fn update_ancestor_bytes(&mut self, id: FileId, node: &Node, before: Weight) {
         let Weight { bytes, length, .. } = self.weight_of(id, node);
         let growth = length.wrapping_sub(before.length);
-        if let Some(above) = self.node(node.parent) {
-            self.update_ancestors(node.parent, above, |_, directory| {
+        if let Some(parent_node) = self.node(node.parent) {
+            self.update_ancestors(node.parent, parent_node, |_, directory| {
                 directory.below.bytes = directory.below.bytes - before.bytes + bytes;
                 directory.below.length = directory.below.length.wrapping_add(growth);
             });
@@ -214,16 +214,16 @@ impl Namespace {
 
     /// Gives a file a new content id, and removes its object metadata, which described the old content.
     pub(crate) fn assign_content_id(&mut self, id: FileId, file: &mut File) {
-        if let Some(before) = file.content {
-            self.contents.remove(&key(before.0));
+        if let Some(previous) = file.content {
+            self.contents.remove(&key(previous.0));
         }
-        let number = self.next;
-        self.next = FileId(number.0 + 1);
+        let content_id = self.next;
+        self.next = FileId(content_id.0 + 1);
         let mut row = Vec::new();
         put(&mut row, id.0);
-        self.contents.insert(&key(number.0), &row);
+        self.contents.insert(&key(content_id.0), &row);
         self.metadata.remove(&key(id.0));
-        file.content = Some(number);
+        file.content = Some(content_id);
     }
 
     /// Creates a file that is in no directory.
@@ -263,8 +263,8 @@ impl Namespace {
             update(&node.name, directory);
             self.put(id, &node);
             id = node.parent;
-            let Some(above) = self.node(id) else { break };
-            node = above;
+            let Some(parent_node) = self.node(id) else { break };
+            node = parent_node;
         }
     }
 
@@ -277,11 +277,11 @@ impl Namespace {
         if let Some(content) = node.file().and_then(|file| file.content) {
             self.contents.remove(&key(content.0));
         }
-        if let Some(mut above) = self.node(node.parent)
-            && let Kind::Directory(directory) = &mut above.kind
+        if let Some(mut parent_node) = self.node(node.parent)
+            && let Kind::Directory(directory) = &mut parent_node.kind
         {
             directory.entries -= u64::from(self.entries.remove(&entry_key(node.parent, &node.name)));
-            self.put(node.parent, &above);
+            self.put(node.parent, &parent_node);
             self.count_link(&node, -1);
         }
         node.parent

@@ -62,7 +62,7 @@ impl Namespace {
         }
         let (mut pending, mut total) = (Vec::from([entry]), 0_u64);
         while let Some(id) = pending.pop() {
-            total = total.saturating_add(self.file_length(self.file_at(id)));
+            total = total.saturating_add(self.file_length(self.link_target(id)));
             pending.extend(self.entries(id));
         }
         total
@@ -120,7 +120,7 @@ impl Namespace {
 
     fn add_to_parents(&mut self, parents: &Parents, change: u64) {
         self.add_lengths(
-            parents.iter().map(|(parent, names)| (*parent, change.wrapping_mul(*names))).collect(),
+            parents.iter().map(|(parent, link_count)| (*parent, change.wrapping_mul(*link_count))).collect(),
         );
     }
 
@@ -142,25 +142,26 @@ impl Namespace {
         add: impl Fn(T, T) -> T,
     ) -> Vec<(FileId, Node, T)> {
         // Each walk up ends where an earlier one has been. With its nodes reversed, parents precede their children.
-        let (mut all, mut positions) = (Vec::new(), BTreeMap::new());
+        let (mut ancestors, mut positions) = (Vec::new(), BTreeMap::new());
         for start in amounts.keys() {
-            let (first, mut at) = (all.len(), *start);
+            let (first, mut at) = (ancestors.len(), *start);
             while !positions.contains_key(&at)
                 && let Some(node) = self.node(at)
             {
                 let id = core::mem::replace(&mut at, node.parent);
-                all.push((id, node, amounts.get(&id).copied().unwrap_or_default()));
+                ancestors.push((id, node, amounts.get(&id).copied().unwrap_or_default()));
             }
-            all[first..].reverse();
-            positions.extend(all.iter().enumerate().skip(first).map(|(position, (id, ..))| (*id, position)));
+            ancestors[first..].reverse();
+            positions
+                .extend(ancestors.iter().enumerate().skip(first).map(|(position, (id, ..))| (*id, position)));
         }
-        for position in (0..all.len()).rev() {
-            if let Some(&parent) = positions.get(&all[position].1.parent) {
-                all[parent].2 = add(all[parent].2, all[position].2);
+        for position in (0..ancestors.len()).rev() {
+            if let Some(&parent) = positions.get(&ancestors[position].1.parent) {
+                ancestors[parent].2 = add(ancestors[parent].2, ancestors[position].2);
             }
         }
-        all.reverse();
-        all
+        ancestors.reverse();
+        ancestors
     }
 
     /// Advances the cursor over about `budget` nodes and hard links, and adds their lengths to the totals.
@@ -178,10 +179,10 @@ impl Namespace {
             }
             work += 1;
             let Some(file) = node.file().filter(|file| file.length > 0) else { continue };
-            for (parent, names) in self.parents_of(id, &node).iter() {
+            for (parent, link_count) in self.parents_of(id, &node).iter() {
                 let amount = amounts.entry(*parent).or_default();
-                *amount = amount.wrapping_add(file.length.wrapping_mul(*names));
-                work += names - 1;
+                *amount = amount.wrapping_add(file.length.wrapping_mul(*link_count));
+                work += link_count - 1;
             }
         }
         self.add_lengths(amounts);

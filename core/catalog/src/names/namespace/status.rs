@@ -23,7 +23,7 @@ impl Namespace {
             owner: self.names.text(node.owner).into(),
             group: self.names.text(node.group).into(),
             node: id,
-            names: self.names(id, node),
+            names: self.link_count(id, node),
             ..FileStatus::default()
         };
         status.set_times(node.modified, node.changed);
@@ -53,7 +53,7 @@ impl Namespace {
     }
 
     /// Returns a node's link count, excluding names in the trash.
-    pub(super) fn names(&self, id: FileId, node: &Node) -> u32 {
+    pub(super) fn link_count(&self, id: FileId, node: &Node) -> u32 {
         if node.parent != NOWHERE || id == ROOT {
             return 1;
         }

@@ -31,9 +31,9 @@ fn a_floor_ends_when_the_owner_moves_the_file_sets_its_class_or_erases_it() {
             true,
         ),
     ];
-    for (case, (act, ends)) in cases.into_iter().enumerate() {
+    for (case, (operation, ends)) in cases.into_iter().enumerate() {
         let mut fixture = with_floor();
-        act(&mut fixture);
+        operation(&mut fixture);
         assert_eq!(fixture.catalog.classes.floors.is_empty(), ends, "case {case}");
     }
 }
@@ -50,7 +50,7 @@ fn a_floor_applies_after_the_last_class_was_removed() {
 #[test]
 fn a_replacement_takes_over_the_class_and_its_age_unless_it_has_its_own() {
     for (own, age) in [(None, Some(DAY)), (Some(standard(2)), None)] {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         for path in ["/old", "/new"] {
             fixture.empty_file(path);
         }
@@ -202,7 +202,7 @@ fn another_user_cannot_lower_a_tree_by_moving_it_over_an_empty_directory() {
 
 #[test]
 fn class_with_more_replicas_reaches_an_open_tail() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let log = fixture.status_of(create("ann", "/log", 0o644)).id;
     let tail = fixture.open_tail("ann", log);
     fixture.ok(set_class("ann", "/log", Some(standard(5))));
@@ -217,6 +217,6 @@ fn check_for_lost_chunks_finds_files_in_snapshots() {
     let lost = fixture.put("ann", "/d/f", 10, false)[0];
     fixture.ok(snapshot("ann", "/d", "then"));
     fixture.put("ann", "/d/f", 10, true);
-    let has_it = |path| fixture.catalog.has_chunk_at(path, |chunk| chunk == lost);
-    assert_eq!(["/d/.snapshot/then/f", "/d/f", "/d/none"].map(has_it), [true, false, false]);
+    let has_lost_chunk = |path| fixture.catalog.has_chunk_at(path, |chunk| chunk == lost);
+    assert_eq!(["/d/.snapshot/then/f", "/d/f", "/d/none"].map(has_lost_chunk), [true, false, false]);
 }

@@ -110,7 +110,7 @@ fn removing_a_class_restores_the_original_replication() {
 #[test]
 fn the_target_of_an_open_tail_is_only_raised() {
     for (replicas, is_raised) in [(2, false), (3, false), (4, true)] {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         let file = fixture.empty_file("/f");
         let tail = fixture.open_tail("ann", file);
         fixture.ok(set_class("ann", "/f", Some(standard(replicas))));
@@ -123,7 +123,7 @@ fn the_target_of_an_open_tail_is_only_raised() {
 
 #[test]
 fn a_copy_in_the_trash_keeps_the_target_of_its_chunks() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let chunk = fixture.one_chunk("/f", 10);
     fixture.ok(concat("ann", &["/f"], "/copy", true));
     let (copy, entry) = (fixture.id_of("/copy"), fixture.discard("/copy"));
@@ -182,7 +182,7 @@ fn a_shared_chunk_is_lowered_only_if_it_is_sealed_and_its_references_are_unchang
 
 #[test]
 fn the_demand_on_a_shared_chunk_combines_live_and_deleted_files() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let files = ["/a", "/b"].map(|path| fixture.empty_file(path));
     let (pack, chunk) = fixture.open_pack("ann");
     fixture.ok(edit(pack, &files.map(|file| Edit::Append { file, piece: piece(0, 10) })));

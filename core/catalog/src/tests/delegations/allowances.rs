@@ -79,7 +79,7 @@ fn a_delegation_needs_room_for_a_whole_allowance() {
 fn an_older_mount_gets_no_delegation_under_a_quota_or_default_acl() {
     let mut fixture = Fixture::with_directories(&["/q", "/acl", "/acl/sub", "/plain"]);
     fixture.limit("/q", Some(1 << 40), None);
-    fixture.ok(set_default("ann", fixture.id_of("/acl/sub"), Some(shared())));
+    fixture.ok(set_default("ann", fixture.id_of("/acl/sub"), Some(acl_for_bob())));
     let mut old = Mount { is_old: true, ..Mount::default() };
     assert!(!old.gets_tree(&mut fixture, "/q") && !old.gets_tree(&mut fixture, "/acl"));
     assert!(!old.gets_new(&mut fixture, "/q") && !old.gets_new(&mut fixture, "/acl/sub"));
@@ -105,7 +105,7 @@ fn quotas_acls_and_usage_recall_a_delegation_but_free_space_does_not() {
     assert!(Mount::default().gets_tree(&mut fixture, "/q/a"));
     let (top, limits) = (fixture.id_of("/q"), QuotaLimits { bytes: Some(1), ..QuotaLimits::default() });
     let set_quota = Change::SetQuota { identity: caller("root"), path: "/q".into(), limits, merge: false };
-    for change in [set_quota, set_default("ann", top, Some(shared()))] {
+    for change in [set_quota, set_default("ann", top, Some(acl_for_bob()))] {
         let applied = fixture.catalog.apply(&Command { origin: None, at: UnixMs(1), time: None, change });
         assert_eq!(applied.reply, Err(recall_pending()));
     }

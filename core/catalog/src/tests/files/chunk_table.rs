@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn sealed_chunks_count_for_their_upload_until_it_ends() {
     for is_completed in [false, true] {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         let upload = UploadId(1);
         assert_eq!(fixture.events(begin("ann", "/f", false)), [Event::UploadBegun(upload)]);
         let chunk = fixture.catalog.next_chunk();
@@ -25,7 +25,7 @@ fn sealed_chunks_count_for_their_upload_until_it_ends() {
 
 #[test]
 fn shared_bytes_follow_the_references_and_the_replication_target() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let chunk = fixture.one_chunk("/a", 100);
     assert_eq!(fixture.events(concat("ann", &["/a", "/a"], "/b", true)), []);
     assert_eq!(fixture.catalog.space().shared, 600);

@@ -58,7 +58,7 @@ fn run_needs_enough_extents_that_are_small_on_average() {
         (&[10, 10, 10, 10, large + 1, 5, 5, 5, 5], &[(0, 40), (u64::from(large) + 41, 20)]),
     ];
     for (lengths, expected) in rows {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         fixture.fragment("/f", lengths);
         assert_eq!(fixture.runs(0, 0), expected, "{lengths:?}");
     }
@@ -69,7 +69,7 @@ fn background_scan_waits_for_idle_files_unless_a_run_fills_a_record() {
     for (extents, idle_ms, expected) in
         [(15, DAY, 0), (16, DAY, 1), (16, 0, 0), (999, 0, 0), (1_000, 0, 1), (1_016, DAY, 2)]
     {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         fixture.fragment("/f", &vec![10; extents]);
         assert_eq!(fixture.runs(idle_ms, 1_000).len(), expected, "{extents} extents after {idle_ms} ms");
     }
@@ -77,7 +77,7 @@ fn background_scan_waits_for_idle_files_unless_a_run_fills_a_record() {
 
 #[test]
 fn run_has_at_most_eight_mebibytes() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     fixture.fragment("/f", &[SMALL; 132]);
     assert_eq!(fixture.runs(0, 0), [(0, 128 * SMALL), (8 * MIB, 4 * SMALL)]);
 }
@@ -94,7 +94,7 @@ fn data_that_a_snapshot_retains_is_rewritten_only_if_its_extents_are_tiny() {
 
 #[test]
 fn runs_neither_span_files_nor_include_deleted_ones() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     ["/a", "/b"].into_iter().for_each(|path| _ = fixture.fragment(path, &[10; 3]));
     fixture.fragment("/deleted", &[10; 4]);
     fixture.ok(delete("ann", "/deleted", false));
@@ -103,7 +103,7 @@ fn runs_neither_span_files_nor_include_deleted_ones() {
 
 #[test]
 fn scan_returns_four_runs_at_a_time() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let files: Vec<FileId> = (0..6).map(|n| fixture.fragment(&format!("/{n}"), &[10; 4])).collect();
     let page = |from| {
         let (runs, next) = fixture.catalog.scattered(from, (UnixMs(fixture.now), 0), CHUNK_BYTES);

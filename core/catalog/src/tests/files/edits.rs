@@ -10,9 +10,13 @@ impl Fixture {
     /// Returns the chunk and offset of each byte of a file.
     fn bytes(&self, file: FileId) -> Vec<(ChunkId, u64)> {
         let node = self.catalog.namespace.node(file).unwrap();
-        let Kind::File(file_of) = &node.kind else { panic!() };
-        let extents = self.catalog.namespace.extents.from(file, file_of, 0);
-        extents.flat_map(|(_, _, e)| (0..e.length).map(move |at| (e.chunk, (e.offset + at).into()))).collect()
+        let Kind::File(regular_file) = &node.kind else { panic!() };
+        let extents = self.catalog.namespace.extents.from(file, regular_file, 0);
+        extents
+            .flat_map(|(_, _, extent)| {
+                (0..extent.length).map(move |at| (extent.chunk, (extent.offset + at).into()))
+            })
+            .collect()
     }
 }
 
@@ -29,7 +33,7 @@ fn refusal(edited: &Edited) -> String {
 
 #[test]
 fn overwrite_splices_in_pack_data_and_keeps_its_chunk_alive() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let chunks = fixture.put("ann", "/f", 4096 + 100, false);
     let file = fixture.catalog.stat(&caller("ann"), "/f").unwrap().node;
     let (pack, packed) = fixture.open_pack("ann");
@@ -63,7 +67,7 @@ fn overwrite_splices_in_pack_data_and_keeps_its_chunk_alive() {
 
 #[test]
 fn appending_keeps_the_content_id() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (file, pack) = (fixture.empty_file("/f"), fixture.pack("ann"));
     fixture.open_tail("ann", pack);
     let append = |at| Edit::Append { file, piece: checksummed_piece(at, 50) };
@@ -85,7 +89,7 @@ fn appending_keeps_the_content_id() {
 
 #[test]
 fn invalid_edits_are_rejected() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (file, pack) = (fixture.empty_file("/f"), fixture.pack("ann"));
     fixture.ok(mkdir("ann", "/d"));
     let directory = fixture.catalog.stat(&caller("ann"), "/d").unwrap().node;
@@ -108,9 +112,9 @@ fn invalid_edits_are_rejected() {
     let (eves_pack, _) = fixture.open_pack("eve");
     assert!(refusal(&fixture.edit("eve", eves_pack, append(file, 0, 1))[0]).contains("permission"));
     // After one edit is rejected, the later edits of the same file are rejected too.
-    let after =
+    let invalid_then_valid =
         [vec![Edit::Write { file, offset: 1, piece: checksummed_piece(0, 1) }], append(file, 0, 1)].concat();
-    assert!(refusal(&fixture.edit("ann", pack, after)[1]).contains("earlier change"));
+    assert!(refusal(&fixture.edit("ann", pack, invalid_then_valid)[1]).contains("earlier change"));
     // A file's length is unknown while it has an open tail.
     fixture.open_tail("ann", file);
     assert!(refusal(&fixture.edit("ann", pack, append(file, 0, 1))[0]).contains("is appending to"));
@@ -123,7 +127,7 @@ fn invalid_edits_are_rejected() {
 
 #[test]
 fn small_files_share_a_chunk_until_the_last_is_gone() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (pack, chunk) = fixture.open_pack("ann");
     let make = |name: &str, replace, piece| Edit::Make {
         path: format!("/{name}"),
@@ -163,7 +167,7 @@ fn small_files_share_a_chunk_until_the_last_is_gone() {
 
 #[test]
 fn publish_edit_stores_data_and_metadata_only_if_its_condition_holds() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (pack, _) = fixture.open_pack("ann");
     let publish = |replaces, notes: &str, length| Edit::Publish {
         path: "/a".into(),
@@ -204,7 +208,7 @@ fn publish_edit_stores_data_and_metadata_only_if_its_condition_holds() {
 #[test]
 fn attributes_in_an_edit_follow_the_data_and_need_the_usual_permissions() {
     use cairn_core_types::time::UnixNs;
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (pack, _) = fixture.open_pack("ann");
     let (file, modified) = (fixture.empty_file("/a"), UnixNs::from_nanos(-5));
     let set = |mode, owner: Option<&str>| Edit::SetAttributes {
@@ -239,7 +243,7 @@ fn attributes_in_an_edit_follow_the_data_and_need_the_usual_permissions() {
 
 #[test]
 fn extent_beyond_the_sealed_length_stays_in_the_read_plan() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (pack, chunk) = fixture.open_pack("ann");
     let make = Edit::Make {
         path: "/a".into(),
@@ -261,7 +265,7 @@ proptest! {
     fn edited_file_holds_the_last_written_data(
         steps in proptest::collection::vec((0_u8..8, 0_usize..3, 0_u64..300, 1_u32..200), 1..60),
     ) {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         let files: Vec<FileId> = ["/a", "/b", "/c"].iter().map(|path| fixture.empty_file(path)).collect();
         let mut model: Vec<Vec<(ChunkId, u64)>> = vec![Vec::new(); 3];
         let (mut pack, mut chunk) = fixture.open_pack("ann");
@@ -305,7 +309,7 @@ proptest! {
             end += u64::from(length);
             let length = bytes.len() as u64;
             let done = fixture.edit("ann", pack, vec![edit]);
-            let is_done = matches!(done[0], Edited::Done { length: now, .. } if now == length);
+            let is_done = matches!(done[0], Edited::Done { length: new_length, .. } if new_length == length);
             prop_assert!(is_done, "{:?}", done);
             prop_assert_eq!(fixture.bytes(file), model[index].clone());
             fixture.empty_trash();

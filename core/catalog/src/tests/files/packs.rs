@@ -12,7 +12,7 @@ fn refusal(fixture: &mut Fixture, pack: FileId, edit: Edit) -> Option<String> {
 
 #[test]
 fn an_ended_pack_is_reclaimed_once_its_last_chunk_is_sealed() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let begun = fixture.apply(Change::BeginPack { identity: caller("ann"), options: OPTIONS });
     let pack = fixture.catalog.packs().next().unwrap();
     assert_eq!(begun.reply, Ok(MasterReply::Pack(Pack { file: pack, chunk_bytes: 4_096, alone: false })));
@@ -35,7 +35,7 @@ fn an_ended_pack_is_reclaimed_once_its_last_chunk_is_sealed() {
 
 #[test]
 fn a_pack_needs_valid_options_and_sync_durability() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     for (options, reason) in [
         (StorageOptions { durability: Durability::Async, ..OPTIONS }, "`sync` durability"),
         (StorageOptions { quorum: 4, ..OPTIONS }, "quorum 4"),
@@ -46,7 +46,7 @@ fn a_pack_needs_valid_options_and_sync_durability() {
 
 #[test]
 fn a_piece_must_lie_within_one_chunk_of_its_pack() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (pack, sealed) = fixture.open_pack("ann");
     fixture.seal_tail(sealed, 100);
     let open = fixture.open_tail("ann", pack);
@@ -66,7 +66,7 @@ fn a_piece_must_lie_within_one_chunk_of_its_pack() {
 
 #[test]
 fn unreferenced_bytes_of_a_shared_chunk_count_as_dead() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.empty_file("/f");
     let (pack, chunk) = fixture.open_pack("ann");
     fixture.ok(edit(pack, &[Edit::Append { file, piece: piece(0, 60) }]));
@@ -84,7 +84,7 @@ fn unreferenced_bytes_of_a_shared_chunk_count_as_dead() {
 
 #[test]
 fn an_open_chunk_of_a_pack_outlives_its_last_reference() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.empty_file("/f");
     let (pack, chunk) = fixture.open_pack("ann");
     let edits = [Edit::Append { file, piece: piece(0, 60) }, Edit::Cut { file, length: 0 }];
@@ -109,7 +109,7 @@ fn edits_change_the_content_id_and_checksum_only_when_they_must() {
         (|file| Edit::Hole { file, offset: 90, length: 25, piece: piece(0, 10) }, 90, 115, true, false),
     ];
     for (make, offset, length, is_renewed, has_crc) in cases {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         fixture.one_chunk("/f", 100);
         let (file, (pack, _)) = (fixture.id_of("/f"), fixture.open_pack("ann"));
         let done = fixture.edit("ann", pack, vec![make(file)]);
@@ -122,7 +122,7 @@ fn edits_change_the_content_id_and_checksum_only_when_they_must() {
 
 #[test]
 fn a_guard_blocks_later_edits_of_its_file_once_its_holder_has_ended() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let [file, other] = ["/f", "/g"].map(|path| fixture.empty_file(path));
     let ((pack, _), holder) = (fixture.open_pack("ann"), fixture.pack("ann"));
     let append = |file| Edit::Append { file, piece: piece(0, 10) };
@@ -137,7 +137,7 @@ fn a_guard_blocks_later_edits_of_its_file_once_its_holder_has_ended() {
 
 #[test]
 fn a_file_with_an_exclusive_writer_cannot_be_edited() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let (file, pack) = (fixture.empty_file("/f"), fixture.pack("ann"));
     fixture.ok(Change::TakeTail { identity: caller("ann"), file });
     assert!(refusal(&mut fixture, pack, Edit::Cut { file, length: 0 }).is_some());
@@ -192,7 +192,7 @@ fn a_file_that_is_made_from_a_pack_takes_over_the_class_of_the_file_it_replaces(
     let publish =
         Edit::Publish { path, replaces: Replaces::Anything, mode: 0o644, notes: String::new(), piece };
     for change in [make, publish] {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         fixture.empty_file("/f");
         fixture.ok(set_class("ann", "/f", Some(standard(5))));
         let (pack, chunk) = fixture.open_pack("ann");
@@ -207,7 +207,7 @@ fn a_file_that_is_made_from_a_pack_takes_over_the_class_of_the_file_it_replaces(
 
 #[test]
 fn moved_data_keeps_its_old_chunk_for_the_retention_time_of_the_trash() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let old = fixture.one_chunk("/f", 100);
     let (file, (pack, new)) = (fixture.id_of("/f"), fixture.open_pack("ann"));
     let piece = Piece { crc: fixture.catalog.sealed(old).unwrap().crc, ..piece(0, 100) };

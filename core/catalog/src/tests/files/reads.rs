@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_read_plan_has_only_the_extents_that_overlap_the_range() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     fixture.put("ann", "/f", 10_000, false);
     let file = fixture.id_of("/f");
     let cases: [(u64, u64, &[u64]); 4] =
@@ -18,7 +18,7 @@ fn a_read_plan_has_only_the_extents_that_overlap_the_range() {
 
 #[test]
 fn a_read_plan_follows_symbolic_links_but_not_a_loop() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.empty_file("/f");
     for (path, target) in [("/one", "f"), ("/two", "one"), ("/loop", "loop")] {
         fixture.ok(make_symlink(path, target));
@@ -30,7 +30,7 @@ fn a_read_plan_follows_symbolic_links_but_not_a_loop() {
 
 #[test]
 fn a_partly_overwritten_chunk_is_still_described_by_its_file() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let chunk = fixture.one_chunk("/f", 100);
     let file = fixture.id_of("/f");
     fixture.ok(edit(FileId(0), &[Edit::Cut { file, length: 50 }]));

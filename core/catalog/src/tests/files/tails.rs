@@ -20,7 +20,7 @@ fn append_and_seal(fixture: &mut Fixture, file: FileId, length: u64) -> ChunkId 
 
 #[test]
 fn a_tail_is_granted_once_and_leaves_no_state_after_its_seal() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let [file, other] = ["/f", "/g"].map(|path| fixture.empty_file(path));
     append_and_seal(&mut fixture, file, 10);
     let chunk = fixture.catalog.next_chunk();
@@ -51,7 +51,7 @@ fn a_tail_is_granted_once_and_leaves_no_state_after_its_seal() {
 
 #[test]
 fn the_outcome_of_a_tail_is_retained_for_an_hour() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.empty_file("/f");
     let first = append_and_seal(&mut fixture, file, 10);
     let sealed_at = fixture.now;
@@ -67,7 +67,7 @@ fn the_outcome_of_a_tail_is_retained_for_an_hour() {
 
 #[test]
 fn the_outcome_of_a_tail_has_the_writers_own_sequence_and_a_checksum_only_for_readers() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(create("ann", "/f", 0o622)).node;
     append_and_seal(&mut fixture, file, 10);
     let chunk = append_and_seal(&mut fixture, file, 30);
@@ -85,7 +85,7 @@ fn the_outcome_of_a_tail_has_the_writers_own_sequence_and_a_checksum_only_for_re
 
 #[test]
 fn only_the_latest_exclusive_writer_may_append_or_release() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.empty_file("/f");
     let take = || Change::TakeTail { identity: caller("ann"), file };
     let release =
@@ -114,7 +114,7 @@ fn only_the_latest_exclusive_writer_may_append_or_release() {
 #[test]
 fn a_tail_on_several_servers_has_a_quorum_of_at_least_two() {
     for (servers, requested, quorum) in [(1, 1, 1), (2, 1, 2), (3, 1, 2), (3, 3, 3)] {
-        let mut fixture = Fixture::raised();
+        let mut fixture = Fixture::at_latest_level();
         let options = StorageOptions { quorum: requested, ..OPTIONS };
         let create = Change::CreateFile { identity: caller("ann"), path: "/f".into(), mode: 0o644, options };
         let (file, members) = (fixture.status_of(create).node, (1..=servers).map(member).collect());
@@ -143,7 +143,7 @@ fn a_tail_that_is_sealed_in_the_trash_counts_for_its_entry() {
 
 #[test]
 fn reclaiming_a_file_removes_its_open_tail() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.empty_file("/f");
     let chunk = fixture.open_tail("ann", file);
     assert_eq!(fixture.erase("/f"), [removed(&[chunk])]);
@@ -153,7 +153,7 @@ fn reclaiming_a_file_removes_its_open_tail() {
 
 #[test]
 fn a_seal_keeps_the_time_of_a_later_change_of_attributes() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.empty_file("/f");
     let chunk = fixture.open_tail("ann", file);
     let modified = UnixMs(fixture.now + 10);

@@ -163,7 +163,7 @@ fn storage_options_are_validated() {
 
 #[test]
 fn a_grant_needs_distinct_servers_a_reachable_quorum_and_a_valid_capacity() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let cases: [(&[u64], u8, u8, u64, bool); 10] = [
         (&[], 1, 3, 1, false),
         (&[1], 1, 1, 1, true),

@@ -20,7 +20,7 @@ impl Fixture {
 
 #[test]
 fn directory_id_survives_renames_until_deletion() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let top = fixture.directory_in(FileId(1), "top");
     let site = fixture.directory_in(top, "site");
     let file = fixture.status_of(make_node("ann", &at(site, "f"), 0o644, FileKind::Regular, "")).node;
@@ -46,10 +46,10 @@ fn directory_id_survives_renames_until_deletion() {
     fixture.ok(Change::Unlink { identity, path, directory: false, keep_ms: None, undelete_ms: DAY });
     assert!(fixture.trash_of("ann")[0].contains(" /aside/site/g "), "{:?}", fixture.trash_of("ann"));
     fixture.ok(delete("ann", "/aside", true));
-    for gone in [site, top, FileId(9_999)] {
-        let missing = MasterError::NotFound(gone.to_string());
-        assert_eq!(fixture.apply(make("ann", &at(gone, "x"))).reply, Err(missing.clone()));
-        assert_eq!(fixture.catalog.stat(&caller("ann"), &at(gone, "h")), Err(missing));
+    for deleted in [site, top, FileId(9_999)] {
+        let missing = MasterError::NotFound(deleted.to_string());
+        assert_eq!(fixture.apply(make("ann", &at(deleted, "x"))).reply, Err(missing.clone()));
+        assert_eq!(fixture.catalog.stat(&caller("ann"), &at(deleted, "h")), Err(missing));
     }
     fixture.ok(Change::Restore { identity: caller("ann"), entry: None, path: "/aside".into(), to: None });
     fixture.ok(make("ann", &at(site, "x")));
@@ -57,7 +57,7 @@ fn directory_id_survives_renames_until_deletion() {
 
 #[test]
 fn directory_id_bypasses_no_permission_and_reveals_no_path() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let top = fixture.directory_in(FileId(1), "top");
     let secret = fixture.directory_in(top, "secret");
     fixture.ok(make("ann", &at(secret, "f")));
@@ -74,7 +74,7 @@ fn directory_id_bypasses_no_permission_and_reveals_no_path() {
 
 #[test]
 fn classes_snapshots_and_path_limits_apply_to_relative_paths() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let top = fixture.directory_in(FileId(1), "top");
     let keeping = Some(Keeping { class: StorageClass::Standard, replicas: 5 });
     fixture.ok(Change::SetClass { identity: caller("root"), path: "/top".into(), keeping });
@@ -82,27 +82,27 @@ fn classes_snapshots_and_path_limits_apply_to_relative_paths() {
     assert_eq!(fixture.catalog.stat(&caller("ann"), "/top/f").unwrap().replication, 5);
 
     fixture.ok(snapshot("ann", "/top", "then"));
-    let mut found = Vec::from([top]);
+    let mut ids = Vec::from([top]);
     for name in [".snapshot", "then", "f"] {
-        let status = fixture.catalog.stat(&caller("bob"), &at(found[found.len() - 1], name)).unwrap();
+        let status = fixture.catalog.stat(&caller("bob"), &at(ids[ids.len() - 1], name)).unwrap();
         assert_eq!(fixture.catalog.stat_file(&caller("bob"), status.node).unwrap().node, status.node);
-        found.push(status.node);
+        ids.push(status.node);
     }
-    assert_eq!([found[1], found[2]].map(|id| fixture.names(&numbered(id))), [["then"], ["f"]]);
-    for change in [make("ann", &at(top, ".snapshot")), unlink("ann", &at(found[2], "f"), false)] {
+    assert_eq!([ids[1], ids[2]].map(|id| fixture.names(&numbered(id))), [["then"], ["f"]]);
+    for change in [make("ann", &at(top, ".snapshot")), unlink("ann", &at(ids[2], "f"), false)] {
         assert!(fixture.refused(change).contains("snapshots are read-only"));
     }
     fixture.ok(chmod("ann", "/top", 0o711));
     assert!(
-        found[1..3].iter().all(|id| fixture.catalog.list(&caller("bob"), &numbered(*id), None, 9).is_err())
+        ids[1..3].iter().all(|id| fixture.catalog.list(&caller("bob"), &numbered(*id), None, 9).is_err())
     );
 
     let long = "n".repeat(250);
     let first = fixture.directory_in(FileId(1), &long);
     let deepest = (0..15).fold(first, |above, _| fixture.directory_in(above, &long));
     assert!(fixture.refused(make("ann", &at(deepest, &long))).contains("longer"));
-    let room = fixture.directory_in(top, &long);
-    let deeper = posix_rename("ann", &at(FileId(1), &long), &at(room, &long), false);
+    let destination = fixture.directory_in(top, &long);
+    let deeper = posix_rename("ann", &at(FileId(1), &long), &at(destination, &long), false);
     assert!(
         fixture
             .catalog
@@ -128,7 +128,7 @@ fn earlier_levels_reject_relative_paths_and_write_timestamps() {
 
 #[test]
 fn writers_can_set_only_the_time_of_their_writes() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     fixture.now = 10 * DAY;
     let file = fixture.status_of(make_node("ann", "/f", 0o4666, FileKind::Regular, "")).node;
     let (pack, _) = fixture.open_pack("bob");
@@ -136,7 +136,7 @@ fn writers_can_set_only_the_time_of_their_writes() {
     fixture.ok(set_attributes("bob", file, Some(0o666), None));
     let changed = UnixMs(fixture.now);
     let times = |fixture: &Fixture| {
-        fixture.catalog.stat(&caller("ann"), "/f").map(|seen| (seen.modified, seen.changed))
+        fixture.catalog.stat(&caller("ann"), "/f").map(|status| (status.modified, status.changed))
     };
     fixture.edit("bob", pack, vec![zeros(file), Edit::Stamp { file, modified: written }]);
     assert_eq!(times(&fixture), Ok((written, changed)));

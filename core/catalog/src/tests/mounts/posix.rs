@@ -89,7 +89,7 @@ fn a_clients_time_is_logged_only_if_it_is_plausible_and_all_masters_can_read_it(
         command.time.is_some()
     };
     assert_eq!(
-        [5_000, 8_000, 12_000, 13_000].map(|seconds| is_logged(&Fixture::raised(), seconds)),
+        [5_000, 8_000, 12_000, 13_000].map(|seconds| is_logged(&Fixture::at_latest_level(), seconds)),
         [false, true, true, false]
     );
     let mut old = Fixture::at_level(levels::JOINED);
@@ -117,7 +117,7 @@ fn exchange_swaps_entries_of_any_type() {
 
 #[test]
 fn holes_are_counted_until_they_are_overwritten() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let chunks = fixture.put("ann", "/f", 5_000, false);
     let (file, (pack, _)) = (fixture.status_at("/f").node, fixture.open_pack("ann"));
     let mut edit = |edit| {

@@ -75,8 +75,8 @@ impl Fixture {
 
 #[test]
 fn every_way_of_creating_a_file_inherits_the_group_and_the_default_acl() {
-    for (default, mode) in [(None, 0o640), (Some(shared()), 0o660)] {
-        let mut fixture = Fixture::raised();
+    for (default, mode) in [(None, 0o640), (Some(acl_for_bob()), 0o660)] {
+        let mut fixture = Fixture::at_latest_level();
         fixture.make_team_directory();
         fixture.ok(set_default("ann", fixture.id_of("/d"), default.clone()));
         fixture.create_in_every_way(FILE_MODE);
@@ -99,7 +99,7 @@ fn every_way_of_creating_a_file_inherits_the_group_and_the_default_acl() {
 
 #[test]
 fn only_root_and_members_of_the_group_can_set_the_set_group_id_bit() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     fixture.make_team_directory();
     fixture.ok(create("ann", "/d/f", 0o755));
     fixture.ok(create("ann", "/own", 0o755));
@@ -122,13 +122,16 @@ fn records_of_the_released_level_keep_their_meaning() {
 #[test]
 fn directories_pass_the_default_acl_on_but_links_and_renames_inherit_nothing() {
     let mut fixture = Fixture::with_directories(&["/d"]);
-    fixture.ok(set_default("ann", fixture.id_of("/d"), Some(shared())));
+    fixture.ok(set_default("ann", fixture.id_of("/d"), Some(acl_for_bob())));
     let mode = CreationMode::encode(0o777, 0o077);
     fixture.ok(Change::Mkdir { identity: caller("ann"), path: "/d/a/b".into(), parents: true, mode });
-    assert_eq!(fixture.status_at("/d/a/b").acls(), NodeAcls { access: shared(), default: Some(shared()) });
+    assert_eq!(
+        fixture.status_at("/d/a/b").acls(),
+        NodeAcls { access: acl_for_bob(), default: Some(acl_for_bob()) }
+    );
     let link = fixture.status_of(make_symlink("/d/link", "t"));
     assert_eq!((link.mode, link.acl), (0o777, None));
-    fixture.refused_for("symbolic link", set_acl("ann", link.node, shared(), None));
+    fixture.refused_for("symbolic link", set_acl("ann", link.node, acl_for_bob(), None));
     fixture.ok(create("ann", "/f", 0o644));
     fixture.ok(rename("ann", "/f", "/d/f", false));
     assert_eq!(fixture.status_at("/d/f").acl, None);
@@ -137,7 +140,7 @@ fn directories_pass_the_default_acl_on_but_links_and_renames_inherit_nothing() {
 #[test]
 fn the_umask_applies_if_the_default_acl_is_gone_when_an_upload_completes() {
     let mut fixture = Fixture::with_directories(&["/d"]);
-    fixture.ok(set_default("ann", fixture.id_of("/d"), Some(shared())));
+    fixture.ok(set_default("ann", fixture.id_of("/d"), Some(acl_for_bob())));
     let upload = fixture.begin_with_mode("/d/f", FILE_MODE);
     fixture.ok(set_default("ann", fixture.id_of("/d"), None));
     assert_eq!(fixture.status_of(complete("ann", upload, 0)).acls().access, Acl::new(0o640, None));
@@ -147,7 +150,7 @@ fn the_umask_applies_if_the_default_acl_is_gone_when_an_upload_completes() {
 fn an_inherited_acl_adds_at_most_four_bytes_to_a_file() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     let plain = fixture.status_of(create("ann", "/d/a", 0o660)).node;
-    fixture.ok(set_default("ann", fixture.id_of("/d"), Some(shared())));
+    fixture.ok(set_default("ann", fixture.id_of("/d"), Some(acl_for_bob())));
     let inheriting = fixture.status_of(create("ann", "/d/b", 0o660)).node;
     let [plain, inheriting] =
         [plain, inheriting].map(|file| fixture.catalog.namespace.existing_node(file).write().len());
@@ -162,7 +165,7 @@ fn an_acl_decides_access_and_chmod_changes_its_mask() {
     let crc = |fixture: &Fixture| fixture.catalog.stat(&caller("bob"), "/d/f").unwrap().crc;
     assert_eq!((fixture.may_locate("bob", "/d/f"), crc(&fixture)), (false, 0));
     for node in [directory, file] {
-        assert_eq!(fixture.status_of(set_acl("ann", node, shared(), None)).mode, 0o770);
+        assert_eq!(fixture.status_of(set_acl("ann", node, acl_for_bob(), None)).mode, 0o770);
     }
     assert!(fixture.may_locate("bob", "/d/f") && crc(&fixture) != 0 && !fixture.may_locate("eve", "/d/f"));
     fixture.ok(mkdir("bob", "/d/sub"));
@@ -173,31 +176,32 @@ fn an_acl_decides_access_and_chmod_changes_its_mask() {
 
 #[test]
 fn invalid_unauthorized_and_outdated_changes_of_acls_are_rejected() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let status = fixture.status_of(create("ann", "/f", 0o666));
     let file = status.node;
-    fixture.refused_for("ownership", set_acl("bob", file, shared(), None));
-    fixture.refused_for("only a directory", set_default("ann", file, Some(shared())));
-    fixture.refused_for("user name", set_acl("ann", file, for_user(""), None));
+    fixture.refused_for("ownership", set_acl("bob", file, acl_for_bob(), None));
+    fixture.refused_for("only a directory", set_default("ann", file, Some(acl_for_bob())));
+    fixture.refused_for("user name", set_acl("ann", file, acl_for_user(""), None));
     fixture.refused_for(
         "only read, write and execute",
         set_acl("ann", file, Acl { mode: 0o4777, extended: None }, None),
     );
     fixture.refused_for("ownership", publish_new("bob", "/f", "/f"));
-    fixture.ok(set_acl("ann", file, shared(), Some(status.acls())));
-    fixture.refused_for("changed concurrently", set_acl("ann", file, for_user("eve"), Some(status.acls())));
+    fixture.ok(set_acl("ann", file, acl_for_bob(), Some(status.acls())));
+    fixture
+        .refused_for("changed concurrently", set_acl("ann", file, acl_for_user("eve"), Some(status.acls())));
 }
 
 #[test]
 fn a_user_can_add_only_a_bounded_number_of_acls() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(create("ann", "/f", 0o666)).node;
     for number in 0..MAX_ACLS_PER_USER {
-        fixture.catalog.namespace.acls.intern(for_user(&number.to_string()).extended.as_ref(), "ann");
+        fixture.catalog.namespace.acls.intern(acl_for_user(&number.to_string()).extended.as_ref(), "ann");
     }
-    assert!(fixture.catalog.check(&set_acl("ann", file, shared(), None)).is_err());
-    fixture.ok(set_acl("root", file, shared(), None));
-    fixture.ok(set_acl("ann", file, for_user("7"), None));
+    assert!(fixture.catalog.check(&set_acl("ann", file, acl_for_bob(), None)).is_err());
+    fixture.ok(set_acl("root", file, acl_for_bob(), None));
+    fixture.ok(set_acl("ann", file, acl_for_user("7"), None));
 }
 
 #[test]
@@ -207,7 +211,7 @@ fn a_change_of_acls_makes_the_leader_check_running_appenders() {
     fixture.open_tail("bob", file);
     for node in [file, fixture.id_of("/d")] {
         assert_eq!(
-            fixture.apply(set_acl("ann", node, for_user("eve"), None)).events,
+            fixture.apply(set_acl("ann", node, acl_for_user("eve"), None)).events,
             [Event::PermissionsChanged(node)]
         );
     }
@@ -223,13 +227,13 @@ fn a_snapshot_keeps_its_acls_and_a_restore_brings_them_back() {
         fixture.ok(set_acl("ann", file, acl.clone(), None));
         fixture.ok(set_default("ann", directory, Some(acl)));
     };
-    set_all(&mut fixture, shared());
+    set_all(&mut fixture, acl_for_bob());
     fixture.ok(snapshot("ann", "/d", "s"));
-    set_all(&mut fixture, for_user("eve"));
+    set_all(&mut fixture, acl_for_user("eve"));
     fixture.catalog = fixture.checkpointed();
     assert!(fixture.may_locate("bob", "/d/.snapshot/s/f") && !fixture.may_locate("bob", "/d/f"));
     assert_eq!(fixture.diff_lines("ann", "s", None).unwrap().len(), 2);
     fixture.ok(restore_snapshot("ann", "/d", "s", "before"));
-    assert_eq!(fixture.status_at("/d/f").acls().access, shared());
-    assert_eq!(fixture.status_at("/d/sub").acls().default, Some(shared()));
+    assert_eq!(fixture.status_at("/d/f").acls().access, acl_for_bob());
+    assert_eq!(fixture.status_at("/d/sub").acls().default, Some(acl_for_bob()));
 }

@@ -76,7 +76,7 @@ fn renames_replace_only_files_by_files() {
 
 #[test]
 fn a_listing_flags_growing_files_and_has_at_least_one_entry() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let [_, growing] = ["/a", "/b"].map(|path| fixture.empty_file(path));
     fixture.open_tail("ann", growing);
     for (limit, flags, more) in [(0, &[false][..], true), (2, &[false, true][..], false)] {

@@ -120,7 +120,7 @@ fn errors_reveal_no_names_that_the_caller_cannot_list() {
 
 #[test]
 fn checksum_and_metadata_are_hidden_without_read_permission() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     fixture.put("ann", "/f", 10, false);
     fixture.ok(publish("ann", "/f", "/f", Replaces::Anything, "md5"));
     let revealed = |fixture: &Fixture, user: &str| {
@@ -144,7 +144,7 @@ fn checksum_and_metadata_are_hidden_without_read_permission() {
 
 #[test]
 fn tail_checksum_is_hidden_from_a_write_only_appender() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let file = open_to_all(&mut fixture, "/log");
     let MasterReply::Tail { grant, .. } = fixture.ok(grant_tail("ann", file)) else { panic!("a tail") };
     let (chunk, version) = (grant.chunk, grant.version);

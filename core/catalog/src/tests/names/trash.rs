@@ -9,7 +9,7 @@ fn unlink_retained(path: &str, keep_ms: u64) -> Change {
 
 /// Returns a catalog with three trash entries of 300 bytes each, and the time of the first deletion.
 fn three_entries() -> (Fixture, u64) {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     let paths = ["/a", "/b", "/c"];
     for path in paths {
         fixture.one_chunk(path, 100);
@@ -73,7 +73,7 @@ fn a_purged_entry_expires_at_once_and_skips_the_quarantine() {
 
 #[test]
 fn only_files_retained_for_remote_programs_are_offered_for_early_reclaiming() {
-    let mut fixture = Fixture::raised();
+    let mut fixture = Fixture::at_latest_level();
     for path in ["/a", "/b", "/c", "/d"] {
         fixture.empty_file(path);
     }

@@ -134,9 +134,9 @@ struct MovedRanges(BTreeMap<(ChunkId, u64), (u64, ChunkId, u64)>);
 
 impl MovedRanges {
     /// Maps extents back to the locations at which their data was first written.
-    fn first(&self, extents: &Extents) -> Extents {
+    fn original(&self, extents: &Extents) -> Extents {
         let mut pending: Vec<_> = extents.as_ref()?.iter().rev().copied().collect();
-        let mut first: Vec<(ChunkId, u64, u64)> = Vec::new();
+        let mut original: Vec<(ChunkId, u64, u64)> = Vec::new();
         while let Some((chunk, at, mut length)) = pending.pop() {
             // Contiguous extents are merged, even if only some of them were moved.
             if let Some((&(_, next), _)) = self.0.range((chunk, at + 1)..(chunk, at + length)).next() {
@@ -146,24 +146,24 @@ impl MovedRanges {
             let moved = self.0.range(..=(chunk, at)).next_back();
             let moved = moved.filter(|((to, begins), (moved, ..))| *to == chunk && at < begins + moved);
             if let Some(((_, begins), (moved, from, from_at))) = moved {
-                let here = length.min(begins + moved - at);
-                if here < length {
-                    pending.push((chunk, at + here, length - here));
+                let overlap = length.min(begins + moved - at);
+                if overlap < length {
+                    pending.push((chunk, at + overlap, length - overlap));
                 }
-                pending.push((*from, from_at + at - begins, here));
+                pending.push((*from, from_at + at - begins, overlap));
             } else if let Some(last) =
-                first.last_mut().filter(|last| (last.0, last.1 + last.2) == (chunk, at))
+                original.last_mut().filter(|last| (last.0, last.1 + last.2) == (chunk, at))
             {
                 last.2 += length;
             } else {
-                first.push((chunk, at, length));
+                original.push((chunk, at, length));
             }
         }
-        Some(first)
+        Some(original)
     }
 
     fn all(&self, extents: &[Extents]) -> Vec<Extents> {
-        extents.iter().map(|extents| self.first(extents)).collect()
+        extents.iter().map(|extents| self.original(extents)).collect()
     }
 }
 
@@ -185,12 +185,12 @@ impl Fixture {
     }
 
     fn step_gc(&mut self, pass: &mut Option<GcPass>) {
-        let mut found = pass.take().unwrap_or_else(|| GcPass::new(&self.catalog));
-        if found.step(&self.catalog, 2) {
-            let (chunks, since) = (found.unneeded(&self.catalog), found.since);
+        let mut running = pass.take().unwrap_or_else(|| GcPass::new(&self.catalog));
+        if running.step(&self.catalog, 2) {
+            let (chunks, since) = (running.unneeded(&self.catalog), running.since);
             self.ok(Change::FreeKept { chunks, since });
         } else {
-            *pass = Some(found);
+            *pass = Some(running);
         }
     }
 
@@ -234,8 +234,8 @@ impl Fixture {
                 let full = core::mem::replace(packing, self.begin_packing());
                 self.end_packing(full);
             }
-            let (names, id, _) = self.catalog.namespace_of(part.place.file).unwrap();
-            let crc = names.node(id).unwrap().file().unwrap().crc;
+            let (namespace, id, _) = self.catalog.namespace_of(part.place.file).unwrap();
+            let crc = namespace.node(id).unwrap().file().unwrap().crc;
             let piece = Piece { at: packing.used, length: part.length, crc };
             let (file, offset, chunk, from) = (part.place.file, part.place.offset, part.chunk, part.at);
             let edited =
@@ -263,7 +263,7 @@ fn extent_overwritten_since_the_search_is_not_moved() {
     };
     files.into_iter().for_each(|file| write(&mut fixture, file, 10, 50));
     let uses = fixture.gc_pass(&SnapshotContents::new());
-    let found = |fixture: &Fixture| {
+    let search = |fixture: &Fixture| {
         let mut finder = Finder::new(&fixture.catalog, fixture.catalog.mostly_dead(&uses, 1), 1_000);
         while !finder.step(3) {}
         finder
@@ -272,7 +272,7 @@ fn extent_overwritten_since_the_search_is_not_moved() {
         let extents = fixture.catalog.movable(finder, &Default::default());
         extents.iter().map(|part| (part.place.file, part.place.offset)).collect()
     };
-    let (before, finder) = (positions(&fixture, found(&fixture)), found(&fixture));
+    let (before, finder) = (positions(&fixture, search(&fixture)), search(&fixture));
     assert!(files.iter().all(|file| before.contains(&(*file, 60))), "{before:?}");
     write(&mut fixture, files[0], 60, 40);
     let left: Vec<(FileId, u64)> = before.into_iter().filter(|place| *place != (files[0], 60)).collect();
@@ -363,10 +363,10 @@ proptest! {
                 Step::Snapshot(name) => {
                     let name = name.to_string();
                     if fixture.apply(snapshot("ann", "/d", &name)).reply.is_ok() {
-                        let now: Vec<_> =
+                        let live_extents: Vec<_> =
                             NAMES.iter().filter(|f| f.starts_with("/d")).map(|f| fixture.extents(f)).collect();
-                        prop_assert_eq!(&fixture.snapshot_contents(&name), &now);
-                        expected.insert(name, moved.all(&now));
+                        prop_assert_eq!(&fixture.snapshot_contents(&name), &live_extents);
+                        expected.insert(name, moved.all(&live_extents));
                     }
                 }
                 Step::Drop(name) => {
@@ -376,30 +376,30 @@ proptest! {
                 }
                 Step::RestoreSnapshot(name, keep_as) => {
                     let (name, keep_as) = (name.to_string(), keep_as.to_string());
-                    let now = |fixture: &Fixture| moved.all(&NAMES.map(|file| fixture.extents(file)));
-                    let before = now(&fixture);
+                    let live_extents = |fixture: &Fixture| moved.all(&NAMES.map(|file| fixture.extents(file)));
+                    let before = live_extents(&fixture);
                     let is_done = fixture.apply(restore_snapshot("ann", "/d", &name, &keep_as)).reply.is_ok();
                     prop_assert_eq!(is_done, expected.contains_key(&name) && !expected.contains_key(&keep_as));
                     if is_done {
-                        prop_assert_eq!(now(&fixture), [&expected[&name][..], &before[3..]].concat());
+                        prop_assert_eq!(live_extents(&fixture), [&expected[&name][..], &before[3..]].concat());
                         expected.insert(keep_as, before[..3].to_vec());
                     }
                 }
                 Step::CollectGarbage => fixture.step_gc(&mut pass),
                 Step::Compact(keep) => {
-                    let now = |fixture: &Fixture| NAMES.map(|file| fixture.extents(file));
-                    let before = moved.all(&now(&fixture));
+                    let live_extents = |fixture: &Fixture| NAMES.map(|file| fixture.extents(file));
+                    let before = moved.all(&live_extents(&fixture));
                     fixture.compact(&mut packing, &expected, keep, &mut moved);
-                    prop_assert_eq!(moved.all(&now(&fixture)), before);
+                    prop_assert_eq!(moved.all(&live_extents(&fixture)), before);
                 }
             }
             for (name, original) in &expected {
                 prop_assert_eq!(&moved.all(&fixture.snapshot_contents(name)), original, "snapshot {}", name);
             }
         }
-        let again = Fixture { catalog: fixture.checkpointed(), now: fixture.now };
+        let restored = Fixture { catalog: fixture.checkpointed(), now: fixture.now };
         for (name, original) in &expected {
-            prop_assert_eq!(&moved.all(&again.snapshot_contents(name)), original, "snapshot {} after a checkpoint", name);
+            prop_assert_eq!(&moved.all(&restored.snapshot_contents(name)), original, "snapshot {} after a checkpoint", name);
         }
         // Deleting the last snapshot frees all snapshot-only chunks.
         for name in expected.keys() {

@@ -190,6 +190,26 @@ fn move_needs_root_the_current_extent_and_a_matching_checksum() {
 }
 
 #[test]
+fn move_of_a_freed_extent_outside_the_snapshots_directory_does_not_panic() {
+    let mut fixture = Fixture::with_directories(&["/d"]);
+    let chunk = fixture.one_chunk("/outside", 100);
+    let (file, crc) = (fixture.id_of("/outside"), fixture.status_at("/outside").crc);
+    fixture.ok(snapshot("ann", "/d", "1"));
+    fixture.erase("/outside");
+    fixture.ok(Change::FreeKept { chunks: vec![chunk], since: fixture.catalog.applied() });
+    let file = fixture.catalog.id_in_snapshot(fixture.snapshot_number("1"), file);
+    let (pack, _) = fixture.open_pack("root");
+    let edits = vec![move_extent(file, chunk, crc, true)];
+    let change = Change::Edit { identity: caller("root"), pack, edits, undelete_ms: DAY };
+    // The retained extent refers to no chunk until it expires, which the fixture's check would report.
+    let command = Command { origin: None, at: UnixMs(fixture.now), time: None, change };
+    fixture.catalog.apply(&command).reply.unwrap();
+    fixture.events(reclaim(fixture.catalog.last_trash_entry()));
+    assert_eq!(fixture.catalog.chunk(chunk), None);
+    fixture.check_consistency();
+}
+
+#[test]
 fn chunk_is_known_to_be_in_no_snapshot_once_the_last_one_is_deleted() {
     let (mut fixture, _, chunk) = Fixture::with_packed_files();
     fixture.ok(snapshot("ann", "/d", "1"));

@@ -14,7 +14,7 @@ fn with_file(level: u32) -> Fixture {
 }
 
 /// Takes the snapshot `s`, and returns the ids of its directory and file.
-fn take(fixture: &mut Fixture) -> [FileId; 2] {
+fn take_snapshot(fixture: &mut Fixture) -> [FileId; 2] {
     fixture.ok(snapshot("ann", "/d", "s"));
     PATHS.map(|path| fixture.catalog.stat(&caller("ann"), path).unwrap().node)
 }
@@ -46,7 +46,7 @@ fn assert_only_new_ids_resolve(fixture: &Fixture, old: [FileId; 2], new: [FileId
 }
 
 /// The inode numbers that a new mount shows for the directory and the file of `s`.
-fn shown(fixture: &Fixture) -> [u64; 2] {
+fn inode_numbers(fixture: &Fixture) -> [u64; 2] {
     let status = |path| fixture.catalog.stat(&caller("ann"), path).unwrap();
     let mut nodes = Nodes::new("/d", Known::of(&status("/d"), (0, 0)));
     let mut parent = ROOT;
@@ -62,14 +62,14 @@ fn shown(fixture: &Fixture) -> [u64; 2] {
 #[test]
 fn a_reused_snapshot_number_gets_new_file_ids_and_the_same_inode_numbers() {
     let mut fixture = with_file(levels::SAFETY);
-    let first = take(&mut fixture);
-    let inodes = shown(&fixture);
+    let first = take_snapshot(&mut fixture);
+    let inodes = inode_numbers(&fixture);
     let mut earlier = vec![first];
     for _ in 0..2 {
         use_numbers(&mut fixture, 4_093);
-        let new = take(&mut fixture);
+        let new = take_snapshot(&mut fixture);
         earlier.iter().for_each(|old| assert_only_new_ids_resolve(&fixture, *old, new));
-        assert_eq!(shown(&fixture), inodes);
+        assert_eq!(inode_numbers(&fixture), inodes);
         earlier.push(new);
     }
     assert_eq!(fixture.status_of(concat("ann", &[PATHS[1]], "/d/copy", false)).length, 100);
@@ -78,15 +78,15 @@ fn a_reused_snapshot_number_gets_new_file_ids_and_the_same_inode_numbers() {
 #[test]
 fn level_6_reuses_ids_and_raising_the_level_ends_that() {
     let mut fixture = with_file(levels::JOINED);
-    let first = take(&mut fixture);
+    let first = take_snapshot(&mut fixture);
     use_numbers(&mut fixture, 0);
-    let second = take(&mut fixture);
+    let second = take_snapshot(&mut fixture);
     use_numbers(&mut fixture, 4_092);
-    assert_eq!(take(&mut fixture), first);
+    assert_eq!(take_snapshot(&mut fixture), first);
     fixture.ok(raise(levels::SAFETY));
     assert!(fixture.catalog.stat_file(&caller("ann"), first[1]).is_ok(), "open files survive the upgrade");
     use_numbers(&mut fixture, 0);
-    let new = take(&mut fixture);
+    let new = take_snapshot(&mut fixture);
     assert_only_new_ids_resolve(&fixture, second, new);
 }
 
@@ -94,9 +94,9 @@ fn level_6_reuses_ids_and_raising_the_level_ends_that() {
 fn an_accepted_backup_does_not_reuse_the_ids_of_snapshots_that_it_lacks() {
     let mut fixture = with_file(levels::SAFETY);
     let backup = fixture.checkpointed();
-    let lost = take(&mut fixture);
+    let lost = take_snapshot(&mut fixture);
     fixture.catalog = backup;
     fixture.ok(Change::Accept { drawn: 5 });
-    let new = take(&mut fixture);
+    let new = take_snapshot(&mut fixture);
     assert_only_new_ids_resolve(&fixture, lost, new);
 }

@@ -12,12 +12,12 @@ impl Fixture {
     /// Describes everything visible at and below `top`. Each file is listed with the first name found for it,
     /// which exposes hard links.
     fn describe_tree(&self, top: &str) -> Vec<String> {
-        let (root, mut pending, mut first, mut lines) =
+        let (root, mut pending, mut first_paths, mut lines) =
             (caller("root"), vec![String::new()], alloc::collections::BTreeMap::new(), Vec::new());
-        while let Some(below) = pending.pop() {
-            let path = format!("{top}{below}");
+        while let Some(relative_path) = pending.pop() {
+            let path = format!("{top}{relative_path}");
             let status = self.catalog.stat(&root, &path).unwrap();
-            let name = first.entry(status.node).or_insert_with(|| below.clone());
+            let name = first_paths.entry(status.node).or_insert_with(|| relative_path.clone());
             let plan = self
                 .catalog
                 .plan(&root, &path, 0, u64::MAX, 100)
@@ -26,7 +26,7 @@ impl Fixture {
             let chunks: Vec<_> =
                 plan.into_iter().flat_map(|plan| plan.extents).map(|extent| extent.chunk).collect();
             let xattrs = self.catalog.xattrs(&root, status.node).unwrap();
-            let all = (
+            let attributes = (
                 status.mode,
                 &status.owner,
                 status.modified,
@@ -36,9 +36,9 @@ impl Fixture {
                 chunks,
                 xattrs,
             );
-            lines.push(format!("{below} is {name}: {all:?}"));
+            lines.push(format!("{relative_path} is {name}: {attributes:?}"));
             if status.directory {
-                pending.extend(self.names(&path).into_iter().map(|name| format!("{below}/{name}")));
+                pending.extend(self.names(&path).into_iter().map(|name| format!("{relative_path}/{name}")));
             }
         }
         lines

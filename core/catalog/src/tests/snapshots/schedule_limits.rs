@@ -118,13 +118,13 @@ fn after_a_jump_of_the_clock_a_snapshot_is_retained_for_its_normal_time() {
     ] {
         let mut fixture = scheduled(levels::LATEST, schedule);
         apply_due(&mut fixture);
-        let ends = 10 * HOUR + 1 + HOUR + by_ms;
+        let expiry = 10 * HOUR + 1 + HOUR + by_ms;
         fixture.now += by_ms;
         fixture.ok(Change::StepClock { forward: true, by_ms });
         apply_due(&mut fixture);
         let is_deleted =
             |at| fixture.catalog.due_snapshots(UnixMs(at)).contains(&drop_as_root("hourly-1970-01-01T10Z"));
-        assert_eq!([ends - 1, ends].map(is_deleted), [!is_jump, true], "{by_ms}");
+        assert_eq!([expiry - 1, expiry].map(is_deleted), [!is_jump, true], "{by_ms}");
     }
 }
 

@@ -123,10 +123,10 @@ impl Fixture {
 fn snapshots_from_a_wrong_clock_evict_nothing_at_the_next_jump() {
     let mut fixture = Fixture::scheduled(Schedule { hourly: 2, daily: 0, weekly: 1 });
     [30, 330, -359].into_iter().for_each(|hours| fixture.set_clock(hours));
-    let right = "hourly-2026-12-23T01Z".into();
-    assert!(fixture.snapshot_names().contains(&right), "{:?}", fixture.snapshot_times());
+    let correct_name = "hourly-2026-12-23T01Z".into();
+    assert!(fixture.snapshot_names().contains(&correct_name), "{:?}", fixture.snapshot_times());
     fixture.set_clock(24 * 365);
-    assert!(fixture.snapshot_names().contains(&right), "{:?}", fixture.snapshot_times());
+    assert!(fixture.snapshot_names().contains(&correct_name), "{:?}", fixture.snapshot_times());
 }
 
 #[test]
