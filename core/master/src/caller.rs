@@ -10,12 +10,6 @@ pub(crate) struct RequestKey {
     pub(crate) request: RequestId,
 }
 
-impl From<(ClientId, RequestId)> for RequestKey {
-    fn from((client, request): (ClientId, RequestId)) -> RequestKey {
-        RequestKey { client, request }
-    }
-}
-
 /// The form in which a log record holds its origin.
 impl From<RequestKey> for (ClientId, RequestId) {
     fn from(key: RequestKey) -> (ClientId, RequestId) {

@@ -49,6 +49,14 @@ pub(crate) struct ReplicaDeletion {
     dropped: u64,
 }
 
+/// What dropping replicas borrows from the rest of the master.
+pub(crate) struct DeletionEnv<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) cluster: &'a mut Cluster,
+    pub(crate) repair: &'a Repair,
+    pub(crate) stripes: &'a Stripes,
+}
+
 impl ReplicaDeletion {
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 3] {
         [
@@ -93,33 +101,21 @@ impl ReplicaDeletion {
 
     /// Runs one bounded step. If the log is full, work that must be logged waits, but seal orders are still
     /// sent.
-    pub(super) fn step_drops(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &Repair,
-        stripes: &Stripes,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn step_drops(&mut self, env: DeletionEnv<'_>, out: &mut Outbox) {
+        let DeletionEnv { cx, cluster, repair, stripes } = env;
         self.queue_stale(cx, cluster, repair, out);
         if cx.log.is_full() {
             return;
         }
         self.reclaim_trash(cx, out);
         self.queue_excess(cx, cluster, repair, stripes);
-        self.order_drops(cx, cluster, repair, stripes, out);
+        self.order_drops(ReplicaView { cx, cluster, repair }, stripes, out);
     }
 
     /// Proposes the next batch of drops. There may be millions, so the following batch is proposed as soon as
     /// this one is applied.
-    pub(super) fn order_drops(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &Repair,
-        stripes: &Stripes,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn order_drops(&mut self, view: ReplicaView<'_>, stripes: &Stripes, out: &mut Outbox) {
+        let ReplicaView { cx, cluster, repair } = view;
         if self.is_drop_in_flight || self.queue.is_empty() || cx.log.is_full() {
             return;
         }
@@ -283,14 +279,8 @@ impl ReplicaDeletion {
     /// them are applied. From then on, the dropped replicas no longer count.
     ///
     /// Returns whether any orders were pending.
-    pub(super) fn send_committed(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &Repair,
-        stripes: &Stripes,
-        out: &mut Outbox,
-    ) -> bool {
+    pub(super) fn send_committed(&mut self, env: DeletionEnv<'_>, out: &mut Outbox) -> bool {
+        let DeletionEnv { cx, cluster, repair, stripes } = env;
         let Some(drops) = self.committed_drops.take() else { return false };
         self.is_drop_in_flight = false;
         for drop in drops {

@@ -4,12 +4,13 @@
 //! the chunks that nothing refers to any more. The same job runner finds the extents to compact and the users
 //! of a chunk, and estimates the space that deleting snapshots would free.
 
-mod pages;
+pub(super) mod pages;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use self::pages::PageRequest;
+use crate::caller::Caller;
 use crate::class_scan::ClassScan;
 use crate::cluster::Cluster;
 use crate::compaction::Compaction;
@@ -21,7 +22,7 @@ use cairn_core_catalog::command::{Change, ChunkGoal, MAX_FREED, MAX_TARGET_CHANG
 use cairn_core_catalog::{Finder, GcPass, Holders, Space, Uses};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, ClientId, FileId, Peer, RequestId};
+use cairn_core_types::id::{ChunkId, ClientId, FileId};
 use cairn_core_types::message::{ChunkUsers, LivePart, MasterReply, PartPlace};
 use cairn_core_types::time::{Span, Time};
 use cairn_core_types::{invariant_violated, reached};
@@ -76,8 +77,7 @@ pub(super) fn scan_budget(cx: &Context) -> usize {
 /// A client request that needs a scan of all files.
 #[derive(Clone, Debug, Hash)]
 struct PendingQuery {
-    from: Peer,
-    request_key: (ClientId, RequestId),
+    caller: Caller,
     at: Time,
     /// When the client was last sent an empty page.
     empty_page_at: Time,
@@ -158,9 +158,8 @@ pub(super) struct GarbageCollector {
 impl GarbageCollector {
     /// Discards all jobs and results. Proposals of the last pass may be lost with the term, so the next term
     /// must begin with a new pass.
-    pub(super) fn on_leadership_lost(&mut self) {
-        *self =
-            GarbageCollector { compaction_requests: self.compaction_requests, ..GarbageCollector::default() };
+    pub(super) fn after_step_down(&self) -> GarbageCollector {
+        GarbageCollector { compaction_requests: self.compaction_requests, ..GarbageCollector::default() }
     }
 
     /// The bytes that deleting each snapshot would free, as of the last mark phase.
@@ -241,27 +240,25 @@ impl GarbageCollector {
     pub(super) fn on_scan_query(
         &mut self,
         cx: &Context,
-        from: Peer,
-        request_key: (ClientId, RequestId),
+        caller: Caller,
         subject: ScanQuery,
         out: &mut Outbox,
     ) {
         let queries = &mut self.queries;
         // A client that timed out sends a new request, which takes over the scan in progress.
-        let is_same_query =
-            |query: &&mut PendingQuery| query.request_key.0 == request_key.0 && query.subject == subject;
+        let is_same_query = |query: &&mut PendingQuery| {
+            query.caller.key.client == caller.key.client && query.subject == subject
+        };
         if let Some(query) = queries.iter_mut().find(is_same_query) {
-            query.from = from;
-            query.request_key = request_key;
+            query.caller = caller;
             query.unanswered_since.get_or_insert(cx.now);
         } else if queries.len() < MAX_QUERIES {
             // The result of the client's previous search must not pass for the result of this one.
             self.list
                 .query
-                .take_if(|(owner, listed_subject)| *owner == request_key.0 && *listed_subject == subject);
+                .take_if(|(owner, listed_subject)| *owner == caller.key.client && *listed_subject == subject);
             queries.push_back(PendingQuery {
-                from,
-                request_key,
+                caller,
                 at: cx.now,
                 empty_page_at: cx.now,
                 unanswered_since: Some(cx.now),
@@ -269,21 +266,14 @@ impl GarbageCollector {
             });
         } else {
             let reason = "too many space usage queries are in progress";
-            out.reply(from, request_key.1, Err(MasterError::Busy(reason.into())));
+            out.respond(&caller, Err(MasterError::Busy(reason.into())));
         }
     }
 
     /// Runs one step of the current job, or starts the next job. A step takes a few milliseconds and is
     /// followed by a pause.
-    pub(super) fn gc_pass(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        scan: &mut ClassScan,
-        compaction: &mut Compaction,
-        out: &mut Outbox,
-    ) {
-        let env = &mut GcEnv { cx, compaction, out };
+    pub(super) fn gc_pass(&mut self, env: &mut GcEnv<'_>, cluster: &mut Cluster, scan: &mut ClassScan) {
+        let cx = env.cx;
         if cx.now < self.next_step {
             return;
         }
@@ -307,7 +297,7 @@ impl GarbageCollector {
             Job::GcPass(gc_pass) => self.end_gc_pass(cx, &gc_pass, env.out),
             Job::EstimateReclaimable(gc_pass) => {
                 let bytes = gc_pass.rest(&cx.catalog);
-                let Some(PendingQuery { from, request_key, subject: ScanQuery::Snapshots(_), .. }) =
+                let Some(PendingQuery { caller, subject: ScanQuery::Snapshots(_), .. }) =
                     self.queries.pop_front()
                 else {
                     return invariant_violated!(
@@ -315,14 +305,14 @@ impl GarbageCollector {
                         "no query waits for the estimate of reclaimable space"
                     );
                 };
-                env.out.reply(from, request_key.1, Ok(MasterReply::Weight { bytes }));
+                env.out.respond(&caller, Ok(MasterReply::Weight { bytes }));
             }
             Job::FindExtents(finder) => {
                 let Some(query) = self.queries.pop_front() else {
                     return invariant_violated!(env.out, "no query waits for the search for extents");
                 };
                 if let Some(response) = self.finish_search(env, cluster, finder, &query) {
-                    env.out.reply(query.from, query.request_key.1, Ok(response));
+                    env.out.respond(&query.caller, Ok(response));
                 }
             }
             Job::FindSnapshotHolders(holders) => downgrade_unheld_chunks(scan, holders, env.out),
@@ -363,8 +353,8 @@ impl GarbageCollector {
         let is_pass_current = *last_pass == Some(counters);
         let may_free = last_pass.is_none_or(|last_pass| counters.snapshot_only != last_pass.snapshot_only);
         match queries.front() {
-            Some(PendingQuery { subject: ScanQuery::Parts { .. }, request_key, .. })
-                if compaction.is_busy_for(cx.now, request_key.0) =>
+            Some(PendingQuery { subject: ScanQuery::Parts { .. }, caller, .. })
+                if compaction.is_busy_for(cx.now, caller.key.client) =>
             {
                 return None;
             }
@@ -426,7 +416,7 @@ impl GarbageCollector {
                     env.compaction.plan_compaction(cx, cluster, finder);
                 let steps = Some(VecDeque::from(steps)).filter(|steps| !steps.is_empty());
                 let unsent_bytes = bytes_of(&parts);
-                let owner = Some((query.request_key.0, query.subject.clone()));
+                let owner = Some((query.caller.key.client, query.subject.clone()));
                 self.list = ExtentList { since, query: owner, unsent_bytes, parts, is_cut, released, steps };
                 let start = PartPlace { file: FileId(since), offset: 0 };
                 query
@@ -499,7 +489,7 @@ mod tests {
     fn deposed_leader_forgets_its_pass_but_not_the_count_of_compaction_requests() {
         let mut gc = with_running_pass();
         gc.request_compaction();
-        gc.on_leadership_lost();
+        let gc = gc.after_step_down();
         assert_eq!((gc.is_pass_running(), gc.last_pass, gc.compaction_requests()), (false, None, 1));
     }
 }

@@ -46,40 +46,26 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 use self::access::Access;
-use self::balance::Balancer;
-use self::class_progress::AwaitedTails;
-use self::class_scan::ClassScan;
 use self::cluster::Cluster;
-use self::compaction::Compaction;
 use self::context::clock::Wall;
 use self::context::{Context, Phase};
-use self::delegations::Delegations;
-use self::deletion::ReplicaDeletion;
-use self::gc::GarbageCollector;
 use self::history::LogAuthorityVotes;
 use self::log::checkpoint::Checkpoints;
 use self::log::oplog::Oplog;
 pub use self::log::recovery::{SegmentError, check_segment, read_record, segment_index};
 pub use self::log::{checkpoint, identity};
 pub use self::machine::background::{Background, CopyView, ReportedReplica, ServerView};
+use self::machine::leader::LeaderState;
 pub use self::raft::messages as peer_messages;
 use self::raft::{Membership, RaftNode};
-use self::repair::Repair;
 use self::requests::Clients;
-use self::seal::Seals;
 use self::servers::Registration;
-use self::snapshots::SnapshotJobs;
-use self::snapshots::diffs::Diffs;
 pub use self::space::EarlyDeletion;
 use self::space::{SpaceReclaimer, Storage};
 use self::status::Report;
-use self::status::backlog::Meters;
-use self::stripes::Stripes;
-use self::stripes::assessment::Assessment;
 pub use self::stripes::copy_places::CopyPlaces;
 use self::stripes::copy_places::copy_places;
 pub use self::stripes::placement::{code_for, fits_racks};
-use self::tails::OpenTails;
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_types::config::MasterConfig;
@@ -162,23 +148,8 @@ pub struct Master {
     early: Vec<Registration>,
     clients: Clients,
     witnesses: LogAuthorityVotes,
-    delegations: Delegations,
-    repair: Repair,
-    stripes: Stripes,
-    assessment: Assessment,
-    balancer: Balancer,
-    deletion: ReplicaDeletion,
-    tails: OpenTails,
-    seals: Seals,
-    snapshots: SnapshotJobs,
-    diffs: Diffs,
-    scan: ClassScan,
-    compaction: Compaction,
-    awaited: AwaitedTails,
-    gc: GarbageCollector,
-    space: SpaceReclaimer,
-    meters: Meters,
 
+    leader: LeaderState,
     /// When the next background step is due.
     next_tick: Time,
 }
@@ -198,22 +169,7 @@ impl Master {
             early: Vec::new(),
             clients: Clients::new(config.remembered_clients),
             witnesses: LogAuthorityVotes::default(),
-            delegations: Delegations::default(),
-            repair: Repair::default(),
-            stripes: Stripes::default(),
-            assessment: Assessment::default(),
-            balancer: Balancer::default(),
-            deletion: ReplicaDeletion::default(),
-            tails: OpenTails::default(),
-            seals: Seals::default(),
-            snapshots: SnapshotJobs::default(),
-            diffs: Diffs::default(),
-            scan: ClassScan::default(),
-            compaction: Compaction::default(),
-            awaited: AwaitedTails::default(),
-            gc: GarbageCollector::default(),
-            space: SpaceReclaimer::default(),
-            meters: Meters::default(),
+            leader: LeaderState::default(),
             next_tick: Time::ZERO,
             cx: Context {
                 now: Time::ZERO,
@@ -245,7 +201,7 @@ impl Master {
 
     /// Returns the tails that this leader's status lists as stuck.
     pub fn stuck_tails(&self) -> Vec<cairn_core_types::message::StuckTail> {
-        self.seals.stuck_tails(&self.cx, &self.cluster, &cairn_core_catalog::as_root())
+        self.leader.seals.stuck_tails(&self.cx, &self.cluster, &cairn_core_catalog::as_root())
     }
 
     /// Returns whether this leader has received [`cairn_core_types::message::MasterRequest::FinishRestore`].
@@ -271,7 +227,7 @@ impl Master {
 
     /// Returns the servers that have or are receiving a sealed chunk, and those that could take a copy now.
     pub fn copy_places(&self, chunk: ChunkId) -> CopyPlaces<'_> {
-        copy_places(&self.cx, &self.cluster, &self.repair, chunk)
+        copy_places(&self.cx, &self.cluster, &self.leader.repair, chunk)
     }
 
     /// Returns the rack of a registered server.
@@ -281,17 +237,17 @@ impl Master {
 
     /// The fault tolerance that this master reports for a stripe. `None` while it is being computed.
     pub fn stripe_tolerance(&self, stripe: ChunkId) -> Option<FaultTolerance> {
-        self.stripes.stripe_tolerance(&self.cx, &self.cluster, stripe)
+        self.leader.stripes.stripe_tolerance(&self.cx, &self.cluster, stripe)
     }
 
     /// The failures that every stripe survives. `None` without stripes, and while it is being computed.
     pub fn lowest_tolerance(&self) -> Option<FaultTolerance> {
-        self.stripes.lowest_tolerance(&self.cx, &self.cluster)
+        self.leader.stripes.lowest_tolerance(&self.cx, &self.cluster)
     }
 
     /// Returns the chunks whose seal is proposed but not yet applied.
     pub fn proposed_seals(&self) -> impl Iterator<Item = (ChunkId, ChunkVersion)> {
-        self.seals.proposed()
+        self.leader.seals.proposed()
     }
 
     /// Returns the sizes of the volatile tables, so that tests can check that they stay bounded.
@@ -301,7 +257,7 @@ impl Master {
             ("servers", self.cluster.servers.iter().count()),
             ("locations", self.cluster.locations.len()),
             ("unacknowledged drops", self.cluster.locations.leaving()),
-            ("seals", self.seals.len()),
+            ("seals", self.leader.seals.len()),
             uploads,
             waiters,
             ("early registrations", self.early.len()),
@@ -313,13 +269,13 @@ impl Master {
             ),
         ]);
         sizes.extend(self.cx.access.table_sizes());
-        sizes.extend(self.tails.table_sizes());
-        sizes.extend(self.repair.table_sizes());
-        sizes.extend(self.deletion.table_sizes());
-        sizes.extend(self.repair.moves().table_sizes());
-        sizes.extend(self.scan.table_sizes());
-        sizes.extend(self.stripes.table_sizes());
-        sizes.extend(self.gc.table_sizes());
+        sizes.extend(self.leader.tails.table_sizes());
+        sizes.extend(self.leader.repair.table_sizes());
+        sizes.extend(self.leader.deletion.table_sizes());
+        sizes.extend(self.leader.repair.moves().table_sizes());
+        sizes.extend(self.leader.scan.table_sizes());
+        sizes.extend(self.leader.stripes.table_sizes());
+        sizes.extend(self.leader.gc.table_sizes());
         sizes.extend(self.cx.catalog.outcomes().table_sizes());
         sizes.extend(self.clients.rejection_table_sizes());
         sizes
@@ -327,12 +283,12 @@ impl Master {
 
     /// Returns this leader's latest decision to delete restorable data.
     pub fn last_early_deletion(&self) -> Option<&EarlyDeletion> {
-        self.space.deleter.last.as_ref()
+        self.leader.space.deleter.last.as_ref()
     }
 
     fn with_storage<R>(&mut self, step: impl FnOnce(&mut SpaceReclaimer, &mut Storage<'_>) -> R) -> R {
-        let Master { cx, group: raft, cluster, repair, stripes, seals, tails, deletion, gc, space, .. } =
-            self;
+        let Master { cx, group: raft, cluster, leader, .. } = self;
+        let LeaderState { repair, stripes, seals, tails, deletion, gc, space, .. } = leader;
         step(space, &mut Storage { cx, raft, cluster, repair, stripes, seals, tails, deletion, gc })
     }
 
@@ -343,18 +299,18 @@ impl Master {
             cluster: &self.cluster,
             witnesses: &self.witnesses,
             clients: &self.clients,
-            delegations: &self.delegations,
-            repair: &self.repair,
-            stripes: &self.stripes,
-            balancer: &self.balancer,
-            deletion: &self.deletion,
-            seals: &self.seals,
-            snapshots: &self.snapshots,
-            scan: &self.scan,
-            compaction: &self.compaction,
-            gc: &self.gc,
-            space: &self.space,
-            meters: &self.meters,
+            delegations: &self.leader.delegations,
+            repair: &self.leader.repair,
+            stripes: &self.leader.stripes,
+            balancer: &self.leader.balancer,
+            deletion: &self.leader.deletion,
+            seals: &self.leader.seals,
+            snapshots: &self.leader.snapshots,
+            scan: &self.leader.scan,
+            compaction: &self.leader.compaction,
+            gc: &self.leader.gc,
+            space: &self.leader.space,
+            meters: &self.leader.meters,
         }
     }
 }
@@ -363,35 +319,9 @@ impl Master {
 /// random choices of servers.
 impl Hash for Master {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Master {
-            cx,
-            checkpoints,
-            group,
-            cluster,
-            early,
-            clients,
-            witnesses,
-            delegations,
-            repair,
-            stripes,
-            assessment,
-            balancer,
-            deletion,
-            tails,
-            seals,
-            snapshots,
-            diffs,
-            scan,
-            compaction,
-            awaited,
-            gc,
-            space,
-            meters,
-            next_tick,
-        } = self;
+        let Master { cx, checkpoints, group, cluster, early, clients, witnesses, leader, next_tick } = self;
         let Context { now: _, started: _, wall, phase, config: _, catalog, log, access } = cx;
         (wall, phase, catalog, log, access, checkpoints, group, cluster, early, clients).hash(state);
-        (witnesses, delegations, repair, stripes, assessment, balancer, deletion, tails, seals).hash(state);
-        (snapshots, diffs, scan, compaction, awaited, gc, space, meters, next_tick).hash(state);
+        (witnesses, leader, next_tick).hash(state);
     }
 }

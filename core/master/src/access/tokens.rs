@@ -188,7 +188,8 @@ impl Access {
     /// Returns a read token for a chunk on each of `servers`.
     pub(crate) fn read_tokens(
         &self,
-        (chunk, version): (ChunkId, ChunkVersion),
+        chunk: ChunkId,
+        version: ChunkVersion,
         servers: impl Iterator<Item = ServerId>,
     ) -> Tokens {
         let right = Right::read(chunk, version);

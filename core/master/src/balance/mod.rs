@@ -130,15 +130,8 @@ impl Balancer {
     }
 
     /// Starts moves, up to the concurrency limit.
-    pub(super) fn step_moves(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        stripes: &Stripes,
-        out: &mut Outbox,
-    ) {
-        let env = &mut BalanceEnv { cx, cluster, repair, stripes, out };
+    pub(super) fn step_moves(&mut self, env: &mut BalanceEnv<'_>) {
+        let cx = env.cx;
         env.repair.expire_moves(cx, env.cluster);
         let few_racks = self.find_few_racks(cx, env.cluster);
         if cx.config.background_bytes_per_second == 0
@@ -348,7 +341,12 @@ fn move_to_rack(env: &mut BalanceEnv<'_>, chunk: ChunkId) {
     let Some(MovableChunk { sealed, target, holders }) = movable(env, chunk) else { return };
     let racks = env.cluster.racks_of(holders.iter().map(|r| r.server));
     let spread: Spread<'_> = racks.iter().map(|rack| rack.as_str()).collect();
-    let mut candidates = env.cluster.candidates(cx, sealed.length, target.class, &[], |_| true);
+    let mut candidates = env.cluster.candidates_with(
+        cx.config.min_free_bytes.saturating_add(sealed.length),
+        target.class,
+        &[],
+        |_| true,
+    );
     candidates.retain(|to| spread.rack_load(&to.rack) == 0 && !env.repair.is_throttled(cx, to.server));
     let Some(to) = placement::choose(&candidates, 1, &racks, &mut env.cluster.rng).pop() else { return };
     // Prefer the fullest disk, because balancing would have to fill an emptier one again.
@@ -387,7 +385,12 @@ fn preferred_medium_target(
 ) -> Option<MoveOrder> {
     let MovableChunk { sealed, target, holders } = chunk;
     let others = |id: ServerId| holders.iter().any(|r| r.server == id && r.server != from.server);
-    let mut candidates = cluster.candidates(cx, sealed.length, target.class, &[], |id| !others(id));
+    let mut candidates = cluster.candidates_with(
+        cx.config.min_free_bytes.saturating_add(sealed.length),
+        target.class,
+        &[],
+        |id| !others(id),
+    );
     candidates.retain(|candidate| candidate.tier == 0);
     let racks = cluster.racks_of(holders.iter().map(|r| r.server).filter(|id| *id != from.server));
     let chosen = placement::choose(&candidates, 1, &racks, &mut cluster.rng);

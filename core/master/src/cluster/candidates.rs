@@ -32,20 +32,8 @@ impl Cluster {
         others.find(|v| tier(v.medium, class, is_memory_durable).is_some()).map(|v| v.volume)
     }
 
-    /// Returns the non-draining servers that have room for `bytes` of `class`. For each, one of the
+    /// Returns the non-draining servers that have a volume for `class` with `floor` bytes free. For each, one of the
     /// best-suited volumes is drawn at random, weighted by free space.
-    pub(crate) fn candidates(
-        &mut self,
-        cx: &Context,
-        bytes: u64,
-        class: StorageClass,
-        avoid: &[ServerId],
-        wanted: impl Fn(ServerId) -> bool,
-    ) -> Vec<Candidate> {
-        self.candidates_with(cx.config.min_free_bytes.saturating_add(bytes), class, avoid, wanted)
-    }
-
-    /// Like `candidates`, but requires `floor` free bytes on the volume.
     pub(crate) fn candidates_with(
         &mut self,
         floor: u64,

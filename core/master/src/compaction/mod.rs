@@ -62,6 +62,16 @@ pub(super) enum Pace {
     Stop,
 }
 
+/// A compactor has moved all extents that it was given, and requests more.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StepRequest {
+    pub(super) compactor: ClientId,
+    /// `None` at the end of the plan.
+    pub(super) next_step: Option<Step>,
+    /// Whether some compactor has requested a new plan.
+    pub(super) has_list_request: bool,
+}
+
 impl Compaction {
     /// Whether compaction has written cold data into a chunk that is not yet stored as it will be.
     pub(super) fn is_encoding(&self, chunk: ChunkId) -> bool {
@@ -198,41 +208,31 @@ impl Compaction {
         })
     }
 
-    /// Handles a compactor that has moved all its extents and requests the `next` step, or the end of the
-    /// plan.
     pub(super) fn pace_compaction(
         &mut self,
         cx: &Context,
         cluster: &Cluster,
-        client: ClientId,
-        next: Option<Step>,
-        has_list_request: bool,
+        request: StepRequest,
         out: &mut Outbox,
     ) -> Pace {
         if self.writer.take().is_some() {
             self.seal_shards(out);
         }
-        let pace = self.compaction_pace(cx, cluster, next, has_list_request);
+        let pace = self.compaction_pace(cx, cluster, request);
         match pace {
-            Pace::Continue => self.writer = Some((client, cx.now)),
+            Pace::Continue => self.writer = Some((request.compactor, cx.now)),
             Pace::Stop => self.defer_mixed(cx.now, |_| false),
             Pace::Wait | Pace::Replan => {}
         }
         pace
     }
 
-    fn compaction_pace(
-        &self,
-        cx: &Context,
-        cluster: &Cluster,
-        next: Option<Step>,
-        has_list_request: bool,
-    ) -> Pace {
+    fn compaction_pace(&self, cx: &Context, cluster: &Cluster, request: StepRequest) -> Pace {
         let capacity = cluster.capacity(cx);
         let Some(code) = self.compaction_code(cx, cluster) else { return Pace::Stop };
         let stripes = self.targets.shards_in_progress().count().div_ceil(code.data.into());
-        let Some(step) = next else { return if stripes > 0 { Pace::Wait } else { Pace::Stop } };
-        if has_list_request {
+        let Some(step) = request.next_step else { return if stripes > 0 { Pace::Wait } else { Pace::Stop } };
+        if request.has_list_request {
             return Pace::Wait;
         }
         // Space for the replicas, and for parity, which is at most as large as the data.

@@ -69,11 +69,7 @@ impl Outbox {
     }
 
     pub(crate) fn respond(&mut self, caller: &Caller, result: Result<MasterReply, MasterError>) {
-        self.reply(caller.peer.clone(), caller.key.request, result);
-    }
-
-    pub(crate) fn reply(&mut self, to: Peer, request: RequestId, result: Result<MasterReply, MasterError>) {
-        self.push(ComponentEvent::Reply(to, request, result));
+        self.push(ComponentEvent::Reply(caller.peer.clone(), caller.key.request, result));
     }
 
     pub(crate) fn want_seal(&mut self, chunk: ChunkId) {

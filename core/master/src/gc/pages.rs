@@ -5,12 +5,13 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::{ExtentList, GarbageCollector, GcEnv, ScanQuery, bytes_of};
+use crate::caller::Caller;
 use crate::cluster::Cluster;
-use crate::compaction::{Compaction, Pace};
+use crate::compaction::{Compaction, Pace, StepRequest};
 use crate::context::outbox::Outbox;
 use crate::context::{Context, MAX_PAGE};
-use cairn_core_types::id::{ClientId, FileId, Peer, RequestId};
-use cairn_core_types::message::{Identity, LivePart, MasterReply, PartPlace};
+use cairn_core_types::id::{ClientId, FileId};
+use cairn_core_types::message::{LivePart, MasterReply, PartPlace};
 use cairn_core_types::time::{Span, Time};
 
 /// A compactor that waits for the search or for its next step gets an empty page after this time, and requests
@@ -24,42 +25,45 @@ const SEARCHING: PartPlace = PartPlace { file: FileId(0), offset: NEXT_LIST_OFFS
 /// A request for the next page of the list.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct PageRequest {
-    from: Peer,
-    request_key: (ClientId, RequestId),
+    caller: Caller,
     at: Time,
     after: PartPlace,
     limit: usize,
 }
 
+/// See [`cairn_core_types::message::MasterRequest::ListParts`].
+pub(crate) struct ListPartsArgs {
+    pub(crate) after: Option<PartPlace>,
+    pub(crate) limit: u32,
+    pub(crate) dead_percent: u8,
+}
+
 impl GarbageCollector {
-    /// Handles [`cairn_core_types::message::MasterRequest::ListParts`].
     pub(crate) fn on_list_parts(
         &mut self,
-        cx: &Context,
+        env: &mut GcEnv<'_>,
         cluster: &mut Cluster,
-        compaction: &mut Compaction,
-        (from, request_key): (Peer, (ClientId, RequestId)),
-        identity: &Identity,
-        (after, limit, dead_percent): (Option<PartPlace>, u32, u8),
-        out: &mut Outbox,
+        caller: Caller,
+        args: ListPartsArgs,
     ) {
-        let env = &mut GcEnv { cx, compaction, out };
-        if let Err(error) = cx.catalog.require_root(identity) {
-            return env.out.reply(from, request_key.1, Err(error));
+        let ListPartsArgs { after, limit, dead_percent } = args;
+        let cx = env.cx;
+        if let Err(error) = cx.catalog.require_root(&caller.identity) {
+            return env.out.respond(&caller, Err(error));
         }
-        cluster.record_compactor(cx, request_key.0);
+        cluster.record_compactor(cx, caller.key.client);
         self.last_page_request = cx.now;
         let limit = limit.clamp(1, MAX_PAGE) as usize;
         let subject = ScanQuery::Parts { dead_percent, limit };
         let after = match after {
-            Some(SEARCHING) => self.start_of_list(request_key.0, &subject),
+            Some(SEARCHING) => self.start_of_list(caller.key.client, &subject),
             after => after.filter(|after| after.offset != NEXT_LIST_OFFSET),
         };
         match after {
             Some(after) => {
-                self.serve_page(env, cluster, PageRequest { from, request_key, at: cx.now, after, limit });
+                self.serve_page(env, cluster, PageRequest { caller, at: cx.now, after, limit });
             }
-            None => self.on_scan_query(cx, from, request_key, subject, env.out),
+            None => self.on_scan_query(cx, caller, subject, env.out),
         }
     }
 
@@ -80,7 +84,7 @@ impl GarbageCollector {
             if query.unanswered_since.take_if(|since| now >= *since + POLL_TIMEOUT).is_some() {
                 query.empty_page_at = now;
                 let page = MasterReply::Parts { parts: Vec::new(), next: Some(SEARCHING) };
-                out.reply(query.from.clone(), query.request_key.1, Ok(page));
+                out.respond(&query.caller, Ok(page));
             }
         }
     }
@@ -96,9 +100,11 @@ impl GarbageCollector {
             let pace = env.compaction.pace_compaction(
                 cx,
                 cluster,
-                request.request_key.0,
-                next,
-                self.has_list_request(),
+                StepRequest {
+                    compactor: request.caller.key.client,
+                    next_step: next,
+                    has_list_request: self.has_list_request(),
+                },
                 env.out,
             );
             let list = &mut self.list;
@@ -118,22 +124,15 @@ impl GarbageCollector {
                     *list = ExtentList::default();
                     let next = has_more.then_some(PartPlace { offset: NEXT_LIST_OFFSET, ..after });
                     let end = MasterReply::Parts { parts: Vec::new(), next };
-                    return env.out.reply(request.from, request.request_key.1, Ok(end));
+                    return env.out.respond(&request.caller, Ok(end));
                 }
             }
         }
         let page = self.next_extent_page(cx, env.compaction, after, request.limit);
-        env.out.reply(request.from, request.request_key.1, Ok(page));
+        env.out.respond(&request.caller, Ok(page));
     }
 
-    pub(crate) fn respond_to_waiting_compactor(
-        &mut self,
-        cx: &Context,
-        cluster: &Cluster,
-        compaction: &mut Compaction,
-        out: &mut Outbox,
-    ) {
-        let env = &mut GcEnv { cx, compaction, out };
+    pub(crate) fn respond_to_waiting_compactor(&mut self, env: &mut GcEnv<'_>, cluster: &Cluster) {
         if let Some(request) = self.waiting.take() {
             self.serve_page(env, cluster, request);
         }

@@ -15,6 +15,7 @@ use super::LogAuthorityVotes;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
+use crate::history::HistoryEnv;
 use crate::raft::RaftNode;
 use crate::servers::Registration;
 use cairn_core_catalog::command::Change;
@@ -65,13 +66,12 @@ impl LogAuthorityVotes {
     /// history, whose ids the log then skips.
     pub(crate) fn skip_if_of_mistaken_history(
         &mut self,
-        cx: &Context,
-        raft: &RaftNode,
-        cluster: &mut Cluster,
+        env: HistoryEnv<'_>,
         server: ServerId,
         chunk: ChunkId,
         out: &mut Outbox,
     ) -> bool {
+        let HistoryEnv { cx, raft, cluster } = env;
         let returned = &mut self.returned;
         if !returned.servers.contains(&server) {
             return false;

@@ -51,6 +51,13 @@ pub(crate) struct LogAuthorityVotes {
     returned: ReturnedServers,
 }
 
+/// What skipping the chunk ids of another log borrows from the rest of the master.
+pub(crate) struct HistoryEnv<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) raft: &'a RaftNode,
+    pub(crate) cluster: &'a mut Cluster,
+}
+
 impl LogAuthorityVotes {
     /// Returns the reason why this log is considered outdated, if it is.
     pub(crate) fn outdated(&self) -> Option<&str> {
@@ -150,13 +157,12 @@ impl LogAuthorityVotes {
     /// place of that one, it skips past the id.
     pub(super) fn on_foreign_chunk_id(
         &mut self,
-        cx: &Context,
-        raft: &RaftNode,
-        cluster: &mut Cluster,
+        env: HistoryEnv<'_>,
         server: ServerId,
         chunk: ChunkId,
         out: &mut Outbox,
     ) {
+        let HistoryEnv { cx, raft, cluster } = env;
         if !cx.catalog.is_newly_accepted() {
             return self.on_unknown_replica(server, &chunk.to_string(), out);
         }

@@ -24,6 +24,7 @@ use alloc::vec::Vec;
 use smallvec::SmallVec;
 
 use self::index::{Health, Index};
+pub(super) use self::reports::BlockReportPart;
 use self::rows::{Replicas, Row, Rows};
 use self::small_sort::sort_few;
 use cairn_core_catalog::Chunk;

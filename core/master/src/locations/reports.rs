@@ -19,6 +19,13 @@ struct ReportSource {
     complete_in: Option<u64>,
 }
 
+/// One message of a block report.
+pub(crate) struct BlockReportPart<'a> {
+    pub(crate) number: u64,
+    pub(crate) replicas: &'a [ReplicaReport],
+    pub(crate) last: bool,
+}
+
 impl Locations {
     /// Records a replica that was reported outside a block report. A report that is already in progress need
     /// not contain it.
@@ -36,11 +43,10 @@ impl Locations {
     pub(crate) fn report_part(
         &mut self,
         server: ServerId,
-        number: u64,
-        replicas: &[ReplicaReport],
-        last: bool,
+        part: BlockReportPart<'_>,
         expected: impl Fn(ChunkId) -> Expected,
     ) -> Vec<ReplicaReport> {
+        let BlockReportPart { number, replicas, last } = part;
         let mut progress = self.progress.get(&server).copied().unwrap_or_default();
         if progress.number != number {
             progress = ReportProgress { number, reconciled_to: None, began_before_death: false, ..progress };

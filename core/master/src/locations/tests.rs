@@ -5,6 +5,7 @@ mod index;
 use alloc::vec::Vec;
 
 use super::*;
+use crate::locations::BlockReportPart;
 
 const SEALED: SealedChunk = SealedChunk { chunk: ChunkId(5), version: ChunkVersion(2), length: 10, crc: 7 };
 
@@ -32,7 +33,7 @@ fn locations() -> Locations {
 }
 
 fn report(locations: &mut Locations, server: u64, number: u64, replicas: &[ReplicaReport]) {
-    locations.report_part(ServerId(server), number, replicas, true, expected);
+    locations.report_part(ServerId(server), BlockReportPart { number, replicas, last: true }, expected);
 }
 
 #[test]
@@ -92,11 +93,19 @@ fn multi_part_block_report_removes_omitted_replicas() {
     let all: Vec<ReplicaReport> = (1..9).map(|c| replica(c, 1, 1, ReplicaState::Sealed)).collect();
     report(&mut locations, 1, 1, &all);
     assert_eq!(locations.held_by(ServerId(1)), 8);
-    locations.report_part(ServerId(1), 2, &all[..2], false, expected);
+    locations.report_part(
+        ServerId(1),
+        BlockReportPart { number: 2, replicas: &all[..2], last: false },
+        expected,
+    );
     assert_eq!(locations.held_by(ServerId(1)), 8);
-    locations.report_part(ServerId(1), 2, &all[3..4], false, expected);
+    locations.report_part(
+        ServerId(1),
+        BlockReportPart { number: 2, replicas: &all[3..4], last: false },
+        expected,
+    );
     assert_eq!(locations.held_by(ServerId(1)), 7);
-    locations.report_part(ServerId(1), 2, &[], true, expected);
+    locations.report_part(ServerId(1), BlockReportPart { number: 2, replicas: &[], last: true }, expected);
     assert_eq!(locations.held_by(ServerId(1)), 3);
 }
 

@@ -185,6 +185,7 @@ pub(crate) struct Checkpoints {
     covered_log_bytes: u64,
     /// The format version of the checkpoint being written.
     version: u32,
+    cluster: ClusterId,
     /// The checkpoints on disk, oldest first, and the newest one that is known to be valid.
     on_disk_indexes: Vec<u64>,
     newest: Option<u64>,
@@ -192,6 +193,13 @@ pub(crate) struct Checkpoints {
     bytes: u64,
     retry_at: Option<Time>,
     operations: u64,
+}
+
+/// What decides whether a checkpoint is due, and what it holds.
+pub(crate) struct CheckpointSource<'a> {
+    pub(crate) config: &'a MasterConfig,
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) log: &'a Oplog,
 }
 
 impl Checkpoints {
@@ -238,14 +246,8 @@ impl Checkpoints {
     }
 
     /// Starts a checkpoint if startup would have to replay too much of the log.
-    pub(crate) fn start_if_due(
-        &mut self,
-        now: Time,
-        config: &MasterConfig,
-        catalog: &Catalog,
-        log: &Oplog,
-        fx: &mut Fx,
-    ) {
+    pub(crate) fn start_if_due(&mut self, now: Time, source: CheckpointSource<'_>, fx: &mut Fx) {
+        let CheckpointSource { config, catalog, log } = source;
         // Checkpoint a large catalog less often, so that it does not keep the disk busy.
         let threshold = config.checkpoint_bytes.max(self.bytes / 8);
         let is_due = log.grown() >= threshold && self.retry_at.is_none_or(|at| now >= at);
@@ -256,6 +258,7 @@ impl Checkpoints {
         self.index = catalog.applied();
         self.covered_log_bytes = log.grown();
         self.version = catalog.image_version();
+        self.cluster = catalog.cluster();
         let writer = Box::new(ImageWriter::new(HEADER_BYTES as u64, catalog.image()));
         self.start(State::Clearing(writer), DiskRequest::Remove(path(NEW_FILE_NAME)), fx);
     }
@@ -266,7 +269,6 @@ impl Checkpoints {
         &mut self,
         now: Time,
         result: DiskResult,
-        cluster: ClusterId,
         log: &mut Oplog,
         fx: &mut Fx,
     ) -> Option<u64> {
@@ -280,7 +282,7 @@ impl Checkpoints {
                 fx.note(Level::Warn, format!("cannot remove an obsolete checkpoint or log segment: {error}"));
             }
             (State::Clearing(writer), Ok(_) | Err(DiskError::NotFound)) => {
-                let head = Bytes::from(header(self.version, cluster, self.index));
+                let head = Bytes::from(header(self.version, self.cluster, self.index));
                 self.write_next_piece(writer, Vec::from([head]), fx);
             }
             (_, Err(error)) => {

@@ -4,14 +4,15 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use super::events::audit;
-use crate::caller::RequestKey;
 use crate::context::{NO_SPACE, Phase};
 use crate::delegations::Delegations;
+use crate::deletion::DeletionEnv;
 use crate::history::hold::announce_hold;
 use crate::log::oplog::Outcome;
 use crate::raft::RaftNode;
 use crate::raft::proposal::Proposal;
 use crate::requests::deletes;
+use crate::stripes::env::ReplicaView;
 use crate::{Fx, Master, read_record};
 use cairn_core_catalog::Event;
 use cairn_core_catalog::command::Change;
@@ -60,7 +61,7 @@ impl Master {
         }
         self.checkpoints.on_found(outcome.found.checkpoints);
         self.group.transfer.waiting = outcome.found.taken.or(self.group.transfer.waiting.take());
-        self.group.decided = self.group.decided.max(outcome.decided);
+        self.group.recovered_commit_index = self.group.recovered_commit_index.max(outcome.decided);
         if let Some(catalog) = outcome.found.catalog {
             self.checkpoints.on_loaded(catalog.applied());
             self.cx.catalog = *catalog;
@@ -98,12 +99,11 @@ impl Master {
 
     /// Applies a committed command, updates the volatile state, and responds to the client.
     pub(super) fn apply(&mut self, proposal: Proposal, fx: &mut Fx) {
-        let Proposal { command, asked: waiter, one_by_one } = proposal;
-        let waiter = waiter.map(RequestKey::from);
-        self.compaction.record_cold_edits(&self.cx, &mut self.scan, &command.change);
+        let Proposal { command, request_key: waiter, one_by_one } = proposal;
+        self.leader.compaction.record_cold_edits(&self.cx, &mut self.leader.scan, &command.change);
         let mut applied = self.cx.catalog.apply(&command);
         if applied.reply.is_ok() {
-            self.space.packs.on_applied(&self.cx, &command);
+            self.leader.space.packs.on_applied(&self.cx, &command);
         }
         if let Some(bulk_deletion) = one_by_one {
             applied.reply = deletes::outcome_of_last_record(&self.cx, waiter, &bulk_deletion);
@@ -132,29 +132,25 @@ impl Master {
                 fx.note(Level::Info, text);
                 self.on_shutdown(fx);
             }
-            Change::DropReplicas { drops } => self.deletion.on_ordered(drops),
+            Change::DropReplicas { drops } => self.leader.deletion.on_ordered(drops),
             Change::SealChunk { chunk, .. } | Change::SealTail { chunk, .. } => {
                 if let Err(error) = &applied.reply {
-                    self.run(fx, |m, out| m.seals.fail_seal(chunk, error, out));
+                    self.run(fx, |m, out| m.leader.seals.fail_seal(chunk, error, out));
                 }
             }
-            Change::ReclaimTrash { .. } => self.run(fx, |m, out| m.deletion.on_trash_reclaimed(&m.cx, out)),
+            Change::ReclaimTrash { .. } => {
+                self.run(fx, |m, out| m.leader.deletion.on_trash_reclaimed(&m.cx, out))
+            }
             Change::Recount { .. } => self.step_recount(),
-            Change::SetGoals { .. } => self.scan.on_ordered(),
-            Change::BeginGroup { data, .. } => self.run(fx, |m, out| {
-                m.stripes.on_stripe_begun(
-                    &m.cx,
-                    &mut m.cluster,
-                    &mut m.repair,
-                    &data,
-                    applied.reply.is_ok(),
-                    out,
-                )
-            }),
-            Change::SealGroup { group, .. } => self.stripes.on_sealed(group),
-            Change::EndGroup { group } | Change::DissolveGroup { group } => self.stripes.on_ended(group),
+            Change::SetGoals { .. } => self.leader.scan.on_ordered(),
+            Change::BeginGroup { data, .. } => self
+                .with_stripes(fx, |stripes, env| stripes.on_stripe_begun(env, &data, applied.reply.is_ok())),
+            Change::SealGroup { group, .. } => self.leader.stripes.on_sealed(group),
+            Change::EndGroup { group } | Change::DissolveGroup { group } => {
+                self.leader.stripes.on_ended(group)
+            }
             Change::StepClock { .. } => self.cx.wall.on_clock_stepped(),
-            Change::RevokeDelegations { holder } => self.delegations.end_recall(holder),
+            Change::RevokeDelegations { holder } => self.leader.delegations.end_recall(holder),
             _ => {}
         }
         if let Some(key) = waiter {
@@ -167,39 +163,41 @@ impl Master {
         match event {
             Event::ChunkGranted(_) => {}
             Event::ChunkSealed(sealed) => {
-                self.repair.delay(sealed.chunk, now + ms(self.cx.config.repair_delay_ms));
+                self.leader.repair.delay(sealed.chunk, now + ms(self.cx.config.repair_delay_ms));
                 self.with_seals(fx, |seals, env| seals.on_chunk_sealed(env, sealed));
-                self.run(fx, |m, out| m.tails.on_tail_sealed(sealed.chunk, out));
+                self.run(fx, |m, out| m.leader.tails.on_tail_sealed(sealed.chunk, out));
                 self.with_snapshots(fx, |snapshots, env| snapshots.on_tail_sealed(env, sealed.chunk));
             }
             Event::ChunksRemoved { chunks, at_once } => {
                 self.on_chunks_removed(&chunks, at_once, fx);
-                chunks.iter().for_each(|chunk| self.run(fx, |m, out| m.tails.on_tail_sealed(*chunk, out)));
+                chunks
+                    .iter()
+                    .for_each(|chunk| self.run(fx, |m, out| m.leader.tails.on_tail_sealed(*chunk, out)));
             }
             Event::UploadBegun(upload) => self.clients.on_upload_begun(upload, now),
             Event::UploadGone(upload) => self.clients.on_upload_gone(upload),
             Event::PackBegun(pack) => {
                 self.clients.touch_pack(pack, now);
-                self.space.packs.on_begun(pack);
+                self.leader.space.packs.on_begun(pack);
             }
             Event::PackGone(pack) => {
                 self.clients.on_pack_gone(pack);
-                self.space.packs.on_gone(pack);
-                self.delegations.end_recall(pack);
+                self.leader.space.packs.on_gone(pack);
+                self.leader.delegations.end_recall(pack);
             }
             Event::RecallNeeded(holders) => _ = self.recall(holders, "another client", fx),
             Event::ClassSet(id) => {
-                self.scan.begin_at(id);
-                self.compaction.on_class_set();
-                self.awaited.on_class_set(self.cx.catalog.next_chunk());
-                self.balancer.begin();
+                self.leader.scan.begin_at(id);
+                self.leader.compaction.on_class_set();
+                self.leader.awaited.on_class_set(self.cx.catalog.next_chunk());
+                self.leader.balancer.begin();
             }
             Event::PermissionsChanged(id) => {
-                self.run(fx, |m, out| m.tails.on_permissions_changed(&m.cx, id, out))
+                self.run(fx, |m, out| m.leader.tails.on_permissions_changed(&m.cx, id, out))
             }
             Event::StripeEnded(group) => self.cluster.locations.touch_stripe(group),
             Event::TargetsChanged(chunks) => {
-                self.stripes.on_targets_changed();
+                self.leader.stripes.on_targets_changed();
                 for chunk in chunks {
                     let expected = self.cx.expected(chunk);
                     self.cluster.locations.refresh(chunk, expected);
@@ -218,7 +216,7 @@ impl Master {
     /// Handles a revoked principal. If it is a chunkserver, its session ends and it cannot register again.
     fn on_revoked(&mut self, name: &str, fx: &mut Fx) {
         // Tokens stay valid for a day or two, and must not allow further writes.
-        self.tails.seal_all_tails(&self.cx);
+        self.leader.tails.seal_all_tails(&self.cx);
         let revoked = self.cluster.servers.iter().find(|(id, _)| id.to_string() == name);
         if let Some(peer) = revoked.and_then(|(_, server)| server.peer.clone()) {
             self.on_peer_lost(&peer, fx);
@@ -237,10 +235,10 @@ impl Master {
         self.cluster.servers.begin(self.cx.catalog.epoch());
         self.witnesses.begin(self.cx.catalog.places().next().is_some(), self.cx.catalog.voters() > 1);
         self.clients.begin(now, &self.cx.catalog);
-        self.space.packs.on_leadership(&self.cx);
-        self.delegations = Delegations::new(now);
+        self.leader.space.packs.on_leadership(&self.cx);
+        self.leader.delegations = Delegations::new(now);
         // The previous leader may have stopped between a change of permissions and the seal that enforces it.
-        self.tails.recheck_tails(&self.cx);
+        self.leader.tails.recheck_tails(&self.cx);
         fx.note(
             Level::Info,
             format!("serving {} from log record {} on", self.cx.catalog.cluster(), self.cx.catalog.applied()),
@@ -260,7 +258,7 @@ impl Master {
             && !self.cx.log.is_full()
             && !self.group.proposes(|change| matches!(change, Change::Recount { .. }))
         {
-            self.propose_change(Change::Recount {
+            self.propose(Change::Recount {
                 nodes: self.cx.config.step_budget.saturating_mul(RECOUNT_NODES_PER_UNIT),
             });
         }
@@ -268,17 +266,29 @@ impl Master {
 
     fn on_drain(&mut self, server: ServerId, draining: bool, fx: &mut Fx) {
         self.cluster.locations.set_draining(server, draining);
-        self.stripes.compare_layout(&self.cx, &self.cluster);
+        self.leader.stripes.compare_layout(&self.cx, &self.cluster);
         let state = if draining { "is being drained for removal" } else { "is no longer being drained" };
         fx.note(Level::Info, format!("{server} {state}"));
     }
 
     pub(super) fn send_drops(&mut self, fx: &mut Fx) {
-        if self.run(fx, |m, out| m.deletion.send_committed(&m.cx, &mut m.cluster, &m.repair, &m.stripes, out))
-            && self.is_ready()
-            && self.is_trusted()
-        {
-            self.run(fx, |m, out| m.deletion.order_drops(&m.cx, &m.cluster, &m.repair, &m.stripes, out));
+        let has_sent = self.run(fx, |m, out| {
+            let env = DeletionEnv {
+                cx: &m.cx,
+                cluster: &mut m.cluster,
+                repair: &m.leader.repair,
+                stripes: &m.leader.stripes,
+            };
+            m.leader.deletion.send_committed(env, out)
+        });
+        if has_sent && self.is_ready() && self.is_trusted() {
+            self.run(fx, |m, out| {
+                m.leader.deletion.order_drops(
+                    ReplicaView { cx: &m.cx, cluster: &m.cluster, repair: &m.leader.repair },
+                    &m.leader.stripes,
+                    out,
+                )
+            });
         }
     }
 
@@ -286,9 +296,9 @@ impl Master {
     fn on_chunks_removed(&mut self, chunks: &[ChunkId], at_once: bool, fx: &mut Fx) {
         let reason = if at_once { DropReason::SpaceNeeded } else { DropReason::Reclaimed };
         for &chunk in chunks {
-            self.repair.forget(chunk);
-            self.run(fx, |m, out| m.seals.fail_seal(chunk, &MasterError::ChunkNotOpen(chunk), out));
-            self.deletion.on_chunk_removed(&mut self.cluster, chunk, reason);
+            self.leader.repair.forget(chunk);
+            self.run(fx, |m, out| m.leader.seals.fail_seal(chunk, &MasterError::ChunkNotOpen(chunk), out));
+            self.leader.deletion.on_chunk_removed(&mut self.cluster, chunk, reason);
         }
     }
 }

@@ -154,27 +154,27 @@ impl<'a> Background<'a> {
 
     pub fn copies(self) -> Vec<CopyView<'a>> {
         let view = |(chunk, target, sources, is_move)| CopyView { chunk, target, sources, is_move };
-        self.0.repair.copies().map(view).collect()
+        self.0.leader.repair.copies().map(view).collect()
     }
 
     /// Whether the chunk's repair is postponed, after its seal or after a failed copy.
     pub fn is_delayed(self, chunk: ChunkId) -> bool {
-        self.0.repair.is_delayed(chunk)
+        self.0.leader.repair.is_delayed(chunk)
     }
 
     /// The server whose replica is dropped when the chunk's move ends.
     pub fn moving_from(self, chunk: ChunkId) -> Option<ServerId> {
-        self.0.repair.moves().source(chunk).map(|(server, _)| server)
+        self.0.leader.repair.moves().source(chunk).map(|(server, _)| server)
     }
 
     /// Whether any replica is waiting to be dropped at the end of a move.
     pub fn has_moves(self) -> bool {
-        self.0.repair.moves().count() > 0
+        self.0.leader.repair.moves().count() > 0
     }
 
     /// Whether any chunkserver has been charged for bandwidth that it has not used up yet.
     pub fn is_throttling(self) -> bool {
-        self.0.repair.moves().is_throttling()
+        self.0.leader.repair.moves().is_throttling()
     }
 
     pub fn has_expired_trash(self) -> bool {
@@ -189,11 +189,11 @@ impl<'a> Background<'a> {
 
     /// Whether the chunk belongs to a stripe that is being encoded.
     pub fn is_encoding(self, chunk: ChunkId) -> bool {
-        self.0.stripes.is_encoding(chunk)
+        self.0.leader.stripes.is_encoding(chunk)
     }
 
     /// The number of stripes that are being encoded.
     pub fn encodings(self) -> u64 {
-        self.0.stripes.cold_status(&self.0.cx, &self.0.cluster, &self.0.repair).making
+        self.0.leader.stripes.cold_status(&self.0.cx, &self.0.cluster, &self.0.leader.repair).making
     }
 }

@@ -10,6 +10,8 @@ use crate::grants::GrantEnv;
 use crate::requests::changes::to_change;
 use crate::seal::{SealEnv, Seals};
 use crate::snapshots::{SnapshotEnv, SnapshotJobs};
+use crate::stripes::Stripes;
+use crate::stripes::env::StripeEnv;
 use crate::{Fx, Master};
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_catalog::dedup;
@@ -23,14 +25,8 @@ use cairn_core_types::{invariant_violated, reached};
 const MAX_LOGGED_REJECTION_BYTES: usize = 64 << 10;
 
 impl Master {
-    #[cfg(test)]
-    pub(crate) fn propose(&mut self, now: cairn_core_types::time::Time, change: Change) {
-        self.cx.now = now;
-        self.propose_change(change);
-    }
-
     /// Proposes a change for which no client waits.
-    pub(crate) fn propose_change(&mut self, change: Change) {
+    pub(crate) fn propose(&mut self, change: Change) {
         self.propose_for(change, None, None);
     }
 
@@ -46,7 +42,7 @@ impl Master {
         let mut command =
             Command { origin: origin.map(Into::into), at: self.cx.wall.at(self.cx.now), time, change };
         self.cx.catalog.drop_unusable_times(&mut command);
-        self.group.propose_command(command, waiter.map(Into::into));
+        self.group.propose_command(command, waiter);
     }
 
     /// Proposes a client's change, unless an earlier attempt of the request, which waited for a seal, already
@@ -62,7 +58,7 @@ impl Master {
     pub(super) fn fail_unaccepted_changes(&mut self, fx: &mut Fx) {
         for key in core::mem::take(&mut self.group.rejected_requests) {
             let error = MasterError::Unavailable("the masters are electing a leader".to_string());
-            self.respond_to_waiters(key.into(), Err(error), fx);
+            self.respond_to_waiters(key, Err(error), fx);
         }
     }
 
@@ -123,7 +119,7 @@ impl Master {
         }
         if let Ok(reply) = &mut result {
             self.cx.catalog.fill_pack_keys(reply);
-            self.cx.catalog.fill_write_access(reply, self.space.is_cluster_full());
+            self.cx.catalog.fill_write_access(reply, self.leader.space.is_cluster_full());
         }
         result
     }
@@ -144,7 +140,19 @@ impl Master {
         step: impl FnOnce(&mut Seals, &mut SealEnv<'_>) -> R,
     ) -> R {
         self.run(fx, |m, out| {
-            step(&mut m.seals, &mut SealEnv { cx: &m.cx, cluster: &mut m.cluster, tails: &m.tails, out })
+            step(
+                &mut m.leader.seals,
+                &mut SealEnv { cx: &m.cx, cluster: &mut m.cluster, tails: &m.leader.tails, out },
+            )
+        })
+    }
+
+    pub(super) fn with_stripes(&mut self, fx: &mut Fx, step: impl FnOnce(&mut Stripes, &mut StripeEnv<'_>)) {
+        self.run(fx, |m, out| {
+            step(
+                &mut m.leader.stripes,
+                &mut StripeEnv { cx: &m.cx, cluster: &mut m.cluster, repair: &mut m.leader.repair, out },
+            )
         })
     }
 
@@ -153,8 +161,8 @@ impl Master {
             step(&mut GrantEnv {
                 cx: &m.cx,
                 cluster: &mut m.cluster,
-                seals: &m.seals,
-                snapshots: &m.snapshots,
+                seals: &m.leader.seals,
+                snapshots: &m.leader.snapshots,
                 out,
             })
         })
@@ -167,8 +175,14 @@ impl Master {
     ) {
         self.run(fx, |m, out| {
             step(
-                &mut m.snapshots,
-                &mut SnapshotEnv { cx: &m.cx, raft: &m.group, cluster: &m.cluster, seals: &m.seals, out },
+                &mut m.leader.snapshots,
+                &mut SnapshotEnv {
+                    cx: &m.cx,
+                    raft: &m.group,
+                    cluster: &m.cluster,
+                    seals: &m.leader.seals,
+                    out,
+                },
             )
         })
     }
@@ -180,7 +194,7 @@ impl Master {
     ) -> R {
         self.run(fx, |m, out| {
             step(
-                &mut m.delegations,
+                &mut m.leader.delegations,
                 &mut DelegationEnv { cx: &m.cx, cluster: &m.cluster, clients: &mut m.clients, out },
             )
         })
@@ -209,7 +223,7 @@ impl Master {
         match event {
             ComponentEvent::Send(to, message) => fx.send(to, message),
             ComponentEvent::Log(level, text) => fx.note(level, text),
-            ComponentEvent::Propose(change) => self.propose_change(change),
+            ComponentEvent::Propose(change) => self.propose(change),
             ComponentEvent::ProposeGrant(caller, change) => {
                 self.clients.add_waiter(caller.key, caller.peer);
                 self.propose_for(change, Some(caller.key), None);

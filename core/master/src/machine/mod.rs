@@ -4,6 +4,7 @@
 mod apply;
 pub(super) mod background;
 mod events;
+pub(super) mod leader;
 mod reads;
 
 mod requests;
@@ -15,10 +16,14 @@ use alloc::string::{String, ToString};
 
 use self::events::audit;
 use self::requests::RequestTiming;
+use crate::balance::BalanceEnv;
 use crate::caller::{Caller, RequestKey};
 use crate::compaction::targets::TargetEnv;
 use crate::context::Phase;
 use crate::delegations::end_abandoned_delegations;
+use crate::deletion::DeletionEnv;
+use crate::gc::GcEnv;
+use crate::log::checkpoint::CheckpointSource;
 use crate::raft::RaftNode;
 use crate::stripes::shards;
 use crate::{Fx, Master, MasterCall, MasterCallReply};
@@ -85,7 +90,7 @@ impl Machine for Master {
             let outcome = self.cx.log.advance(now);
             self.apply_log_outcome(outcome, fx);
         }
-        if self.stripes.has_stripes_to_assess(&self.cluster) {
+        if self.leader.stripes.has_stripes_to_assess(&self.cluster) {
             self.reindex_replicas();
         }
     }
@@ -100,19 +105,22 @@ impl Machine for Master {
         let if_ready = |at: Option<Time>| if self.is_ready() { at } else { None };
         // A log that is about to be replaced does not advance.
         let log = if self.group.transfer.takes_over() { None } else { self.cx.log.next_wake() };
-        let reindexing =
-            if self.cluster.locations.is_indexed() { None } else { Some(self.assessment.next_chunks()) };
+        let reindexing = if self.cluster.locations.is_indexed() {
+            None
+        } else {
+            Some(self.leader.assessment.next_chunks())
+        };
         let timers = [
             (log, "the log"),
             (self.group.next_raft_tick(), "masters"),
-            (self.seals.next_wake(), "seal"),
+            (self.leader.seals.next_wake(), "seal"),
             (self.cluster.servers.next_death(ms(self.cx.config.dead_after_ms)), "server silent"),
             (if_ready(Some(self.next_tick)), "background"),
-            (if_ready(self.scan.next_class_scan_step(&self.cx)), "classes"),
-            (if_ready(self.stripes.next_encoding_step(&self.cx)), "cold data"),
-            (self.assessment.next_stripes(), "groups"),
-            (if_ready(self.gc.next_gc_step()), "what is needed"),
-            (self.space.deleter.next_scan_step(), "restorable data"),
+            (if_ready(self.leader.scan.next_class_scan_step(&self.cx)), "classes"),
+            (if_ready(self.leader.stripes.next_encoding_step(&self.cx)), "cold data"),
+            (self.leader.assessment.next_stripes(), "groups"),
+            (if_ready(self.leader.gc.next_gc_step()), "what is needed"),
+            (self.leader.space.deleter.next_scan_step(), "restorable data"),
             (reindexing, "replicas of a server"),
         ];
         timers.into_iter().filter_map(|(at, reason)| Some((at?, reason))).min_by_key(|(at, _)| *at)
@@ -128,7 +136,7 @@ impl Master {
                 self.on_request(caller, timing, body, fx);
             }
             Message::FromServer(message) => {
-                self.delegations.record_contact(&self.cx);
+                self.leader.delegations.record_contact(&self.cx);
                 self.on_server_message(from, message, fx);
             }
             Message::Masters(peer_message) if self.cx.access.is_master(&from) => {
@@ -165,17 +173,17 @@ impl Master {
         self.tick_raft(fx);
         self.declare_silent_servers_dead(fx);
         self.with_seals(fx, |seals, env| seals.advance_due_seals(env));
-        if self.is_ready() && self.scan.next_class_scan_step(&self.cx).is_some_and(|at| now >= at) {
-            self.scan.rest(now);
+        if self.is_ready() && self.leader.scan.next_class_scan_step(&self.cx).is_some_and(|at| now >= at) {
+            self.leader.scan.rest(now);
             if self.cx.grace_is_over() && self.is_trusted() {
-                self.run(fx, |m, out| m.scan.step_class_scan(&m.cx, &m.cluster, out));
+                self.run(fx, |m, out| m.leader.scan.step_class_scan(&m.cx, &m.cluster, out));
             }
         }
-        if self.is_ready() && self.gc.next_gc_step().is_some_and(|at| now >= at) {
-            self.run(fx, |m, out| m.gc.gc_pass(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
+        if self.is_ready() && self.leader.gc.next_gc_step().is_some_and(|at| now >= at) {
+            self.step_gc(fx);
         }
-        self.space.deleter.step_scan(&self.cx);
-        if self.is_ready() && self.stripes.next_encoding_step(&self.cx).is_some() {
+        self.leader.space.deleter.step_scan(&self.cx);
+        if self.is_ready() && self.leader.stripes.next_encoding_step(&self.cx).is_some() {
             self.step_encoding(fx);
         }
         if self.is_ready() && now >= self.next_tick {
@@ -190,13 +198,13 @@ impl Master {
         self.run(fx, |m, out| m.witnesses.settle_acceptance(&m.cx, &m.group, &m.cluster, out));
         if self.run(fx, |m, out| m.cluster.servers.compare_servers(&m.cx, out)) {
             // Move writers off this server.
-            self.tails.on_server_slow(self.cx.catalog.next_chunk());
+            self.leader.tails.on_server_slow(self.cx.catalog.next_chunk());
         }
         self.cluster.compare_media(&self.cx);
-        self.stripes.compare_layout(&self.cx, &self.cluster);
-        self.meters.measure(now, self.report().background_work());
+        self.leader.stripes.compare_layout(&self.cx, &self.cluster);
+        self.leader.meters.measure(now, self.report().background_work());
         self.rotate_keys(fx);
-        self.delegations.suspend_recalls(&self.cx, &self.group, &self.cluster);
+        self.leader.delegations.suspend_recalls(&self.cx, &self.group, &self.cluster);
         if self.witnesses.has_seen_no_server(&self.cx) {
             self.clients.postpone_expiry(&self.cx);
         }
@@ -212,25 +220,41 @@ impl Master {
         self.step_compaction(fx);
         self.step_recount();
         if is_trusted {
-            self.run(fx, |m, out| m.tails.scan_tails(&m.cx, &m.cluster, out));
+            self.run(fx, |m, out| m.leader.tails.scan_tails(&m.cx, &m.cluster, out));
         }
         if self.cx.grace_is_over() && is_trusted {
             // This waits until all stripes are assessed, and the steps below queue more of them.
             self.forget_absent_drained_server(fx);
             self.step_repairs(fx);
             self.run(fx, |m, out| {
-                m.balancer.step_moves(&m.cx, &mut m.cluster, &mut m.repair, &m.stripes, out)
+                m.leader.balancer.step_moves(&mut BalanceEnv {
+                    cx: &m.cx,
+                    cluster: &mut m.cluster,
+                    repair: &mut m.leader.repair,
+                    stripes: &m.leader.stripes,
+                    out,
+                })
             });
-            self.run(fx, |m, out| m.stripes.expire_encodings(&m.cx, out));
-            self.stripes.touch_some_stripes(&self.cx, &mut self.cluster);
+            self.run(fx, |m, out| m.leader.stripes.expire_encodings(&m.cx, out));
+            self.leader.stripes.touch_some_stripes(&self.cx, &mut self.cluster);
             self.step_encoding(fx);
             self.run(fx, |m, out| m.cluster.log_memory_only_change(&m.cx, &m.group, out));
-            self.run(fx, |m, out| m.scan.step_class_scan(&m.cx, &m.cluster, out));
+            self.run(fx, |m, out| m.leader.scan.step_class_scan(&m.cx, &m.cluster, out));
             self.step_snapshots(fx);
             self.run(fx, |m, out| m.with_storage(|space, storage| space.step(storage, out)));
-            self.run(fx, |m, out| m.deletion.step_drops(&m.cx, &mut m.cluster, &m.repair, &m.stripes, out));
+            self.run(fx, |m, out| {
+                m.leader.deletion.step_drops(
+                    DeletionEnv {
+                        cx: &m.cx,
+                        cluster: &mut m.cluster,
+                        repair: &m.leader.repair,
+                        stripes: &m.leader.stripes,
+                    },
+                    out,
+                )
+            });
             if self.cx.wall.must_log_time(now, &self.cx.catalog) && self.group.backlog() == 0 {
-                self.propose_change(Change::Tell {});
+                self.propose(Change::Tell {});
             }
         }
     }
@@ -264,21 +288,34 @@ impl Master {
     }
 
     fn reindex_replicas(&mut self) {
-        self.assessment.reindex_replicas(&self.cx, &mut self.cluster, &self.repair, &mut self.stripes);
+        self.leader.assessment.reindex_replicas(
+            &self.cx,
+            &mut self.cluster,
+            &self.leader.repair,
+            &mut self.leader.stripes,
+        );
     }
 
     fn step_encoding(&mut self, fx: &mut Fx) {
         let is_trusted = self.is_trusted();
-        self.run(fx, |m, out| m.stripes.step_encoding(&m.cx, &mut m.cluster, &mut m.repair, is_trusted, out));
+        self.with_stripes(fx, |stripes, env| stripes.step_encoding(env, is_trusted));
+    }
+
+    fn step_gc(&mut self, fx: &mut Fx) {
+        self.run(fx, |m, out| {
+            let mut env = GcEnv { cx: &m.cx, compaction: &mut m.leader.compaction, out };
+            m.leader.gc.gc_pass(&mut env, &mut m.cluster, &mut m.leader.scan);
+        });
     }
 
     fn start_checkpoint(&mut self, fx: &mut Fx) {
-        self.checkpoints.start_if_due(self.cx.now, &self.cx.config, &self.cx.catalog, &self.cx.log, fx);
+        let source =
+            CheckpointSource { config: &self.cx.config, catalog: &self.cx.catalog, log: &self.cx.log };
+        self.checkpoints.start_if_due(self.cx.now, source, fx);
     }
 
     fn on_checkpoint_disk(&mut self, result: DiskResult, fx: &mut Fx) {
-        let oldest_needed =
-            self.checkpoints.on_disk(self.cx.now, result, self.cx.catalog.cluster(), &mut self.cx.log, fx);
+        let oldest_needed = self.checkpoints.on_disk(self.cx.now, result, &mut self.cx.log, fx);
         // Keep the entries that a follower needs after the checkpoint that it is receiving.
         if let Some(oldest_needed) = oldest_needed {
             self.group.consensus.forget(
@@ -301,7 +338,7 @@ impl Master {
         // Only the leader can log a step. Any other master compares its clock with the log when it takes over.
         let catalog = self.group.leader_term.map(|_| &self.cx.catalog);
         if let Some(step) = self.cx.wall.set(self.cx.now, clock, catalog) {
-            self.propose_change(step);
+            self.propose(step);
         }
     }
 
@@ -311,81 +348,79 @@ impl Master {
         }
         let is_trusted = self.is_trusted();
         if is_trusted {
-            self.run(fx, |m, out| m.awaited.seal_awaited_tails(out));
+            self.run(fx, |m, out| m.leader.awaited.seal_awaited_tails(out));
         }
         self.run(fx, |m, out| {
             let mut env = TargetEnv {
                 cx: &m.cx,
                 cluster: &m.cluster,
                 clients: &m.clients,
-                stripes: &mut m.stripes,
+                stripes: &mut m.leader.stripes,
                 out,
             };
-            m.compaction.advance_targets(&mut env, is_trusted);
+            m.leader.compaction.advance_targets(&mut env, is_trusted);
         });
-        self.run(fx, |m, out| m.compaction.maintain(&m.cx, &mut m.cluster, out));
-        self.run(fx, |m, out| m.gc.respond_to_waiting_compactor(&m.cx, &m.cluster, &mut m.compaction, out));
+        self.run(fx, |m, out| m.leader.compaction.maintain(&m.cx, &mut m.cluster, out));
+        self.run(fx, |m, out| {
+            m.leader.gc.respond_to_waiting_compactor(
+                &mut GcEnv { cx: &m.cx, compaction: &mut m.leader.compaction, out },
+                &m.cluster,
+            )
+        });
     }
 
     /// Runs one bounded step of snapshot schedules and garbage collection.
     fn step_snapshots(&mut self, fx: &mut Fx) {
         let now = self.cx.now;
-        self.snapshots.expire_holds(now);
-        self.diffs.expire(now);
+        self.leader.snapshots.expire_holds(now);
+        self.leader.diffs.expire(now);
         if !self.cx.log.is_full() {
             self.with_snapshots(fx, |snapshots, env| snapshots.step_schedules(env));
-            self.run(fx, |m, out| m.gc.gc_pass(&m.cx, &mut m.cluster, &mut m.scan, &mut m.compaction, out));
+            self.step_gc(fx);
         }
     }
 
     /// Seals the tails whose primaries have not answered a length query in time. This also runs on a new
     /// leader, where absence means nothing yet, because sealing loses no data.
     fn step_length_queries(&mut self, fx: &mut Fx) {
-        for chunk in self.tails.tails_with_silent_primary(&self.cx, &self.cluster) {
+        for chunk in self.leader.tails.tails_with_silent_primary(&self.cx, &self.cluster) {
             reached!("growing.primary_silent");
             self.want_seal(chunk, fx);
-            if let Some((needed, answered)) = self.seals.is_stuck(&self.cx, &self.cluster, chunk) {
+            if let Some((needed, answered)) = self.leader.seals.is_stuck(&self.cx, &self.cluster, chunk) {
                 reached!("growing.length_unknown");
-                self.run(fx, |m, out| {
-                    m.tails.fail_length_queries(
-                        &MasterError::QuorumLost { chunk, needed, answered },
-                        chunk,
-                        out,
-                    )
-                });
+                let error = MasterError::QuorumLost { chunk, needed, answered };
+                self.run(fx, |m, out| m.leader.tails.fail_length_queries(&error, chunk, out));
             }
         }
     }
 
     /// Starts repairs, up to the concurrency limit.
     fn step_repairs(&mut self, fx: &mut Fx) {
-        self.run(fx, |m, out| m.repair.expire_copies(&m.cx, out));
+        self.run(fx, |m, out| m.leader.repair.expire_copies(&m.cx, out));
         let limit = self.cx.config.repair_streams as usize;
         let budget = self.cx.config.step_budget as usize;
-        self.run(fx, |m, out| m.stripes.reconstruct_requested(&m.cx, &mut m.cluster, &mut m.repair, out));
-        let mut stripe_queue = self.stripes.repair_round();
-        for chunk in self.repair.round(&self.cluster.locations, budget.max(limit)) {
+        self.with_stripes(fx, |stripes, env| stripes.reconstruct_requested(env));
+        let mut stripe_queue = self.leader.stripes.repair_round();
+        for chunk in self.leader.repair.round(&self.cluster.locations, budget.max(limit)) {
             // Interleave stripes and replicated chunks, so that the data that survives the fewest failures is
             // repaired first.
-            while let Some((_, group)) = stripe_queue.pop_if(|(tolerated_failures, _)| {
+            while let Some((_, stripe_id)) = stripe_queue.pop_if(|(tolerated_failures, _)| {
                 *tolerated_failures < self.cluster.good_replicas(&self.cx, chunk)
             }) {
-                self.run(fx, |m, out| {
-                    m.stripes.repair_stripe(&m.cx, &mut m.cluster, &mut m.repair, group, out)
-                });
+                self.with_stripes(fx, |stripes, env| stripes.repair_stripe(env, stripe_id));
             }
-            if self.repair.in_flight() >= limit {
+            if self.leader.repair.in_flight() >= limit {
                 break;
             }
-            let stripe = self.cx.expected(chunk).and_then(|(_, goal)| goal.sole_stripe());
-            if stripe.is_some_and(|group| shards::is_stripe_needed(&self.cx, group)) {
+            let stripe = self.cx.expected(chunk).and_then(|(_, target)| target.sole_stripe());
+            if stripe.is_some_and(|stripe_id| shards::is_stripe_needed(&self.cx, stripe_id)) {
                 // The placement of a shard depends on the other shards, so stripe repair handles it.
                 continue;
             }
-            self.run(fx, |m, out| m.repair.repair_chunk(&m.cx, &mut m.cluster, chunk, out));
+            self.run(fx, |m, out| m.leader.repair.repair_chunk(&m.cx, &mut m.cluster, chunk, out));
         }
-        stripe_queue.into_iter().rev().for_each(|(_, group)| {
-            self.run(fx, |m, out| m.stripes.repair_stripe(&m.cx, &mut m.cluster, &mut m.repair, group, out))
-        });
+        for (_, stripe_id) in stripe_queue.into_iter().rev() {
+            self.with_stripes(fx, |stripes, env| stripes.repair_stripe(env, stripe_id));
+        }
     }
 }

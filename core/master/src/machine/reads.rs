@@ -50,13 +50,13 @@ impl Master {
                 Ok(MasterReply::Trash { entries, more })
             }
             MasterRequest::AskCleaning => {
-                self.gc.request_compaction();
+                self.leader.gc.request_compaction();
                 Ok(MasterReply::Done)
             }
             MasterRequest::ListScattered { from, rest_ms } => {
                 self.cx.catalog.require_root(identity)?;
                 // Defragmentation takes space before it frees any, and must not cost restorable data.
-                if self.space.is_cluster_full() || self.cluster.is_space_needed() {
+                if self.leader.space.is_cluster_full() || self.cluster.is_space_needed() {
                     return Ok(MasterReply::Parts { parts: Vec::new(), next: None });
                 }
                 let (parts, next) = self.cx.catalog.scattered(
@@ -111,31 +111,31 @@ impl Master {
                 Ok(MasterReply::Classes { classes })
             }
             MasterRequest::ListSnapshots { path } => {
-                let frees = self.gc.frees();
+                let frees = self.leader.gc.frees();
                 let (snapshots, schedules) =
                     self.cx.catalog.list_snapshots(identity, path.as_deref(), frees)?;
                 Ok(MasterReply::Snapshots { snapshots, schedules })
             }
             MasterRequest::DiffSnapshots { path, from, to, after } => {
-                self.diffs.diff_page(&self.cx, identity, DiffArgs { path, from, to, after })
+                self.leader.diffs.diff_page(&self.cx, identity, DiffArgs { path, from, to, after })
             }
             MasterRequest::CheckClass { path, after } => {
                 let mut check = ProgressCheck {
                     cx: &self.cx,
                     cluster: &self.cluster,
-                    stripes: &self.stripes,
-                    balancer: &self.balancer,
-                    seals: &self.seals,
-                    compaction: &self.compaction,
-                    scan: &mut self.scan,
-                    awaited: &mut self.awaited,
+                    stripes: &self.leader.stripes,
+                    balancer: &self.leader.balancer,
+                    seals: &self.leader.seals,
+                    compaction: &self.leader.compaction,
+                    scan: &mut self.leader.scan,
+                    awaited: &mut self.leader.awaited,
                 };
                 check.class_progress(identity, &path, after)
             }
             MasterRequest::Usage { path } => self
                 .cx
                 .catalog
-                .usage(identity, &path, |tail| self.tails.committed(tail))
+                .usage(identity, &path, |tail| self.leader.tails.committed(tail))
                 .map(MasterReply::Usage),
             MasterRequest::ListQuotas { path, after } => {
                 let (quotas, next) = match path {
@@ -160,7 +160,7 @@ impl Master {
             MasterRequest::ClusterStatus => {
                 let mut status = self.report().cluster_status();
                 status.usage = Some(self.cx.catalog.usage_summary(identity).into());
-                status.stuck_tails = self.seals.stuck_tails(&self.cx, &self.cluster, identity);
+                status.stuck_tails = self.leader.seals.stuck_tails(&self.cx, &self.cluster, identity);
                 if identity.user != ROOT_USER
                     && let Some(access) = &mut status.access
                 {
@@ -192,8 +192,8 @@ impl Master {
         let env = LocateEnv {
             cx: &self.cx,
             cluster: &mut self.cluster,
-            stripes: &mut self.stripes,
-            tails: &self.tails,
+            stripes: &mut self.leader.stripes,
+            tails: &self.leader.tails,
         };
         reads::add_locations(env, identity, plan, offset)
     }
@@ -230,7 +230,7 @@ impl Master {
             _ => self.read_catalog(identity, body.clone())?,
         };
         if tails_in(&self.cx, &body, &reply).is_empty() {
-            return stale::with_lengths(&self.cx, &self.tails, reply);
+            return stale::with_lengths(&self.cx, &self.leader.tails, reply);
         }
         let view = self.witnesses.view(&self.cx);
         match reply {
@@ -241,7 +241,7 @@ impl Master {
             is no leader";
                 MasterError::Outdated(reason.into())
             }),
-            _ => stale::with_lengths(&self.cx, &self.tails, reply),
+            _ => stale::with_lengths(&self.cx, &self.leader.tails, reply),
         }
     }
 
@@ -257,12 +257,12 @@ impl Master {
         let tails =
             result.as_ref().map_or_else(|_| BTreeSet::new(), |reply| tails_in(&self.cx, &body, reply));
         if tails.is_empty() {
-            self.tails.fill_lengths(&self.cx, &mut result);
+            self.leader.tails.fill_lengths(&self.cx, &mut result);
             return self.respond(&caller, result, fx);
         }
         let query =
             LengthQuery { request: Parked { caller, body }, arrived_at: self.cx.now, pending_tails: tails };
-        self.run(fx, |m, out| m.tails.await_lengths(&m.cx, &m.cluster, query, out));
+        self.run(fx, |m, out| m.leader.tails.await_lengths(&m.cx, &m.cluster, query, out));
     }
 
     /// Answers a read that has waited for lengths. With `length_error`, only a partial reply is possible.
@@ -276,7 +276,7 @@ impl Master {
         let mut result = self.read_catalog(&caller.identity, body);
         match length_error {
             Some(error) => result = result.and_then(|reply| partial_reply(&self.cx, reply).ok_or(error)),
-            None => self.tails.fill_lengths(&self.cx, &mut result),
+            None => self.leader.tails.fill_lengths(&self.cx, &mut result),
         }
         self.respond(&caller, result, fx);
     }

@@ -8,7 +8,9 @@ use super::events::audit;
 use crate::access::JoinArgs;
 use crate::caller::{Caller, Parked};
 use crate::delegations::ChangesArgs;
+use crate::gc::GcEnv;
 use crate::gc::ScanQuery;
+use crate::gc::pages::ListPartsArgs;
 use crate::grants::{OpenChunkArgs, OpenTailArgs};
 use crate::reads::stale;
 use crate::requests::changes::to_change;
@@ -70,7 +72,7 @@ impl Master {
             );
             if !(is_daemon_request && self.is_ready()) {
                 self.group.callers.on_client(now, caller.key.client);
-                self.delegations.record_contact(&self.cx);
+                self.leader.delegations.record_contact(&self.cx);
             }
             if let Err(error) = self.witnesses.readiness(&self.cx, &self.group)
                 && !(self.is_ready() && self.witnesses.is_served_early(&self.cx, &body))
@@ -101,7 +103,7 @@ impl Master {
         {
             return self.respond(&caller, Err(MasterError::outcome_unknown()), fx);
         }
-        if let Err(error) = self.space.admit_edits(&self.cx, &caller.identity, &body) {
+        if let Err(error) = self.leader.space.admit_edits(&self.cx, &caller.identity, &body) {
             return self.respond(&caller, Err(error), fx);
         }
         if let MasterRequest::BeginPack { options } = &mut body
@@ -126,7 +128,7 @@ impl Master {
             return CompactionTask { pause_ms: self.cx.config.heartbeat_ms, ..CompactionTask::default() };
         }
         self.cluster.record_compactor(&self.cx, client);
-        let has_mixed_chunks = self.compaction.mixed_chunks(&self.cx, &self.scan) > 0;
+        let has_mixed_chunks = self.leader.compaction.mixed_chunks(&self.cx, &self.leader.scan) > 0;
         self.with_storage(|space, storage| space.next_compaction(storage, report, has_mixed_chunks))
     }
 
@@ -178,15 +180,13 @@ impl Master {
         let identity = &caller.identity;
         match body {
             MasterRequest::ListParts { after, limit, dead_percent } => self.run(fx, |m, out| {
-                m.gc.on_list_parts(
-                    &m.cx,
+                let mut env = GcEnv { cx: &m.cx, compaction: &mut m.leader.compaction, out };
+                m.leader.gc.on_list_parts(
+                    &mut env,
                     &mut m.cluster,
-                    &mut m.compaction,
-                    (caller.peer.clone(), caller.key.into()),
-                    identity,
-                    (after, limit, dead_percent),
-                    out,
-                )
+                    caller,
+                    ListPartsArgs { after, limit, dead_percent },
+                );
             }),
             MasterRequest::NextCompaction { master, report } => {
                 let permission = self.cx.catalog.require_root(identity);
@@ -253,15 +253,12 @@ impl Master {
                 self.respond_or_wait(caller, result.break_value(), fx);
             }
             MasterRequest::AddMaster { address, votes } => {
-                let result = self.with_raft_group(|group, view| {
-                    group.add_master(view, caller.key.into(), identity, (address, votes))
-                });
+                let result =
+                    self.with_raft_group(|group, view| group.add_master(view, &caller, address, votes));
                 self.respond_or_wait(caller, result, fx);
             }
             MasterRequest::RemoveMaster { address } => {
-                let result = self.with_raft_group(|group, view| {
-                    group.remove_master(view, caller.key.into(), identity, &address)
-                });
+                let result = self.with_raft_group(|group, view| group.remove_master(view, &caller, &address));
                 self.respond_or_wait(caller, result, fx);
             }
             MasterRequest::Changes { holder, pack, first, steps, options } => {
@@ -282,7 +279,7 @@ impl Master {
     }
 
     fn queue_scan_query(&mut self, caller: Caller, query: ScanQuery, fx: &mut Fx) {
-        self.run(fx, |m, out| m.gc.on_scan_query(&m.cx, caller.peer, caller.key.into(), query, out));
+        self.run(fx, |m, out| m.leader.gc.on_scan_query(&m.cx, caller, query, out));
     }
 
     /// Executes a request that is either a read or a single change.

@@ -4,21 +4,10 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::balance::Balancer;
-use crate::class_scan::ClassScan;
 use crate::context::{Context, Phase};
-use crate::delegations::Delegations;
-use crate::deletion::ReplicaDeletion;
 use crate::log::checkpoint::Checkpoints;
 use crate::raft::actions::{Action, Actions};
 use crate::raft::{RaftNode, View};
-use crate::repair::Repair;
-use crate::seal::Seals;
-use crate::space::SpaceReclaimer;
-use crate::status::backlog::Meters;
-use crate::stripes::Stripes;
-use crate::stripes::assessment::Assessment;
-use crate::tails::OpenTails;
 use crate::{Fx, Master, read_record};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
@@ -62,7 +51,7 @@ impl Master {
             Action::Disk(op, request) => fx.disk(op, request),
             Action::Note(level, text) => fx.note(level, text),
             Action::HangUp(peer) => self.close_connection(peer, fx),
-            Action::Answer(key, result) => self.respond_to_waiters(key.into(), result, fx),
+            Action::Answer(key, result) => self.respond_to_waiters(key, result, fx),
             Action::Log(entry) => self.cx.log.append(entry),
             Action::Halt(reason, failed) => self.halt(reason, failed, fx),
             Action::StartSingleMaster => self.start_single_master(fx),
@@ -206,26 +195,16 @@ impl Master {
     fn discard_leader_state(&mut self, raft_waiters: Vec<Peer>, fx: &mut Fx) {
         let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
         let waiting = self.clients.waiting_peers();
-        let sealing = self.seals.waiting_peers();
-        let reading = self.tails.waiting_peers().chain(raft_waiters);
+        let sealing = self.leader.seals.waiting_peers();
+        let reading = self.leader.tails.waiting_peers().chain(raft_waiters);
         let peers: Vec<Peer> = sessions.chain(waiting).chain(sealing).chain(reading).collect();
         peers.into_iter().for_each(|peer| self.close_connection(peer, fx));
         self.cx.phase = Phase::Starting;
         self.cx.wall.on_leadership_lost();
         self.cluster.reset();
-        self.assessment = Assessment::default();
-        self.seals = Seals::default();
-        self.tails = OpenTails::default();
-        self.repair = Repair::default();
-        self.stripes = Stripes::default();
-        self.balancer = Balancer::default();
-        self.deletion = ReplicaDeletion::default();
-        self.scan = ClassScan::default();
-        self.gc.on_leadership_lost();
-        self.space = SpaceReclaimer::default();
-        self.meters = Meters::default();
+        self.leader = self.leader.after_step_down();
         self.clients.reset(self.cx.config.remembered_clients);
-        self.delegations = Delegations::default();
+
         self.witnesses.end();
     }
 
@@ -234,15 +213,15 @@ impl Master {
         self.group.leader_term = Some(self.group.consensus.standing().term);
         self.with_raft_group(RaftNode::begin_run);
         if let Some(step) = self.cx.wall.compare_clock(self.cx.now, &self.cx.catalog) {
-            self.propose_change(step);
+            self.propose(step);
         }
         if self.group.adopts {
             // Determining which ids the longer log may have issued needs rules that the backup may not have
             // yet.
             self.with_raft_group(RaftNode::propose_feature_level);
             let drawn = self.cluster.rng.u64();
-            return self.propose_change(Change::Accept { drawn });
+            return self.propose(Change::Accept { drawn });
         }
-        self.propose_change(Change::Start {});
+        self.propose(Change::Start {});
     }
 }

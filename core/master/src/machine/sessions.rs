@@ -8,16 +8,22 @@ use crate::access::tokens::HeartbeatNumbers;
 use crate::access::{Refusal, RegisteringServer};
 use crate::cluster::features;
 use crate::context::Phase;
+use crate::history::HistoryEnv;
+use crate::locations::BlockReportPart;
 use crate::locations::is_base;
+use crate::raft::RecordedLeader;
+use crate::repair::CopyResult;
 use crate::seal::backup::predates_restore;
 use crate::seal::votes::VoteReport;
+use crate::servers::Heartbeat;
 use crate::servers::{Admission, Registration};
+use crate::stripes::ShardResponse;
 use crate::tails::LengthReport;
 use crate::{Fx, Master, drain};
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Chunk, Owner, Place};
 use cairn_core_types::config::ms;
-use cairn_core_types::id::{ChunkVersion, ClusterId, Peer, ServerId};
+use cairn_core_types::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{
     CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, DropReason, FromServer, PROBES, RECONSTRUCTS, ReplicaReport,
@@ -77,21 +83,32 @@ impl Master {
                 self.cluster.servers.count(server, traffic, pace);
                 self.cluster.locations.set_volumes(server, &volumes);
                 let next_chunk = self.cx.catalog.next_chunk();
-                let duplicate =
-                    self.cluster.servers.heartbeat(now, server, volumes, load, (sequence, acked), next_chunk);
+                let duplicate = self.cluster.servers.heartbeat(
+                    now,
+                    server,
+                    Heartbeat { volumes, load, sequence, acked },
+                    next_chunk,
+                );
                 if let Some(peer) = duplicate {
                     refuse_duplicate(server, peer, fx);
                 }
                 self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, fx);
                 if !self.witnesses.votes_against(server) {
                     let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
-                    self.group.on_leader_recorded(now, &self.cx.catalog, (server, confirms), acked, written);
+                    self.group.on_leader_recorded(
+                        now,
+                        &self.cx.catalog,
+                        RecordedLeader { server, confirms, acked, written },
+                    );
                 }
             }
             FromServer::BlockReport { report, replicas, last } => {
                 let expected = |chunk| self.cx.expected(chunk);
-                let noteworthy =
-                    self.cluster.locations.report_part(server, report, &replicas, last, expected);
+                let noteworthy = self.cluster.locations.report_part(
+                    server,
+                    BlockReportPart { number: report, replicas: &replicas, last },
+                    expected,
+                );
                 for replica in &noteworthy {
                     self.handle_reported_replica(server, replica, fx);
                 }
@@ -106,7 +123,7 @@ impl Master {
             }
             FromServer::Measured { chunk, version, question, committed, idle_ms } => {
                 let report = LengthReport { chunk, version, query_id: question, committed, idle_ms };
-                self.run(fx, |m, out| m.tails.on_length_report(&m.cx, server, report, out));
+                self.run(fx, |m, out| m.leader.tails.on_length_report(&m.cx, server, report, out));
             }
             FromServer::Retire { chunk, version } => {
                 let is_tail =
@@ -117,39 +134,28 @@ impl Master {
                 }
             }
             FromServer::CopyDone { target, error } => {
-                self.run(fx, |m, out| {
-                    m.stripes.on_shard_created(
-                        &m.cx,
-                        &mut m.cluster,
-                        &mut m.repair,
-                        server,
-                        target,
-                        error.as_deref(),
-                        out,
-                    )
+                self.with_stripes(fx, |stripes, env| {
+                    stripes.on_shard_created(env, server, target, error.as_deref())
                 });
-                let is_reconstruction = self.repair.is_reconstruction(target.chunk, server);
+                let is_reconstruction = self.leader.repair.is_reconstruction(target.chunk, server);
                 if is_reconstruction {
-                    self.stripes.count_reconstruction(error.is_none());
+                    self.leader.stripes.count_reconstruction(error.is_none());
                 }
                 // The replica counts through the server's own report of it, because one that already existed
                 // may be on another volume.
-                if self.run(fx, |m, out| m.repair.on_copy_done(&m.cx, server, target.chunk, error, out))
-                    && self.cx.grace_is_over()
+                if self.run(fx, |m, out| {
+                    m.leader.repair.on_copy_done(
+                        &m.cx,
+                        CopyResult { server, chunk: target.chunk, error },
+                        out,
+                    )
+                }) && self.cx.grace_is_over()
                 {
                     self.step_repairs(fx);
                 }
             }
-            FromServer::Checked { group, chunk, error } => self.run(fx, |m, out| {
-                m.stripes.on_checked(
-                    &m.cx,
-                    &mut m.cluster,
-                    &mut m.repair,
-                    group,
-                    (server, chunk),
-                    error.as_deref(),
-                    out,
-                )
+            FromServer::Checked { group, chunk, error } => self.with_stripes(fx, |stripes, env| {
+                stripes.on_checked(env, group, ShardResponse { server, chunk, error: error.as_deref() })
             }),
             FromServer::TurnedAway { peer, chunk, reason, others } => {
                 let text =
@@ -251,7 +257,7 @@ impl Master {
                 self.cluster.locations.set_volumes(server, &registration.volumes);
                 self.forget_gone_servers(fx);
                 self.cluster.compare_media(&self.cx);
-                self.stripes.compare_layout(&self.cx, &self.cluster);
+                self.leader.stripes.compare_layout(&self.cx, &self.cluster);
                 fx.note(Level::Info, format!("{server} at {} registered as {session}", registration.address));
                 fx.send(
                     registration.peer.clone(),
@@ -265,14 +271,14 @@ impl Master {
                 if let Some(keys) = self.cx.access.issue_keys(self.cx.now, server, &registration.peer) {
                     fx.send(registration.peer.clone(), keys);
                 }
-                self.repair.copies_lost_with(&self.cx, server);
-                self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
+                self.leader.repair.copies_lost_with(&self.cx, server);
+                self.run(fx, |m, out| m.leader.stripes.abort_encodings_on(&m.cx, server, out));
                 self.with_seals(fx, |seals, env| seals.on_server_returned(env, server));
-                self.run(fx, |m, out| m.tails.query_lengths_on(&m.cx, &m.cluster, server, out));
+                self.run(fx, |m, out| m.leader.tails.query_lengths_on(&m.cx, &m.cluster, server, out));
                 let place = Place { address: registration.address.clone(), rack: registration.rack.clone() };
                 if self.cx.catalog.place(server) != Some(&place) {
                     let Place { address, rack } = place;
-                    self.propose_change(Change::SetServer { server, address, rack });
+                    self.propose(Change::SetServer { server, address, rack });
                 }
             }
         }
@@ -365,23 +371,17 @@ impl Master {
     fn handle_reported_replica(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
         let chunk = replica.chunk;
         if replica.state == ReplicaState::Damaged {
-            self.seals.void_vote(server, chunk);
+            self.leader.seals.void_vote(server, chunk);
         }
         if !self.cx.catalog.has_allocated(chunk) {
-            if chunk >= self.cx.catalog.next_chunk()
-                && !self.run(fx, |m, out| {
-                    m.witnesses.skip_if_of_mistaken_history(
-                        &m.cx,
-                        &m.group,
-                        &mut m.cluster,
+            if chunk >= self.cx.catalog.next_chunk() && !self.skip_if_of_mistaken_history(server, chunk, fx) {
+                self.run(fx, |m, out| {
+                    m.witnesses.on_foreign_chunk_id(
+                        HistoryEnv { cx: &m.cx, raft: &m.group, cluster: &mut m.cluster },
                         server,
                         chunk,
                         out,
                     )
-                })
-            {
-                self.run(fx, |m, out| {
-                    m.witnesses.on_foreign_chunk_id(&m.cx, &m.group, &mut m.cluster, server, chunk, out)
                 });
             }
             return;
@@ -390,7 +390,7 @@ impl Master {
             return;
         }
         let Some(entry) = self.cx.catalog.chunk(chunk) else {
-            return self.deletion.queue(server, replica, DropReason::Reclaimed);
+            return self.leader.deletion.queue(server, replica, DropReason::Reclaimed);
         };
         let unsealed = matches!(replica.state, ReplicaState::Open | ReplicaState::Fenced);
         match entry.sealed(chunk) {
@@ -408,16 +408,7 @@ impl Master {
                     }
                     return;
                 }
-                if self.run(fx, |m, out| {
-                    m.witnesses.skip_if_of_mistaken_history(
-                        &m.cx,
-                        &m.group,
-                        &mut m.cluster,
-                        server,
-                        chunk,
-                        out,
-                    )
-                }) {
+                if self.skip_if_of_mistaken_history(server, chunk, fx) {
                     return;
                 }
                 let description = format!("{chunk} {:?} at {}", replica.state, replica.version);
@@ -427,16 +418,23 @@ impl Master {
         }
     }
 
+    fn skip_if_of_mistaken_history(&mut self, server: ServerId, chunk: ChunkId, fx: &mut Fx) -> bool {
+        self.run(fx, |m, out| {
+            let env = HistoryEnv { cx: &m.cx, raft: &m.group, cluster: &mut m.cluster };
+            m.witnesses.skip_if_of_mistaken_history(env, server, chunk, out)
+        })
+    }
+
     pub(super) fn on_peer_lost(&mut self, peer: &Peer, fx: &mut Fx) {
         self.cx.access.on_peer_lost(peer);
         self.group.on_searcher_lost(peer);
         self.early.retain(|registration| registration.peer != *peer);
-        self.seals.on_peer_lost(peer);
-        self.tails.on_peer_lost(peer);
+        self.leader.seals.on_peer_lost(peer);
+        self.leader.tails.on_peer_lost(peer);
         let Some(server) = self.cluster.servers.lose(peer) else { return };
         fx.note(Level::Info, format!("connection to {server} lost"));
-        self.repair.copies_lost_with(&self.cx, server);
-        self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
+        self.leader.repair.copies_lost_with(&self.cx, server);
+        self.run(fx, |m, out| m.leader.stripes.abort_encodings_on(&m.cx, server, out));
         if self.is_ready() {
             self.admit_contenders(fx);
             self.with_seals(fx, |seals, env| seals.on_server_lost(env, server));
@@ -451,7 +449,7 @@ impl Master {
         dead.sort_by_key(|server| !self.cluster.stays(*server));
         for &server in &dead {
             reached!("servers.dead");
-            let is_drained = drain::is_drained(&self.cx, &self.cluster, &self.stripes, server);
+            let is_drained = drain::is_drained(&self.cx, &self.cluster, &self.leader.stripes, server);
             if is_drained {
                 self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
             } else {
@@ -465,10 +463,10 @@ impl Master {
             }
             // With few replicas per server, this finishes reindexing before the next dead server is
             // evaluated.
-            self.assessment.prioritize(now);
+            self.leader.assessment.prioritize(now);
             self.reindex_replicas();
-            self.repair.copies_lost_with(&self.cx, server);
-            self.run(fx, |m, out| m.stripes.abort_encodings_on(&m.cx, server, out));
+            self.leader.repair.copies_lost_with(&self.cx, server);
+            self.run(fx, |m, out| m.leader.stripes.abort_encodings_on(&m.cx, server, out));
             self.with_seals(fx, |seals, env| seals.on_server_lost(env, server));
         }
         if !dead.is_empty() {
@@ -478,7 +476,7 @@ impl Master {
 
     pub(super) fn forget_absent_drained_server(&mut self, fx: &mut Fx) {
         if let Some(server) =
-            drain::remove_absent_drained_server(&self.cx, &self.group, &self.cluster, &self.stripes)
+            drain::remove_absent_drained_server(&self.cx, &self.group, &self.cluster, &self.leader.stripes)
         {
             self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
             self.cluster.locations.set_draining(server, false);

@@ -76,7 +76,9 @@ impl RaftNode {
         for entry in &self.restored {
             match membership_change(entry.op, &entry.payload) {
                 // The others may not have committed a new voter, and then need only the smaller majority.
-                Some(MembershipChange::Seated { master, votes: true }) if entry.index <= self.decided => {
+                Some(MembershipChange::Seated { master, votes: true })
+                    if entry.index <= self.recovered_commit_index =>
+                {
                     voters.insert(master);
                 }
                 Some(

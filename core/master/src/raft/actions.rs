@@ -3,10 +3,11 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::caller::RequestKey;
 use cairn_core_types::consensus::Entry;
 use cairn_core_types::disk::DiskRequest;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{Address, ClientId, OpId, Peer, RequestId};
+use cairn_core_types::id::{Address, OpId, Peer};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{MasterReply, Message};
 
@@ -21,7 +22,7 @@ pub(crate) enum Action {
     /// Close a connection.
     HangUp(Peer),
     /// Respond to every connection that waits for this request.
-    Answer((ClientId, RequestId), Result<MasterReply, MasterError>),
+    Answer(RequestKey, Result<MasterReply, MasterError>),
     /// Append a record to the operation log.
     Log(Entry),
     /// Stop the master with this reason. The flag marks a failure.

@@ -10,12 +10,14 @@ use super::actions::{Action, Actions};
 use super::messages::{PeerMessage, Sender};
 use super::vote_file::Vote;
 use super::{Membership, RaftNode, View};
+use crate::caller::Caller;
+use crate::caller::RequestKey;
 use cairn_core_catalog::command::{Change, Role};
 use cairn_core_catalog::{Catalog, Rules, Seat};
 use cairn_core_types::consensus::Ballot;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{Address, ClientId, RequestId};
-use cairn_core_types::message::{Identity, MasterReply, MasterStatus};
+use cairn_core_types::id::Address;
+use cairn_core_types::message::{MasterReply, MasterStatus};
 use cairn_core_types::time::{Span, Time};
 use cairn_core_types::{levels, reached};
 
@@ -39,7 +41,7 @@ pub(super) struct Contact {
 pub(super) struct Invite {
     address: Address,
     role: Role,
-    request_key: (ClientId, RequestId),
+    request_key: RequestKey,
     until: Time,
     next_attempt_at: Time,
     /// The id and address of the master that responded.
@@ -252,9 +254,9 @@ impl RaftNode {
     pub(crate) fn add_master(
         &mut self,
         view: View<'_>,
-        request_key: (ClientId, RequestId),
-        identity: &Identity,
-        (address, votes): (Address, bool),
+        caller: &Caller,
+        address: Address,
+        votes: bool,
     ) -> Option<Result<MasterReply, MasterError>> {
         let role = if votes { Role::Joins } else { Role::Learns };
         let member = view.catalog.masters().iter().find(|(_, seat)| seat.address == address);
@@ -264,8 +266,8 @@ impl RaftNode {
             }
             None => (None, false),
         };
-        let checked =
-            Catalog::check_may_change_membership(identity).and_then(|()| self.check_reachable_from(&address));
+        let checked = Catalog::check_may_change_membership(&caller.identity)
+            .and_then(|()| self.check_reachable_from(&address));
         if checked.is_err() || is_done {
             return Some(checked.map(|()| MasterReply::Done));
         }
@@ -274,7 +276,7 @@ impl RaftNode {
         self.membership.invites.push(Invite {
             address,
             role,
-            request_key,
+            request_key: caller.key,
             until,
             next_attempt_at: view.now,
             responder,
@@ -311,13 +313,12 @@ impl RaftNode {
     pub(crate) fn remove_master(
         &mut self,
         view: View<'_>,
-        request_key: (ClientId, RequestId),
-        identity: &Identity,
+        caller: &Caller,
         address: &Address,
     ) -> Option<Result<MasterReply, MasterError>> {
         let seat = view.catalog.masters().iter().find(|(_, seat)| seat.address == *address);
         let master = seat.map(|(master, _)| *master);
-        Some(match (Catalog::check_may_change_membership(identity), master) {
+        Some(match (Catalog::check_may_change_membership(&caller.identity), master) {
             (Err(error), _) => Err(error),
             // A retry finds the master already removed.
             (Ok(()), None) => Ok(MasterReply::Done),
@@ -334,7 +335,7 @@ impl RaftNode {
                     Err(MasterError::Unavailable("leadership is being transferred to another master".into()))
                 }
                 Ok(()) => {
-                    self.propose_for(view.at, Change::UnseatMaster { master }, Some(request_key), None);
+                    self.propose_for(view.at, Change::UnseatMaster { master }, Some(caller.key), None);
                     return None;
                 }
             },

@@ -41,9 +41,11 @@ use self::proposal::Proposal;
 use self::read_barrier::ReadBarrier;
 use self::split_brain::SplitBrain;
 use self::startup_quorum::StartupQuorum;
+pub(super) use self::startup_quorum::confirmation::RecordedLeader;
 use self::transfer::CheckpointTransfer;
 use self::vote_file::{Vote, VoteFile};
 use super::log::oplog::Oplog;
+use crate::caller::RequestKey;
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_catalog::{Catalog, Seat};
 use cairn_core_types::access::SigningKey;
@@ -83,13 +85,13 @@ pub(super) struct RaftNode {
     pub(super) leaders_key: Option<SigningKey>,
     restored: Vec<Entry>,
     /// The commit index found in the log at startup.
-    pub(super) decided: u64,
+    pub(super) recovered_commit_index: u64,
     /// The term in which this master leads, if it is the leader.
     pub(super) leader_term: Option<u64>,
     /// This master's uncommitted proposals, each with its log index and term.
     pub(super) proposals: VecDeque<(u64, u64, Proposal)>,
     /// Requests whose proposal Raft rejected.
-    pub(super) rejected_requests: Vec<(ClientId, RequestId)>,
+    pub(super) rejected_requests: Vec<RequestKey>,
     /// The leader's own commands that Raft rejected during a leadership transfer. They are proposed again if
     /// the transfer fails, because no client retries them.
     pub(super) deferred: VecDeque<Command>,
@@ -118,7 +120,7 @@ impl RaftNode {
             age: Age::default(),
             leaders_key: None,
             restored: Vec::new(),
-            decided: 0,
+            recovered_commit_index: 0,
             leader_term: None,
             proposals: VecDeque::new(),
             rejected_requests: Vec::new(),
@@ -255,19 +257,19 @@ impl RaftNode {
         self.propose_for(view.at, change, None, None);
     }
 
-    /// Proposes a change for the request `asked`. With an `origin`, the outcome is remembered for retries.
+    /// Proposes a change for the request `request_key`. With an `origin`, the outcome is remembered for retries.
     pub(super) fn propose_for(
         &mut self,
         at: UnixMs,
         change: Change,
-        request_key: Option<(ClientId, RequestId)>,
-        origin: Option<(ClientId, RequestId)>,
+        request_key: Option<RequestKey>,
+        origin: Option<RequestKey>,
     ) {
-        self.propose_command(Command { origin, at, time: None, change }, request_key);
+        self.propose_command(Command { origin: origin.map(Into::into), at, time: None, change }, request_key);
     }
 
     /// Like `propose_for`, for a complete command.
-    pub(super) fn propose_command(&mut self, command: Command, request_key: Option<(ClientId, RequestId)>) {
+    pub(super) fn propose_command(&mut self, command: Command, request_key: Option<RequestKey>) {
         self.propose_deferred();
         let is_membership_change =
             matches!(command.change, Change::SeatMaster { .. } | Change::UnseatMaster { .. });
@@ -297,11 +299,7 @@ impl RaftNode {
     }
 
     /// Proposes a command to Raft. Returns the command if Raft rejects it.
-    fn try_propose(
-        &mut self,
-        command: Command,
-        request_key: Option<(ClientId, RequestId)>,
-    ) -> Option<Command> {
+    fn try_propose(&mut self, command: Command, request_key: Option<RequestKey>) -> Option<Command> {
         // Until Raft runs, `consensus` is that of a single master, which would commit the command without the others.
         if self.leader_term.is_none() && !self.membership.runs_raft {
             return Some(command);
@@ -309,7 +307,7 @@ impl RaftNode {
         let (op, payload) = command.encode();
         let Some(index) = self.consensus.propose(op, payload.into()) else { return Some(command) };
         let term = self.consensus.standing().term;
-        self.proposals.push_back((index, term, Proposal { command, asked: request_key, one_by_one: None }));
+        self.proposals.push_back((index, term, Proposal { command, request_key, one_by_one: None }));
         None
     }
 

@@ -3,8 +3,8 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use crate::caller::RequestKey;
 use cairn_core_catalog::command::Command;
-use cairn_core_types::id::{ClientId, RequestId};
 use cairn_core_types::message::{FileToDelete, Identity};
 
 /// A command that is proposed but not yet applied.
@@ -12,7 +12,7 @@ use cairn_core_types::message::{FileToDelete, Identity};
 pub(crate) struct Proposal {
     pub(crate) command: Command,
     /// The request that is waiting for it, if any.
-    pub(crate) asked: Option<(ClientId, RequestId)>,
+    pub(crate) request_key: Option<RequestKey>,
     /// If this is the last record of a bulk deletion, all files of that request.
     pub(crate) one_by_one: Option<OneByOne>,
 }

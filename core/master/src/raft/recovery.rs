@@ -145,7 +145,7 @@ impl RaftNode {
             ballot: self.ballot,
             applied: (view.catalog.applied(), view.catalog.term().max(1)),
             entries,
-            decided: self.decided,
+            decided: self.recovered_commit_index,
             vouched: is_alone,
         });
         self.pending_writes.clear();
@@ -160,7 +160,7 @@ impl RaftNode {
         self.leave(out);
         self.membership.awaits = None;
         self.restored.clear();
-        self.decided = 0;
+        self.recovered_commit_index = 0;
         self.startup.restart_recovery();
         self.age = Age::default();
         self.ballot = Ballot::default();

@@ -11,7 +11,7 @@
 //! the chunkservers have durably recorded it as their leader, so that they can testify against an outdated
 //! master that starts later.
 
-mod confirmation;
+pub(super) mod confirmation;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

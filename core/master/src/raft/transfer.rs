@@ -304,7 +304,7 @@ impl RaftNode {
     /// Returns the last position that the replayed log knows to be committed.
     pub(super) fn committed_position(&self, view: View<'_>) -> Option<LogPosition> {
         let mut position = view.catalog.position();
-        for entry in self.restored.iter().take_while(|entry| entry.index <= self.decided) {
+        for entry in self.restored.iter().take_while(|entry| entry.index <= self.recovered_commit_index) {
             position = match begun(entry.op, &entry.payload) {
                 Some(began) => Some(LogPosition { run: entry.index, began, index: entry.index }),
                 None => position.map(|known| LogPosition { index: entry.index, ..known }),

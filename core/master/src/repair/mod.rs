@@ -58,6 +58,13 @@ pub(crate) struct Repair {
     errors: u64,
 }
 
+/// A target server's report on a copy or a reconstruction.
+pub(crate) struct CopyResult {
+    pub(crate) server: ServerId,
+    pub(crate) chunk: ChunkId,
+    pub(crate) error: Option<String>,
+}
+
 impl Repair {
     /// Returns the chunks for this step: the most endangered ones, and as many others in rotation, so that
     /// chunks that cannot be repaired now do not starve the rest.
@@ -236,15 +243,19 @@ impl Repair {
         sort_few(&mut sources, |(quality, streams, ..)| (*quality, *streams));
         let Some(first_source) = sources.first().map(|s| s.2) else { return };
         let avoid: Vec<ServerId> = self.failed_for(chunk).collect();
-        let candidates =
-            cluster.candidates(cx, sealed.length, storage_target.class, &avoid, |id| eligible.contains(&id));
+        let candidates = cluster.candidates_with(
+            cx.config.min_free_bytes.saturating_add(sealed.length),
+            storage_target.class,
+            &avoid,
+            |id| eligible.contains(&id),
+        );
         let racks = cluster.racks_of(holders.iter().chain(&targets).copied());
         let chosen = placement::choose(&candidates, wanted, &racks, &mut cluster.rng);
         let planned_racks: Vec<&String> =
             racks.iter().chain(chosen.iter().map(|target| &target.rack)).collect();
         let defers_last = !chosen.is_empty() && self.awaits_other_rack(cx, cluster, chunk, &planned_racks);
         let count = chosen.len() - usize::from(defers_last);
-        let tokens = cx.access.read_tokens((chunk, sealed.version), sources.iter().map(|source| source.2));
+        let tokens = cx.access.read_tokens(chunk, sealed.version, sources.iter().map(|source| source.2));
         let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();
         for target in chosen.into_iter().take(count) {
             let Some(peer) = cluster.servers.peer(target.server) else {
@@ -278,14 +289,8 @@ impl Repair {
     }
 
     /// Returns whether a copy in flight has succeeded.
-    pub(super) fn on_copy_done(
-        &mut self,
-        cx: &Context,
-        server: ServerId,
-        chunk: ChunkId,
-        error: Option<String>,
-        out: &mut Outbox,
-    ) -> bool {
+    pub(super) fn on_copy_done(&mut self, cx: &Context, result: CopyResult, out: &mut Outbox) -> bool {
+        let CopyResult { server, chunk, error } = result;
         if let Some(error) = error {
             reached!("repair.copy_failed");
             out.note(Level::Warn, format!("copy of {chunk} to {server} failed: {error}"));

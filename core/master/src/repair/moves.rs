@@ -199,7 +199,7 @@ impl Repair {
         if (self.is_busy(cx, target) || self.is_busy(cx, source)) && !is_for_new_stripe {
             return false;
         }
-        let tokens = cx.access.read_tokens((chunk, sealed.version), holders.iter().copied());
+        let tokens = cx.access.read_tokens(chunk, sealed.version, holders.iter().copied());
         let address = |id: &ServerId| Some(cluster.servers.by_id(*id)?.address.clone());
         let sources: Vec<Address> = holders.iter().filter_map(address).collect();
         let deadline = cx.now + ms(cx.config.repair_timeout_ms);

@@ -114,12 +114,12 @@ fn delete_one_by_one(env: &mut DeleteEnv<'_>, caller: Caller, files: Vec<FileToD
             undelete_ms: cx.config.undelete_ms,
         };
         // A retry finds the outcome of the first record, from which the other outcomes can be derived.
-        let origin = (index == 0).then_some(key.into());
-        let waiter = (index == last).then_some(key.into());
+        let origin = (index == 0).then_some(key);
+        let waiter = (index == last).then_some(key);
         raft.propose_for(cx.wall.at(cx.now), change, waiter, origin);
     }
     if let Some((.., proposal)) = raft.proposals.back_mut()
-        && proposal.asked == Some(key.into())
+        && proposal.request_key == Some(key)
     {
         proposal.one_by_one = Some(Box::new((identity, files)));
     }

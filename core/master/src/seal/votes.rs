@@ -198,7 +198,7 @@ impl SealTask {
         if prefix.length > 0 && sources.is_empty() {
             return;
         }
-        let tokens = cx.access.read_tokens((self.chunk, self.version), servers.into_iter());
+        let tokens = cx.access.read_tokens(self.chunk, self.version, servers.into_iter());
         for &slot in short {
             let is_due = self.completion_sent_at.get(&slot).is_none_or(|at| cx.now >= *at + RESEND_INTERVAL);
             if is_due && let Some(peer) = cluster.servers.peer(members[slot].server) {

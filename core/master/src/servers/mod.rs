@@ -191,6 +191,14 @@ pub(super) struct Servers {
     demand: QuorumDemand,
 }
 
+/// What a chunkserver reports in a heartbeat.
+pub(crate) struct Heartbeat {
+    pub(crate) volumes: Vec<VolumeStatus>,
+    pub(crate) load: u32,
+    pub(crate) sequence: u64,
+    pub(crate) acked: u64,
+}
+
 impl Servers {
     /// Sets the master's epoch, which prefixes new session ids.
     pub(super) fn begin(&mut self, epoch: u32) {
@@ -332,11 +340,10 @@ impl Servers {
         &mut self,
         now: Time,
         server: ServerId,
-        volumes: Vec<VolumeStatus>,
-        load: u32,
-        (sequence, acked): (u64, u64),
+        heartbeat: Heartbeat,
         next_chunk: ChunkId,
     ) -> Option<Peer> {
+        let Heartbeat { volumes, load, sequence, acked } = heartbeat;
         let entry = self.map.get_mut(&server)?;
         entry.last_heard = now;
         entry.volumes = volumes;
@@ -357,7 +364,7 @@ impl Servers {
     pub(super) fn count(&mut self, server: ServerId, traffic: Option<Traffic>, pace: Option<Pace>) {
         if let Some(entry) = self.map.get_mut(&server) {
             entry.traffic = traffic;
-            entry.speed.told = pace;
+            entry.speed.reported_pace = pace;
         }
     }
 

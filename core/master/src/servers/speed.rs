@@ -34,7 +34,7 @@ const MAX_SLOW_HEARTBEATS: u64 = 1_000;
 /// A chunkserver's reported latency, and whether it counts as slow.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Speed {
-    pub(crate) told: Option<Pace>,
+    pub(crate) reported_pace: Option<Pace>,
     slow_until: Time,
     slow_period: Span,
     is_slow: bool,
@@ -65,7 +65,7 @@ impl Servers {
             if !server.is_usable() {
                 return None;
             }
-            let reported = server.speed.told?;
+            let reported = server.speed.reported_pace?;
             // A nearly stalled server may not even manage to report its latency.
             let silent = Some(now.since(server.last_heard))
                 .filter(|silence| silence.0 > interval.0 * MAX_MISSED_HEARTBEATS);
@@ -158,7 +158,7 @@ mod tests {
         for (n, (answer_ms, sync_ms)) in (1..).zip(paces) {
             let pace = Pace { answer_us: answer_ms * 1_000, sync_us: sync_ms * 1_000 };
             let server = servers.map.get_mut(&ServerId(n)).unwrap();
-            (server.speed.told, server.last_heard) = (Some(pace), now);
+            (server.speed.reported_pace, server.last_heard) = (Some(pace), now);
         }
     }
 

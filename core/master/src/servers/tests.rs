@@ -1,6 +1,7 @@
 //! Tests of registration, liveness checks and the removal of replaced servers.
 
 use super::*;
+use crate::servers::Heartbeat;
 use alloc::string::ToString;
 use cairn_core_types::id::ConnId;
 
@@ -38,7 +39,12 @@ fn ids(servers: &Servers) -> Vec<u64> {
 fn server_is_not_trusted_while_a_contender_waits() {
     let request = |peer, process| registration(1, peer, process, "a");
     let beat = |servers: &mut Servers, at, sequence, acked| {
-        servers.heartbeat(Time(at), ServerId(1), Vec::new(), 0, (sequence, acked), ChunkId(0))
+        servers.heartbeat(
+            Time(at),
+            ServerId(1),
+            Heartbeat { volumes: Vec::new(), load: 0, sequence, acked },
+            ChunkId(0),
+        )
     };
     let mut servers = Servers::default();
     servers.register(Time(0), ClusterId(1), request(1, 1));
@@ -68,8 +74,18 @@ fn server_whose_address_is_taken_is_not_trusted_until_it_responds() {
     let trusted = |servers: &Servers| [1, 2, 3].map(|id| servers.has_trusted_reports(ServerId(id)));
     assert_eq!(trusted(&servers), [false, true, true], "its disks may be gone");
     // Both were configured with the same address.
-    servers.heartbeat(Time(20), ServerId(1), Vec::new(), 0, (4, 3), ChunkId(0));
-    servers.heartbeat(Time(30), ServerId(1), Vec::new(), 0, (5, 4), ChunkId(0));
+    servers.heartbeat(
+        Time(20),
+        ServerId(1),
+        Heartbeat { volumes: Vec::new(), load: 0, sequence: 4, acked: 3 },
+        ChunkId(0),
+    );
+    servers.heartbeat(
+        Time(30),
+        ServerId(1),
+        Heartbeat { volumes: Vec::new(), load: 0, sequence: 5, acked: 4 },
+        ChunkId(0),
+    );
     assert_eq!(trusted(&servers), [true, true, true]);
 }
 
@@ -84,7 +100,12 @@ fn a_dead_server_is_forgotten_when_another_lives_at_its_address() {
             register(&mut servers, 5, 3, "a");
             assert_eq!(ids(&servers), [1, 2, 3]);
         }
-        servers.heartbeat(Time(8), ServerId(2), Vec::new(), 0, (1, 0), ChunkId(0));
+        servers.heartbeat(
+            Time(8),
+            ServerId(2),
+            Heartbeat { volumes: Vec::new(), load: 0, sequence: 1, acked: 0 },
+            ChunkId(0),
+        );
         assert_eq!(servers.declare_dead(Time(11), Span(10)), [ServerId(1)]);
         if !replaced_first {
             assert_eq!(servers.forget_gone(), []);

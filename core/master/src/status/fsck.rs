@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use super::Report;
 use crate::locations::Replica;
+use crate::stripes::env::ReplicaView;
 use crate::stripes::shards;
 use cairn_core_catalog::{Chunk, OpenChunk, Owner};
 use cairn_core_types::config::ms;
@@ -107,7 +108,11 @@ impl Report<'_> {
         let mut lacks_racks = 0;
         let (in_group, crowds_rack) = match entry.group {
             Some((group, _)) if self.cluster.locations.is_readable(chunk, expected) => {
-                self.stripes.shard_problem(self.cx, self.cluster, self.repair, group, chunk)
+                self.stripes.shard_problem(
+                    ReplicaView { cx: self.cx, cluster: self.cluster, repair: self.repair },
+                    group,
+                    chunk,
+                )
             }
             Some(_) => {
                 (shards::is_recoverable(self.cx, self.cluster, chunk).then_some(GroupProblem::Lost), false)

@@ -207,7 +207,7 @@ impl Report<'_> {
             needed_for: drain::needed_for(self.cx, self.cluster, self.stripes, id),
             traffic: server.traffic,
             paths: server.paths.clone(),
-            pace: server.speed.told,
+            pace: server.speed.reported_pace,
             slow: server.is_slow(),
             reported: self.cluster.locations.has_reported_all(id) && self.cluster.locations.is_indexed(),
         }

@@ -19,10 +19,9 @@ use super::placement::is_complete;
 use super::select::{SelectionRound, StripePlan};
 use super::shards::Computation;
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
-use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::repair::{MoveOrder, Repair};
+use crate::repair::MoveOrder;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::parity_of;
 use cairn_core_types::erasure::Code;
@@ -179,16 +178,8 @@ impl Stripes {
     }
 
     /// Continues after [`Change::BeginGroup`] was applied or rejected.
-    pub(crate) fn on_stripe_begun(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        data: &[ChunkId],
-        is_begun: bool,
-        out: &mut Outbox,
-    ) {
-        let env = &mut StripeEnv { cx, cluster, repair, out };
+    pub(crate) fn on_stripe_begun(&mut self, env: &mut StripeEnv<'_>, data: &[ChunkId], is_begun: bool) {
+        let cx = env.cx;
         let Some(first_chunk) = data.first().copied() else {
             return invariant_violated!(env.out, "a stripe without data shards was proposed");
         };
@@ -211,15 +202,11 @@ impl Stripes {
     /// Handles a server's report that it has created a shard, or has failed to.
     pub(crate) fn on_shard_created(
         &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
+        env: &mut StripeEnv<'_>,
         server: ServerId,
         created: SealedChunk,
         error: Option<&str>,
-        out: &mut Outbox,
     ) {
-        let env = &mut StripeEnv { cx, cluster, repair, out };
         let is_awaited = |encoding: &Encoding| {
             encoding.phase == Phase::ComputingParity && encoding.awaited.contains(&(server, created.chunk))
         };
@@ -238,22 +225,18 @@ impl Stripes {
     /// Handles [`cairn_core_types::message::FromServer::Checked`].
     pub(crate) fn on_checked(
         &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
+        env: &mut StripeEnv<'_>,
         stripe_id: ChunkId,
-        (server, chunk): (ServerId, ChunkId),
-        error: Option<&str>,
-        out: &mut Outbox,
+        response: ShardResponse<'_>,
     ) {
-        let env = &mut StripeEnv { cx, cluster, repair, out };
+        let ShardResponse { server, chunk, .. } = response;
         let is_awaited = |encoding: &Encoding| {
             encoding.stripe_id == stripe_id
                 && encoding.phase != Phase::ComputingParity
                 && encoding.awaited.contains(&(server, chunk))
         };
         for first_chunk in self.encoder.awaiting(is_awaited) {
-            self.on_response(env, first_chunk, ShardResponse { server, chunk, error });
+            self.on_response(env, first_chunk, response);
         }
     }
 

@@ -241,12 +241,11 @@ impl Stripes {
     /// the stripe.
     pub(crate) fn shard_problem(
         &self,
-        cx: &Context,
-        cluster: &Cluster,
-        repair: &Repair,
+        view: ReplicaView<'_>,
         stripe_id: ChunkId,
         chunk: ChunkId,
     ) -> (Option<GroupProblem>, bool) {
+        let ReplicaView { cx, cluster, repair } = view;
         let Some((flagged, (code, shards))) =
             self.health.flagged.get(&stripe_id).zip(shards::load_stripe(cx, stripe_id))
         else {

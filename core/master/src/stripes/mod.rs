@@ -22,6 +22,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use self::encode::Encoder;
+pub(super) use self::encode::ShardResponse;
 use self::health::{Health, StripeProblems};
 use crate::locations::StorageTarget;
 use cairn_core_catalog::{Chunk, ShardRole};

@@ -14,10 +14,10 @@ use super::restore::{self, Remedy, SAFE_TOLERANCE};
 use super::shards::Computation;
 use super::tolerance::on_fullest_server;
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
-use crate::cluster::{Cluster, placement};
+use crate::cluster::placement;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::repair::{MoveOrder, Repair};
+use crate::repair::MoveOrder;
 use crate::servers::Server;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::parity_of;
@@ -43,14 +43,8 @@ enum TargetRule {
 impl Stripes {
     /// Reconstructs the shards that readers are waiting for, even though their servers are not yet declared
     /// dead.
-    pub(crate) fn reconstruct_requested(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        out: &mut Outbox,
-    ) {
-        let env = &mut StripeEnv { cx, cluster, repair, out };
+    pub(crate) fn reconstruct_requested(&mut self, env: &mut StripeEnv<'_>) {
+        let cx = env.cx;
         for chunk in core::mem::take(&mut self.health.requested_shards) {
             let Some((stripe_id, _)) = cx.catalog.chunk(chunk).and_then(|entry| entry.group) else {
                 continue;
@@ -67,15 +61,8 @@ impl Stripes {
     }
 
     /// Starts the repairs that a stripe needs, as far as the throttles allow.
-    pub(crate) fn repair_stripe(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        stripe_id: ChunkId,
-        out: &mut Outbox,
-    ) {
-        let env = &mut StripeEnv { cx, cluster, repair, out };
+    pub(crate) fn repair_stripe(&mut self, env: &mut StripeEnv<'_>, stripe_id: ChunkId) {
+        let cx = env.cx;
         let flagged = self.health.flagged.get(&stripe_id).copied();
         let Some((flagged, (code, shards))) = flagged.zip(shards::load_stripe(cx, stripe_id)) else { return };
         let StripeAssessment { problems, since, tolerance, .. } = flagged;
@@ -224,9 +211,12 @@ fn choose_target(
     let blocking = shards::readable(env.cluster, shard)
         .filter(|found| env.cluster.locations.blocks_copy(found, shard.target));
     let holders: Vec<ServerId> = blocking.map(|(_, replica)| replica.server).collect();
-    let mut candidates =
-        env.cluster
-            .candidates(cx, shard.sealed.length, StorageClass::Standard, &avoid, |id| !holders.contains(&id));
+    let mut candidates = env.cluster.candidates_with(
+        cx.config.min_free_bytes.saturating_add(shard.sealed.length),
+        StorageClass::Standard,
+        &avoid,
+        |id| !holders.contains(&id),
+    );
     let occupied = shards::other_shard_locations(env.cluster, env.repair, code, shards, chunk);
     let per_rack = shards::per_rack(env.cluster, code);
     let shards_on = |id: ServerId| occupied.iter().filter(|(server, _)| *server == id).count();

@@ -17,7 +17,6 @@ use super::placement::{MIN_SERVERS, ShardLocation, assign_servers, code_for, is_
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
 use crate::cluster::{Cluster, placement};
 use crate::context::Context;
-use crate::context::outbox::Outbox;
 use crate::locations::small_sort::sort_few;
 use crate::repair::Repair;
 use cairn_core_catalog::Chunk;
@@ -157,15 +156,8 @@ impl Stripes {
     }
 
     /// Starts encoding stripes, up to the concurrency limit.
-    pub(crate) fn step_encoding(
-        &mut self,
-        cx: &Context,
-        cluster: &mut Cluster,
-        repair: &mut Repair,
-        is_trusted: bool,
-        out: &mut Outbox,
-    ) {
-        let env = &mut StripeEnv { cx, cluster, repair, out };
+    pub(crate) fn step_encoding(&mut self, env: &mut StripeEnv<'_>, is_trusted: bool) {
+        let cx = env.cx;
         if !cx.catalog.has_cold() || cx.now < self.encoder.round.next_step {
             return;
         }

@@ -253,7 +253,7 @@ pub(super) fn terms(view: ReplicaView<'_>, computation: Computation<'_>) -> Opti
         sort_few(&mut servers, |id| (*id == server, repair.streams(*id)));
         let address = |id: &ServerId| Some(cluster.servers.by_id(*id)?.address.clone());
         let sources: Vec<_> = servers.iter().map(address).collect::<Option<_>>()?;
-        let tokens = cx.access.read_tokens((chunk.chunk, chunk.version), servers.into_iter());
+        let tokens = cx.access.read_tokens(chunk.chunk, chunk.version, servers.into_iter());
         (!sources.is_empty()).then_some(Term { factor, chunk, sources, tokens })
     };
     code.factors(output, inputs)?.into_iter().zip(inputs).map(term).collect()

@@ -246,12 +246,7 @@ fn compactor_whose_search_was_skipped_does_not_get_its_previous_list() {
     // These searches leave the list in place, and keep the next one queued until it counts as abandoned.
     let chunk = *fixture.written.keys().next().unwrap();
     for client in 100..105 {
-        fixture.rig.send(
-            CLIENT,
-            (ClientId(client), RequestId(0)),
-            root(),
-            MasterRequest::FindUsers { chunk },
-        );
+        fixture.rig.send(CLIENT, request_key(client, 0), root(), MasterRequest::FindUsers { chunk });
     }
     assert_eq!(fixture.list(None), (0, searching));
     (0..45).for_each(|_| fixture.pass_second());

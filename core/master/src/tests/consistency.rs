@@ -10,7 +10,7 @@ const MAX_CHECKED_UPTIME: Span = Span::from_ms(300_000);
 
 /// Checks that the leader has forgotten the chunks, uploads and packs that the catalog has sealed or removed.
 pub(super) fn assert_nothing_leaks(master: &Master) {
-    let Master { cx, clients, seals, tails, .. } = master;
+    let Master { cx, clients, leader: crate::LeaderState { seals, tails, .. }, .. } = master;
     if !cx.is_ready() || cx.catalog.has_masters() {
         return;
     }

@@ -92,7 +92,7 @@ impl Host {
 
     fn call_master(&mut self, body: MasterRequest) -> Answer {
         self.calls += 1;
-        self.rig.send(HOST, (ClientId(HOST), RequestId(self.calls)), (*self.identity).clone(), body);
+        self.rig.send(HOST, request_key(HOST, self.calls), (*self.identity).clone(), body);
         self.rig.last_answer(HOST)
     }
 
@@ -460,7 +460,7 @@ fn denied_request_does_not_recall_a_delegation() {
     let (mut host, _) = Host::new("ann");
     let refused = host.call_master(MasterRequest::Chmod { path: "/above".into(), mode: 0 });
     assert!(matches!(refused, Err(MasterError::PermissionDenied { .. })), "{refused:?}");
-    assert!(host.rig.master.delegations.recalls(&host.rig.master.cx).is_empty());
+    assert!(host.rig.master.leader.delegations.recalls(&host.rig.master.cx).is_empty());
 }
 
 #[test]

@@ -172,7 +172,7 @@ fn drain_requires_root_and_a_known_server() {
     assert!(matches!(drain(&mut rig, 9, true), Err(MasterError::InvalidArgument(_))));
     rig.requests += 1;
     let body = MasterRequest::Drain { server: ServerId(1), draining: true };
-    rig.send(CLIENT, (ClientId(1), RequestId(rig.requests)), named("u"), body);
+    rig.send(CLIENT, request_key(1, rig.requests), named("u"), body);
     let refused = rig.answer(rig.requests);
     assert!(matches!(refused, Some(Err(MasterError::PermissionDenied { .. }))), "{refused:?}");
 }

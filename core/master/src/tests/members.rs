@@ -4,6 +4,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use super::*;
+use crate::caller::RequestKey;
 use cairn_core_types::access::{Proof, Role, Secret, through};
 
 const DAY: u64 = 86_400_000;
@@ -26,18 +27,11 @@ impl Rig {
     /// Sends a request as `user` on `connection`, which is also the client id, and returns the response.
     pub(super) fn told(&mut self, connection: u64, user: &str, body: MasterRequest) -> Answer {
         self.requests += 1;
-        let request = RequestId(self.requests);
-        self.call_with_key((ClientId(connection), request), connection, user, body)
+        self.call_with_key(request_key(connection, self.requests), connection, user, body)
     }
 
-    fn call_with_key(
-        &mut self,
-        request_key: (ClientId, RequestId),
-        connection: u64,
-        user: &str,
-        body: MasterRequest,
-    ) -> Answer {
-        self.send(connection, request_key, named(user), body);
+    fn call_with_key(&mut self, key: RequestKey, connection: u64, user: &str, body: MasterRequest) -> Answer {
+        self.send(connection, key, named(user), body);
         self.last_answer(connection)
     }
 
@@ -225,14 +219,14 @@ fn stolen_client_id_does_not_affect_another_users_requests() {
     }
     rig.told(1, "", MasterRequest::Chmod { path: "/".into(), mode: 0o777 }).unwrap();
     // Eve has learned the id of Ann's client, and uses its next request number first.
-    let request_key = (ClientId(77), RequestId(1));
-    rig.call_with_key(request_key, 3, "", mkdir("/eves")).unwrap();
-    rig.call_with_key(request_key, 2, "", mkdir("/anns")).unwrap();
+    let key = request_key(77, 1);
+    rig.call_with_key(key, 3, "", mkdir("/eves")).unwrap();
+    rig.call_with_key(key, 2, "", mkdir("/anns")).unwrap();
     for path in ["/eves", "/anns"] {
         rig.told(1, "", stat(path)).unwrap();
     }
     // A retry is still executed only once.
-    rig.call_with_key(request_key, 2, "", mkdir("/anns")).unwrap();
+    rig.call_with_key(key, 2, "", mkdir("/anns")).unwrap();
 }
 
 #[test]
@@ -250,13 +244,13 @@ fn audit_log_records_when_root_acts_for_a_user() {
     let mut origins = Vec::new();
     for user in ["", "ann"] {
         rig.disk_held = true;
-        let request_key = (ClientId(77), RequestId(1 + user.len() as u64));
+        let key = request_key(77, 1 + user.len() as u64);
         let body = create(&format!("/of-{user}"));
-        rig.send(1, request_key, named(user), body.clone());
+        rig.send(1, key, named(user), body.clone());
         origins.push(rig.master.group.proposals.back().unwrap().2.command.origin);
         rig.release_disk();
         let before = rig.master.applied_index();
-        rig.send(1, request_key, named(user), body);
+        rig.send(1, key, named(user), body);
         assert_eq!(rig.master.applied_index(), before);
         assert_eq!(rig.mail_of(1).len(), 2);
     }

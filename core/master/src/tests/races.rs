@@ -260,7 +260,7 @@ fn park_two_attempts(rig: &mut Rig) -> (u64, [Grant; 2]) {
     let sources = ["/a", "/b"].map(String::from).to_vec();
     let concat = MasterRequest::Concat { sources, to: "/both".into(), replace: false, mode: 0o644 };
     let request = 1_000;
-    rig.send(CLIENT + 1, (ClientId(1), RequestId(request)), root(), concat.clone());
+    rig.send(CLIENT + 1, request_key(1, request), root(), concat.clone());
     rig.pass(rig.config.seal_timeout_ms / 2, &[1, 2, 3]);
     let (second, _) = rig.open_tail(file);
     rig.request_as(request, concat);

@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 
 use super::*;
+use crate::caller::RequestKey;
 use crate::{Master, MasterCall, MasterSetup};
 use cairn_core_testkit::{effects_of, is_due};
 use cairn_core_types::access::{Access, Proof, Secret};
@@ -56,6 +57,10 @@ impl Server {
         let address = Address::new(&format!("cs{n}"));
         Server { n, process, peer: n, address, rack: "r", volumes: volumes(n), cluster: None, obeyed: None }
     }
+}
+
+pub(super) fn request_key(client: u64, request: u64) -> RequestKey {
+    RequestKey { client: ClientId(client), request: RequestId(request) }
 }
 
 pub(super) fn conn(n: u64) -> Peer {
@@ -303,18 +308,12 @@ impl Rig {
 
     /// Sends a request as root without waiting for the response.
     pub(super) fn request_as(&mut self, request: u64, body: MasterRequest) {
-        self.send(CLIENT, (ClientId(1), RequestId(request)), root(), body);
+        self.send(CLIENT, request_key(1, request), root(), body);
     }
 
     /// Sends a request with any identity on connection `n`.
-    pub(super) fn send(
-        &mut self,
-        n: u64,
-        key: (ClientId, RequestId),
-        identity: Identity,
-        body: MasterRequest,
-    ) {
-        let (client, request) = key;
+    pub(super) fn send(&mut self, n: u64, key: RequestKey, identity: Identity, body: MasterRequest) {
+        let RequestKey { client, request } = key;
         self.message(
             conn(n),
             Message::MasterRequest { client, stale_ms: 0, age_ms: 0, request, identity, body, time: None },

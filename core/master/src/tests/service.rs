@@ -219,7 +219,7 @@ fn a_stale_replica_that_became_good_is_not_dropped_if_it_is_alone_in_its_rack() 
         rig.message(conn(n), FromServer::ReplicaChanged(report));
         let ReplicaReport { chunk, version, volume, .. } = report;
         let reason = DropReason::Stale;
-        let Master { cx, cluster, repair, stripes, .. } = &rig.master;
+        let Master { cx, cluster, leader: crate::LeaderState { repair, stripes, .. }, .. } = &rig.master;
         deletion::may_drop(
             cx,
             cluster,

@@ -115,7 +115,7 @@ fn revoked_user_gets_no_new_token_and_old_tokens_expire() {
     let mut rig = three_servers(3);
     rig.told(101, "", invite(3, Role::User, "ann", &[])).unwrap();
     rig.joins(102, 3, 9, None);
-    rig.master.propose(rig.now, Change::Windows {});
+    rig.master.propose(Change::Windows {});
     rig.pass(2_000, &[1, 2, 3]);
     let (pack, grant) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b"]);

@@ -1,6 +1,7 @@
 //! How reports, volumes and drains change the index of chunks that need attention.
 
 use super::*;
+use crate::locations::BlockReportPart;
 
 const GOOD: ReplicaState = ReplicaState::Sealed;
 
@@ -145,7 +146,11 @@ fn repeated_report_needs_action_only_for_unknown_chunks_and_bad_replicas() {
     let mut locations = stored(&[&[2], &[2]]);
     let replicas = [replica(3, 1, 2, GOOD), replica(1, 1, 2, GOOD), replica(2, 1, 1, ReplicaState::Open)];
     let to_examine = [1, 2].map(|number| {
-        let to_examine = locations.report_part(ServerId(1), number, &replicas, true, known);
+        let to_examine = locations.report_part(
+            ServerId(1),
+            BlockReportPart { number, replicas: &replicas, last: true },
+            known,
+        );
         to_examine.iter().map(|replica| replica.chunk.0).collect::<Vec<_>>()
     });
     assert_eq!(to_examine, [&[1, 2, 3][..], &[2, 3]]);
@@ -157,9 +162,7 @@ fn report_replaces_a_replica_that_has_moved_to_another_volume() {
     for (number, volume) in [(1, 7), (2, 8)] {
         locations.report_part(
             ServerId(1),
-            number,
-            &[replica(1, volume, 2, GOOD)],
-            true,
+            BlockReportPart { number, replicas: &[replica(1, volume, 2, GOOD)], last: true },
             expect_three_replicas,
         );
         let replicas = locations.replicas(ChunkId(1), expect_three_replicas(ChunkId(1)));

@@ -10,6 +10,14 @@ use cairn_core_types::id::ServerId;
 use cairn_core_types::reached;
 use cairn_core_types::time::Time;
 
+/// What a heartbeat says about the leader that its chunkserver has durably recorded.
+pub(crate) struct RecordedLeader {
+    pub(crate) server: ServerId,
+    pub(crate) confirms: bool,
+    pub(crate) acked: u64,
+    pub(crate) written: Option<u64>,
+}
+
 impl RaftNode {
     /// Decides whether this new leader must wait for chunkservers to record it before it serves.
     pub(crate) fn begin_run(&mut self, view: View<'_>) {
@@ -48,14 +56,8 @@ impl RaftNode {
     /// Handles a chunkserver's report of the leader run that it has durably recorded. A chunkserver of an
     /// earlier release sends none (`confirms` is false), and is assumed to have recorded the run shortly
     /// after the response that named it.
-    pub(crate) fn on_leader_recorded(
-        &mut self,
-        now: Time,
-        catalog: &Catalog,
-        (server, confirms): (ServerId, bool),
-        acked: u64,
-        written: Option<u64>,
-    ) {
+    pub(crate) fn on_leader_recorded(&mut self, now: Time, catalog: &Catalog, report: RecordedLeader) {
+        let RecordedLeader { server, confirms, acked, written } = report;
         if self.startup.recorded_by.is_none() {
             return;
         }

@@ -9,7 +9,7 @@ fn advance(f: &mut Fixture) -> Vec<Change> {
 }
 
 fn add(f: &mut Fixture, at: u64, votes: bool) -> Option<Result<MasterReply, MasterError>> {
-    f.run(|group, view, _| group.add_master(view, REQUEST_KEY, &user("root"), (address(at), votes)))
+    f.run(|group, view, _| group.add_master(view, &caller("root"), address(at), votes))
 }
 
 fn without_log() -> Fixture {
@@ -224,9 +224,7 @@ fn master_is_added_only_by_root_and_if_it_can_reach_the_leader() {
         let mut f = Fixture::single();
         f.group.membership.address = Address::new(own);
         match (
-            f.run(|group, view, _| {
-                group.add_master(view, REQUEST_KEY, &user(name), (Address::new(other), true))
-            }),
+            f.run(|group, view, _| group.add_master(view, &caller(name), Address::new(other), true)),
             expected,
         ) {
             (None, None) => {}
@@ -327,15 +325,14 @@ fn feature_level_is_raised_once_when_all_masters_support_it() {
 #[test]
 fn leader_removes_other_masters_and_hands_over_instead_of_removing_itself() {
     let remove = |f: &mut Fixture, name: &str, at| {
-        let result =
-            f.run(|group, view, _| group.remove_master(view, REQUEST_KEY, &user(name), &address(at)));
+        let result = f.run(|group, view, _| group.remove_master(view, &caller(name), &address(at)));
         result.map(|result| result.map_or_else(|error| error.to_string(), |_| "done".into()))
     };
     let mut f = Fixture::leader();
     assert!(remove(&mut f, "ann", 3).unwrap().contains("permission denied"));
     assert_eq!(remove(&mut f, "root", 9).unwrap(), "done");
     assert_eq!(remove(&mut f, "root", 3), None);
-    assert_eq!(f.group.proposals[0].2.asked, Some(REQUEST_KEY));
+    assert_eq!(f.group.proposals[0].2.request_key, Some(REQUEST_KEY));
     f.report(3, |status| status.full = true);
     assert!(remove(&mut f, "root", ME).unwrap().contains("leadership is being transferred"));
     f.fill_disk();

@@ -23,6 +23,7 @@ use super::fitness::Fitness;
 use super::messages::{Envelope, PeerMessage};
 use super::peers::PeerStatus;
 use super::*;
+use crate::caller::{Caller, RequestKey};
 use cairn_core_catalog::command::Role;
 use cairn_core_testkit::MemoryDisk;
 use cairn_core_types::consensus::{DivergedLeader, Standing, Trust};
@@ -35,7 +36,7 @@ use cairn_core_types::message::{Identity, LogPosition, MasterReply, Message};
 /// Prepares one case of a table.
 type Setup = fn(&mut Fixture);
 
-const REQUEST_KEY: (ClientId, RequestId) = (ClientId(1), RequestId(1));
+const REQUEST_KEY: RequestKey = RequestKey { client: ClientId(1), request: RequestId(1) };
 const DIVERGED: Option<DivergedLeader> = Some(DivergedLeader { leader: 1, term: TERM, same: 4 });
 
 fn address(master: u64) -> Address {
@@ -62,4 +63,12 @@ fn raft_message() -> PeerMessage {
 fn record(index: u64, change: Change) -> Entry {
     let (op, payload) = Command { origin: None, at: UnixMs(index), change, time: None }.encode();
     Entry { index, term: TERM, op, payload: payload.into() }
+}
+
+fn caller(name: &str) -> Caller {
+    Caller {
+        peer: cairn_core_types::id::Peer::Conn(cairn_core_types::id::ConnId(1)),
+        key: REQUEST_KEY,
+        identity: user(name),
+    }
 }

@@ -22,7 +22,7 @@ fn replayed_record_overwrites_later_ones_and_has_the_term_of_its_leader() {
         assert!(!replay(&mut f, index, change));
     }
     assert!(replay(&mut f, 15, Change::Accept { drawn: 1 }) && replay(&mut f, 16, Change::Adopt {}));
-    f.group.decided = 13;
+    f.group.recovered_commit_index = 13;
     f.run(RaftNode::start_raft);
     let start = f.raft.get().start.clone();
     let records: Vec<_> = start.entries.iter().map(|entry| (entry.index, entry.term)).collect();
@@ -111,7 +111,7 @@ fn leader_that_steps_down_forgets_its_pending_membership_work() {
     let mut f = Fixture::starting();
     f.elect();
     assert_eq!(advance(&mut f), [seat(ME, ME, Role::Votes)]);
-    f.run(|group, view, _| group.add_master(view, REQUEST_KEY, &user("root"), (address(4), true)));
+    f.run(|group, view, _| group.add_master(view, &caller("root"), address(4), true));
     let from_successor =
         |envelope: &mut Envelope| (envelope.cluster, envelope.address) = (ClusterId(0), address(3));
     f.deliver(9, PeerMessage::Moved { old_id: 3 }, from_successor);

@@ -60,7 +60,8 @@ fn later_request_in_the_log_overrules_only_with_a_majority_present() {
     {
         let mut f = Fixture::starting();
         let (op, payload) =
-            Command { origin: Some(REQUEST_KEY), at: f.wall(), change: Change::Tell {}, time: None }.encode();
+            Command { origin: Some(REQUEST_KEY.into()), at: f.wall(), change: Change::Tell {}, time: None }
+                .encode();
         f.group.startup.on_record(&Entry { index: APPLIED + 1, term: TERM, op, payload: payload.into() });
         f.start_write(APPLIED + 2, Change::Tell {});
         if has_majority {
@@ -234,7 +235,8 @@ fn backup_is_accepted_only_if_the_other_masters_cannot_continue() {
         (
             "two of four voters",
             |f| {
-                (f.group.restored, f.group.decided) = (vec![record(12, seat(4, 4, Role::Votes))], 12);
+                (f.group.restored, f.group.recovered_commit_index) =
+                    (vec![record(12, seat(4, 4, Role::Votes))], 12);
                 f.all_report();
             },
             2_000,

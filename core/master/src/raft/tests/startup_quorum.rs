@@ -2,6 +2,7 @@
 
 use super::super::startup_quorum::startup_report_quorum;
 use super::*;
+use crate::raft::RecordedLeader;
 
 #[test]
 fn half_of_the_chunkservers_suffice_from_four_on() {
@@ -323,7 +324,11 @@ fn new_leader_waits_for_chunkservers_unless_all_voters_or_a_confirmed_majority_a
 }
 
 fn recorded(f: &mut Fixture, server: u64, confirms: bool, acked: u64, run: Option<u64>) -> Option<usize> {
-    f.group.on_leader_recorded(f.now, &f.catalog, (ServerId(server), confirms), acked, run);
+    f.group.on_leader_recorded(
+        f.now,
+        &f.catalog,
+        RecordedLeader { server: ServerId(server), confirms, acked, written: run },
+    );
     f.group.missing_confirmations(f.view()).map(|(more, _)| more)
 }
 

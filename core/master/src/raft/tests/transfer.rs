@@ -259,7 +259,7 @@ fn received_checkpoint_is_installed_only_if_the_log_is_behind_it() {
     ] {
         let (mut f, mut sender) = (Fixture::starting(), Fixture::starting());
         (0..ahead.unwrap_or(0)).for_each(|_| sender.apply(Change::Tell {}));
-        (f.group.restored, f.group.decided) = (replayed, committed);
+        (f.group.restored, f.group.recovered_commit_index) = (replayed, committed);
         f.group.transfer.waiting = Some((50, ahead.map(|_| Box::new(sender.catalog))));
         f.run(RaftNode::join);
         let expected = match is_installed {

@@ -64,7 +64,16 @@ fn volume_is_drawn_from_the_best_medium_with_room_in_proportion_to_its_free_spac
     let mut f = Fixture::new("a", config());
     [100, 900, 995].into_iter().for_each(|used| f.add_volume(1, Medium::Ssd, used));
     let m = &mut f.rig.master;
-    let draw = |_| m.cluster.candidates(&m.cx, 1, StorageClass::Hot, &[], |_| true)[0].volume.0;
+    let draw = |_| {
+        m.cluster.candidates_with(
+            m.cx.config.min_free_bytes.saturating_add(1),
+            StorageClass::Hot,
+            &[],
+            |_| true,
+        )[0]
+        .volume
+        .0
+    };
     let drawn: Vec<u64> = (0..400).map(draw).collect();
     let counts = [10, 11, 12, 13].map(|volume| drawn.iter().filter(|it| **it == volume).count());
     assert!(matches!(counts, [0, _, 20..=60, 0]), "{counts:?}");
@@ -225,7 +234,7 @@ fn file_that_a_client_waits_for_is_scanned_first_and_queued_once() {
     assert_eq!(f.table("directories to walk through"), 1);
     f.run(STEP);
     assert_eq!(f.rig.master.catalog().chunk(chunk).unwrap().goal, 3);
-    (0..1_100).for_each(|n| f.rig.master.scan.prioritize(FileId(n)));
+    (0..1_100).for_each(|n| f.rig.master.leader.scan.prioritize(FileId(n)));
     assert_eq!(f.table("directories to walk through"), 1_000);
 }
 

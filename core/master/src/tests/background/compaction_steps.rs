@@ -1,8 +1,8 @@
 //! Compaction with storage classes: how fast steps are released, and what becomes of the new chunks.
 
 use super::*;
-use crate::compaction::Pace as Response;
 use crate::compaction::plan::Step;
+use crate::compaction::{Pace, StepRequest};
 use crate::context::outbox::Outbox;
 
 const FILE_BYTES: u32 = 100_000;
@@ -56,11 +56,11 @@ impl Fixture {
         self.servers().into_iter().for_each(|server| self.fill(server, used_mib));
     }
 
-    fn pace(&mut self, bytes: Option<u64>, has_list_request: bool) -> Response {
+    fn pace(&mut self, bytes: Option<u64>, has_list_request: bool) -> Pace {
         let m = &mut self.rig.master;
         let next = bytes.map(|bytes| Step { end: 0, bytes });
-        let out = &mut Outbox::default();
-        m.compaction.pace_compaction(&m.cx, &m.cluster, ClientId(1), next, has_list_request, out)
+        let request = StepRequest { compactor: ClientId(1), next_step: next, has_list_request };
+        m.leader.compaction.pace_compaction(&m.cx, &m.cluster, request, &mut Outbox::default())
     }
 }
 
@@ -69,19 +69,20 @@ fn step_starts_only_if_its_replicas_and_parity_fit_and_the_plan_is_current() {
     // The MiB in use on each of five disks, the bytes of the step, and whether a new list was requested.
     let quarter_of_free = 5 * 1_000 * MIB / 4;
     let rows = [
-        ((0, Some(quarter_of_free), false), Response::Continue),
-        ((0, Some(quarter_of_free + 1), false), Response::Stop),
-        ((0, Some(1), true), Response::Wait),
-        ((0, None, true), Response::Stop),
-        ((890, Some(1), false), Response::Continue),
-        ((891, Some(1), false), Response::Replan),
+        ((0, Some(quarter_of_free), false), Pace::Continue),
+        ((0, Some(quarter_of_free + 1), false), Pace::Stop),
+        ((0, Some(1), true), Pace::Wait),
+        ((0, None, true), Pace::Stop),
+        ((890, Some(1), false), Pace::Continue),
+        ((891, Some(1), false), Pace::Replan),
     ];
     assert_table(&rows, |(used, bytes, has_list_request)| {
         let mut f = Fixture::new("aaaaa", config());
         f.fill_all(used);
         let pace = f.pace(bytes, has_list_request);
-        let is_busy = [1, 2].map(|client| f.rig.master.compaction.is_busy_for(f.rig.now, ClientId(client)));
-        assert_eq!(is_busy, [false, pace == Response::Continue]);
+        let is_busy =
+            [1, 2].map(|client| f.rig.master.leader.compaction.is_busy_for(f.rig.now, ClientId(client)));
+        assert_eq!(is_busy, [false, pace == Pace::Continue]);
         pace
     });
 }
@@ -98,7 +99,7 @@ fn steps_without_encoding(packs: usize, total_mib: u64, free_mib: u64) -> usize 
     loop {
         let ((parts, next), time) = f.list_extents(after, 1_000, 20);
         if parts.is_empty() {
-            assert!(f.rig.master.gc.cleaning().0 > 0, "further steps remain");
+            assert!(f.rig.master.leader.gc.cleaning().0 > 0, "further steps remain");
             assert_eq!((next, time), (after, 1_000), "a waiting compactor gets an empty page");
             return steps;
         }
@@ -123,7 +124,7 @@ fn shards_are_sealed_at_the_end_of_their_step_and_the_list_ends_once_their_repli
     let mut f = sparse_stripes(&[3, 3]);
     let (shards, after) = f.first_step();
     assert!(f.take_after(3 * STEP, Kind::Fence).is_empty());
-    assert!(shards.iter().all(|shard| f.rig.master.compaction.is_encoding(*shard)));
+    assert!(shards.iter().all(|shard| f.rig.master.leader.compaction.is_encoding(*shard)));
     f.held.push(Kind::Try);
     let request = f.rig.ask(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
     assert_eq!(f.take(Kind::Fence).len(), 6);
@@ -134,7 +135,7 @@ fn shards_are_sealed_at_the_end_of_their_step_and_the_list_ends_once_their_repli
     let end = Ok(MasterReply::Parts { parts: Vec::new(), next: None });
     assert_eq!(f.await_answer(request), (end, 2 * STEP));
     assert_eq!((&f.stripes()[0][..2], f.holders(shards[0]).len()), (&shards[..], 1));
-    assert!(!shards.iter().any(|shard| f.rig.master.compaction.is_encoding(*shard)));
+    assert!(!shards.iter().any(|shard| f.rig.master.leader.compaction.is_encoding(*shard)));
     assert_eq!(f.table("extents and queries of garbage collection"), 0);
 }
 
@@ -147,7 +148,7 @@ fn other_compactor_waits_until_the_writer_of_a_step_has_been_silent_for_20_secon
     f.list_extents(after, 1, 20);
     f.skip(20_000 - 5 * STEP);
     let list = MasterRequest::ListParts { after: None, limit: 1, dead_percent: 20 };
-    f.rig.send(CLIENT, (ClientId(2), RequestId(900)), root(), list);
+    f.rig.send(CLIENT, request_key(2, 900), root(), list);
     assert_eq!(f.await_answer(900).1, 5 * STEP);
 }
 
@@ -157,9 +158,9 @@ fn compactor_is_sent_back_for_a_new_plan_when_the_cluster_has_become_nearly_full
     let ((_, after), _) = f.list_extents(None, 1_000, 20);
     f.fill_all(900);
     let ((parts, restart), _) = f.list_extents(after, 1_000, 20);
-    assert_eq!((parts.len(), restart.is_some(), f.rig.master.gc.cleaning().0), (0, true, 0));
+    assert_eq!((parts.len(), restart.is_some(), f.rig.master.leader.gc.cleaning().0), (0, true, 0));
     let ((_, after), _) = f.list_extents(restart, 1_000, 20);
-    assert_eq!(f.rig.master.gc.cleaning().0, 2_800_000);
+    assert_eq!(f.rig.master.leader.gc.cleaning().0, 2_800_000);
     assert_eq!(f.list_extents(after, 1_000, 20).0.0.len(), 14);
 }
 
@@ -171,7 +172,7 @@ fn whole_stripe_is_emptied_if_enough_of_it_is_dead_and_sooner_in_a_nearly_full_c
         let mut f = sparse_stripes(&deleted);
         f.fill_all(used);
         let ((parts, _), _) = f.list_extents(None, 1_000, 40);
-        f.rig.master.gc.cleaning().0 / u64::from(FILE_BYTES) + parts.len() as u64
+        f.rig.master.leader.gc.cleaning().0 / u64::from(FILE_BYTES) + parts.len() as u64
     });
 }
 
@@ -203,13 +204,13 @@ fn compaction_of_encoded_data_pauses_for_an_hour_after_a_stripe_was_left_unencod
     shards.iter().for_each(|chunk| f.retire(*chunk));
     f.run(5 * STEP);
     f.skip(120_000 - 6 * STEP);
-    assert!(f.rig.master.compaction.is_encoding(shards[0]));
+    assert!(f.rig.master.leader.compaction.is_encoding(shards[0]));
     f.run(STEP);
-    assert!(!f.rig.master.compaction.is_encoding(shards[0]));
+    assert!(!f.rig.master.leader.compaction.is_encoding(shards[0]));
     f.skip(3_600_000 - 120_000 - STEP);
-    assert_eq!(f.pace(Some(1), false), Response::Stop);
+    assert_eq!(f.pace(Some(1), false), Pace::Stop);
     f.run(STEP);
-    assert_eq!(f.pace(Some(1), false), Response::Continue);
+    assert_eq!(f.pace(Some(1), false), Pace::Continue);
 }
 
 #[test]
@@ -292,11 +293,11 @@ fn cold_data_that_cannot_be_encoded_is_released_at_once_and_stays_cold() {
     f.run(1_000);
     let ((parts, next), _) = f.list_extents(None, 1_000, 20);
     let chunk = f.move_extents(&parts)[0];
-    assert_eq!((parts.len(), next, f.rig.master.compaction.is_encoding(chunk)), (5, None, true));
+    assert_eq!((parts.len(), next, f.rig.master.leader.compaction.is_encoding(chunk)), (5, None, true));
     f.retire(chunk);
     f.run(2 * STEP);
     let class = f.rig.master.catalog().chunk(chunk).unwrap().class;
-    assert_eq!((class, f.rig.master.compaction.is_encoding(chunk)), (StorageClass::Cold, false));
+    assert_eq!((class, f.rig.master.leader.compaction.is_encoding(chunk)), (StorageClass::Cold, false));
 }
 
 #[test]
@@ -309,7 +310,7 @@ fn moved_cold_files_are_pending_and_no_mixed_chunk_is_offered_while_a_step_is_be
     f.packed_files("/mixed", 100);
     f.rig.set_class("/mixed0", Some(StorageClass::Hot), 0);
     f.run(2_000);
-    assert_eq!((f.rig.master.scan.mixed().count(), f.rig.status().mixed_chunks), (1, 0));
+    assert_eq!((f.rig.master.leader.scan.mixed().count(), f.rig.status().mixed_chunks), (1, 0));
     f.skip(18_000);
     assert_eq!(f.rig.status().mixed_chunks, 1);
 }

@@ -59,7 +59,10 @@ fn logged_drop_is_withdrawn_if_another_replica_becomes_doubtful_before_it_is_sen
         event(&mut f);
         f.rig.release_disk();
         let drops = f.take(Kind::Drop).len();
-        assert_eq!((f.rig.master.deletion.dropped(), f.table("unacknowledged drops")), (drops as u64, 0));
+        assert_eq!(
+            (f.rig.master.leader.deletion.dropped(), f.table("unacknowledged drops")),
+            (drops as u64, 0)
+        );
         drops
     });
 }

@@ -147,7 +147,7 @@ fn interrupted_encoding_is_abandoned_and_begun_again() {
             f.time_until(|f| !f.rig.master.catalog().pending_stripes().contains_key(&stripe_id)).unwrap();
         f.run(STARTUP_GRACE + 3 * STEP);
         assert_eq!((f.stripes().len(), f.holders(stripe_id)), (1, Vec::new()), "{cause}");
-        (time, f.rig.master.stripes.errors())
+        (time, f.rig.master.leader.stripes.errors())
     });
 }
 

@@ -101,7 +101,7 @@ fn recovery_needs_root_dead_servers_and_the_longest_length() {
     f.run(DEAD_AFTER);
     assert_eq!(f.rig.status().stuck_tails[0].path.as_deref(), Some("/log"));
     let request = MasterRequest::RecoverLog { path: "/log".into(), chunk: None, accept: Some(9) };
-    f.rig.send(CLIENT, (ClientId(2), RequestId(900)), named("ann"), request);
+    f.rig.send(CLIENT, request_key(2, 900), named("ann"), request);
     assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
     assert_eq!((recover(&mut f, Some(5)).longest, sealed_length(&f, &grant)), (Some(9), None));
     recover(&mut f, Some(9));

@@ -62,7 +62,10 @@ fn newly_sealed_chunk_is_repaired_once_after_the_repair_delay() {
     f.lose_replica(3, chunk);
     assert_eq!(f.time_to(Kind::Copy), Some(REPAIR_DELAY));
     assert_eq!(f.take_after(REPAIR_TIMEOUT + RETRY_DELAY, Kind::Copy).len(), 1);
-    assert_eq!((f.holders(chunk).len(), f.rig.master.repair.done(), f.rig.master.repair.errors()), (3, 1, 0));
+    assert_eq!(
+        (f.holders(chunk).len(), f.rig.master.leader.repair.done(), f.rig.master.leader.repair.errors()),
+        (3, 1, 0)
+    );
 }
 
 #[test]
@@ -175,7 +178,7 @@ fn failed_copy_is_retried_on_another_server_after_a_delay() {
         event(&mut f);
         let time =
             f.time_until(|f| f.orders.iter().any(|order| (order.kind, order.server) == (Kind::Copy, 4)));
-        assert_eq!((f.rig.master.repair.errors(), f.table("copies")), (1, 1));
+        assert_eq!((f.rig.master.leader.repair.errors(), f.table("copies")), (1, 1));
         time
     });
 }
@@ -201,7 +204,7 @@ fn copy_of_a_deleted_chunk_frees_its_stream_and_its_late_replica_is_dropped() {
     assert_eq!(f.rig.status().repairs, 0);
     f.execute(&copy);
     f.run(STEP);
-    assert_eq!((f.holders(chunk), f.rig.master.repair.done()), (Vec::new(), 0));
+    assert_eq!((f.holders(chunk), f.rig.master.leader.repair.done()), (Vec::new(), 0));
 }
 
 #[test]

@@ -62,7 +62,7 @@ impl Fixture {
     }
 
     fn send_as(&mut self, client: u64, request: u64, body: MasterRequest) {
-        self.rig.send(CLIENT, (ClientId(client), RequestId(request)), root(), body);
+        self.rig.send(CLIENT, request_key(client, request), root(), body);
     }
 
     fn snapshot(&mut self, name: &str) {
@@ -109,7 +109,7 @@ fn later_pages_come_at_once_and_reduce_the_backlog() {
         let ((parts, next), time) = f.list_extents(after, limit, 30);
         assert!(after.is_none() || time == 0);
         assert_eq!((parts.len(), next.is_some()), (count, left > 0));
-        assert_eq!(f.rig.master.gc.cleaning(), (left, 1_100 - left));
+        assert_eq!(f.rig.master.leader.gc.cleaning(), (left, 1_100 - left));
         offsets.extend(parts.iter().map(|part| part.at / 100));
         after = next;
     }
@@ -147,7 +147,7 @@ fn only_root_may_list_extents_and_may_then_write_into_the_reserve_for_three_minu
     let (mut f, _) = sparse_packs();
     let uses_reserve = |f: &Fixture, n| f.rig.master.cluster.is_compactor(&f.rig.master.cx, ClientId(n));
     let list = || MasterRequest::ListParts { after: None, limit: 1, dead_percent: 30 };
-    f.rig.send(CLIENT, (ClientId(2), RequestId(900)), named("ann"), list());
+    f.rig.send(CLIENT, request_key(2, 900), named("ann"), list());
     assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
     f.send_as(3, 901, list());
     f.skip(180_000 - STEP);
@@ -173,7 +173,7 @@ fn queries_are_answered_in_order_one_every_10_ms_and_a_retry_takes_the_place_of_
         let Some(Ok(MasterReply::Users(users))) = f.rig.answer(request) else { panic!("{request}") };
         assert_eq!((users.count, users.needed, users.length, users.group), (files, files * 100, 1_000, None));
     }
-    assert_eq!((f.rig.answer(901), f.table(QUERIES), f.rig.master.gc.next_gc_step()), (None, 0, None));
+    assert_eq!((f.rig.answer(901), f.table(QUERIES), f.rig.master.leader.gc.next_gc_step()), (None, 0, None));
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn space_of_snapshots_is_estimated_and_is_freed_with_the_last_one_that_needs_it(
     f.purge("/d/both");
     f.run(1_000);
     assert_eq!(f.rig.status().snapshot_bytes, 3 * 800);
-    assert_eq!(f.rig.master.gc.frees().values().sum::<u64>(), 3 * 300);
+    assert_eq!(f.rig.master.leader.gc.frees().values().sum::<u64>(), 3 * 300);
     for (names, bytes) in [(&["one"][..], 3 * 300), (&["two"], 0), (&["one", "two"], 3 * 800)] {
         let names = names.iter().map(|name| String::from(*name)).collect();
         let request = f.rig.ask(MasterRequest::WeighSnapshots { path: "/d".into(), names });

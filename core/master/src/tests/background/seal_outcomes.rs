@@ -51,7 +51,7 @@ fn request_for_another_version_file_or_user_starts_no_seal() {
     ] {
         assert_eq!(f.rig.call(request), Err(MasterError::ChunkNotOpen(grant.chunk)));
     }
-    f.rig.send(CLIENT, (ClientId(2), RequestId(900)), named("ann"), seal_tail(file, &tail));
+    f.rig.send(CLIENT, request_key(2, 900), named("ann"), seal_tail(file, &tail));
     assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
     assert_eq!((f.take(Kind::Fence).len(), f.table("seals")), (0, 0));
 }
@@ -256,7 +256,7 @@ fn seal_counts_as_slow_if_a_replica_is_disconnected_or_it_has_run_for_the_given_
         }
         f.run(ms);
         let m = &f.rig.master;
-        m.seals.is_slow_to_seal(&m.cx, &m.cluster, grant.chunk, Span::from_ms(300))
+        m.leader.seals.is_slow_to_seal(&m.cx, &m.cluster, grant.chunk, Span::from_ms(300))
     });
 }
 
@@ -284,7 +284,7 @@ fn length_request_fails_only_when_every_missing_vote_is_from_a_dead_server_and_t
 #[test]
 fn only_root_may_finish_a_restore() {
     let mut f = silent_servers();
-    f.rig.send(CLIENT, (ClientId(2), RequestId(900)), named("ann"), MasterRequest::FinishRestore);
+    f.rig.send(CLIENT, request_key(2, 900), named("ann"), MasterRequest::FinishRestore);
     assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
     assert!(!f.rig.master.is_restore_finished());
 }

@@ -90,7 +90,7 @@ fn lost_and_shared_shards_are_counted_and_listed_until_the_stripe_is_whole_again
             "{layout}"
         );
         f.set_layout(0, WHOLE);
-        assert_eq!(f.rig.master.stripes.problems(), Default::default(), "{layout}");
+        assert_eq!(f.rig.master.leader.stripes.problems(), Default::default(), "{layout}");
         assert_eq!((f.table("stripes that need attention"), f.tolerance()), (0, Some((2, 0))), "{layout}");
     }
 }

@@ -14,14 +14,14 @@ impl Fixture {
     }
 
     pub(super) fn is_throttled(&self, server: u64) -> bool {
-        self.rig.master.repair.is_throttled(&self.rig.master.cx, ServerId(server))
+        self.rig.master.leader.repair.is_throttled(&self.rig.master.cx, ServerId(server))
     }
 
     /// Uses up a server's background bandwidth for this long.
     pub(super) fn throttle(&mut self, server: u64, ms: u64) {
         let master = &mut self.rig.master;
         let bytes = master.cx.config.background_bytes_per_second * ms / 1_000;
-        master.repair.charge_bandwidth(&master.cx, ServerId(server), bytes);
+        master.leader.repair.charge_bandwidth(&master.cx, ServerId(server), bytes);
     }
 
     fn is_dissolved(&self) -> bool {
@@ -121,7 +121,7 @@ fn shard_is_reconstructed_for_a_reader_only_while_no_connected_server_has_it() {
         assert_eq!(f.transfers(), expected);
     }
     let mut f = Fixture::new("a", config());
-    (0..300).for_each(|n| f.rig.master.stripes.request_reconstruction(ChunkId(n)));
+    (0..300).for_each(|n| f.rig.master.leader.stripes.request_reconstruction(ChunkId(n)));
     assert_eq!(f.table("shards that readers wait for"), 256);
 }
 
@@ -163,7 +163,7 @@ fn failed_copy_of_a_shard_is_retried_on_another_server_after_a_delay() {
     f.fail(&first);
     assert_eq!(f.time_to(Kind::Copy), Some(RETRY_DELAY));
     assert_eq!(f.transfers(), [(Kind::Copy, 2 + 7 - first.server)]);
-    assert_eq!((f.rig.master.stripes.errors(), f.rig.master.repair.errors()), (0, 1));
+    assert_eq!((f.rig.master.leader.stripes.errors(), f.rig.master.leader.repair.errors()), (0, 1));
 }
 
 #[test]

@@ -123,7 +123,10 @@ fn failed_reconstruction_is_retried_on_another_server_after_a_delay() {
         }
         let time = f.time_to(Kind::Derive);
         assert_ne!(f.take(Kind::Derive)[0].server, first.server);
-        assert_eq!((f.rig.master.stripes.errors(), f.cold_status().derived), (reports_error.into(), 0));
+        assert_eq!(
+            (f.rig.master.leader.stripes.errors(), f.cold_status().derived),
+            (reports_error.into(), 0)
+        );
         time
     });
 }

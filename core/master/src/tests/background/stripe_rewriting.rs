@@ -70,8 +70,8 @@ fn stripe_is_dissolved_once_and_keeps_its_surplus_copies_while_the_record_is_in_
     let is_surplus = |f: &mut Fixture| {
         f.add_replica(7, parity);
         let m = &f.rig.master;
-        m.stripes.is_shard_copy_surplus(
-            ReplicaView { cx: &m.cx, cluster: &m.cluster, repair: &m.repair },
+        m.leader.stripes.is_shard_copy_surplus(
+            ReplicaView { cx: &m.cx, cluster: &m.cluster, repair: &m.leader.repair },
             parity,
             ServerId(7),
         )
@@ -146,7 +146,8 @@ fn sparse_stripe_is_not_rewritten_while_a_live_shard_is_unreachable() {
 #[test]
 fn dead_shards_promise_space_until_a_round_of_rewriting_has_freed_none() {
     let mut f = Fixture::with_layout(SEVEN, WHOLE);
-    let may_free = |f: &Fixture, bytes| f.rig.master.stripes.may_free_dead_shards(&f.rig.master.cx, bytes);
+    let may_free =
+        |f: &Fixture, bytes| f.rig.master.leader.stripes.may_free_dead_shards(&f.rig.master.cx, bytes);
     f.purge("/0");
     f.run(1_000);
     assert_eq!([1_000, 1_001].map(|bytes| may_free(&f, bytes)), [true, false]);
@@ -171,7 +172,7 @@ fn retries_of_a_reconstruction_draw_different_sources() {
         used.extend(terms.iter().map(|term| term.chunk.chunk));
         f.fail(&order);
     }
-    assert_eq!((used.len(), f.rig.master.stripes.errors()), (8, 5));
+    assert_eq!((used.len(), f.rig.master.leader.stripes.errors()), (8, 5));
 }
 
 #[test]

@@ -162,7 +162,7 @@ fn responses_for_another_stripe_server_or_phase_are_ignored() {
         assert!(f.take_after(STEP, next).is_empty(), "{kind:?}");
         f.execute(&last);
         assert!(!f.take_after(STEP, next).is_empty(), "{kind:?}");
-        assert_eq!((f.stripes()[0][2], f.rig.master.stripes.errors()), (stripe_id, 0), "{kind:?}");
+        assert_eq!((f.stripes()[0][2], f.rig.master.leader.stripes.errors()), (stripe_id, 0), "{kind:?}");
     }
 }
 
@@ -172,7 +172,7 @@ fn each_phase_has_its_own_timeout() {
     f.held.push(Kind::Derive);
     f.run(2 * REPAIR_TIMEOUT - STEP);
     confirmations.iter().for_each(|order| f.execute(order));
-    assert_eq!(f.time_until(|f| f.rig.master.stripes.errors() == 1), Some(2 * REPAIR_TIMEOUT));
+    assert_eq!(f.time_until(|f| f.rig.master.leader.stripes.errors() == 1), Some(2 * REPAIR_TIMEOUT));
 }
 
 #[test]
@@ -194,7 +194,11 @@ fn encoding_is_aborted_before_its_next_phase_if_a_shard_or_its_server_has_gone()
         assert_eq!(f.table(ENCODINGS), 1, "{kind:?}");
         f.execute(&last);
         let pending = f.rig.master.catalog().pending_stripes().len();
-        assert_eq!((f.table(ENCODINGS), pending, f.rig.master.stripes.errors()), (0, 0, 1), "{kind:?}");
+        assert_eq!(
+            (f.table(ENCODINGS), pending, f.rig.master.leader.stripes.errors()),
+            (0, 0, 1),
+            "{kind:?}"
+        );
         assert!(f.stripes().is_empty() && f.take(Kind::Try).is_empty(), "{kind:?}");
     }
 }
@@ -233,14 +237,14 @@ fn replicas_of_a_chunk_that_is_being_encoded_are_neither_moved_nor_dropped() {
 fn search_is_busy_until_a_round_after_the_last_encoding_finds_nothing() {
     let (mut f, confirmations) = in_phase(Kind::Confirm);
     f.run(5 * STEP);
-    assert!(!f.rig.master.stripes.is_idle());
+    assert!(!f.rig.master.leader.stripes.is_idle());
     confirmations.iter().for_each(|order| f.execute(order));
-    assert_eq!(f.time_until(|f| f.rig.master.stripes.is_idle()), Some(2 * STEP));
-    assert_eq!(f.rig.master.stripes.next_encoding_step(&f.rig.master.cx), None);
+    assert_eq!(f.time_until(|f| f.rig.master.leader.stripes.is_idle()), Some(2 * STEP));
+    assert_eq!(f.rig.master.leader.stripes.next_encoding_step(&f.rig.master.cx), None);
     // Chunks that compaction no longer reserves may join any stripe.
     for (reserved, is_idle) in [(&[1][..], true), (&[1, 2], true), (&[2], false)] {
-        f.rig.master.stripes.reserve(reserved.iter().copied().map(ChunkId).collect());
-        assert_eq!(f.rig.master.stripes.is_idle(), is_idle, "{reserved:?}");
+        f.rig.master.leader.stripes.reserve(reserved.iter().copied().map(ChunkId).collect());
+        assert_eq!(f.rig.master.leader.stripes.is_idle(), is_idle, "{reserved:?}");
     }
 }
 

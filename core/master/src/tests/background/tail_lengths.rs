@@ -105,7 +105,7 @@ fn sealed_tail_has_the_time_of_its_last_write_if_the_primary_reported_its_final_
 #[test]
 fn tail_that_is_opened_after_the_cause_for_sealing_stays_open() {
     let rows: &[(&str, Event, _)] = &[
-        ("principal removed", |f| f.rig.master.tails.seal_all_tails(&f.rig.master.cx), (3, 0)),
+        ("principal removed", |f| f.rig.master.leader.tails.seal_all_tails(&f.rig.master.cx), (3, 0)),
         (
             "directory's mode changed",
             |f| _ = f.rig.call(MasterRequest::Chmod { path: "/".into(), mode: 0o700 }).unwrap(),

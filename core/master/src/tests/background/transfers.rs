@@ -38,10 +38,10 @@ fn loss_of_one_target_fails_only_its_own_copies() {
     (2..=3).for_each(|server| f.lose_replica(server, chunks[0]));
     let copies = f.take_next(Kind::Copy);
     f.stop(2);
-    assert_eq!((f.rig.status().repairs, f.rig.master.repair.errors()), (1, 1));
+    assert_eq!((f.rig.status().repairs, f.rig.master.leader.repair.errors()), (1, 1));
     // A failure that is reported twice, or for a copy that was never ordered, counts once or not at all.
     [3, 3, 1].into_iter().for_each(|server| f.fail(&Order { server, ..copies[1].clone() }));
-    assert_eq!((f.rig.master.repair.errors(), f.table("failed copies")), (2, 2));
+    assert_eq!((f.rig.master.leader.repair.errors(), f.table("failed copies")), (2, 2));
     f.purge("/0");
     f.run(2 * STEP);
     assert_eq!(f.table("delayed repairs"), 0);
@@ -109,7 +109,7 @@ fn move_reserves_its_space_and_reads_from_the_least_busy_connected_holder_other_
     let sealed = f.sealed(chunks[1]);
     let (m, mut out) = (&mut f.rig.master, Outbox::default());
     let order = MoveOrder::new(sealed, ServerId(2), VolumeId(21));
-    assert!(m.repair.order_move(&m.cx, &mut m.cluster, order, &mut out));
+    assert!(m.leader.repair.order_move(&m.cx, &mut m.cluster, order, &mut out));
     let sent = out.into_events().pop();
     let Some(ComponentEvent::Send(to, Message::ToServer(order))) = sent else { panic!("{sent:?}") };
     let ToServer::Copy { sources, moves: true, volume: VolumeId(21), .. } = order else {
@@ -260,11 +260,11 @@ fn logged_drop_is_withdrawn_if_its_replica_has_become_the_only_one_of_its_rack()
     f.run(DEAD_AFTER);
     f.rig.disk_held = true;
     f.run(STEP);
-    assert!(f.rig.master.deletion.is_freeing());
+    assert!(f.rig.master.leader.deletion.is_freeing());
     f.node(3).rack = "b";
     f.start(3);
     f.rig.release_disk();
-    assert_eq!((f.take(Kind::Drop).len(), f.rig.master.deletion.is_freeing()), (0, false));
+    assert_eq!((f.take(Kind::Drop).len(), f.rig.master.leader.deletion.is_freeing()), (0, false));
     assert!(matches!(servers_of(&f.take_next(Kind::Drop))[..], [1 | 2]));
 }
 
@@ -276,15 +276,15 @@ fn deleted_chunk_is_dropped_from_a_disconnected_server_after_its_next_report() {
     f.rig.master.cx.config.undelete_ms = 0;
     f.rig.delete("/0", false);
     assert_eq!(
-        (servers_of(&f.take_after(3 * STEP, Kind::Drop)), f.rig.master.deletion.dropped()),
+        (servers_of(&f.take_after(3 * STEP, Kind::Drop)), f.rig.master.leader.deletion.dropped()),
         ([1].into(), 1)
     );
     f.start(2);
-    assert!(f.rig.master.deletion.is_freeing());
+    assert!(f.rig.master.leader.deletion.is_freeing());
     let (volume, reason) = (VolumeId(20), DropReason::Reclaimed);
     let drops = f.take_after(STEP, Kind::Drop);
     assert_eq!(drops[0].body, ToServer::Drop { chunk: chunks[0], version, volume, reason });
-    assert_eq!((drops.len(), f.rig.master.deletion.dropped()), (1, 2));
+    assert_eq!((drops.len(), f.rig.master.leader.deletion.dropped()), (1, 2));
 }
 
 #[test]
@@ -296,9 +296,12 @@ fn expired_trash_is_freed_in_batches_of_64_that_follow_each_other_without_a_paus
     }
     f.rig.disk_held = true;
     f.run(3 * STEP);
-    assert_eq!((f.table("changes waiting for the log"), f.rig.master.deletion.is_freeing()), (64, true));
+    assert_eq!(
+        (f.table("changes waiting for the log"), f.rig.master.leader.deletion.is_freeing()),
+        (64, true)
+    );
     f.rig.release_disk();
-    assert_eq!((f.rig.status().trash, f.rig.master.deletion.is_freeing()), (0, false));
+    assert_eq!((f.rig.status().trash, f.rig.master.leader.deletion.is_freeing()), (0, false));
 }
 
 #[test]
@@ -308,7 +311,7 @@ fn background_work_proposes_nothing_to_a_full_log_and_resumes_afterwards() {
     f.add_replica(3, chunks[0]);
     f.rig.delete("/1", false);
     f.rig.set_class("/2", Some(StorageClass::Standard), 1);
-    f.rig.master.scan.rest(f.rig.now);
+    f.rig.master.leader.scan.rest(f.rig.now);
     f.fill_log();
     f.run(DEAD_AFTER + 2 * STEP);
     assert_eq!((f.table("changes waiting for the log"), f.table("queued drops")), (1, 0));
@@ -335,7 +338,7 @@ fn hung_move_to_an_ssd_holds_up_the_scan_only_for_a_limited_time() {
     f.rig.set_class("/", Some(StorageClass::Hot), 1);
     f.time_until(|f| !f.rig.status().classes_pending).expect("the scans become idle");
     // Begin the next pass at the first chunk.
-    f.rig.master.balancer = Default::default();
+    f.rig.master.leader.balancer = Default::default();
     f.add_volume(3, Medium::Ssd, 0);
     assert_eq!(f.take_next(Kind::Copy)[0].chunk, chunks[0]);
     // Two chunks wait for their busy source. The last, on the next page, needs neither busy server.

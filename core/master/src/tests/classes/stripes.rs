@@ -139,7 +139,7 @@ fn with_authentication_only_root_sees_the_other_shards_of_a_stripe() {
         let (mut rig, _) = cold(is_guarded, RECONSTRUCTS);
         execute_orders(&mut rig, 30, |_| false);
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
-        rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
+        rig.send(CLIENT, request_key(2, 999), named(user), body);
         let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
         let group = plan.extents[0].group.as_ref().expect("a stripe");
         assert_eq!((group.there, group.members.len()), (4, members), "{user}");
@@ -154,7 +154,7 @@ fn only_chunkservers_that_support_decoding_are_offered_as_decoders() {
         let (mut rig, _) = cold(true, knows);
         execute_orders(&mut rig, 30, |_| false);
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
-        rig.send(CLIENT, (ClientId(2), RequestId(999)), named(user), body);
+        rig.send(CLIENT, request_key(2, 999), named(user), body);
         let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
         assert_eq!(plan.extents[0].decode.as_ref().map_or(0, |plan| plan.decoders.len()), decoders, "{user}");
     }
@@ -170,5 +170,5 @@ fn stripe_is_not_abandoned_while_its_chunks_move_off_busy_servers() {
     (4..=10).for_each(|n| rig.register(n, n));
     rig.set_class("/", Some(StorageClass::Cold), 0);
     execute_orders(&mut rig, 30, |_| false);
-    assert_eq!((status(&mut rig).1.groups, rig.master.stripes.errors()), (2, 0));
+    assert_eq!((status(&mut rig).1.groups, rig.master.leader.stripes.errors()), (2, 0));
 }

@@ -103,7 +103,7 @@ fn tree_is_not_delegated_while_an_entry_in_it_needs_the_master() {
         host.warm_up(old);
         host.completes_from_memory(make_node(old, "z", 0o644));
         assert_eq!(host.completes_from_memory(make_node(old, "next", 0o644)), case == 0, "case {case}");
-        assert!(host.rig.master.delegations.recalls(&host.rig.master.cx).is_empty());
+        assert!(host.rig.master.leader.delegations.recalls(&host.rig.master.cx).is_empty());
     }
     let (mut host, _) = Host::without_delegations("root");
     host.warm_up(FileId(1));

@@ -32,7 +32,7 @@ fn poll(rig: &mut Rig) {
 }
 
 fn commit(rig: &mut Rig, change: Change) {
-    rig.master.propose(rig.now, change);
+    rig.master.propose(change);
     poll(rig);
 }
 

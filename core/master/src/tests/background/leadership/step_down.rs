@@ -15,17 +15,17 @@ fn used_components(master: &Master) -> Vec<&'static str> {
         ("servers", is_used(&master.cluster.servers)),
         ("locations", is_used(&master.cluster.locations)),
         ("restore", master.is_restore_finished()),
-        ("seals", is_used(&master.seals)),
-        ("tails", is_used(&master.tails)),
-        ("repair", is_used(&master.repair)),
-        ("stripes", is_used(&master.stripes)),
-        ("balancer", is_used(&master.balancer)),
-        ("deletion", is_used(&master.deletion)),
-        ("scan", is_used(&master.scan)),
-        ("gc", is_used(&master.gc)),
-        ("space", is_used(&master.space)),
-        ("meters", is_used(&master.meters)),
-        ("delegations", is_used(&master.delegations)),
+        ("seals", is_used(&master.leader.seals)),
+        ("tails", is_used(&master.leader.tails)),
+        ("repair", is_used(&master.leader.repair)),
+        ("stripes", is_used(&master.leader.stripes)),
+        ("balancer", is_used(&master.leader.balancer)),
+        ("deletion", is_used(&master.leader.deletion)),
+        ("scan", is_used(&master.leader.scan)),
+        ("gc", is_used(&master.leader.gc)),
+        ("space", is_used(&master.leader.space)),
+        ("meters", is_used(&master.leader.meters)),
+        ("delegations", is_used(&master.leader.delegations)),
         ("votes", master.witnesses.len() > 0),
         ("clients", master.clients.table_sizes().iter().any(|table| table.1 > 0)),
         ("clock", !master.cx.wall.is_settled()),
@@ -50,7 +50,7 @@ fn deposed_leader_discards_its_work_and_disconnects_all_waiting_peers() {
     f.run(2 * STEP);
     f.rig.disk_held = true;
     for (n, body) in [(201, seal(upload, &grant)), (202, stat("/log")), (203, mkdir("/d"))] {
-        f.rig.send(n, (ClientId(n), RequestId(1)), root(), body);
+        f.rig.send(n, request_key(n, 1), root(), body);
     }
     f.rig.clock(WallClock { at_zero: UnixMs(2_000_000) });
     assert_eq!(used_components(&f.rig.master).len(), 17, "{:?}", used_components(&f.rig.master));

@@ -86,7 +86,7 @@ fn rejection_that_several_connections_wait_for_is_audited_once() {
     rig.disk_held = true;
     rig.ask(mkdir("/d"));
     for connection in [7, 8] {
-        rig.send(connection, (ClientId(7), RequestId(1)), named("eve"), snapshot("/", "s"));
+        rig.send(connection, request_key(7, 1), named("eve"), snapshot("/", "s"));
     }
     assert_eq!(audited(&mut rig, Rig::release_disk), 1);
     assert!(rig.last_answer(7).is_err() && rig.last_answer(8).is_err());
@@ -152,7 +152,7 @@ fn closed_connection_forgets_only_its_own_principal_and_impersonations() {
     rig.joins(51, 1, 1, None);
     rig.disk_held = true;
     for (connection, request) in [(ADMIN, 1), (ADMIN, 2), (51, 3)] {
-        rig.send(connection, (ClientId(7), RequestId(request)), named("ann"), mkdir(&format!("/{request}")));
+        rig.send(connection, request_key(7, request), named("ann"), mkdir(&format!("/{request}")));
     }
     let sizes =
         |rig: &Rig| ["callers known by name", "requests for others"].map(|name| table_size(rig, name));
@@ -237,7 +237,7 @@ fn only_its_owner_keeps_an_upload_or_a_pack_alive_or_has_a_tail_sealed() {
         );
         let cut = MasterRequest::Edit { pack: pack.file, edits: Vec::from([Edit::Cut { file, length: 0 }]) };
         for (number, request) in (1_000..).zip([copy("/log", "/copy"), cut]) {
-            rig.send(connection, (ClientId(1), RequestId(number)), named(""), request);
+            rig.send(connection, request_key(1, number), named(""), request);
         }
         assert_eq!(rig.orders(1).iter().any(is_fence), is_owner);
     }

@@ -10,7 +10,7 @@ const MOUNT: u64 = 77;
 
 fn from_mount(f: &mut Fixture, body: MasterRequest) -> Answer {
     f.rig.requests += 1;
-    f.rig.send(MOUNT, (ClientId(MOUNT), RequestId(f.rig.requests)), root(), body);
+    f.rig.send(MOUNT, request_key(MOUNT, f.rig.requests), root(), body);
     f.rig.last_answer(MOUNT)
 }
 
@@ -117,7 +117,7 @@ fn status_lists_a_recall_until_five_seconds_after_the_last_request() {
     f.run(500);
     assert!(waits(&mut f));
     f.run(1_000);
-    f.rig.send(7, (ClientId(7), RequestId(1)), named("ann"), stat("/d/f"));
+    f.rig.send(7, request_key(7, 1), named("ann"), stat("/d/f"));
     f.run(4_900);
     let recall =
         Recall { host: "laptop".into(), user: "root".into(), waiter: "ann".into(), waited_ms: 5_900 };

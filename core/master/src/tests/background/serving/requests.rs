@@ -14,7 +14,7 @@ fn retries_of_a_change_in_flight_share_one_record_and_one_response_per_connectio
     let count = records(&mut rig, |rig| {
         rig.disk_held = true;
         for connection in [7, 7, 8] {
-            rig.send(connection, (ClientId(1), RequestId(1)), root(), mkdir("/d"));
+            rig.send(connection, request_key(1, 1), root(), mkdir("/d"));
         }
         assert_eq!((rig.mail_of(7), table_size(rig, "waiters")), (Vec::new(), 1));
         rig.release_disk();
@@ -43,7 +43,7 @@ fn change_is_rejected_without_a_record_unless_one_in_flight_could_make_it_valid(
 fn changes_are_busy_while_ten_thousand_wait_for_the_log() {
     let mut rig = without_servers(config());
     rig.disk_held = true;
-    (1..10_000).for_each(|_| rig.master.propose(Time::ZERO, Change::Tell {}));
+    (1..10_000).for_each(|_| rig.master.propose(Change::Tell {}));
     let [last, excess] = ["/a", "/b"].map(|path| rig.ask(mkdir(path)));
     assert!(is_busy(rig.answer(excess)) && rig.exists("/"));
     rig.request_as(last, mkdir("/a"));
@@ -76,7 +76,7 @@ fn change_gets_the_time_that_its_client_sent() {
 #[test]
 fn only_the_latest_client_times_are_remembered() {
     let mut clients = Clients::new(1);
-    let key = |n| RequestKey { client: ClientId(1), request: RequestId(n) };
+    let key = |n| request_key(1, n);
     let time = |seconds| Some(UnixNs { seconds, nanos: 0 });
     (0..256).for_each(|n| clients.remember_time(key(n), time(n as i64)));
     clients.remember_time(key(9), time(-9));

@@ -63,7 +63,7 @@ fn appenders_get_four_seconds_after_a_hold_that_timed_out() {
 #[test]
 fn snapshot_that_would_be_rejected_seals_no_tail() {
     let (mut f, _) = with_logs(1);
-    f.rig.send(7, (ClientId(7), RequestId(1)), named("eve"), snapshot("/d", "s"));
+    f.rig.send(7, request_key(7, 1), named("eve"), snapshot("/d", "s"));
     assert!(matches!(f.rig.last_answer(7), Err(MasterError::PermissionDenied { .. })));
     assert_eq!(f.take(Kind::Fence).len(), 0);
 }
@@ -168,7 +168,7 @@ fn diff_is_cached_for_its_caller_for_ten_minutes_and_for_twenty_seconds_after_it
     let mut rig = with_differences(1_001);
     let [(count, second), (_, abandoned)] = [(); 2].map(|()| page(&mut rig, None).unwrap());
     assert_eq!((count, second.unwrap().line), (1_000, 1_000));
-    rig.send(7, (ClientId(7), RequestId(1)), named("eve"), diff(second));
+    rig.send(7, request_key(7, 1), named("eve"), diff(second));
     assert!(matches!(rig.last_answer(7), Err(MasterError::Changed(_))));
     skip(&mut rig, 600_000 - STEP);
     assert_eq!(page(&mut rig, second), Ok((1, None)));

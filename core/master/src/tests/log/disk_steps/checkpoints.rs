@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::Fx;
+use crate::log::checkpoint::CheckpointSource;
 use crate::log::checkpoint::{CheckpointReader, Checkpoints};
 use cairn_core_types::machine::Effect;
 
@@ -10,7 +11,11 @@ use cairn_core_types::machine::Effect;
 fn attempt(fixture: &mut Fixture, checkpoints: &mut Checkpoints, threshold: u64) -> Vec<String> {
     let config = MasterConfig { checkpoint_bytes: threshold, ..MasterConfig::default() };
     let (catalog, mut fx, mut steps) = (catalog_at(fixture.log.last()), Fx::default(), Vec::new());
-    checkpoints.start_if_due(fixture.now, &config, &catalog, &fixture.log, &mut fx);
+    checkpoints.start_if_due(
+        fixture.now,
+        CheckpointSource { config: &config, catalog: &catalog, log: &fixture.log },
+        &mut fx,
+    );
     while !fx.is_empty() {
         for effect in fx.drain().collect::<Vec<_>>() {
             let Effect::Disk { op, request } = effect else {
@@ -19,11 +24,14 @@ fn attempt(fixture: &mut Fixture, checkpoints: &mut Checkpoints, threshold: u64)
             };
             assert!(checkpoints.owns(op) && !checkpoints.is_idle());
             // A checkpoint in progress is not started again.
-            checkpoints.start_if_due(fixture.now, &config, &catalog, &fixture.log, &mut fx);
+            checkpoints.start_if_due(
+                fixture.now,
+                CheckpointSource { config: &config, catalog: &catalog, log: &fixture.log },
+                &mut fx,
+            );
             steps.push(describe(&request));
             let result = fixture.perform(&request);
-            if let Some(index) = checkpoints.on_disk(fixture.now, result, CLUSTER, &mut fixture.log, &mut fx)
-            {
+            if let Some(index) = checkpoints.on_disk(fixture.now, result, &mut fixture.log, &mut fx) {
                 steps.push(format!("release {index}"));
             }
         }

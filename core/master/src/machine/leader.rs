@@ -1,0 +1,53 @@
+//! The state that exists only for one term of leadership.
+
+use crate::balance::Balancer;
+use crate::class_progress::AwaitedTails;
+use crate::class_scan::ClassScan;
+use crate::compaction::Compaction;
+use crate::delegations::Delegations;
+use crate::deletion::ReplicaDeletion;
+use crate::gc::GarbageCollector;
+use crate::repair::Repair;
+use crate::seal::Seals;
+use crate::snapshots::SnapshotJobs;
+use crate::snapshots::diffs::Diffs;
+use crate::space::SpaceReclaimer;
+use crate::status::backlog::Meters;
+use crate::stripes::Stripes;
+use crate::stripes::assessment::Assessment;
+use crate::tails::OpenTails;
+
+/// The components that only a leader uses.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct LeaderState {
+    pub(crate) delegations: Delegations,
+    pub(crate) repair: Repair,
+    pub(crate) stripes: Stripes,
+    pub(crate) assessment: Assessment,
+    pub(crate) balancer: Balancer,
+    pub(crate) deletion: ReplicaDeletion,
+    pub(crate) tails: OpenTails,
+    pub(crate) seals: Seals,
+    pub(crate) snapshots: SnapshotJobs,
+    pub(crate) diffs: Diffs,
+    pub(crate) scan: ClassScan,
+    pub(crate) compaction: Compaction,
+    pub(crate) awaited: AwaitedTails,
+    pub(crate) gc: GarbageCollector,
+    pub(crate) space: SpaceReclaimer,
+    pub(crate) meters: Meters,
+}
+
+impl LeaderState {
+    /// Returns the state with which this master follows, and begins its next term.
+    pub(super) fn after_step_down(&self) -> LeaderState {
+        LeaderState {
+            gc: self.gc.after_step_down(),
+            snapshots: self.snapshots.clone(),
+            diffs: self.diffs.clone(),
+            compaction: self.compaction.clone(),
+            awaited: self.awaited.clone(),
+            ..LeaderState::default()
+        }
+    }
+}
