@@ -109,7 +109,7 @@ impl ProgressCheck<'_> {
                     && !locations.is_memory_durable()
                     && media.clone().any(|medium| medium == Some(Medium::Ram));
             let in_memory = is_ephemeral && goal.class != StorageClass::Scratch;
-            let awaits_move = self.balancer.moves_to_media(self.cx)
+            let awaits_move = self.balancer.has_pending_medium_moves(self.cx)
                 && media.any(|medium| tier(medium, goal.class, false) != Some(0));
             let awaits_encoding = requested.class == StorageClass::Cold
                 && !chunk.is_encoded()
@@ -181,7 +181,7 @@ impl AwaitedTails {
 
     pub(super) fn seal_awaited_tails(&mut self, out: &mut Outbox) {
         for chunk in core::mem::take(&mut self.to_seal) {
-            out.want_seal(chunk);
+            out.request_seal(chunk);
         }
     }
 }

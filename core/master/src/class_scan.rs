@@ -167,7 +167,7 @@ impl ClassScan {
     }
 
     /// Schedules the next step, one interval after `now`.
-    pub(crate) fn rest(&mut self, now: Time) {
+    pub(crate) fn schedule_next_step(&mut self, now: Time) {
         self.next_step = now + STEP_INTERVAL;
     }
 
@@ -284,7 +284,7 @@ impl ClassScan {
     }
 
     /// Whether the last full round found nothing to change.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.is_over
     }
 

@@ -46,7 +46,7 @@ fn are_counts_current(cluster: &Cluster, stripes: &Stripes, server: ServerId) ->
 
 /// Like `needed_for`, but also for a server that has just died.
 fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: ServerId) -> Option<u64> {
-    if cluster.stays(server) || !cx.grace_is_over() {
+    if cluster.remains_in_cluster(server) || !cx.grace_is_over() {
         return None;
     }
     // Until its own block report is complete, the server may hold unknown replicas.
@@ -60,7 +60,7 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
     // Missing chunks may be on a disk that this server cannot read now. If it has such a disk, so may
     // replicas of under-replicated chunks.
     let (under_replicated, missing, ..) = stripes.class_counts(cx, cluster);
-    let possibly_held = if cluster.servers.by_id(server).is_some_and(Server::has_disk_out) {
+    let possibly_held = if cluster.servers.by_id(server).is_some_and(Server::has_unreadable_disk) {
         under_replicated
     } else {
         missing

@@ -192,7 +192,7 @@ impl GarbageCollector {
     }
 
     /// Returns the bytes that compactors have yet to fetch, and the bytes that they have fetched so far.
-    pub(super) fn cleaning(&self) -> (u64, u64) {
+    pub(super) fn compaction_bytes(&self) -> (u64, u64) {
         (self.list.unsent_bytes, self.sent_bytes)
     }
 

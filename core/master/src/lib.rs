@@ -133,7 +133,7 @@ pub enum MasterCallReply {
     },
 }
 
-type Fx = Effects<MasterCallReply>;
+type MasterEffects = Effects<MasterCallReply>;
 
 /// The machine.
 ///
@@ -142,12 +142,12 @@ type Fx = Effects<MasterCallReply>;
 pub struct Master {
     cx: Context,
     checkpoints: Checkpoints,
-    group: RaftNode,
+    raft: RaftNode,
     cluster: Cluster,
     /// Registrations that arrived before the log was recovered.
-    early: Vec<Registration>,
+    early_registrations: Vec<Registration>,
     clients: Clients,
-    witnesses: LogAuthorityVotes,
+    log_authority: LogAuthorityVotes,
 
     leader: LeaderState,
     /// When the next background step is due.
@@ -164,11 +164,11 @@ impl Master {
         let log = Oplog::new(cluster, format.encode(), config.log_segment_bytes, joins);
         Master {
             checkpoints: Checkpoints::default(),
-            group: RaftNode::new(seed, group, Membership::new(seed, address, masters, joins), adopt),
+            raft: RaftNode::new(seed, group, Membership::new(seed, address, masters, joins), adopt),
             cluster: Cluster::new(Rng::stream(seed, "master")),
-            early: Vec::new(),
+            early_registrations: Vec::new(),
             clients: Clients::new(config.remembered_clients),
-            witnesses: LogAuthorityVotes::default(),
+            log_authority: LogAuthorityVotes::default(),
             leader: LeaderState::default(),
             next_tick: Time::ZERO,
             cx: Context {
@@ -260,9 +260,9 @@ impl Master {
             ("seals", self.leader.seals.len()),
             uploads,
             waiters,
-            ("early registrations", self.early.len()),
-            ("witnesses", self.witnesses.len()),
-            ("changes waiting for the log", self.group.backlog()),
+            ("early registrations", self.early_registrations.len()),
+            ("witnesses", self.log_authority.len()),
+            ("changes waiting for the log", self.raft.backlog()),
             (
                 "chunks with replicas to drop",
                 self.cluster.locations.index().needing_cleanup_after(ChunkId(0)).count(),
@@ -273,7 +273,7 @@ impl Master {
         sizes.extend(self.leader.repair.table_sizes());
         sizes.extend(self.leader.deletion.table_sizes());
         sizes.extend(self.leader.repair.moves().table_sizes());
-        sizes.extend(self.leader.scan.table_sizes());
+        sizes.extend(self.leader.class_scan.table_sizes());
         sizes.extend(self.leader.stripes.table_sizes());
         sizes.extend(self.leader.gc.table_sizes());
         sizes.extend(self.cx.catalog.outcomes().table_sizes());
@@ -287,7 +287,7 @@ impl Master {
     }
 
     fn with_storage<R>(&mut self, step: impl FnOnce(&mut SpaceReclaimer, &mut Storage<'_>) -> R) -> R {
-        let Master { cx, group: raft, cluster, leader, .. } = self;
+        let Master { cx, raft, cluster, leader, .. } = self;
         let LeaderState { repair, stripes, seals, tails, deletion, gc, space, .. } = leader;
         step(space, &mut Storage { cx, raft, cluster, repair, stripes, seals, tails, deletion, gc })
     }
@@ -295,9 +295,9 @@ impl Master {
     fn report(&self) -> Report<'_> {
         Report {
             cx: &self.cx,
-            group: &self.group,
+            raft: &self.raft,
             cluster: &self.cluster,
-            witnesses: &self.witnesses,
+            log_authority: &self.log_authority,
             clients: &self.clients,
             delegations: &self.leader.delegations,
             repair: &self.leader.repair,
@@ -306,7 +306,7 @@ impl Master {
             deletion: &self.leader.deletion,
             seals: &self.leader.seals,
             snapshots: &self.leader.snapshots,
-            scan: &self.leader.scan,
+            scan: &self.leader.class_scan,
             compaction: &self.leader.compaction,
             gc: &self.leader.gc,
             space: &self.leader.space,
@@ -319,9 +319,20 @@ impl Master {
 /// random choices of servers.
 impl Hash for Master {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Master { cx, checkpoints, group, cluster, early, clients, witnesses, leader, next_tick } = self;
+        let Master {
+            cx,
+            checkpoints,
+            raft,
+            cluster,
+            early_registrations,
+            clients,
+            log_authority,
+            leader,
+            next_tick,
+        } = self;
         let Context { now: _, started: _, wall, phase, config: _, catalog, log, access } = cx;
-        (wall, phase, catalog, log, access, checkpoints, group, cluster, early, clients).hash(state);
-        (witnesses, leader, next_tick).hash(state);
+        (wall, phase, catalog, log, access, checkpoints, raft, cluster, early_registrations, clients)
+            .hash(state);
+        (log_authority, leader, next_tick).hash(state);
     }
 }

@@ -180,7 +180,7 @@ impl OpenTails {
         }
         let Some(committed) = committed.map(|committed| committed.min(open.capacity)) else {
             reached!("growing.primary_knows_nothing");
-            return out.want_seal(chunk);
+            return out.request_seal(chunk);
         };
         let modified = UnixMs(cx.wall.at(cx.now).0.saturating_sub(idle_ms));
         let reported = self.reported.entry(chunk).or_insert(ReportedLength { committed, modified });
@@ -300,7 +300,7 @@ impl OpenTails {
     /// Seals the tails that the permissions of a file or directory govern. Their appenders then request a new tail, and are checked again.
     pub(super) fn on_permissions_changed(&mut self, cx: &Context, id: FileId, out: &mut Outbox) {
         match cx.catalog.tail(id) {
-            Some((chunk, ..)) if cx.is_ready() => out.want_seal(chunk),
+            Some((chunk, ..)) if cx.is_ready() => out.request_seal(chunk),
             _ => self.recheck_tails(cx),
         }
     }
@@ -333,7 +333,7 @@ impl OpenTails {
             if grace_is_over && must_seal
                 || chunk < self.slow_below && is_slowed_by_a_server(cx, cluster, chunk)
             {
-                out.want_seal(chunk);
+                out.request_seal(chunk);
             } else if grace_is_over && chunk < self.poll_below {
                 // The client that requested the tail may never have opened it. Only this query reveals that
                 // the primary does not know the chunk.
@@ -346,14 +346,14 @@ impl OpenTails {
                 cx.catalog.open_upload_chunks().filter(|chunk| is_slowed_by_a_server(cx, cluster, *chunk));
             // After a restore, the granted servers may have passed the chunk on, and would seal it as empty.
             let is_current = |chunk: &ChunkId| !cx.catalog.predates_accepted_backup(*chunk);
-            slowed.filter(is_current).for_each(|chunk| out.want_seal(chunk));
+            slowed.filter(is_current).for_each(|chunk| out.request_seal(chunk));
         }
         if core::mem::take(&mut self.has_new_lengths) {
             // The appenders then request a new tail, which a full quota denies.
             cx.catalog
                 .tails_over_quota(|chunk| self.committed(chunk))
                 .into_iter()
-                .for_each(|chunk| out.want_seal(chunk));
+                .for_each(|chunk| out.request_seal(chunk));
         }
         if self.scan_cursor == FileId(0) {
             self.poll_below = ChunkId(0);
@@ -458,8 +458,12 @@ fn has_lost_replica(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     open.members.iter().any(|member| {
         let Some(server) = cluster.servers.by_id(member.server) else { return true };
-        let stands = server.process == member.process && server.stands(member, open.durability);
-        !server.live || !stands || server.has_lost_use_of(member.volume) || !cluster.stays(member.server)
+        let stands =
+            server.process == member.process && server.may_hold_acknowledged(member, open.durability);
+        !server.live
+            || !stands
+            || server.is_volume_unusable(member.volume)
+            || !cluster.remains_in_cluster(member.server)
     })
 }
 

@@ -153,7 +153,7 @@ impl Balancer {
     }
 
     /// Returns whether replicas may still have to move to the medium of their storage class.
-    pub(super) fn moves_to_media(&self, cx: &Context) -> bool {
+    pub(super) fn has_pending_medium_moves(&self, cx: &Context) -> bool {
         cx.catalog.has_classes() && !self.are_media_settled && cx.config.background_bytes_per_second > 0
     }
 
@@ -430,7 +430,7 @@ fn disks(cluster: &Cluster, repair: &Repair, is_ssd: bool) -> Vec<Disk> {
         is_wanted && is_working && volume.total_bytes > 0
     };
     let leaving = &repair.moves().leaving_bytes();
-    let servers = cluster.servers.usable().filter(|(id, _)| cluster.stays(*id));
+    let servers = cluster.servers.usable().filter(|(id, _)| cluster.remains_in_cluster(*id));
     servers
         .flat_map(|(server, known)| {
             known

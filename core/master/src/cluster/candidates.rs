@@ -114,7 +114,8 @@ impl Cluster {
         let Some(entry) = cx.catalog.chunk(chunk).filter(|entry| entry.lacks_members()) else { return false };
         let Some(open) = entry.open() else { return false };
         let has_room = |(id, server): &(ServerId, &Server)| {
-            self.stays(*id) && self.fitting_volumes(cx, server, entry.class, open.capacity).next().is_some()
+            self.remains_in_cluster(*id)
+                && self.fitting_volumes(cx, server, entry.class, open.capacity).next().is_some()
         };
         // Counted as placement does, so that the next chunk really has more members.
         let addresses: BTreeSet<_> =
@@ -134,7 +135,9 @@ impl Cluster {
             |volume: &VolumeStatus| tier(volume.medium, StorageClass::Standard, is_memory_durable).is_some();
         self.servers
             .usable()
-            .filter(|(id, server)| self.stays(*id) && writable_with_room(server, floor).any(is_durable))
+            .filter(|(id, server)| {
+                self.remains_in_cluster(*id) && writable_with_room(server, floor).any(is_durable)
+            })
             .count()
     }
 }

@@ -28,7 +28,7 @@ impl Cluster {
 
     /// Lets replicas in memory count as durable if the cluster has no disks. An absent server may have disks,
     /// unless the log records that the cluster has none.
-    pub(crate) fn compare_media(&mut self, cx: &Context) {
+    pub(crate) fn update_memory_durability(&mut self, cx: &Context) {
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         let is_replaced =
             |entry: &Place| self.servers.iter().any(|(_, known)| known.address == entry.address);

@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     /// Returns whether a server is not draining, so that its replicas count.
-    pub(super) fn stays(&self, server: ServerId) -> bool {
+    pub(super) fn remains_in_cluster(&self, server: ServerId) -> bool {
         !self.locations.index().is_draining(server)
     }
 
@@ -107,7 +107,7 @@ impl Cluster {
     /// writable, and its medium is as durable as the class requires.
     pub(super) fn counts_towards_target(&self, replica: &Replica, target: StorageTarget) -> bool {
         let locations = &self.locations;
-        self.stays(replica.server)
+        self.remains_in_cluster(replica.server)
             && !locations.is_on_read_only_volume(replica)
             && locations.lasts(replica, target)
     }

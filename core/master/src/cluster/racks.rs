@@ -74,7 +74,8 @@ impl Cluster {
             return 0;
         }
         let with_room = self.servers.usable().filter(|(id, server)| {
-            self.stays(*id) && self.fitting_volumes(cx, server, target.class, sealed.length).next().is_some()
+            self.remains_in_cluster(*id)
+                && self.fitting_volumes(cx, server, target.class, sealed.length).next().is_some()
         });
         let spread: Spread<'_> = good.iter().map(|(_, rack)| *rack).collect();
         spread.lacks(target.replicas.into(), with_room.map(|(_, server)| server.rack.as_str())) as u8

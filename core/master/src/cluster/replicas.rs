@@ -13,7 +13,7 @@ use cairn_core_types::message::{Medium, Member, ReplicaPlace, ReplicaState, Stor
 impl Cluster {
     /// Returns the servers that can serve a chunk: good replicas in random order, to spread readers, and then
     /// those not yet sealed.
-    pub(crate) fn places(&mut self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
+    pub(crate) fn readable_replicas(&mut self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
         let mut replicas = self.locations.replicas(chunk, cx.expected(chunk));
         self.rng.shuffle(&mut replicas);
         let is_in_memory = |replica: &Replica| self.locations.medium(replica) == Some(Medium::Ram);

@@ -150,7 +150,7 @@ impl Compaction {
     /// Seals the shards of a step whose extents have all moved.
     pub(super) fn seal_shards(&self, out: &mut Outbox) {
         for chunk in self.targets.shards_in_progress().collect::<Vec<ChunkId>>() {
-            out.want_seal(chunk);
+            out.request_seal(chunk);
         }
     }
 

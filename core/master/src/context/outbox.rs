@@ -72,7 +72,7 @@ impl Outbox {
         self.push(ComponentEvent::Reply(caller.peer.clone(), caller.key.request, result));
     }
 
-    pub(crate) fn want_seal(&mut self, chunk: ChunkId) {
+    pub(crate) fn request_seal(&mut self, chunk: ChunkId) {
         self.push(ComponentEvent::Seal(chunk));
     }
 

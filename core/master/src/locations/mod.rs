@@ -184,7 +184,7 @@ impl Locations {
     }
 
     /// As [`Locations::good`], without the replicas on read-only disks, which operators are about to replace.
-    pub(crate) fn good_on_writable(&self, chunk: ChunkId, expected: Expected) -> u8 {
+    pub(crate) fn good_writable_count(&self, chunk: ChunkId, expected: Expected) -> u8 {
         expected.map_or(0, |(_, target)| self.count_writable(&self.replicas(chunk, expected), target))
     }
 
@@ -270,7 +270,7 @@ impl Locations {
     }
 
     /// Records that a server responded to a drop order.
-    pub(crate) fn drop_answered(&mut self, server: ServerId, chunk: ChunkId) {
+    pub(crate) fn on_drop_acknowledged(&mut self, server: ServerId, chunk: ChunkId) {
         self.leaving.remove(&(server, chunk));
     }
 

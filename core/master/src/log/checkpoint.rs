@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::identity;
 use super::oplog::{Oplog, path, segment_header, segment_name};
 use super::recovery::IDENTITY;
-use crate::Fx;
+use crate::MasterEffects;
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::tree::image::{ImageReader, ImageWriter};
 use cairn_core_types::config::MasterConfig;
@@ -213,24 +213,29 @@ impl Checkpoints {
         matches!(self.state, State::Idle)
     }
 
-    fn start(&mut self, state: State, request: DiskRequest, fx: &mut Fx) {
+    fn start(&mut self, state: State, request: DiskRequest, effects: &mut MasterEffects) {
         self.state = state;
         self.operations += 1;
-        fx.disk(OpId(FIRST_OP + self.operations), request);
+        effects.disk(OpId(FIRST_OP + self.operations), request);
     }
 
     /// Writes the next piece, or syncs the file after the last one.
-    fn write_next_piece(&mut self, mut writer: Box<ImageWriter>, mut data: Vec<Bytes>, fx: &mut Fx) {
+    fn write_next_piece(
+        &mut self,
+        mut writer: Box<ImageWriter>,
+        mut data: Vec<Bytes>,
+        effects: &mut MasterEffects,
+    ) {
         let offset = if data.is_empty() { writer.offset() } else { 0 };
         match writer.next_piece(PIECE) {
             Some(piece) => {
                 data.push(Bytes::from(piece));
                 let write = DiskRequest::Write { path: path(NEW_FILE_NAME), offset, data, create: true };
-                self.start(State::Writing(writer), write, fx);
+                self.start(State::Writing(writer), write, effects);
             }
             None => {
                 self.bytes = writer.offset();
-                self.start(State::Syncing, DiskRequest::Sync(path(NEW_FILE_NAME)), fx);
+                self.start(State::Syncing, DiskRequest::Sync(path(NEW_FILE_NAME)), effects);
             }
         }
     }
@@ -246,7 +251,12 @@ impl Checkpoints {
     }
 
     /// Starts a checkpoint if startup would have to replay too much of the log.
-    pub(crate) fn start_if_due(&mut self, now: Time, source: CheckpointSource<'_>, fx: &mut Fx) {
+    pub(crate) fn start_if_due(
+        &mut self,
+        now: Time,
+        source: CheckpointSource<'_>,
+        effects: &mut MasterEffects,
+    ) {
         let CheckpointSource { config, catalog, log } = source;
         // Checkpoint a large catalog less often, so that it does not keep the disk busy.
         let threshold = config.checkpoint_bytes.max(self.bytes / 8);
@@ -260,7 +270,7 @@ impl Checkpoints {
         self.version = catalog.image_version();
         self.cluster = catalog.cluster();
         let writer = Box::new(ImageWriter::new(HEADER_BYTES as u64, catalog.image()));
-        self.start(State::Clearing(writer), DiskRequest::Remove(path(NEW_FILE_NAME)), fx);
+        self.start(State::Clearing(writer), DiskRequest::Remove(path(NEW_FILE_NAME)), effects);
     }
 
     /// Handles the result of a disk operation. When a checkpoint is complete, returns the index of the
@@ -270,43 +280,46 @@ impl Checkpoints {
         now: Time,
         result: DiskResult,
         log: &mut Oplog,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) -> Option<u64> {
         match (core::mem::take(&mut self.state), result) {
             (State::RemovingPartial, _) | (State::Idle, _) => {}
             (State::RemovingObsolete(remaining), Ok(_) | Err(DiskError::NotFound)) => {
-                self.remove_next_obsolete(remaining, fx)
+                self.remove_next_obsolete(remaining, effects)
             }
             (State::RemovingObsolete(_), Err(error)) => {
                 // The leftover files only waste space.
-                fx.note(Level::Warn, format!("cannot remove an obsolete checkpoint or log segment: {error}"));
+                effects.note(
+                    Level::Warn,
+                    format!("cannot remove an obsolete checkpoint or log segment: {error}"),
+                );
             }
             (State::Clearing(writer), Ok(_) | Err(DiskError::NotFound)) => {
                 let head = Bytes::from(header(self.version, self.cluster, self.index));
-                self.write_next_piece(writer, Vec::from([head]), fx);
+                self.write_next_piece(writer, Vec::from([head]), effects);
             }
             (_, Err(error)) => {
                 reached!("checkpoint.failed");
                 let text =
                     format!("no checkpoint could be written: {error}; the log grows until the next one");
-                fx.note(Level::Warn, text);
+                effects.note(Level::Warn, text);
                 self.retry_at = Some(now + RETRY_AFTER);
-                self.start(State::RemovingPartial, DiskRequest::Remove(path(NEW_FILE_NAME)), fx);
+                self.start(State::RemovingPartial, DiskRequest::Remove(path(NEW_FILE_NAME)), effects);
             }
-            (State::Writing(writer), Ok(_)) => self.write_next_piece(writer, Vec::new(), fx),
+            (State::Writing(writer), Ok(_)) => self.write_next_piece(writer, Vec::new(), effects),
             (State::Syncing, Ok(_)) => {
                 let to = path(&name(self.index));
-                self.start(State::Renaming, DiskRequest::Rename { from: path(NEW_FILE_NAME), to }, fx);
+                self.start(State::Renaming, DiskRequest::Rename { from: path(NEW_FILE_NAME), to }, effects);
             }
             (State::Renaming, Ok(_)) => {
-                self.start(State::SyncingDirectory, DiskRequest::SyncDir(path("")), fx);
+                self.start(State::SyncingDirectory, DiskRequest::SyncDir(path("")), effects);
             }
             (State::SyncingDirectory, Ok(_)) => {
                 reached!("checkpoint.made");
                 self.retry_at = None;
                 log.on_checkpoint(self.covered_log_bytes);
                 if self.newest > Some(self.index) {
-                    invariant_violated!(fx, "checkpoint {} is older than the one before it", self.index);
+                    invariant_violated!(effects, "checkpoint {} is older than the one before it", self.index);
                     return None;
                 }
                 let previous = self.newest.replace(self.index);
@@ -315,17 +328,17 @@ impl Checkpoints {
                     self.on_disk_indexes.extract_if(.., is_old).map(|old| path(&name(old))).collect();
                 self.on_disk_indexes.push(self.index);
                 old.extend(previous.map_or_else(Vec::new, |previous| log.remove_segments_through(previous)));
-                self.remove_next_obsolete(old, fx);
+                self.remove_next_obsolete(old, effects);
                 return previous;
             }
         }
         None
     }
 
-    fn remove_next_obsolete(&mut self, mut remaining: VecDeque<DiskPath>, fx: &mut Fx) {
+    fn remove_next_obsolete(&mut self, mut remaining: VecDeque<DiskPath>, effects: &mut MasterEffects) {
         if let Some(path) = remaining.pop_front() {
             reached!("checkpoint.log_cut");
-            self.start(State::RemovingObsolete(remaining), DiskRequest::Remove(path), fx);
+            self.start(State::RemovingObsolete(remaining), DiskRequest::Remove(path), effects);
         }
     }
 }

@@ -241,7 +241,7 @@ impl Oplog {
     }
 
     /// Sets the commit index. Batches carry it once every master can read that format.
-    pub(crate) fn on_decided(&mut self, index: u64, is_format_supported: bool) {
+    pub(crate) fn set_commit_index(&mut self, index: u64, is_format_supported: bool) {
         self.commit_index = index;
         self.has_commit_index = is_format_supported;
         // The last end marker has an older commit index, so write a new one.

@@ -13,7 +13,7 @@ use crate::raft::RaftNode;
 use crate::raft::proposal::Proposal;
 use crate::requests::deletes;
 use crate::stripes::env::ReplicaView;
-use crate::{Fx, Master, read_record};
+use crate::{Master, MasterEffects, read_record};
 use cairn_core_catalog::Event;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::config::ms;
@@ -26,42 +26,42 @@ use cairn_core_types::message::DropReason;
 const RECOUNT_NODES_PER_UNIT: u32 = 5;
 
 impl Master {
-    pub(super) fn apply_log_outcome(&mut self, outcome: Outcome, fx: &mut Fx) {
+    pub(super) fn apply_log_outcome(&mut self, outcome: Outcome, effects: &mut MasterEffects) {
         if let Some((op, request)) = outcome.disk {
-            fx.disk(op, request);
+            effects.disk(op, request);
         }
         if outcome.blocked {
             let consequence = match self.cx.phase {
                 Phase::Starting => "startup waits until space is available",
                 _ => "changes wait until space is available, reads continue",
             };
-            fx.note(Level::Alarm, format!("{NO_SPACE}: {consequence}"));
+            effects.note(Level::Alarm, format!("{NO_SPACE}: {consequence}"));
         }
         if let Some(reason) = outcome.failed {
-            return self.halt(reason, true, fx);
+            return self.halt(reason, true, effects);
         }
         if let Some(reason) = outcome.unreadable {
             if outcome.has_copy {
                 // A crash during the installation of a checkpoint also leads here.
                 let action = "installing a checkpoint from another master, so no action is needed";
-                fx.note(
+                effects.note(
                     Level::Warn,
                     format!("{action}. It replaces a log that could not be opened ({reason})"),
                 );
-                return self.drive_raft(fx, |group, _, out| group.restart_recovery(true, out));
+                return self.drive_raft(effects, |raft, _, out| raft.restart_recovery(true, out));
             }
-            return self.drive_raft(fx, |group, _, out| group.on_log_unreadable(reason, out));
+            return self.drive_raft(effects, |raft, _, out| raft.on_log_unreadable(reason, out));
         }
         if outcome.blank {
             let master_id = self.cluster.rng.u64().max(1);
-            return self.drive_raft(fx, |group, _, out| group.await_invitation(master_id, out));
+            return self.drive_raft(effects, |raft, _, out| raft.await_invitation(master_id, out));
         }
         for trouble in outcome.found.troubles {
-            fx.note(Level::Alarm, trouble);
+            effects.note(Level::Alarm, trouble);
         }
         self.checkpoints.on_found(outcome.found.checkpoints);
-        self.group.transfer.waiting = outcome.found.taken.or(self.group.transfer.waiting.take());
-        self.group.recovered_commit_index = self.group.recovered_commit_index.max(outcome.decided);
+        self.raft.transfer.waiting = outcome.found.taken.or(self.raft.transfer.waiting.take());
+        self.raft.recovered_commit_index = self.raft.recovered_commit_index.max(outcome.decided);
         if let Some(catalog) = outcome.found.catalog {
             self.checkpoints.on_loaded(catalog.applied());
             self.cx.catalog = *catalog;
@@ -72,17 +72,17 @@ impl Master {
                 false => self.recover_record(index, op, &payload),
             };
             if let Err(reason) = recovered {
-                return self.halt(reason, true, fx);
+                return self.halt(reason, true, effects);
             }
         }
         if outcome.opened {
-            self.drive_raft(fx, RaftNode::join);
+            self.drive_raft(effects, RaftNode::join);
         }
         if outcome.written {
-            self.advance_raft_group(fx);
+            self.advance_raft(effects);
         }
         if outcome.closed {
-            self.halt("stopped; the operation log is complete on disk".to_string(), false, fx);
+            self.halt("stopped; the operation log is complete on disk".to_string(), false, effects);
         }
     }
 
@@ -98,9 +98,9 @@ impl Master {
     }
 
     /// Applies a committed command, updates the volatile state, and responds to the client.
-    pub(super) fn apply(&mut self, proposal: Proposal, fx: &mut Fx) {
+    pub(super) fn apply(&mut self, proposal: Proposal, effects: &mut MasterEffects) {
         let Proposal { command, request_key: waiter, one_by_one } = proposal;
-        self.leader.compaction.record_cold_edits(&self.cx, &mut self.leader.scan, &command.change);
+        self.leader.compaction.record_cold_edits(&self.cx, &mut self.leader.class_scan, &command.change);
         let mut applied = self.cx.catalog.apply(&command);
         if applied.reply.is_ok() {
             self.leader.space.packs.on_applied(&self.cx, &command);
@@ -109,42 +109,45 @@ impl Master {
             applied.reply = deletes::outcome_of_last_record(&self.cx, waiter, &bulk_deletion);
         }
         let requester = || waiter.and_then(|key| self.clients.first_waiter(key));
-        audit(self.cx.access.audit_change(&command.change, &applied.reply, requester), fx);
+        audit(self.cx.access.audit_change(&command.change, &applied.reply, requester), effects);
         for event in applied.events {
-            self.on_event(event, fx);
+            self.on_event(event, effects);
         }
         match command.change {
-            Change::Start {} => self.on_started(fx),
+            Change::Start {} => self.on_started(effects),
             Change::SkipChunkIds { .. } => {
                 // The other history may have added chunkservers that an earlier confirmation did not cover.
                 self.cluster.is_restore_finished = false;
-                self.run(fx, |m, out| m.witnesses.on_ids_skipped(&m.cx, &m.group, &mut m.cluster, out))
+                self.run(effects, |master, out| {
+                    master.log_authority.on_ids_skipped(&master.cx, &master.raft, &mut master.cluster, out)
+                })
             }
-            Change::Accept { .. } if !self.group.adopts => {
-                self.run(fx, |m, out| m.witnesses.skip_replaced_log_ids(&m.cx, &m.group, &mut m.cluster, out))
-            }
+            Change::Accept { .. } if !self.raft.accepts_backup => self.run(effects, |master, out| {
+                master.log_authority.skip_replaced_log_ids(&master.cx, &master.raft, &mut master.cluster, out)
+            }),
             Change::Accept { .. } => {
                 let text = format!(
                     "the cluster continues from record {} of this log, without anything stored since; \
             start the master again",
                     self.cx.catalog.applied()
                 );
-                fx.note(Level::Info, text);
-                self.on_shutdown(fx);
+                effects.note(Level::Info, text);
+                self.on_shutdown(effects);
             }
             Change::DropReplicas { drops } => self.leader.deletion.on_ordered(drops),
             Change::SealChunk { chunk, .. } | Change::SealTail { chunk, .. } => {
                 if let Err(error) = &applied.reply {
-                    self.run(fx, |m, out| m.leader.seals.fail_seal(chunk, error, out));
+                    self.run(effects, |master, out| master.leader.seals.fail_seal(chunk, error, out));
                 }
             }
             Change::ReclaimTrash { .. } => {
-                self.run(fx, |m, out| m.leader.deletion.on_trash_reclaimed(&m.cx, out))
+                self.run(effects, |master, out| master.leader.deletion.on_trash_reclaimed(&master.cx, out))
             }
             Change::Recount { .. } => self.step_recount(),
-            Change::SetGoals { .. } => self.leader.scan.on_ordered(),
-            Change::BeginGroup { data, .. } => self
-                .with_stripes(fx, |stripes, env| stripes.on_stripe_begun(env, &data, applied.reply.is_ok())),
+            Change::SetGoals { .. } => self.leader.class_scan.on_ordered(),
+            Change::BeginGroup { data, .. } => self.with_stripes(effects, |stripes, env| {
+                stripes.on_stripe_begun(env, &data, applied.reply.is_ok())
+            }),
             Change::SealGroup { group, .. } => self.leader.stripes.on_sealed(group),
             Change::EndGroup { group } | Change::DissolveGroup { group } => {
                 self.leader.stripes.on_ended(group)
@@ -154,25 +157,25 @@ impl Master {
             _ => {}
         }
         if let Some(key) = waiter {
-            self.respond_to_waiters(key, applied.reply, fx);
+            self.respond_to_waiters(key, applied.reply, effects);
         }
     }
 
-    fn on_event(&mut self, event: Event, fx: &mut Fx) {
+    fn on_event(&mut self, event: Event, effects: &mut MasterEffects) {
         let now = self.cx.now;
         match event {
             Event::ChunkGranted(_) => {}
             Event::ChunkSealed(sealed) => {
                 self.leader.repair.delay(sealed.chunk, now + ms(self.cx.config.repair_delay_ms));
-                self.with_seals(fx, |seals, env| seals.on_chunk_sealed(env, sealed));
-                self.run(fx, |m, out| m.leader.tails.on_tail_sealed(sealed.chunk, out));
-                self.with_snapshots(fx, |snapshots, env| snapshots.on_tail_sealed(env, sealed.chunk));
+                self.with_seals(effects, |seals, env| seals.on_chunk_sealed(env, sealed));
+                self.run(effects, |master, out| master.leader.tails.on_tail_sealed(sealed.chunk, out));
+                self.with_snapshots(effects, |snapshots, env| snapshots.on_tail_sealed(env, sealed.chunk));
             }
             Event::ChunksRemoved { chunks, at_once } => {
-                self.on_chunks_removed(&chunks, at_once, fx);
-                chunks
-                    .iter()
-                    .for_each(|chunk| self.run(fx, |m, out| m.leader.tails.on_tail_sealed(*chunk, out)));
+                self.on_chunks_removed(&chunks, at_once, effects);
+                chunks.iter().for_each(|chunk| {
+                    self.run(effects, |master, out| master.leader.tails.on_tail_sealed(*chunk, out))
+                });
             }
             Event::UploadBegun(upload) => self.clients.on_upload_begun(upload, now),
             Event::UploadGone(upload) => self.clients.on_upload_gone(upload),
@@ -185,16 +188,15 @@ impl Master {
                 self.leader.space.packs.on_gone(pack);
                 self.leader.delegations.end_recall(pack);
             }
-            Event::RecallNeeded(holders) => _ = self.recall(holders, "another client", fx),
+            Event::RecallNeeded(holders) => _ = self.recall(holders, "another client", effects),
             Event::ClassSet(id) => {
-                self.leader.scan.begin_at(id);
+                self.leader.class_scan.begin_at(id);
                 self.leader.compaction.on_class_set();
-                self.leader.awaited.on_class_set(self.cx.catalog.next_chunk());
+                self.leader.awaited_tails.on_class_set(self.cx.catalog.next_chunk());
                 self.leader.balancer.begin();
             }
-            Event::PermissionsChanged(id) => {
-                self.run(fx, |m, out| m.leader.tails.on_permissions_changed(&m.cx, id, out))
-            }
+            Event::PermissionsChanged(id) => self
+                .run(effects, |master, out| master.leader.tails.on_permissions_changed(&master.cx, id, out)),
             Event::StripeEnded(group) => self.cluster.locations.touch_stripe(group),
             Event::TargetsChanged(chunks) => {
                 self.leader.stripes.on_targets_changed();
@@ -204,48 +206,48 @@ impl Master {
                     if self.is_ready() && self.cx.catalog.open_chunk(chunk).is_some() {
                         // An open chunk has only the replicas in its grant, so it must be sealed before its
                         // new target can apply.
-                        self.want_seal(chunk, fx);
+                        self.request_seal(chunk, effects);
                     }
                 }
             }
-            Event::Drain(server, draining) => self.on_drain(server, draining, fx),
-            Event::Revoked(name) => self.on_revoked(&name, fx),
+            Event::Drain(server, draining) => self.on_drain(server, draining, effects),
+            Event::Revoked(name) => self.on_revoked(&name, effects),
         }
     }
 
     /// Handles a revoked principal. If it is a chunkserver, its session ends and it cannot register again.
-    fn on_revoked(&mut self, name: &str, fx: &mut Fx) {
+    fn on_revoked(&mut self, name: &str, effects: &mut MasterEffects) {
         // Tokens stay valid for a day or two, and must not allow further writes.
         self.leader.tails.seal_all_tails(&self.cx);
         let revoked = self.cluster.servers.iter().find(|(id, _)| id.to_string() == name);
         if let Some(peer) = revoked.and_then(|(_, server)| server.peer.clone()) {
-            self.on_peer_lost(&peer, fx);
-            self.close_connection(peer, fx);
+            self.on_peer_lost(&peer, effects);
+            self.close_connection(peer, effects);
         }
     }
 
-    fn on_started(&mut self, fx: &mut Fx) {
+    fn on_started(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
         if self.cx.phase == Phase::Starting {
             self.cx.phase = Phase::Ready { since: now };
         }
         self.next_tick = now;
         self.cx.access.begin_keys(now, self.cx.catalog.epoch(), ms(self.cx.config.token_key_ms));
-        self.with_raft_group(RaftNode::raise_feature_level);
+        self.with_raft(RaftNode::raise_feature_level);
         self.cluster.servers.begin(self.cx.catalog.epoch());
-        self.witnesses.begin(self.cx.catalog.places().next().is_some(), self.cx.catalog.voters() > 1);
+        self.log_authority.begin(self.cx.catalog.places().next().is_some(), self.cx.catalog.voters() > 1);
         self.clients.begin(now, &self.cx.catalog);
         self.leader.space.packs.on_leadership(&self.cx);
         self.leader.delegations = Delegations::new(now);
         // The previous leader may have stopped between a change of permissions and the seal that enforces it.
         self.leader.tails.recheck_tails(&self.cx);
-        fx.note(
+        effects.note(
             Level::Info,
             format!("serving {} from log record {} on", self.cx.catalog.cluster(), self.cx.catalog.applied()),
         );
-        self.run(fx, |m, out| announce_hold(&m.cx, out));
-        for registration in core::mem::take(&mut self.early) {
-            self.on_register(registration, fx);
+        self.run(effects, |master, out| announce_hold(&master.cx, out));
+        for registration in core::mem::take(&mut self.early_registrations) {
+            self.on_register(registration, effects);
         }
     }
 
@@ -256,7 +258,7 @@ impl Master {
             && self.is_ready()
             && self.is_trusted()
             && !self.cx.log.is_full()
-            && !self.group.proposes(|change| matches!(change, Change::Recount { .. }))
+            && !self.raft.proposes(|change| matches!(change, Change::Recount { .. }))
         {
             self.propose(Change::Recount {
                 nodes: self.cx.config.step_budget.saturating_mul(RECOUNT_NODES_PER_UNIT),
@@ -264,28 +266,28 @@ impl Master {
         }
     }
 
-    fn on_drain(&mut self, server: ServerId, draining: bool, fx: &mut Fx) {
+    fn on_drain(&mut self, server: ServerId, draining: bool, effects: &mut MasterEffects) {
         self.cluster.locations.set_draining(server, draining);
-        self.leader.stripes.compare_layout(&self.cx, &self.cluster);
+        self.leader.stripes.detect_layout_change(&self.cx, &self.cluster);
         let state = if draining { "is being drained for removal" } else { "is no longer being drained" };
-        fx.note(Level::Info, format!("{server} {state}"));
+        effects.note(Level::Info, format!("{server} {state}"));
     }
 
-    pub(super) fn send_drops(&mut self, fx: &mut Fx) {
-        let has_sent = self.run(fx, |m, out| {
+    pub(super) fn send_drops(&mut self, effects: &mut MasterEffects) {
+        let has_sent = self.run(effects, |master, out| {
             let env = DeletionEnv {
-                cx: &m.cx,
-                cluster: &mut m.cluster,
-                repair: &m.leader.repair,
-                stripes: &m.leader.stripes,
+                cx: &master.cx,
+                cluster: &mut master.cluster,
+                repair: &master.leader.repair,
+                stripes: &master.leader.stripes,
             };
-            m.leader.deletion.send_committed(env, out)
+            master.leader.deletion.send_committed(env, out)
         });
         if has_sent && self.is_ready() && self.is_trusted() {
-            self.run(fx, |m, out| {
-                m.leader.deletion.order_drops(
-                    ReplicaView { cx: &m.cx, cluster: &m.cluster, repair: &m.leader.repair },
-                    &m.leader.stripes,
+            self.run(effects, |master, out| {
+                master.leader.deletion.order_drops(
+                    ReplicaView { cx: &master.cx, cluster: &master.cluster, repair: &master.leader.repair },
+                    &master.leader.stripes,
                     out,
                 )
             });
@@ -293,11 +295,13 @@ impl Master {
     }
 
     /// Handles chunks that were removed from the catalog: all their known replicas are orphans.
-    fn on_chunks_removed(&mut self, chunks: &[ChunkId], at_once: bool, fx: &mut Fx) {
+    fn on_chunks_removed(&mut self, chunks: &[ChunkId], at_once: bool, effects: &mut MasterEffects) {
         let reason = if at_once { DropReason::SpaceNeeded } else { DropReason::Reclaimed };
         for &chunk in chunks {
             self.leader.repair.forget(chunk);
-            self.run(fx, |m, out| m.leader.seals.fail_seal(chunk, &MasterError::ChunkNotOpen(chunk), out));
+            self.run(effects, |master, out| {
+                master.leader.seals.fail_seal(chunk, &MasterError::ChunkNotOpen(chunk), out)
+            });
             self.leader.deletion.on_chunk_removed(&mut self.cluster, chunk, reason);
         }
     }

@@ -83,7 +83,7 @@ impl<'a> Background<'a> {
 
     /// Whether the log has space, and every proposed change is applied.
     pub fn is_log_idle(self) -> bool {
-        !self.0.cx.log.is_full() && self.0.group.backlog() == 0
+        !self.0.cx.log.is_full() && self.0.raft.backlog() == 0
     }
 
     /// Whether the index of chunks that need attention reflects all reports.
@@ -98,7 +98,7 @@ impl<'a> Background<'a> {
             id,
             rack: &server.rack,
             is_connected: server.peer.is_some(),
-            is_draining: !cluster.stays(id),
+            is_draining: !cluster.remains_in_cluster(id),
             volumes: &server.volumes,
         })
         .collect()

@@ -12,7 +12,7 @@ use crate::seal::{SealEnv, Seals};
 use crate::snapshots::{SnapshotEnv, SnapshotJobs};
 use crate::stripes::Stripes;
 use crate::stripes::env::StripeEnv;
-use crate::{Fx, Master};
+use crate::{Master, MasterEffects};
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_catalog::dedup;
 use cairn_core_types::error::MasterError;
@@ -42,7 +42,7 @@ impl Master {
         let mut command =
             Command { origin: origin.map(Into::into), at: self.cx.wall.at(self.cx.now), time, change };
         self.cx.catalog.drop_unusable_times(&mut command);
-        self.group.propose_command(command, waiter);
+        self.raft.propose_command(command, waiter);
     }
 
     /// Proposes a client's change, unless an earlier attempt of the request, which waited for a seal, already
@@ -55,17 +55,17 @@ impl Master {
     }
 
     /// Fails the changes that were not accepted because leadership is moving, so that their clients retry.
-    pub(super) fn fail_unaccepted_changes(&mut self, fx: &mut Fx) {
-        for key in core::mem::take(&mut self.group.rejected_requests) {
+    pub(super) fn fail_unaccepted_changes(&mut self, effects: &mut MasterEffects) {
+        for key in core::mem::take(&mut self.raft.rejected_requests) {
             let error = MasterError::Unavailable("the masters are electing a leader".to_string());
-            self.respond_to_waiters(key, Err(error), fx);
+            self.respond_to_waiters(key, Err(error), effects);
         }
     }
 
     /// Closes a connection. No `PeerLost` input follows.
-    pub(super) fn close_connection(&mut self, peer: Peer, fx: &mut Fx) {
+    pub(super) fn close_connection(&mut self, peer: Peer, effects: &mut MasterEffects) {
         self.cx.access.on_peer_lost(&peer);
-        fx.push(Effect::Close { peer });
+        effects.push(Effect::Close { peer });
     }
 
     /// Responds to all peers that are waiting for a request, once it is applied or has failed.
@@ -73,26 +73,37 @@ impl Master {
         &mut self,
         key: RequestKey,
         result: Result<MasterReply, MasterError>,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) {
         let peers = self.clients.take_waiters(key);
         for (n, peer) in peers.iter().enumerate() {
-            audit(self.cx.access.audit_response(peer, key.request, n == 0, &result), fx);
+            audit(self.cx.access.audit_response(peer, key.request, n == 0, &result), effects);
         }
         for peer in peers {
             let result = self.complete_reply(result.clone());
-            fx.send(peer, Message::MasterReply { request: key.request, result });
+            effects.send(peer, Message::MasterReply { request: key.request, result });
         }
     }
 
     /// Responds to a request from this master's current state, and audits the response.
-    pub(super) fn respond(&mut self, caller: &Caller, result: Result<MasterReply, MasterError>, fx: &mut Fx) {
-        self.reply(caller.peer.clone(), caller.key.request, result, fx);
+    pub(super) fn respond(
+        &mut self,
+        caller: &Caller,
+        result: Result<MasterReply, MasterError>,
+        effects: &mut MasterEffects,
+    ) {
+        self.reply(caller.peer.clone(), caller.key.request, result, effects);
     }
 
-    fn reply(&mut self, to: Peer, request: RequestId, result: Result<MasterReply, MasterError>, fx: &mut Fx) {
-        audit(self.cx.access.audit_response(&to, request, true, &result), fx);
-        self.send_reply(to, request, result, fx);
+    fn reply(
+        &mut self,
+        to: Peer,
+        request: RequestId,
+        result: Result<MasterReply, MasterError>,
+        effects: &mut MasterEffects,
+    ) {
+        audit(self.cx.access.audit_response(&to, request, true, &result), effects);
+        self.send_reply(to, request, result, effects);
     }
 
     pub(super) fn send_reply(
@@ -100,11 +111,11 @@ impl Master {
         to: Peer,
         request: RequestId,
         result: Result<MasterReply, MasterError>,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) {
         let result = self.complete_reply(result);
-        if let Some((to, message)) = self.group.hold(to, Message::MasterReply { request, result }) {
-            fx.send(to, message);
+        if let Some((to, message)) = self.raft.hold(to, Message::MasterReply { request, result }) {
+            effects.send(to, message);
         }
     }
 
@@ -125,44 +136,62 @@ impl Master {
     }
 
     /// Runs one step of a component, then carries out its events.
-    pub(super) fn run<R>(&mut self, fx: &mut Fx, step: impl FnOnce(&mut Master, &mut Outbox) -> R) -> R {
+    pub(super) fn run<R>(
+        &mut self,
+        effects: &mut MasterEffects,
+        step: impl FnOnce(&mut Master, &mut Outbox) -> R,
+    ) -> R {
         let mut out = Outbox::default();
         let result = step(self, &mut out);
         for event in out.into_events() {
-            self.dispatch(event, fx);
+            self.dispatch(event, effects);
         }
         result
     }
 
     pub(super) fn with_seals<R>(
         &mut self,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
         step: impl FnOnce(&mut Seals, &mut SealEnv<'_>) -> R,
     ) -> R {
-        self.run(fx, |m, out| {
+        self.run(effects, |master, out| {
             step(
-                &mut m.leader.seals,
-                &mut SealEnv { cx: &m.cx, cluster: &mut m.cluster, tails: &m.leader.tails, out },
+                &mut master.leader.seals,
+                &mut SealEnv {
+                    cx: &master.cx,
+                    cluster: &mut master.cluster,
+                    tails: &master.leader.tails,
+                    out,
+                },
             )
         })
     }
 
-    pub(super) fn with_stripes(&mut self, fx: &mut Fx, step: impl FnOnce(&mut Stripes, &mut StripeEnv<'_>)) {
-        self.run(fx, |m, out| {
+    pub(super) fn with_stripes(
+        &mut self,
+        effects: &mut MasterEffects,
+        step: impl FnOnce(&mut Stripes, &mut StripeEnv<'_>),
+    ) {
+        self.run(effects, |master, out| {
             step(
-                &mut m.leader.stripes,
-                &mut StripeEnv { cx: &m.cx, cluster: &mut m.cluster, repair: &mut m.leader.repair, out },
+                &mut master.leader.stripes,
+                &mut StripeEnv {
+                    cx: &master.cx,
+                    cluster: &mut master.cluster,
+                    repair: &mut master.leader.repair,
+                    out,
+                },
             )
         })
     }
 
-    pub(super) fn with_grants(&mut self, fx: &mut Fx, step: impl FnOnce(&mut GrantEnv<'_>)) {
-        self.run(fx, |m, out| {
+    pub(super) fn with_grants(&mut self, effects: &mut MasterEffects, step: impl FnOnce(&mut GrantEnv<'_>)) {
+        self.run(effects, |master, out| {
             step(&mut GrantEnv {
-                cx: &m.cx,
-                cluster: &mut m.cluster,
-                seals: &m.leader.seals,
-                snapshots: &m.leader.snapshots,
+                cx: &master.cx,
+                cluster: &mut master.cluster,
+                seals: &master.leader.seals,
+                snapshots: &master.leader.snapshots,
                 out,
             })
         })
@@ -170,17 +199,17 @@ impl Master {
 
     pub(super) fn with_snapshots(
         &mut self,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
         step: impl FnOnce(&mut SnapshotJobs, &mut SnapshotEnv<'_>),
     ) {
-        self.run(fx, |m, out| {
+        self.run(effects, |master, out| {
             step(
-                &mut m.leader.snapshots,
+                &mut master.leader.snapshots,
                 &mut SnapshotEnv {
-                    cx: &m.cx,
-                    raft: &m.group,
-                    cluster: &m.cluster,
-                    seals: &m.leader.seals,
+                    cx: &master.cx,
+                    raft: &master.raft,
+                    cluster: &master.cluster,
+                    seals: &master.leader.seals,
                     out,
                 },
             )
@@ -189,13 +218,18 @@ impl Master {
 
     pub(super) fn with_delegations<R>(
         &mut self,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
         step: impl FnOnce(&mut Delegations, &mut DelegationEnv<'_>) -> R,
     ) -> R {
-        self.run(fx, |m, out| {
+        self.run(effects, |master, out| {
             step(
-                &mut m.leader.delegations,
-                &mut DelegationEnv { cx: &m.cx, cluster: &m.cluster, clients: &mut m.clients, out },
+                &mut master.leader.delegations,
+                &mut DelegationEnv {
+                    cx: &master.cx,
+                    cluster: &master.cluster,
+                    clients: &mut master.clients,
+                    out,
+                },
             )
         })
     }
@@ -205,54 +239,56 @@ impl Master {
         &mut self,
         holders: BTreeSet<FileId>,
         waiter: &str,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) -> Result<(), MasterError> {
-        self.with_delegations(fx, |delegations, env| delegations.recall(env, holders, waiter))
+        self.with_delegations(effects, |delegations, env| delegations.recall(env, holders, waiter))
     }
 
-    fn dispatch(&mut self, event: ComponentEvent, fx: &mut Fx) {
+    fn dispatch(&mut self, event: ComponentEvent, effects: &mut MasterEffects) {
         // While this attempt was parked, another one on a different connection may have been decided.
         if let ComponentEvent::Reject(parked, _)
         | ComponentEvent::Resume(parked, _)
         | ComponentEvent::CompleteUpload(parked) = &event
             && parked.body.rules().is_deduplicated()
-            && !self.run(fx, |m, out| m.clients.is_first_attempt(&m.cx, &parked.caller, &parked.body, out))
+            && !self.run(effects, |master, out| {
+                master.clients.is_first_attempt(&master.cx, &parked.caller, &parked.body, out)
+            })
         {
             return;
         }
         match event {
-            ComponentEvent::Send(to, message) => fx.send(to, message),
-            ComponentEvent::Log(level, text) => fx.note(level, text),
+            ComponentEvent::Send(to, message) => effects.send(to, message),
+            ComponentEvent::Log(level, text) => effects.note(level, text),
             ComponentEvent::Propose(change) => self.propose(change),
             ComponentEvent::ProposeGrant(caller, change) => {
                 self.clients.add_waiter(caller.key, caller.peer);
                 self.propose_for(change, Some(caller.key), None);
             }
-            ComponentEvent::Submit(caller, change) => self.submit_change(caller, change, fx),
-            ComponentEvent::Reply(to, request, result) => self.reply(to, request, result, fx),
-            ComponentEvent::Reject(parked, error) => self.reject(parked.caller, error, fx),
+            ComponentEvent::Submit(caller, change) => self.submit_change(caller, change, effects),
+            ComponentEvent::Reply(to, request, result) => self.reply(to, request, result, effects),
+            ComponentEvent::Reject(parked, error) => self.reject(parked.caller, error, effects),
             ComponentEvent::Resume(Parked { caller, body }, first_ignored_tail) => {
-                self.execute_request(caller, body, first_ignored_tail, fx)
+                self.execute_request(caller, body, first_ignored_tail, effects)
             }
             ComponentEvent::CompleteUpload(Parked { caller, body }) => {
                 match to_change(&self.cx.catalog, &self.cx.config, &caller.identity, body) {
-                    Ok(change) => self.submit_change(caller, change, fx),
-                    Err(body) => invariant_violated!(fx, "{body} does not complete an upload"),
+                    Ok(change) => self.submit_change(caller, change, effects),
+                    Err(body) => invariant_violated!(effects, "{body} does not complete an upload"),
                 }
             }
             ComponentEvent::RespondToRead(read, length_error) => {
-                self.respond_to_parked_read(read, length_error, fx)
+                self.respond_to_parked_read(read, length_error, effects)
             }
-            ComponentEvent::Seal(chunk) => self.want_seal(chunk, fx),
+            ComponentEvent::Seal(chunk) => self.request_seal(chunk, effects),
             ComponentEvent::ResumeAfterSeal(request, tail) => {
-                self.with_seals(fx, |seals, env| seals.seal_tail_then_resume(env, tail, request))
+                self.with_seals(effects, |seals, env| seals.seal_tail_then_resume(env, tail, request))
             }
-            ComponentEvent::Recall(holders, waiter) => _ = self.recall(holders, waiter, fx),
+            ComponentEvent::Recall(holders, waiter) => _ = self.recall(holders, waiter, effects),
         }
     }
 
     /// Rejects a change and remembers that, so that a late duplicate is rejected too.
-    pub(super) fn reject(&mut self, caller: Caller, error: MasterError, fx: &mut Fx) {
+    pub(super) fn reject(&mut self, caller: Caller, error: MasterError, effects: &mut MasterEffects) {
         // After any other error the client retries, or reports an unknown outcome.
         let is_final = !matches!(error, MasterError::Unavailable(_) | MasterError::Busy(_));
         if is_final && self.cx.catalog.logs_rejections() {
@@ -263,11 +299,11 @@ impl Master {
             }
         }
         self.clients.remember(caller.key, Err(error.clone()));
-        self.respond(&caller, Err(error), fx);
+        self.respond(&caller, Err(error), effects);
     }
 }
 
 /// Writes `lines` to the audit log.
-pub(super) fn audit(lines: impl IntoIterator<Item = String>, fx: &mut Fx) {
-    lines.into_iter().for_each(|line| fx.note(Level::Audit, line));
+pub(super) fn audit(lines: impl IntoIterator<Item = String>, effects: &mut MasterEffects) {
+    lines.into_iter().for_each(|line| effects.note(Level::Audit, line));
 }

@@ -30,9 +30,9 @@ pub(crate) struct LeaderState {
     pub(crate) seals: Seals,
     pub(crate) snapshots: SnapshotJobs,
     pub(crate) diffs: Diffs,
-    pub(crate) scan: ClassScan,
+    pub(crate) class_scan: ClassScan,
     pub(crate) compaction: Compaction,
-    pub(crate) awaited: AwaitedTails,
+    pub(crate) awaited_tails: AwaitedTails,
     pub(crate) gc: GarbageCollector,
     pub(crate) space: SpaceReclaimer,
     pub(crate) meters: Meters,
@@ -46,7 +46,7 @@ impl LeaderState {
             snapshots: self.snapshots.clone(),
             diffs: self.diffs.clone(),
             compaction: self.compaction.clone(),
-            awaited: self.awaited.clone(),
+            awaited_tails: self.awaited_tails.clone(),
             ..LeaderState::default()
         }
     }

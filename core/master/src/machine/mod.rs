@@ -26,7 +26,7 @@ use crate::gc::GcEnv;
 use crate::log::checkpoint::CheckpointSource;
 use crate::raft::RaftNode;
 use crate::stripes::shards;
-use crate::{Fx, Master, MasterCall, MasterCallReply};
+use crate::{Master, MasterCall, MasterCallReply, MasterEffects};
 use cairn_core_catalog::command::Change;
 use cairn_core_types::config::ms;
 use cairn_core_types::disk::DiskResult;
@@ -42,53 +42,54 @@ impl Machine for Master {
     type Request = MasterCall;
     type Response = MasterCallReply;
 
-    fn handle(&mut self, now: Time, input: Input<MasterCall>, fx: &mut Fx) {
+    fn handle(&mut self, now: Time, input: Input<MasterCall>, effects: &mut MasterEffects) {
         if self.cx.phase == Phase::Halted {
             return;
         }
         self.cx.now = now;
         self.cx.started.get_or_insert(now);
-        self.group.wake_up(now);
+        self.raft.wake_up(now);
         // After a stall, the old key must neither sign a token nor be sent with a new lifetime.
         if self.is_ready() && self.cx.access.is_rotation_overdue(now) {
-            self.rotate_keys(fx);
+            self.rotate_keys(effects);
         }
         match input {
-            Input::Wake => self.on_wake(fx),
-            Input::Message { from, message } => self.on_message(from, message, fx),
+            Input::Wake => self.on_wake(effects),
+            Input::Message { from, message } => self.on_message(from, message, effects),
             Input::DiskDone { op, result } if self.checkpoints.owns(op) => {
-                self.on_checkpoint_disk(result, fx);
+                self.on_checkpoint_disk(result, effects);
             }
-            Input::DiskDone { op, result } if self.group.votes.owns(op) => {
-                self.drive_raft(fx, |group, view, out| group.on_vote_disk(view, result, out));
+            Input::DiskDone { op, result } if self.raft.votes.owns(op) => {
+                self.drive_raft(effects, |raft, view, out| raft.on_vote_disk(view, result, out));
             }
-            Input::DiskDone { op, result } if self.group.transfer.owns(op) => {
-                self.drive_raft(fx, |group, view, out| group.on_transfer_disk(view, op, result, out));
+            Input::DiskDone { op, result } if self.raft.transfer.owns(op) => {
+                self.drive_raft(effects, |raft, view, out| raft.on_transfer_disk(view, op, result, out));
             }
             Input::DiskDone { op, result } => {
                 let outcome = self.cx.log.on_disk(now, op, result);
-                self.apply_log_outcome(outcome, fx);
+                self.apply_log_outcome(outcome, effects);
             }
             Input::Call { call, request: MasterCall::Metrics } => {
-                let ready = self.witnesses.health(&self.cx, &self.group).map_err(|error| error.to_string());
-                fx.reply(call, MasterCallReply::Metrics { metrics: self.report().metrics(), ready });
+                let ready =
+                    self.log_authority.health(&self.cx, &self.raft).map_err(|error| error.to_string());
+                effects.reply(call, MasterCallReply::Metrics { metrics: self.report().metrics(), ready });
             }
-            Input::Call { request: MasterCall::Shutdown, .. } => self.on_shutdown(fx),
+            Input::Call { request: MasterCall::Shutdown, .. } => self.on_shutdown(effects),
             Input::Call { request: MasterCall::Clock(clock), .. } => self.on_clock(clock),
             Input::Call { request: MasterCall::InviteRoot { hash, until }, .. } => {
                 self.cx.access.invite_root(hash, until);
             }
             Input::Proven { peer, by } => self.cx.access.on_authenticated(peer, by),
-            Input::PeerLost { peer } => self.on_peer_lost(&peer, fx),
+            Input::PeerLost { peer } => self.on_peer_lost(&peer, effects),
         }
         self.reindex_replicas();
-        if self.cx.phase != Phase::Halted && !self.group.transfer.takes_over() {
-            self.advance_raft_group(fx);
+        if self.cx.phase != Phase::Halted && !self.raft.transfer.is_replacing_directory() {
+            self.advance_raft(effects);
             self.cx
                 .log
-                .on_decided(self.cx.catalog.applied(), self.cx.catalog.rules().level >= levels::GROUPS);
+                .set_commit_index(self.cx.catalog.applied(), self.cx.catalog.rules().level >= levels::GROUPS);
             let outcome = self.cx.log.advance(now);
-            self.apply_log_outcome(outcome, fx);
+            self.apply_log_outcome(outcome, effects);
         }
         if self.leader.stripes.has_stripes_to_assess(&self.cluster) {
             self.reindex_replicas();
@@ -104,7 +105,7 @@ impl Machine for Master {
         }
         let if_ready = |at: Option<Time>| if self.is_ready() { at } else { None };
         // A log that is about to be replaced does not advance.
-        let log = if self.group.transfer.takes_over() { None } else { self.cx.log.next_wake() };
+        let log = if self.raft.transfer.is_replacing_directory() { None } else { self.cx.log.next_wake() };
         let reindexing = if self.cluster.locations.is_indexed() {
             None
         } else {
@@ -112,11 +113,11 @@ impl Machine for Master {
         };
         let timers = [
             (log, "the log"),
-            (self.group.next_raft_tick(), "masters"),
+            (self.raft.next_raft_tick(), "masters"),
             (self.leader.seals.next_wake(), "seal"),
             (self.cluster.servers.next_death(ms(self.cx.config.dead_after_ms)), "server silent"),
             (if_ready(Some(self.next_tick)), "background"),
-            (if_ready(self.leader.scan.next_class_scan_step(&self.cx)), "classes"),
+            (if_ready(self.leader.class_scan.next_class_scan_step(&self.cx)), "classes"),
             (if_ready(self.leader.stripes.next_encoding_step(&self.cx)), "cold data"),
             (self.leader.assessment.next_stripes(), "groups"),
             (if_ready(self.leader.gc.next_gc_step()), "what is needed"),
@@ -128,142 +129,157 @@ impl Machine for Master {
 }
 
 impl Master {
-    fn on_message(&mut self, from: Peer, message: Message, fx: &mut Fx) {
+    fn on_message(&mut self, from: Peer, message: Message, effects: &mut MasterEffects) {
         match message {
             Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
                 let caller = Caller { peer: from, key: RequestKey { client, request }, identity };
                 let timing = RequestTiming { max_staleness_ms: stale_ms, client_time: time, age_ms };
-                self.on_request(caller, timing, body, fx);
+                self.on_request(caller, timing, body, effects);
             }
             Message::FromServer(message) => {
                 self.leader.delegations.record_contact(&self.cx);
-                self.on_server_message(from, message, fx);
+                self.on_server_message(from, message, effects);
             }
             Message::Masters(peer_message) if self.cx.access.is_master(&from) => {
                 let has_waiting_clients = !self.clients.is_idle();
-                self.drive_raft(fx, |group, view, out| {
-                    group.on_peer_message(view, &peer_message, has_waiting_clients, out)
+                self.drive_raft(effects, |raft, view, out| {
+                    raft.on_peer_message(view, &peer_message, has_waiting_clients, out)
                 });
             }
             Message::Masters(_) => {
                 let reason = "it is not a master of this secure cluster, or its `secure` and `data_plane` \
             settings differ";
-                audit(self.cx.access.audit_rejection(&from, " a Raft message to this master", reason), fx);
-                self.close_connection(from, fx);
+                audit(
+                    self.cx.access.audit_rejection(&from, " a Raft message to this master", reason),
+                    effects,
+                );
+                self.close_connection(from, effects);
             }
             _ => {
                 match self.cx.access.is_closed() {
                     true => audit(
                         self.cx.access.audit_rejection(&from, "", "its message is not meant for a master"),
-                        fx,
+                        effects,
                     ),
-                    false => fx.note(
+                    false => effects.note(
                         Level::Warn,
                         format!("{from} sent a message that is not for a master; closed the connection"),
                     ),
                 }
-                self.close_connection(from, fx);
+                self.close_connection(from, effects);
             }
         }
     }
 
-    fn on_wake(&mut self, fx: &mut Fx) {
+    fn on_wake(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
-        audit(self.cx.access.summarize_suppressed(now), fx);
-        self.tick_raft(fx);
-        self.declare_silent_servers_dead(fx);
-        self.with_seals(fx, |seals, env| seals.advance_due_seals(env));
-        if self.is_ready() && self.leader.scan.next_class_scan_step(&self.cx).is_some_and(|at| now >= at) {
-            self.leader.scan.rest(now);
+        audit(self.cx.access.summarize_suppressed(now), effects);
+        self.tick_raft(effects);
+        self.declare_silent_servers_dead(effects);
+        self.with_seals(effects, |seals, env| seals.advance_due_seals(env));
+        if self.is_ready()
+            && self.leader.class_scan.next_class_scan_step(&self.cx).is_some_and(|at| now >= at)
+        {
+            self.leader.class_scan.schedule_next_step(now);
             if self.cx.grace_is_over() && self.is_trusted() {
-                self.run(fx, |m, out| m.leader.scan.step_class_scan(&m.cx, &m.cluster, out));
+                self.run(effects, |master, out| {
+                    master.leader.class_scan.step_class_scan(&master.cx, &master.cluster, out)
+                });
             }
         }
         if self.is_ready() && self.leader.gc.next_gc_step().is_some_and(|at| now >= at) {
-            self.step_gc(fx);
+            self.step_gc(effects);
         }
         self.leader.space.deleter.step_scan(&self.cx);
         if self.is_ready() && self.leader.stripes.next_encoding_step(&self.cx).is_some() {
-            self.step_encoding(fx);
+            self.step_encoding(effects);
         }
         if self.is_ready() && now >= self.next_tick {
-            self.background_step(fx);
+            self.background_step(effects);
         }
     }
 
-    fn background_step(&mut self, fx: &mut Fx) {
+    fn background_step(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
         self.next_tick = now + self.cx.tick();
-        self.admit_contenders(fx);
-        self.run(fx, |m, out| m.witnesses.settle_acceptance(&m.cx, &m.group, &m.cluster, out));
-        if self.run(fx, |m, out| m.cluster.servers.compare_servers(&m.cx, out)) {
+        self.admit_contenders(effects);
+        self.run(effects, |master, out| {
+            master.log_authority.settle_acceptance(&master.cx, &master.raft, &master.cluster, out)
+        });
+        if self.run(effects, |master, out| master.cluster.servers.detect_slow_servers(&master.cx, out)) {
             // Move writers off this server.
             self.leader.tails.on_server_slow(self.cx.catalog.next_chunk());
         }
-        self.cluster.compare_media(&self.cx);
-        self.leader.stripes.compare_layout(&self.cx, &self.cluster);
+        self.cluster.update_memory_durability(&self.cx);
+        self.leader.stripes.detect_layout_change(&self.cx, &self.cluster);
         self.leader.meters.measure(now, self.report().background_work());
-        self.rotate_keys(fx);
-        self.leader.delegations.suspend_recalls(&self.cx, &self.group, &self.cluster);
-        if self.witnesses.has_seen_no_server(&self.cx) {
+        self.rotate_keys(effects);
+        self.leader.delegations.suspend_recalls(&self.cx, &self.raft, &self.cluster);
+        if self.log_authority.has_seen_no_server(&self.cx) {
             self.clients.postpone_expiry(&self.cx);
         }
         // A full log disk blocks only work that must be logged. Copies continue.
         let is_trusted = self.is_trusted();
         if !self.cx.log.is_full() && is_trusted {
-            self.run(fx, |m, out| m.clients.expire_uploads(&m.cx, out));
-            self.run(fx, |m, out| end_abandoned_delegations(&m.cx, &mut m.clients, out));
-            self.run(fx, |m, out| m.cluster.enable_token_ranges(&m.cx, &m.group, out));
+            self.run(effects, |master, out| master.clients.expire_uploads(&master.cx, out));
+            self.run(effects, |master, out| end_abandoned_delegations(&master.cx, &mut master.clients, out));
+            self.run(effects, |master, out| {
+                master.cluster.enable_token_ranges(&master.cx, &master.raft, out)
+            });
         }
-        self.start_checkpoint(fx);
-        self.step_length_queries(fx);
-        self.step_compaction(fx);
+        self.start_checkpoint(effects);
+        self.step_length_queries(effects);
+        self.step_compaction(effects);
         self.step_recount();
         if is_trusted {
-            self.run(fx, |m, out| m.leader.tails.scan_tails(&m.cx, &m.cluster, out));
+            self.run(effects, |master, out| master.leader.tails.scan_tails(&master.cx, &master.cluster, out));
         }
         if self.cx.grace_is_over() && is_trusted {
             // This waits until all stripes are assessed, and the steps below queue more of them.
-            self.forget_absent_drained_server(fx);
-            self.step_repairs(fx);
-            self.run(fx, |m, out| {
-                m.leader.balancer.step_moves(&mut BalanceEnv {
-                    cx: &m.cx,
-                    cluster: &mut m.cluster,
-                    repair: &mut m.leader.repair,
-                    stripes: &m.leader.stripes,
+            self.forget_absent_drained_server(effects);
+            self.step_repairs(effects);
+            self.run(effects, |master, out| {
+                master.leader.balancer.step_moves(&mut BalanceEnv {
+                    cx: &master.cx,
+                    cluster: &mut master.cluster,
+                    repair: &mut master.leader.repair,
+                    stripes: &master.leader.stripes,
                     out,
                 })
             });
-            self.run(fx, |m, out| m.leader.stripes.expire_encodings(&m.cx, out));
-            self.leader.stripes.touch_some_stripes(&self.cx, &mut self.cluster);
-            self.step_encoding(fx);
-            self.run(fx, |m, out| m.cluster.log_memory_only_change(&m.cx, &m.group, out));
-            self.run(fx, |m, out| m.leader.scan.step_class_scan(&m.cx, &m.cluster, out));
-            self.step_snapshots(fx);
-            self.run(fx, |m, out| m.with_storage(|space, storage| space.step(storage, out)));
-            self.run(fx, |m, out| {
-                m.leader.deletion.step_drops(
+            self.run(effects, |master, out| master.leader.stripes.expire_encodings(&master.cx, out));
+            self.leader.stripes.queue_periodic_assessment(&self.cx, &mut self.cluster);
+            self.step_encoding(effects);
+            self.run(effects, |master, out| {
+                master.cluster.log_memory_only_change(&master.cx, &master.raft, out)
+            });
+            self.run(effects, |master, out| {
+                master.leader.class_scan.step_class_scan(&master.cx, &master.cluster, out)
+            });
+            self.step_snapshots(effects);
+            self.run(effects, |master, out| master.with_storage(|space, storage| space.step(storage, out)));
+            self.run(effects, |master, out| {
+                master.leader.deletion.step_drops(
                     DeletionEnv {
-                        cx: &m.cx,
-                        cluster: &mut m.cluster,
-                        repair: &m.leader.repair,
-                        stripes: &m.leader.stripes,
+                        cx: &master.cx,
+                        cluster: &mut master.cluster,
+                        repair: &master.leader.repair,
+                        stripes: &master.leader.stripes,
                     },
                     out,
                 )
             });
-            if self.cx.wall.must_log_time(now, &self.cx.catalog) && self.group.backlog() == 0 {
+            if self.cx.wall.must_log_time(now, &self.cx.catalog) && self.raft.backlog() == 0 {
                 self.propose(Change::Tell {});
             }
         }
     }
 
-    fn on_shutdown(&mut self, fx: &mut Fx) {
-        if self.cx.log.is_recovering() || self.group.membership.awaits().is_some() {
-            return self.halt("stopped while starting".to_string(), false, fx);
+    fn on_shutdown(&mut self, effects: &mut MasterEffects) {
+        if self.cx.log.is_recovering() || self.raft.membership.awaited_checkpoint_reason().is_some() {
+            return self.halt("stopped while starting".to_string(), false, effects);
         }
-        if !self.with_raft_group(RaftNode::hand_over) {
+        if !self.with_raft(RaftNode::hand_over) {
             self.close_log();
         }
     }
@@ -274,17 +290,17 @@ impl Master {
         self.cx.log.close();
     }
 
-    fn halt(&mut self, reason: String, failed: bool, fx: &mut Fx) {
+    fn halt(&mut self, reason: String, failed: bool, effects: &mut MasterEffects) {
         self.cx.phase = Phase::Halted;
-        fx.push(Effect::Halt { reason, failed });
+        effects.push(Effect::Halt { reason, failed });
     }
 
     fn is_trusted(&self) -> bool {
-        self.witnesses.is_trusted(&self.cx, &self.group)
+        self.log_authority.is_trusted(&self.cx, &self.raft)
     }
 
-    fn want_seal(&mut self, chunk: ChunkId, fx: &mut Fx) {
-        self.with_seals(fx, |seals, env| seals.start_seal(env, chunk));
+    fn request_seal(&mut self, chunk: ChunkId, effects: &mut MasterEffects) {
+        self.with_seals(effects, |seals, env| seals.start_seal(env, chunk));
     }
 
     fn reindex_replicas(&mut self) {
@@ -296,110 +312,115 @@ impl Master {
         );
     }
 
-    fn step_encoding(&mut self, fx: &mut Fx) {
+    fn step_encoding(&mut self, effects: &mut MasterEffects) {
         let is_trusted = self.is_trusted();
-        self.with_stripes(fx, |stripes, env| stripes.step_encoding(env, is_trusted));
+        self.with_stripes(effects, |stripes, env| stripes.step_encoding(env, is_trusted));
     }
 
-    fn step_gc(&mut self, fx: &mut Fx) {
-        self.run(fx, |m, out| {
-            let mut env = GcEnv { cx: &m.cx, compaction: &mut m.leader.compaction, out };
-            m.leader.gc.gc_pass(&mut env, &mut m.cluster, &mut m.leader.scan);
+    fn step_gc(&mut self, effects: &mut MasterEffects) {
+        self.run(effects, |master, out| {
+            let mut env = GcEnv { cx: &master.cx, compaction: &mut master.leader.compaction, out };
+            master.leader.gc.gc_pass(&mut env, &mut master.cluster, &mut master.leader.class_scan);
         });
     }
 
-    fn start_checkpoint(&mut self, fx: &mut Fx) {
+    fn start_checkpoint(&mut self, effects: &mut MasterEffects) {
         let source =
             CheckpointSource { config: &self.cx.config, catalog: &self.cx.catalog, log: &self.cx.log };
-        self.checkpoints.start_if_due(self.cx.now, source, fx);
+        self.checkpoints.start_if_due(self.cx.now, source, effects);
     }
 
-    fn on_checkpoint_disk(&mut self, result: DiskResult, fx: &mut Fx) {
-        let oldest_needed = self.checkpoints.on_disk(self.cx.now, result, &mut self.cx.log, fx);
+    fn on_checkpoint_disk(&mut self, result: DiskResult, effects: &mut MasterEffects) {
+        let oldest_needed = self.checkpoints.on_disk(self.cx.now, result, &mut self.cx.log, effects);
         // Keep the entries that a follower needs after the checkpoint that it is receiving.
         if let Some(oldest_needed) = oldest_needed {
-            self.group.consensus.forget(
-                self.group.transfer.needs_after().map_or(oldest_needed, |index| index.min(oldest_needed)),
+            self.raft.consensus.forget(
+                self.raft
+                    .transfer
+                    .oldest_needed_index()
+                    .map_or(oldest_needed, |index| index.min(oldest_needed)),
             );
         }
     }
 
     /// Rotates the signing keys if their period has ended.
-    fn rotate_keys(&mut self, fx: &mut Fx) {
+    fn rotate_keys(&mut self, effects: &mut MasterEffects) {
         let sessions =
             self.cluster.servers.iter().filter_map(|(id, server)| Some((id, server.peer.clone()?)));
         for (peer, keys) in self.cx.access.rotate_keys(self.cx.now, sessions) {
-            fx.send(peer, keys);
+            effects.send(peer, keys);
         }
-        self.group.leaders_key = self.cx.access.signing_key();
+        self.raft.leaders_key = self.cx.access.signing_key();
     }
 
     fn on_clock(&mut self, clock: WallClock) {
         // Only the leader can log a step. Any other master compares its clock with the log when it takes over.
-        let catalog = self.group.leader_term.map(|_| &self.cx.catalog);
+        let catalog = self.raft.leader_term.map(|_| &self.cx.catalog);
         if let Some(step) = self.cx.wall.set(self.cx.now, clock, catalog) {
             self.propose(step);
         }
     }
 
-    fn step_compaction(&mut self, fx: &mut Fx) {
+    fn step_compaction(&mut self, effects: &mut MasterEffects) {
         if !self.cx.catalog.has_classes() {
             return;
         }
         let is_trusted = self.is_trusted();
         if is_trusted {
-            self.run(fx, |m, out| m.leader.awaited.seal_awaited_tails(out));
+            self.run(effects, |master, out| master.leader.awaited_tails.seal_awaited_tails(out));
         }
-        self.run(fx, |m, out| {
+        self.run(effects, |master, out| {
             let mut env = TargetEnv {
-                cx: &m.cx,
-                cluster: &m.cluster,
-                clients: &m.clients,
-                stripes: &mut m.leader.stripes,
+                cx: &master.cx,
+                cluster: &master.cluster,
+                clients: &master.clients,
+                stripes: &mut master.leader.stripes,
                 out,
             };
-            m.leader.compaction.advance_targets(&mut env, is_trusted);
+            master.leader.compaction.advance_targets(&mut env, is_trusted);
         });
-        self.run(fx, |m, out| m.leader.compaction.maintain(&m.cx, &mut m.cluster, out));
-        self.run(fx, |m, out| {
-            m.leader.gc.respond_to_waiting_compactor(
-                &mut GcEnv { cx: &m.cx, compaction: &mut m.leader.compaction, out },
-                &m.cluster,
+        self.run(effects, |master, out| {
+            master.leader.compaction.maintain(&master.cx, &mut master.cluster, out)
+        });
+        self.run(effects, |master, out| {
+            master.leader.gc.respond_to_waiting_compactor(
+                &mut GcEnv { cx: &master.cx, compaction: &mut master.leader.compaction, out },
+                &master.cluster,
             )
         });
     }
 
     /// Runs one bounded step of snapshot schedules and garbage collection.
-    fn step_snapshots(&mut self, fx: &mut Fx) {
+    fn step_snapshots(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
         self.leader.snapshots.expire_holds(now);
         self.leader.diffs.expire(now);
         if !self.cx.log.is_full() {
-            self.with_snapshots(fx, |snapshots, env| snapshots.step_schedules(env));
-            self.step_gc(fx);
+            self.with_snapshots(effects, |snapshots, env| snapshots.step_schedules(env));
+            self.step_gc(effects);
         }
     }
 
     /// Seals the tails whose primaries have not answered a length query in time. This also runs on a new
     /// leader, where absence means nothing yet, because sealing loses no data.
-    fn step_length_queries(&mut self, fx: &mut Fx) {
+    fn step_length_queries(&mut self, effects: &mut MasterEffects) {
         for chunk in self.leader.tails.tails_with_silent_primary(&self.cx, &self.cluster) {
             reached!("growing.primary_silent");
-            self.want_seal(chunk, fx);
+            self.request_seal(chunk, effects);
             if let Some((needed, answered)) = self.leader.seals.is_stuck(&self.cx, &self.cluster, chunk) {
                 reached!("growing.length_unknown");
                 let error = MasterError::QuorumLost { chunk, needed, answered };
-                self.run(fx, |m, out| m.leader.tails.fail_length_queries(&error, chunk, out));
+                self.run(effects, |master, out| master.leader.tails.fail_length_queries(&error, chunk, out));
             }
         }
     }
 
     /// Starts repairs, up to the concurrency limit.
-    fn step_repairs(&mut self, fx: &mut Fx) {
-        self.run(fx, |m, out| m.leader.repair.expire_copies(&m.cx, out));
+    fn step_repairs(&mut self, effects: &mut MasterEffects) {
+        self.run(effects, |master, out| master.leader.repair.expire_copies(&master.cx, out));
         let limit = self.cx.config.repair_streams as usize;
         let budget = self.cx.config.step_budget as usize;
-        self.with_stripes(fx, |stripes, env| stripes.reconstruct_requested(env));
+        self.with_stripes(effects, |stripes, env| stripes.reconstruct_requested(env));
         let mut stripe_queue = self.leader.stripes.repair_round();
         for chunk in self.leader.repair.round(&self.cluster.locations, budget.max(limit)) {
             // Interleave stripes and replicated chunks, so that the data that survives the fewest failures is
@@ -407,7 +428,7 @@ impl Master {
             while let Some((_, stripe_id)) = stripe_queue.pop_if(|(tolerated_failures, _)| {
                 *tolerated_failures < self.cluster.good_replicas(&self.cx, chunk)
             }) {
-                self.with_stripes(fx, |stripes, env| stripes.repair_stripe(env, stripe_id));
+                self.with_stripes(effects, |stripes, env| stripes.repair_stripe(env, stripe_id));
             }
             if self.leader.repair.in_flight() >= limit {
                 break;
@@ -417,10 +438,12 @@ impl Master {
                 // The placement of a shard depends on the other shards, so stripe repair handles it.
                 continue;
             }
-            self.run(fx, |m, out| m.leader.repair.repair_chunk(&m.cx, &mut m.cluster, chunk, out));
+            self.run(effects, |master, out| {
+                master.leader.repair.repair_chunk(&master.cx, &mut master.cluster, chunk, out)
+            });
         }
         for (_, stripe_id) in stripe_queue.into_iter().rev() {
-            self.with_stripes(fx, |stripes, env| stripes.repair_stripe(env, stripe_id));
+            self.with_stripes(effects, |stripes, env| stripes.repair_stripe(env, stripe_id));
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::reads::stale::{self, MAX_PLACES};
 use crate::reads::{self, LocateEnv};
 use crate::snapshots::diffs::DiffArgs;
 use crate::tails::{LengthQuery, partial_reply, restrict_to_sealed, tails_in};
-use crate::{Fx, Master};
+use crate::{Master, MasterEffects};
 use cairn_core_catalog::ROOT_USER;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::error::MasterError;
@@ -127,8 +127,8 @@ impl Master {
                     balancer: &self.leader.balancer,
                     seals: &self.leader.seals,
                     compaction: &self.leader.compaction,
-                    scan: &mut self.leader.scan,
-                    awaited: &mut self.leader.awaited,
+                    scan: &mut self.leader.class_scan,
+                    awaited: &mut self.leader.awaited_tails,
                 };
                 check.class_progress(identity, &path, after)
             }
@@ -206,7 +206,7 @@ impl Master {
         body: MasterRequest,
     ) -> Result<MasterReply, MasterError> {
         let now = self.cx.now;
-        let age_ms = self.group.age(now).map(|age| age.as_ms());
+        let age_ms = self.raft.age(now).map(|age| age.as_ms());
         // If this master has not heard from a leader since it started, report the age of its last record.
         let wall_clock_age = self.cx.wall.at(now).0.saturating_sub(self.cx.catalog.latest().0);
         let too_stale = MasterError::Behind(age_ms.unwrap_or(wall_clock_age));
@@ -219,12 +219,12 @@ impl Master {
         let reply = match &body {
             MasterRequest::Locate { path, offset, length } => stale::list_all_servers(
                 &self.cx,
-                &self.group,
+                &self.raft,
                 self.cx.catalog.plan(identity, path, *offset, *length, extents)?,
             )?,
             MasterRequest::LocateFile { file, offset, length } => stale::list_all_servers(
                 &self.cx,
-                &self.group,
+                &self.raft,
                 self.cx.catalog.plan_by_content_id(identity, *file, *offset, *length, extents)?,
             )?,
             _ => self.read_catalog(identity, body.clone())?,
@@ -232,9 +232,9 @@ impl Master {
         if tails_in(&self.cx, &body, &reply).is_empty() {
             return stale::with_lengths(&self.cx, &self.leader.tails, reply);
         }
-        let view = self.witnesses.view(&self.cx);
+        let view = self.log_authority.view(&self.cx);
         match reply {
-            _ if self.group.is_served(view) => Err(MasterError::Unavailable(self.group.leader_name(view))),
+            _ if self.raft.is_served(view) => Err(MasterError::Unavailable(self.raft.leader_name(view))),
             _ if stale_ms != UNBOUNDED_STALENESS => Err(too_stale),
             MasterReply::Located(_) => restrict_to_sealed(&self.cx, reply).ok_or_else(|| {
                 let reason = "only the leader knows the length of a file that is being appended to, and there \
@@ -247,22 +247,24 @@ impl Master {
 
     /// Responds to a read, after querying the primaries of all open tails whose lengths the response
     /// contains.
-    pub(super) fn serve_read(&mut self, caller: Caller, body: MasterRequest, fx: &mut Fx) {
+    pub(super) fn serve_read(&mut self, caller: Caller, body: MasterRequest, effects: &mut MasterEffects) {
         let has_open_tails = self.cx.catalog.tails_after(FileId(0)).next().is_some();
         if !has_open_tails {
             let result = self.read_catalog(&caller.identity, body);
-            return self.respond(&caller, result, fx);
+            return self.respond(&caller, result, effects);
         }
         let mut result = self.read_catalog(&caller.identity, body.clone());
         let tails =
             result.as_ref().map_or_else(|_| BTreeSet::new(), |reply| tails_in(&self.cx, &body, reply));
         if tails.is_empty() {
             self.leader.tails.fill_lengths(&self.cx, &mut result);
-            return self.respond(&caller, result, fx);
+            return self.respond(&caller, result, effects);
         }
         let query =
             LengthQuery { request: Parked { caller, body }, arrived_at: self.cx.now, pending_tails: tails };
-        self.run(fx, |m, out| m.leader.tails.await_lengths(&m.cx, &m.cluster, query, out));
+        self.run(effects, |master, out| {
+            master.leader.tails.await_lengths(&master.cx, &master.cluster, query, out)
+        });
     }
 
     /// Answers a read that has waited for lengths. With `length_error`, only a partial reply is possible.
@@ -270,7 +272,7 @@ impl Master {
         &mut self,
         read: Parked,
         length_error: Option<MasterError>,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) {
         let Parked { caller, body } = read;
         let mut result = self.read_catalog(&caller.identity, body);
@@ -278,6 +280,6 @@ impl Master {
             Some(error) => result = result.and_then(|reply| partial_reply(&self.cx, reply).ok_or(error)),
             None => self.leader.tails.fill_lengths(&self.cx, &mut result),
         }
-        self.respond(&caller, result, fx);
+        self.respond(&caller, result, effects);
     }
 }

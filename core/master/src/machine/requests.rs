@@ -19,7 +19,7 @@ use crate::requests::{check_log_capacity, deletes, pending, sources};
 use crate::seal::backup::finish_restore;
 use crate::seal::recovery::RecoverLogArgs;
 use crate::seal::{SealChunkArgs, SealTailArgs};
-use crate::{Fx, Master, grants, space};
+use crate::{Master, MasterEffects, grants, space};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
@@ -42,7 +42,7 @@ impl Master {
         mut caller: Caller,
         timing: RequestTiming,
         mut body: MasterRequest,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) {
         let now = self.cx.now;
         // A compactor polls all the time, also in an idle cluster.
@@ -54,8 +54,8 @@ impl Master {
         }
         let is_stale = stale::serves_as_stale_read(
             &self.cx,
-            &self.group,
-            &self.witnesses,
+            &self.raft,
+            &self.log_authority,
             timing.max_staleness_ms,
             &body,
         );
@@ -71,40 +71,45 @@ impl Master {
                     | MasterRequest::NextCompaction { .. }
             );
             if !(is_daemon_request && self.is_ready()) {
-                self.group.callers.on_client(now, caller.key.client);
+                self.raft.callers.on_client(now, caller.key.client);
                 self.leader.delegations.record_contact(&self.cx);
             }
-            if let Err(error) = self.witnesses.readiness(&self.cx, &self.group)
-                && !(self.is_ready() && self.witnesses.is_served_early(&self.cx, &body))
+            if let Err(error) = self.log_authority.readiness(&self.cx, &self.raft)
+                && !(self.is_ready() && self.log_authority.is_served_early(&self.cx, &body))
             {
-                let error = self.witnesses.election_error(&self.cx, &self.group).unwrap_or(error);
-                return self.respond(&caller, Err(error), fx);
+                let error = self.log_authority.election_error(&self.cx, &self.raft).unwrap_or(error);
+                return self.respond(&caller, Err(error), effects);
             }
         }
         let at = self.cx.wall.at(now);
         if let Err(error) = self.cx.access.admit(&self.cx.catalog, at, &mut caller, &body) {
-            audit(self.cx.access.audit_rejection(&caller.peer, &format!(" {body}"), &error.to_string()), fx);
-            return self.send_reply(caller.peer, caller.key.request, Err(error), fx);
+            audit(
+                self.cx.access.audit_rejection(&caller.peer, &format!(" {body}"), &error.to_string()),
+                effects,
+            );
+            return self.send_reply(caller.peer, caller.key.request, Err(error), effects);
         }
         if is_stale {
             let respond_to_waiters = self.read_stale(timing.max_staleness_ms, &caller.identity, body);
-            return self.respond(&caller, respond_to_waiters, fx);
+            return self.respond(&caller, respond_to_waiters, effects);
         }
         self.clients.renew_upload_or_pack(&self.cx, &caller.identity, &body);
         if body.rules().changes {
-            if !self.run(fx, |m, out| m.clients.is_first_attempt(&m.cx, &caller, &body, out)) {
+            if !self
+                .run(effects, |master, out| master.clients.is_first_attempt(&master.cx, &caller, &body, out))
+            {
                 return;
             }
-            if let Err(error) = check_log_capacity(&self.cx, &self.group) {
-                return self.respond(&caller, Err(error), fx);
+            if let Err(error) = check_log_capacity(&self.cx, &self.raft) {
+                return self.respond(&caller, Err(error), effects);
             }
         }
         if self.cx.catalog.outcomes().may_have_forgotten(at, timing.age_ms) && body.rules().is_deduplicated()
         {
-            return self.respond(&caller, Err(MasterError::outcome_unknown()), fx);
+            return self.respond(&caller, Err(MasterError::outcome_unknown()), effects);
         }
         if let Err(error) = self.leader.space.admit_edits(&self.cx, &caller.identity, &body) {
-            return self.respond(&caller, Err(error), fx);
+            return self.respond(&caller, Err(error), effects);
         }
         if let MasterRequest::BeginPack { options } = &mut body
             && options.chunk_bytes == 0
@@ -113,7 +118,7 @@ impl Master {
             options.chunk_bytes = space::compactor_chunk_bytes(&self.cx);
         }
         self.clients.remember_time(caller.key, timing.client_time);
-        self.execute_request(caller, body, ChunkId(u64::MAX), fx);
+        self.execute_request(caller, body, ChunkId(u64::MAX), effects);
     }
 
     /// Returns the next task for the compactor that runs beside `master`.
@@ -123,12 +128,12 @@ impl Master {
         master: &Address,
         report: Option<CompactionReport>,
     ) -> CompactionTask {
-        let masters = self.group.masters_status(self.witnesses.view(&self.cx));
+        let masters = self.raft.masters_status(self.log_authority.view(&self.cx));
         if masters.len() > 1 && !masters.iter().any(|status| status.leads && status.address == *master) {
             return CompactionTask { pause_ms: self.cx.config.heartbeat_ms, ..CompactionTask::default() };
         }
         self.cluster.record_compactor(&self.cx, client);
-        let has_mixed_chunks = self.leader.compaction.mixed_chunks(&self.cx, &self.leader.scan) > 0;
+        let has_mixed_chunks = self.leader.compaction.mixed_chunks(&self.cx, &self.leader.class_scan) > 0;
         self.with_storage(|space, storage| space.next_compaction(storage, report, has_mixed_chunks))
     }
 
@@ -139,51 +144,51 @@ impl Master {
         caller: Caller,
         body: MasterRequest,
         first_ignored_tail: ChunkId,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) {
         let holders = self.cx.catalog.conflicting_holders_for_read(caller.key.client, &body);
-        if let Err(error) = self.recall(holders, &caller.identity.user, fx) {
-            return self.respond(&caller, Err(error), fx);
+        if let Err(error) = self.recall(holders, &caller.identity.user, effects) {
+            return self.respond(&caller, Err(error), effects);
         }
         if let Some(tail) = sources::open_source_tail(&self.cx, &caller.identity, &body, first_ignored_tail) {
             // Appended data cannot be shared until it is sealed.
             reached!("requests.copy_after_seal");
             let request = Parked { caller, body };
-            return self.with_seals(fx, |seals, env| seals.seal_tail_then_resume(env, tail, request));
+            return self.with_seals(effects, |seals, env| seals.seal_tail_then_resume(env, tail, request));
         }
         if let Source::Files(paths) = body.rules().source
-            && pending::moves_open_tail(&self.cx.catalog, &self.group, paths)
+            && pending::moves_open_tail(&self.cx.catalog, &self.raft, paths)
         {
-            return self.respond(&caller, Err(MasterError::Busy(pending::LOG_IS_MOVING.into())), fx);
+            return self.respond(&caller, Err(MasterError::Busy(pending::LOG_IS_MOVING.into())), effects);
         }
         if let Some(chunk) = sources::open_chunk_of_upload(&self.cx, &caller.identity, &body) {
             let length = sources::last_chunk_length(&self.cx, &body, chunk);
             let request = Parked { caller, body };
-            return self.with_seals(fx, |seals, env| {
+            return self.with_seals(effects, |seals, env| {
                 seals.seal_upload_chunk_then_resume(env, chunk, length, request)
             });
         }
         if let Err(error) = sources::check_scratch_data(&self.cx, &self.cluster, &body) {
             return match body.rules().changes {
-                true => self.reject(caller, error, fx),
-                false => self.respond(&caller, Err(error), fx),
+                true => self.reject(caller, error, effects),
+                false => self.respond(&caller, Err(error), effects),
             };
         }
         if let Err(error) = self.report().check_replicas(&body) {
-            return self.reject(caller, error, fx);
+            return self.reject(caller, error, effects);
         }
-        self.route_request(caller, body, fx);
+        self.route_request(caller, body, effects);
     }
 
     /// Passes a request to the component that handles it.
-    fn route_request(&mut self, caller: Caller, body: MasterRequest, fx: &mut Fx) {
+    fn route_request(&mut self, caller: Caller, body: MasterRequest, effects: &mut MasterEffects) {
         let identity = &caller.identity;
         match body {
-            MasterRequest::ListParts { after, limit, dead_percent } => self.run(fx, |m, out| {
-                let mut env = GcEnv { cx: &m.cx, compaction: &mut m.leader.compaction, out };
-                m.leader.gc.on_list_parts(
+            MasterRequest::ListParts { after, limit, dead_percent } => self.run(effects, |master, out| {
+                let mut env = GcEnv { cx: &master.cx, compaction: &mut master.leader.compaction, out };
+                master.leader.gc.on_list_parts(
                     &mut env,
-                    &mut m.cluster,
+                    &mut master.cluster,
                     caller,
                     ListPartsArgs { after, limit, dead_percent },
                 );
@@ -191,99 +196,107 @@ impl Master {
             MasterRequest::NextCompaction { master, report } => {
                 let permission = self.cx.catalog.require_root(identity);
                 let task = permission.map(|()| self.next_compaction(caller.key.client, &master, report));
-                self.respond(&caller, task.map(MasterReply::Compaction), fx);
+                self.respond(&caller, task.map(MasterReply::Compaction), effects);
             }
             MasterRequest::FreeRetained => {
                 let freed = self.cx.catalog.require_root(identity).and_then(|()| {
-                    self.run(fx, |m, out| {
-                        m.with_storage(|space, storage| space.free_retained(storage, caller.key.client, out))
+                    self.run(effects, |master, out| {
+                        master.with_storage(|space, storage| {
+                            space.free_retained(storage, caller.key.client, out)
+                        })
                     })
                 });
-                self.respond(&caller, freed.map(|()| MasterReply::Done), fx);
+                self.respond(&caller, freed.map(|()| MasterReply::Done), effects);
             }
-            MasterRequest::FindUsers { chunk } => self.queue_scan_query(caller, ScanQuery::Users(chunk), fx),
+            MasterRequest::FindUsers { chunk } => {
+                self.queue_scan_query(caller, ScanQuery::Users(chunk), effects)
+            }
             MasterRequest::WeighSnapshots { path, names } => {
                 match self.cx.catalog.snapshot_numbers(identity, &path, &names) {
-                    Ok(numbers) => self.queue_scan_query(caller, ScanQuery::Snapshots(numbers), fx),
-                    Err(error) => self.respond(&caller, Err(error), fx),
+                    Ok(numbers) => self.queue_scan_query(caller, ScanQuery::Snapshots(numbers), effects),
+                    Err(error) => self.respond(&caller, Err(error), effects),
                 }
             }
             MasterRequest::OpenTail { file, term, avoid } => {
                 let args = OpenTailArgs { file: self.cx.catalog.file_of(file), term, avoid };
-                self.with_grants(fx, |env| grants::on_open_tail(env, caller, args));
+                self.with_grants(effects, |env| grants::on_open_tail(env, caller, args));
             }
             MasterRequest::SealTail { file, chunk, version, writer } => {
                 let args = SealTailArgs { file: self.cx.catalog.file_of(file), chunk, version, writer };
-                self.with_seals(fx, |seals, env| seals.on_seal_tail(env, caller, args));
+                self.with_seals(effects, |seals, env| seals.on_seal_tail(env, caller, args));
             }
             MasterRequest::OpenChunk { upload, ordinal, avoid } => {
                 let args = OpenChunkArgs { upload, ordinal, avoid };
-                self.with_grants(fx, |env| grants::on_open_chunk(env, caller, args));
+                self.with_grants(effects, |env| grants::on_open_chunk(env, caller, args));
             }
             MasterRequest::SealChunk { upload, chunk, version, length } => {
                 let args = SealChunkArgs { upload, chunk, version, length };
-                self.with_seals(fx, |seals, env| seals.on_seal_chunk(env, caller, args));
+                self.with_seals(effects, |seals, env| seals.on_seal_chunk(env, caller, args));
             }
             MasterRequest::ReportBadReplica { chunk, version, server } => {
                 if self.cx.access.may_verify(self.cx.now, chunk, server) {
-                    self.run(fx, |m, out| m.cluster.verify_replica(chunk, version, server, out));
+                    self.run(effects, |master, out| {
+                        master.cluster.verify_replica(chunk, version, server, out)
+                    });
                 }
-                self.respond(&caller, Ok(MasterReply::Done), fx);
+                self.respond(&caller, Ok(MasterReply::Done), effects);
             }
             MasterRequest::RecoverLog { path, chunk, accept } => {
                 let args = RecoverLogArgs { path: &path, chunk, accepted_length: accept };
-                let result = self.with_seals(fx, |seals, env| seals.recover_log(env, identity, args));
-                self.respond(&caller, result.map(MasterReply::LogRecovery), fx);
+                let result = self.with_seals(effects, |seals, env| seals.recover_log(env, identity, args));
+                self.respond(&caller, result.map(MasterReply::LogRecovery), effects);
             }
             MasterRequest::FinishRestore => {
-                let result = self.run(fx, |m, out| finish_restore(&m.cx, &mut m.cluster, identity, out));
-                self.respond(&caller, result, fx);
+                let result = self.run(effects, |master, out| {
+                    finish_restore(&master.cx, &mut master.cluster, identity, out)
+                });
+                self.respond(&caller, result, effects);
             }
             MasterRequest::Join { .. } | MasterRequest::Invite { .. } | MasterRequest::Revoke { .. }
                 if !self.cx.access.has_members() =>
             {
                 let text = "this cluster has no members and no authentication: run `cairn-master secure` first \
                             to create its certificate authority";
-                self.respond(&caller, Err(MasterError::NotAdmitted(text.into())), fx);
+                self.respond(&caller, Err(MasterError::NotAdmitted(text.into())), effects);
             }
             MasterRequest::Join { secret, key, server, public_key } => {
                 let args = JoinArgs { secret: &secret, key_hash: key, public_key: &public_key, server };
                 let joined = self.cx.access.join(&self.cx.catalog, self.cx.wall.at(self.cx.now), args);
                 let result = joined.map_continue(|change| self.propose_for(change, Some(caller.key), None));
-                self.respond_or_wait(caller, result.break_value(), fx);
+                self.respond_or_wait(caller, result.break_value(), effects);
             }
             MasterRequest::AddMaster { address, votes } => {
-                let result =
-                    self.with_raft_group(|group, view| group.add_master(view, &caller, address, votes));
-                self.respond_or_wait(caller, result, fx);
+                let result = self.with_raft(|raft, view| raft.add_master(view, &caller, address, votes));
+                self.respond_or_wait(caller, result, effects);
             }
             MasterRequest::RemoveMaster { address } => {
-                let result = self.with_raft_group(|group, view| group.remove_master(view, &caller, &address));
-                self.respond_or_wait(caller, result, fx);
+                let result = self.with_raft(|raft, view| raft.remove_master(view, &caller, &address));
+                self.respond_or_wait(caller, result, effects);
             }
             MasterRequest::Changes { holder, pack, first, steps, options } => {
                 let args = ChangesArgs { holder, pack, first, steps, options };
-                self.with_delegations(fx, |delegations, env| delegations.on_changes(env, caller, args));
+                self.with_delegations(effects, |delegations, env| delegations.on_changes(env, caller, args));
             }
             MasterRequest::Renew { holder } => {
-                let result =
-                    self.with_delegations(fx, |delegations, env| delegations.renew(env, &caller, holder));
-                self.respond(&caller, result, fx);
+                let result = self
+                    .with_delegations(effects, |delegations, env| delegations.renew(env, &caller, holder));
+                self.respond(&caller, result, effects);
             }
-            MasterRequest::DeleteFiles { files } => self.run(fx, |m, out| {
-                let mut env = DeleteEnv { cx: &m.cx, raft: &mut m.group, clients: &mut m.clients, out };
+            MasterRequest::DeleteFiles { files } => self.run(effects, |master, out| {
+                let mut env =
+                    DeleteEnv { cx: &master.cx, raft: &mut master.raft, clients: &mut master.clients, out };
                 deletes::on_delete_files(&mut env, caller, files);
             }),
-            body => self.execute_on_catalog(caller, body, fx),
+            body => self.execute_on_catalog(caller, body, effects),
         }
     }
 
-    fn queue_scan_query(&mut self, caller: Caller, query: ScanQuery, fx: &mut Fx) {
-        self.run(fx, |m, out| m.leader.gc.on_scan_query(&m.cx, caller, query, out));
+    fn queue_scan_query(&mut self, caller: Caller, query: ScanQuery, effects: &mut MasterEffects) {
+        self.run(effects, |master, out| master.leader.gc.on_scan_query(&master.cx, caller, query, out));
     }
 
     /// Executes a request that is either a read or a single change.
-    fn execute_on_catalog(&mut self, caller: Caller, body: MasterRequest, fx: &mut Fx) {
+    fn execute_on_catalog(&mut self, caller: Caller, body: MasterRequest, effects: &mut MasterEffects) {
         let is_dry_run = !body.rules().changes;
         // These may have to wait for seals, and are then executed again.
         let snapshot_request = match body {
@@ -294,26 +307,28 @@ impl Master {
         };
         match to_change(&self.cx.catalog, &self.cx.config, &caller.identity, body) {
             Ok(change) if Change::level_of(change.op()) > Some(self.cx.catalog.rules().level) => {
-                let error = self.group.level_too_low(&self.cx.catalog);
-                self.respond(&caller, Err(error), fx);
+                let error = self.raft.level_too_low(&self.cx.catalog);
+                self.respond(&caller, Err(error), effects);
             }
             Ok(Change::SetQuota { .. }) if self.cx.catalog.recount_cursor().is_some() => {
                 let reason = "quotas are unavailable until the master has counted the existing files";
-                self.respond(&caller, Err(MasterError::Busy(reason.into())), fx);
+                self.respond(&caller, Err(MasterError::Busy(reason.into())), effects);
             }
             Ok(change @ Change::DeleteWithSnapshots { .. }) if is_dry_run => {
                 let checked =
                     self.cx.catalog.check(&change).map(|()| MasterReply::Trashed(TrashId::default()));
-                self.respond(&caller, checked, fx);
+                self.respond(&caller, checked, effects);
             }
             Ok(change) => match snapshot_request {
                 Some(body) => {
                     let request = Parked { caller, body };
-                    self.with_snapshots(fx, |snapshots, env| snapshots.on_snapshot(env, request, change));
+                    self.with_snapshots(effects, |snapshots, env| {
+                        snapshots.on_snapshot(env, request, change)
+                    });
                 }
-                None => self.submit_change(caller, change, fx),
+                None => self.submit_change(caller, change, effects),
             },
-            Err(read) => self.serve_read(caller, read, fx),
+            Err(read) => self.serve_read(caller, read, effects),
         }
     }
 
@@ -322,31 +337,31 @@ impl Master {
         &mut self,
         caller: Caller,
         result: Option<Result<MasterReply, MasterError>>,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) {
         match result {
-            Some(result) => self.respond(&caller, result, fx),
+            Some(result) => self.respond(&caller, result, effects),
             None => _ = self.clients.add_waiter(caller.key, caller.peer),
         }
     }
 
     /// Checks a client's change, then proposes or rejects it.
-    pub(super) fn submit_change(&mut self, caller: Caller, change: Change, fx: &mut Fx) {
+    pub(super) fn submit_change(&mut self, caller: Caller, change: Change, effects: &mut MasterEffects) {
         let holders = self.cx.catalog.conflicting_holders(Some(caller.key.client), &change);
         if !holders.is_empty() {
             // While changes are in flight, the caller may be about to gain the permission.
             if let Some(error) = self.cx.catalog.denied_anyway(&change)
-                && self.group.backlog() == 0
+                && self.raft.backlog() == 0
             {
-                return self.reject(caller, error, fx);
+                return self.reject(caller, error, effects);
             }
-            if let Err(error) = self.recall(holders, Catalog::user_of(&change), fx) {
-                return self.respond(&caller, Err(error), fx);
+            if let Err(error) = self.recall(holders, Catalog::user_of(&change), effects) {
+                return self.respond(&caller, Err(error), effects);
             }
         }
         // While changes are in flight, a rejection could be based on state that is about to change. The check
         // is then left to apply time.
-        let is_log_idle = self.group.backlog() == 0;
+        let is_log_idle = self.raft.backlog() == 0;
         let checked =
             if is_log_idle { self.cx.catalog.check(&change) } else { Catalog::check_bounds(&change) };
         let checked = (self.cx.catalog.check_new_names(&change).and(checked))
@@ -354,7 +369,7 @@ impl Master {
             .and_then(|()| self.cx.catalog.check_mount_change(&change))
             .and_then(|()| self.cx.catalog.check_reach(&change));
         if let Err(error) = checked {
-            return self.reject(caller, error, fx);
+            return self.reject(caller, error, effects);
         }
         self.propose_once(caller, change);
     }

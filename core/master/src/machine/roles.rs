@@ -8,7 +8,7 @@ use crate::context::{Context, Phase};
 use crate::log::checkpoint::Checkpoints;
 use crate::raft::actions::{Action, Actions};
 use crate::raft::{RaftNode, View};
-use crate::{Fx, Master, read_record};
+use crate::{Master, MasterEffects, read_record};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_types::consensus::{Entry, Standing};
@@ -19,47 +19,47 @@ use cairn_core_types::time::UnixMs;
 impl Master {
     /// Returns the Raft term and leader as far as this master knows.
     pub fn standing(&self) -> Standing {
-        self.group.consensus.standing()
+        self.raft.consensus.standing()
     }
 
     /// Runs a step of the Raft group that produces no actions.
-    pub(super) fn with_raft_group<R>(&mut self, step: impl FnOnce(&mut RaftNode, View<'_>) -> R) -> R {
+    pub(super) fn with_raft<R>(&mut self, step: impl FnOnce(&mut RaftNode, View<'_>) -> R) -> R {
         let now = self.cx.now;
         let at = self.cx.wall.at(now);
-        let may_serve = self.witnesses.may_serve(&self.cx);
+        let may_serve = self.log_authority.may_serve(&self.cx);
         let Context { config, catalog, log, .. } = &self.cx;
-        step(&mut self.group, View { now, at, may_serve, config, catalog, log })
+        step(&mut self.raft, View { now, at, may_serve, config, catalog, log })
     }
 
     /// Runs a step of the Raft group and executes its actions.
     pub(super) fn drive_raft<R>(
         &mut self,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
         step: impl FnOnce(&mut RaftNode, View<'_>, &mut Actions) -> R,
     ) -> R {
         let mut actions = Actions::default();
-        let result = self.with_raft_group(|group, view| step(group, view, &mut actions));
+        let result = self.with_raft(|raft, view| step(raft, view, &mut actions));
         for action in actions.0 {
-            self.execute_action(action, fx);
+            self.execute_action(action, effects);
         }
         result
     }
 
-    fn execute_action(&mut self, action: Action, fx: &mut Fx) {
+    fn execute_action(&mut self, action: Action, effects: &mut MasterEffects) {
         match action {
-            Action::Send(to, message) => fx.send(to, message),
-            Action::Disk(op, request) => fx.disk(op, request),
-            Action::Note(level, text) => fx.note(level, text),
-            Action::HangUp(peer) => self.close_connection(peer, fx),
-            Action::Answer(key, result) => self.respond_to_waiters(key, result, fx),
+            Action::Send(to, message) => effects.send(to, message),
+            Action::Disk(op, request) => effects.disk(op, request),
+            Action::Note(level, text) => effects.note(level, text),
+            Action::HangUp(peer) => self.close_connection(peer, effects),
+            Action::Answer(key, result) => self.respond_to_waiters(key, result, effects),
             Action::Log(entry) => self.cx.log.append(entry),
-            Action::Halt(reason, failed) => self.halt(reason, failed, fx),
-            Action::StartSingleMaster => self.start_single_master(fx),
+            Action::Halt(reason, failed) => self.halt(reason, failed, effects),
+            Action::StartSingleMaster => self.start_single_master(effects),
             Action::AwaitCopy(reason) => {
                 let master_id = self.cluster.rng.u64().max(1);
-                self.drive_raft(fx, |group, _, out| group.await_copy(master_id, &reason, out));
+                self.drive_raft(effects, |raft, _, out| raft.await_copy(master_id, &reason, out));
             }
-            Action::StepDown(raft_waiters) => self.discard_leader_state(raft_waiters, fx),
+            Action::StepDown(raft_waiters) => self.discard_leader_state(raft_waiters, effects),
             Action::ReadAgain(replaces) => {
                 self.checkpoints = Checkpoints::default();
                 self.cx.catalog = Catalog::default();
@@ -70,105 +70,105 @@ impl Master {
 
     /// Recovers a record from a log that is replicated with Raft.
     pub(super) fn restore(&mut self, index: u64, op: u8, payload: Vec<u8>) -> Result<(), String> {
-        match self.group.restore(&self.cx.catalog, index, op, payload)? {
+        match self.raft.restore(&self.cx.catalog, index, op, payload)? {
             true => self.apply_restored(),
             false => Ok(()),
         }
     }
 
     fn apply_restored(&mut self) -> Result<(), String> {
-        for entry in self.group.take_restored() {
+        for entry in self.raft.take_restored() {
             self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
         }
         Ok(())
     }
 
-    fn start_single_master(&mut self, fx: &mut Fx) {
+    fn start_single_master(&mut self, effects: &mut MasterEffects) {
         if let Err(reason) = self.apply_restored() {
-            return self.halt(reason, true, fx);
+            return self.halt(reason, true, effects);
         }
-        self.group.start_single_master(self.cx.log.last());
+        self.raft.start_single_master(self.cx.log.last());
         self.become_serving_leader();
     }
 
     /// Runs a Raft tick if one is due, and advances the pending work of the Raft group.
-    pub(super) fn tick_raft(&mut self, fx: &mut Fx) {
+    pub(super) fn tick_raft(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
-        if self.group.next_raft_tick().is_none_or(|at| now < at) {
+        if self.raft.next_raft_tick().is_none_or(|at| now < at) {
             return;
         }
-        self.drive_raft(fx, RaftNode::tick);
-        self.cluster.servers.report_reachable_servers(&self.cx, &mut self.group);
-        if self.group.runs_raft() && !self.is_ready() {
-            self.start_checkpoint(fx);
+        self.drive_raft(effects, RaftNode::tick);
+        self.cluster.servers.report_reachable_servers(&self.cx, &mut self.raft);
+        if self.raft.runs_raft() && !self.is_ready() {
+            self.start_checkpoint(effects);
         }
-        self.drive_raft(fx, RaftNode::advance_startup_quorum);
-        self.drive_raft(fx, RaftNode::accept_backup_if_alone);
-        self.drive_raft(fx, RaftNode::resolve_split_brain);
+        self.drive_raft(effects, RaftNode::advance_startup_quorum);
+        self.drive_raft(effects, RaftNode::accept_backup_if_alone);
+        self.drive_raft(effects, RaftNode::resolve_split_brain);
         let is_ready = self.is_ready();
-        self.drive_raft(fx, |group, view, out| group.advance_membership(view, is_ready, out));
+        self.drive_raft(effects, |raft, view, out| raft.advance_membership(view, is_ready, out));
         let is_checkpoint_idle = self.checkpoints.is_idle();
-        self.drive_raft(fx, |group, view, out| group.advance_transfers(view, is_checkpoint_idle, out));
-        if self.group.is_over(now) {
+        self.drive_raft(effects, |raft, view, out| raft.advance_transfers(view, is_checkpoint_idle, out));
+        if self.raft.should_shut_down(now) {
             self.close_log();
         }
     }
 
     /// Executes the Raft group's actions, applies committed records, and starts writing new ones.
-    pub(super) fn advance_raft_group(&mut self, fx: &mut Fx) {
+    pub(super) fn advance_raft(&mut self, effects: &mut MasterEffects) {
         // Loop, so that a new request to the other masters is sent at once.
-        while self.cx.phase != Phase::Halted && self.advance_once(fx) {}
+        while self.cx.phase != Phase::Halted && self.advance_once(effects) {}
     }
 
     /// Returns whether there is more to do.
-    fn advance_once(&mut self, fx: &mut Fx) -> bool {
+    fn advance_once(&mut self, effects: &mut MasterEffects) -> bool {
         loop {
             let mut has_progress = false;
-            while let Some(work) = self.group.consensus.work() {
-                self.drive_raft(fx, |group, view, out| group.take_work(view, work, out));
+            while let Some(work) = self.raft.consensus.work() {
+                self.drive_raft(effects, |raft, view, out| raft.take_work(view, work, out));
                 has_progress = true;
             }
-            has_progress |= self.finish_work(fx);
+            has_progress |= self.finish_work(effects);
             if !has_progress || self.cx.phase == Phase::Halted {
                 break;
             }
         }
-        if !self.drive_raft(fx, RaftNode::check_leadership) {
+        if !self.drive_raft(effects, RaftNode::check_leadership) {
             return false;
         }
-        self.fail_unaccepted_changes(fx);
-        self.drive_raft(fx, RaftNode::release_held)
+        self.fail_unaccepted_changes(effects);
+        self.drive_raft(effects, RaftNode::release_held)
     }
 
     /// Reports durable records to the Raft group and applies those that are committed. Returns whether there
     /// was any progress.
-    fn finish_work(&mut self, fx: &mut Fx) -> bool {
+    fn finish_work(&mut self, effects: &mut MasterEffects) -> bool {
         let now = self.cx.now;
-        let has_progress = self.drive_raft(fx, RaftNode::finish_work);
-        let was_member = self.group.is_raft_member(&self.cx.catalog);
-        let decided = self.group.take_committed();
+        let has_progress = self.drive_raft(effects, RaftNode::finish_work);
+        let was_member = self.raft.is_raft_member(&self.cx.catalog);
+        let decided = self.raft.take_committed();
         let count = decided.len();
         for record in decided {
             match record {
-                Ok(proposal) => self.apply(proposal, fx),
+                Ok(proposal) => self.apply(proposal, effects),
                 Err(entry) => {
                     if let Err(reason) = self.apply_foreign_entry(&entry) {
-                        self.halt(reason, true, fx);
+                        self.halt(reason, true, effects);
                         return true;
                     }
                 }
             }
-            if self.cx.catalog.has_masters() && !self.group.runs_raft() && !self.group.adopts {
+            if self.cx.catalog.has_masters() && !self.raft.runs_raft() && !self.raft.accepts_backup {
                 // This record makes the master part of a Raft group, which must commit the later records
                 // anew. No client has seen their outcome.
                 reached!("group.founded");
-                self.drive_raft(fx, RaftNode::start_raft);
+                self.drive_raft(effects, RaftNode::start_raft);
                 return true;
             }
         }
-        self.send_drops(fx);
-        if was_member && !self.group.is_raft_member(&self.cx.catalog) && self.group.runs_raft() {
-            self.drive_raft(fx, |group, _, out| group.on_removed(now, out));
+        self.send_drops(effects);
+        if was_member && !self.raft.is_raft_member(&self.cx.catalog) && self.raft.runs_raft() {
+            self.drive_raft(effects, |raft, _, out| raft.on_removed(now, out));
         }
         has_progress || count > 0
     }
@@ -181,7 +181,7 @@ impl Master {
         }
         let change = Change::Lead { term: entry.term };
         self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change, time: None });
-        let standing = self.group.consensus.standing();
+        let standing = self.raft.consensus.standing();
         if standing.leads && standing.term == entry.term {
             // All records of earlier leaders have been applied.
             reached!("group.leads");
@@ -192,33 +192,33 @@ impl Master {
 
     /// Discards all leader-only state. Disconnects every waiting peer, including `raft_waiters`, so that it retries
     /// at the new leader.
-    fn discard_leader_state(&mut self, raft_waiters: Vec<Peer>, fx: &mut Fx) {
+    fn discard_leader_state(&mut self, raft_waiters: Vec<Peer>, effects: &mut MasterEffects) {
         let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
         let waiting = self.clients.waiting_peers();
         let sealing = self.leader.seals.waiting_peers();
         let reading = self.leader.tails.waiting_peers().chain(raft_waiters);
         let peers: Vec<Peer> = sessions.chain(waiting).chain(sealing).chain(reading).collect();
-        peers.into_iter().for_each(|peer| self.close_connection(peer, fx));
+        peers.into_iter().for_each(|peer| self.close_connection(peer, effects));
         self.cx.phase = Phase::Starting;
         self.cx.wall.on_leadership_lost();
         self.cluster.reset();
         self.leader = self.leader.after_step_down();
         self.clients.reset(self.cx.config.remembered_clients);
 
-        self.witnesses.end();
+        self.log_authority.end();
     }
 
     /// Takes over as the leader.
     fn become_serving_leader(&mut self) {
-        self.group.leader_term = Some(self.group.consensus.standing().term);
-        self.with_raft_group(RaftNode::begin_run);
+        self.raft.leader_term = Some(self.raft.consensus.standing().term);
+        self.with_raft(RaftNode::on_elected);
         if let Some(step) = self.cx.wall.compare_clock(self.cx.now, &self.cx.catalog) {
             self.propose(step);
         }
-        if self.group.adopts {
+        if self.raft.accepts_backup {
             // Determining which ids the longer log may have issued needs rules that the backup may not have
             // yet.
-            self.with_raft_group(RaftNode::propose_feature_level);
+            self.with_raft(RaftNode::propose_feature_level);
             let drawn = self.cluster.rng.u64();
             return self.propose(Change::Accept { drawn });
         }

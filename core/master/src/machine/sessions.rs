@@ -19,7 +19,7 @@ use crate::servers::Heartbeat;
 use crate::servers::{Admission, Registration};
 use crate::stripes::ShardResponse;
 use crate::tails::LengthReport;
-use crate::{Fx, Master, drain};
+use crate::{Master, MasterEffects, drain};
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Chunk, Owner, Place};
 use cairn_core_types::config::ms;
@@ -35,7 +35,7 @@ use cairn_core_types::reached;
 const MAX_PATHS: usize = 1_000;
 
 impl Master {
-    pub(super) fn on_server_message(&mut self, from: Peer, message: FromServer, fx: &mut Fx) {
+    pub(super) fn on_server_message(&mut self, from: Peer, message: FromServer, effects: &mut MasterEffects) {
         let now = self.cx.now;
         if let FromServer::Register {
             server,
@@ -52,7 +52,7 @@ impl Master {
         } = message
         {
             if knows & PROBES != 0 {
-                return self.on_probe(from, server, cluster, fx);
+                return self.on_probe(from, server, cluster, effects);
             }
             let registration = Registration {
                 peer: from,
@@ -71,16 +71,16 @@ impl Master {
                 decodes: knows & DECODES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
-            return self.on_register(registration, fx);
+            return self.on_register(registration, effects);
         }
         let Some(server) = self.cluster.servers.by_peer(&from) else { return };
-        if self.cluster.servers.hear(now, server) {
-            self.on_revived(server, fx);
+        if self.cluster.servers.revive_if_dead(now, server) {
+            self.on_revived(server, effects);
         }
         match message {
             FromServer::Register { .. } => {}
             FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace } => {
-                self.cluster.servers.count(server, traffic, pace);
+                self.cluster.servers.record_traffic(server, traffic, pace);
                 self.cluster.locations.set_volumes(server, &volumes);
                 let next_chunk = self.cx.catalog.next_chunk();
                 let duplicate = self.cluster.servers.heartbeat(
@@ -90,12 +90,12 @@ impl Master {
                     next_chunk,
                 );
                 if let Some(peer) = duplicate {
-                    refuse_duplicate(server, peer, fx);
+                    refuse_duplicate(server, peer, effects);
                 }
-                self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, fx);
-                if !self.witnesses.votes_against(server) {
+                self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, effects);
+                if !self.log_authority.votes_against(server) {
                     let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
-                    self.group.on_leader_recorded(
+                    self.raft.on_leader_recorded(
                         now,
                         &self.cx.catalog,
                         RecordedLeader { server, confirms, acked, written },
@@ -110,31 +110,33 @@ impl Master {
                     expected,
                 );
                 for replica in &noteworthy {
-                    self.handle_reported_replica(server, replica, fx);
+                    self.handle_reported_replica(server, replica, effects);
                 }
                 if last {
-                    self.run(fx, |m, out| m.witnesses.on_full_report(server, out));
+                    self.run(effects, |master, out| master.log_authority.on_full_report(server, out));
                 }
             }
-            FromServer::ReplicaChanged(replica) => self.on_replica_changed(server, &replica, fx),
+            FromServer::ReplicaChanged(replica) => self.on_replica_changed(server, &replica, effects),
             FromServer::Vote { chunk, version, incarnation, vote, marks } => {
                 let report = VoteReport { chunk, version, incarnation, vote, writer_sequences: marks };
-                self.with_seals(fx, |seals, env| seals.on_vote(env, server, report));
+                self.with_seals(effects, |seals, env| seals.on_vote(env, server, report));
             }
             FromServer::Measured { chunk, version, question, committed, idle_ms } => {
                 let report = LengthReport { chunk, version, query_id: question, committed, idle_ms };
-                self.run(fx, |m, out| m.leader.tails.on_length_report(&m.cx, server, report, out));
+                self.run(effects, |master, out| {
+                    master.leader.tails.on_length_report(&master.cx, server, report, out)
+                });
             }
             FromServer::Retire { chunk, version } => {
                 let is_tail =
                     |entry: &Chunk| entry.version == version && matches!(entry.owner, Owner::File(_));
                 if self.cx.catalog.chunk(chunk).is_some_and(|entry| is_tail(&entry)) {
                     reached!("seal.tail_retired");
-                    self.want_seal(chunk, fx);
+                    self.request_seal(chunk, effects);
                 }
             }
             FromServer::CopyDone { target, error } => {
-                self.with_stripes(fx, |stripes, env| {
+                self.with_stripes(effects, |stripes, env| {
                     stripes.on_shard_created(env, server, target, error.as_deref())
                 });
                 let is_reconstruction = self.leader.repair.is_reconstruction(target.chunk, server);
@@ -143,32 +145,32 @@ impl Master {
                 }
                 // The replica counts through the server's own report of it, because one that already existed
                 // may be on another volume.
-                if self.run(fx, |m, out| {
-                    m.leader.repair.on_copy_done(
-                        &m.cx,
+                if self.run(effects, |master, out| {
+                    master.leader.repair.on_copy_done(
+                        &master.cx,
                         CopyResult { server, chunk: target.chunk, error },
                         out,
                     )
                 }) && self.cx.grace_is_over()
                 {
-                    self.step_repairs(fx);
+                    self.step_repairs(effects);
                 }
             }
-            FromServer::Checked { group, chunk, error } => self.with_stripes(fx, |stripes, env| {
+            FromServer::Checked { group, chunk, error } => self.with_stripes(effects, |stripes, env| {
                 stripes.on_checked(env, group, ShardResponse { server, chunk, error: error.as_deref() })
             }),
             FromServer::TurnedAway { peer, chunk, reason, others } => {
                 let text =
                     format!("{server} denied {peer:?} access to {chunk}: {reason:?}; {others} others since");
-                audit(self.cx.access.audit_rejection_by(server, &text), fx);
+                audit(self.cx.access.audit_rejection_by(server, &text), effects);
             }
             FromServer::DropDone { chunk, version, dropped } => {
-                self.cluster.locations.drop_answered(server, chunk);
+                self.cluster.locations.on_drop_acknowledged(server, chunk);
                 if dropped {
                     self.cluster.locations.dropped(server, chunk, version, self.cx.expected(chunk));
                 } else {
                     reached!("collect.drop_refused");
-                    fx.note(
+                    effects.note(
                         Level::Warn,
                         format!(
                             "{server} refused to drop {chunk} {version}: its replica has a newer version"
@@ -179,87 +181,96 @@ impl Master {
         }
     }
 
-    pub(super) fn on_register(&mut self, registration: Registration, fx: &mut Fx) {
+    pub(super) fn on_register(&mut self, registration: Registration, effects: &mut MasterEffects) {
         let now = self.cx.now;
         if self.cx.phase == Phase::Closing {
             // After `--accept-backup`, this process has no epoch that would make a session id unique.
-            return self.close_connection(registration.peer, fx);
+            return self.close_connection(registration.peer, effects);
         }
-        self.group.callers.on_server(now, registration.server);
+        self.raft.callers.on_server(now, registration.server);
         if self.cx.phase == Phase::Starting
-            && self.group.leader_term.is_none()
-            && (self.cx.catalog.has_masters() || self.group.membership.awaits().is_some())
+            && self.raft.leader_term.is_none()
+            && (self.cx.catalog.has_masters() || self.raft.membership.awaited_checkpoint_reason().is_some())
         {
             // This master is not the leader, so the chunkserver tries the next one.
             if registration.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
                 let is_returning =
-                    self.witnesses.comes_from_mistaken_history(&self.cx, &self.group, &registration);
+                    self.log_authority.comes_from_mistaken_history(&self.cx, &self.raft, &registration);
                 let obeyed = if is_returning { self.cx.catalog.position() } else { registration.obeyed };
-                return self.group.on_leader_search(registration.peer, registration.server, obeyed);
+                return self.raft.on_leader_search(registration.peer, registration.server, obeyed);
             }
-            return self.close_connection(registration.peer, fx);
+            return self.close_connection(registration.peer, effects);
         }
-        if let Some(reason) = self.check_server_admission(&registration, fx) {
-            return fx.send(registration.peer, ToServer::Declined { reason });
+        if let Some(reason) = self.check_server_admission(&registration, effects) {
+            return effects.send(registration.peer, ToServer::Declined { reason });
         }
         if self.cx.phase == Phase::Starting {
-            self.early.retain(|other| other.peer != registration.peer);
-            self.early.push(registration);
+            self.early_registrations.retain(|other| other.peer != registration.peer);
+            self.early_registrations.push(registration);
             return;
         }
-        if let Some(reason) = features::lacks_token_ranges(&self.cx, &self.group, &registration) {
-            return fx.send(registration.peer, ToServer::Declined { reason });
+        if let Some(reason) = features::lacks_token_ranges(&self.cx, &self.raft, &registration) {
+            return effects.send(registration.peer, ToServer::Declined { reason });
         }
         if registration.cluster == Some(self.cx.log.cluster())
-            && let Some(reason) =
-                self.run(fx, |m, out| m.witnesses.check_history(&m.cx, &m.group, &registration, out))
+            && let Some(reason) = self.run(effects, |master, out| {
+                master.log_authority.check_history(&master.cx, &master.raft, &registration, out)
+            })
         {
-            return fx.send(registration.peer, ToServer::Declined { reason });
+            return effects.send(registration.peer, ToServer::Declined { reason });
         }
         if let Some(cluster) = registration.cluster.filter(|cluster| {
-            *cluster != self.cx.log.cluster() && self.witnesses.awaits_first_server(&self.cx)
+            *cluster != self.cx.log.cluster() && self.log_authority.awaits_first_server(&self.cx)
         }) {
             // This master's disk may not be mounted. Decline only temporarily, so that the other cluster's
             // chunkservers keep running.
-            self.witnesses.on_foreign(cluster);
+            self.log_authority.on_foreign(cluster);
             let reason = format!(
                 "it has no chunkserver yet, and this one belongs to {cluster}: is the master's disk \
             not mounted?"
             );
-            return fx.send(registration.peer, ToServer::Declined { reason });
+            return effects.send(registration.peer, ToServer::Declined { reason });
         }
         let admission = self.cluster.servers.register(now, self.cx.log.cluster(), registration.clone());
-        self.apply_admission(&registration, admission, fx);
+        self.apply_admission(&registration, admission, effects);
     }
 
-    fn apply_admission(&mut self, registration: &Registration, admission: Admission, fx: &mut Fx) {
+    fn apply_admission(
+        &mut self,
+        registration: &Registration,
+        admission: Admission,
+        effects: &mut MasterEffects,
+    ) {
         let server = registration.server;
         match admission {
             Admission::Parked => {
-                fx.note(
+                effects.note(
                     Level::Info,
                     format!("{server} is registering again while its old process may still be running"),
                 );
             }
             Admission::Refused(reason) => {
                 reached!("servers.refused");
-                fx.note(Level::Warn, format!("{server} at {} refused: {reason}", registration.address));
-                fx.send(registration.peer.clone(), ToServer::Refused { reason });
+                effects.note(Level::Warn, format!("{server} at {} refused: {reason}", registration.address));
+                effects.send(registration.peer.clone(), ToServer::Refused { reason });
             }
             Admission::Admitted { session, replaced } => {
-                self.witnesses.on_admitted();
+                self.log_authority.on_admitted();
                 if let Some(peer) = replaced {
-                    self.close_connection(peer, fx);
+                    self.close_connection(peer, effects);
                 }
                 let has_volume = |volume| registration.volumes.iter().any(|v| v.volume == volume);
                 self.cluster.locations.new_session(server, has_volume);
                 self.cluster.locations.set_draining(server, self.cx.catalog.is_draining(server));
                 self.cluster.locations.set_volumes(server, &registration.volumes);
-                self.forget_gone_servers(fx);
-                self.cluster.compare_media(&self.cx);
-                self.leader.stripes.compare_layout(&self.cx, &self.cluster);
-                fx.note(Level::Info, format!("{server} at {} registered as {session}", registration.address));
-                fx.send(
+                self.forget_gone_servers(effects);
+                self.cluster.update_memory_durability(&self.cx);
+                self.leader.stripes.detect_layout_change(&self.cx, &self.cluster);
+                effects.note(
+                    Level::Info,
+                    format!("{server} at {} registered as {session}", registration.address),
+                );
+                effects.send(
                     registration.peer.clone(),
                     ToServer::Registered {
                         cluster: self.cx.log.cluster(),
@@ -269,12 +280,16 @@ impl Master {
                     },
                 );
                 if let Some(keys) = self.cx.access.issue_keys(self.cx.now, server, &registration.peer) {
-                    fx.send(registration.peer.clone(), keys);
+                    effects.send(registration.peer.clone(), keys);
                 }
-                self.leader.repair.copies_lost_with(&self.cx, server);
-                self.run(fx, |m, out| m.leader.stripes.abort_encodings_on(&m.cx, server, out));
-                self.with_seals(fx, |seals, env| seals.on_server_returned(env, server));
-                self.run(fx, |m, out| m.leader.tails.query_lengths_on(&m.cx, &m.cluster, server, out));
+                self.leader.repair.fail_copies_to(&self.cx, server);
+                self.run(effects, |master, out| {
+                    master.leader.stripes.abort_encodings_on(&master.cx, server, out)
+                });
+                self.with_seals(effects, |seals, env| seals.on_server_returned(env, server));
+                self.run(effects, |master, out| {
+                    master.leader.tails.query_lengths_on(&master.cx, &master.cluster, server, out)
+                });
                 let place = Place { address: registration.address.clone(), rack: registration.rack.clone() };
                 if self.cx.catalog.place(server) != Some(&place) {
                     let Place { address, rack } = place;
@@ -285,7 +300,7 @@ impl Master {
     }
 
     /// Admits restarted servers whose old process has not been heard from again.
-    pub(super) fn admit_contenders(&mut self, fx: &mut Fx) {
+    pub(super) fn admit_contenders(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
         if !self.cluster.servers.has_contenders() {
             return;
@@ -294,14 +309,14 @@ impl Master {
             self.cluster.servers.take_admissible_contenders(now, ms(self.cx.config.heartbeat_ms * 2))
         {
             if let Some(reason) = self
-                .check_server_admission(&registration, fx)
-                .or_else(|| features::lacks_token_ranges(&self.cx, &self.group, &registration))
+                .check_server_admission(&registration, effects)
+                .or_else(|| features::lacks_token_ranges(&self.cx, &self.raft, &registration))
             {
-                fx.send(registration.peer, ToServer::Declined { reason });
+                effects.send(registration.peer, ToServer::Declined { reason });
                 continue;
             }
             let admission = self.cluster.servers.readmit(now, registration.clone());
-            self.apply_admission(&registration, admission, fx);
+            self.apply_admission(&registration, admission, effects);
         }
     }
 
@@ -310,42 +325,42 @@ impl Master {
         server: ServerId,
         from: Peer,
         heartbeat: HeartbeatNumbers,
-        fx: &mut Fx,
+        effects: &mut MasterEffects,
     ) {
         let now = self.cx.now;
         let sequence = heartbeat.sequence;
         // Send this log's position only once it is verified, so that a server with data unknown to this log
         // does not adopt it as authoritative.
         let is_trusted = self.cluster.locations.has_reported_all(server)
-            && self.witnesses.outdated().is_none()
-            && !self.witnesses.awaits_skipped_ids(server)
-            && self.group.master_ahead(self.witnesses.view(&self.cx)).is_none();
+            && self.log_authority.outdated().is_none()
+            && !self.log_authority.awaits_skipped_ids(server)
+            && self.raft.master_ahead(self.log_authority.view(&self.cx)).is_none();
         let position = if is_trusted { self.cx.catalog.position() } else { None };
         if position.is_some() {
-            self.group.on_position_sent(now, server, sequence);
+            self.raft.on_position_sent(now, server, sequence);
         }
         let lease_ms = self.cx.config.lease_ms;
         let masters = self.cx.master_addresses();
         let lineage = position.map(|_| self.cx.catalog.lineage());
-        let probe = self.group.wants_probes(self.witnesses.view(&self.cx));
+        let probe = self.raft.wants_probes(self.log_authority.view(&self.cx));
         let ack = ToServer::HeartbeatAck { sequence, lease_ms, position, masters, lineage, probe };
-        fx.send(from.clone(), ack);
+        effects.send(from.clone(), ack);
         if let Some(keys) = self.cx.access.resend_keys(now, server, &from, heartbeat) {
-            fx.send(from, keys);
+            effects.send(from, keys);
         }
     }
 
     /// Handles a message on the old connection of a server that was declared dead.
-    fn on_revived(&mut self, server: ServerId, fx: &mut Fx) {
+    fn on_revived(&mut self, server: ServerId, effects: &mut MasterEffects) {
         reached!("servers.revived");
-        fx.note(Level::Info, format!("{server} is responding again"));
+        effects.note(Level::Info, format!("{server} is responding again"));
         if let Some(peer) = self.cluster.servers.peer(server) {
-            fx.send(peer, ToServer::RequestReport);
+            effects.send(peer, ToServer::RequestReport);
         }
-        self.with_seals(fx, |seals, env| seals.on_server_returned(env, server));
+        self.with_seals(effects, |seals, env| seals.on_server_returned(env, server));
     }
 
-    fn on_replica_changed(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
+    fn on_replica_changed(&mut self, server: ServerId, replica: &ReplicaReport, effects: &mut MasterEffects) {
         let expected = self.cx.expected(replica.chunk);
         if replica.state == ReplicaState::Gone {
             // A server has at most one replica of a chunk, and may not know on which volume it was.
@@ -360,24 +375,31 @@ impl Master {
                 true => (Level::Info, "obsolete (see its own log)"),
                 false => (Level::Warn, "damaged"),
             };
-            fx.note(level, format!("{server} reports its replica of {} {description}", replica.chunk));
+            effects.note(level, format!("{server} reports its replica of {} {description}", replica.chunk));
         }
         self.cluster.locations.set(server, *replica, expected);
-        self.handle_reported_replica(server, replica, fx);
+        self.handle_reported_replica(server, replica, effects);
     }
 
     /// Acts on a reported replica: orders it sealed, queues it for dropping if its chunk is gone, or treats
     /// it as evidence of another log.
-    fn handle_reported_replica(&mut self, server: ServerId, replica: &ReplicaReport, fx: &mut Fx) {
+    fn handle_reported_replica(
+        &mut self,
+        server: ServerId,
+        replica: &ReplicaReport,
+        effects: &mut MasterEffects,
+    ) {
         let chunk = replica.chunk;
         if replica.state == ReplicaState::Damaged {
             self.leader.seals.void_vote(server, chunk);
         }
         if !self.cx.catalog.has_allocated(chunk) {
-            if chunk >= self.cx.catalog.next_chunk() && !self.skip_if_of_mistaken_history(server, chunk, fx) {
-                self.run(fx, |m, out| {
-                    m.witnesses.on_foreign_chunk_id(
-                        HistoryEnv { cx: &m.cx, raft: &m.group, cluster: &mut m.cluster },
+            if chunk >= self.cx.catalog.next_chunk()
+                && !self.skip_if_of_mistaken_history(server, chunk, effects)
+            {
+                self.run(effects, |master, out| {
+                    master.log_authority.on_foreign_chunk_id(
+                        HistoryEnv { cx: &master.cx, raft: &master.raft, cluster: &mut master.cluster },
                         server,
                         chunk,
                         out,
@@ -396,66 +418,75 @@ impl Master {
         match entry.sealed(chunk) {
             Some(sealed) if unsealed && is_base(replica.version, sealed) => {
                 if let Some(peer) = self.cluster.servers.peer(server) {
-                    fx.send(peer, ToServer::Seal { base: replica.version, sealed });
+                    effects.send(peer, ToServer::Seal { base: replica.version, sealed });
                 }
             }
             Some(_) => {}
             None if replica.state == ReplicaState::Sealed || replica.version > entry.version => {
                 if predates_restore(&self.cx, chunk) {
                     // Another log may still turn out to be the authoritative one.
-                    if self.witnesses.outdated().is_none() {
-                        self.with_seals(fx, |seals, env| seals.adopt_seal(env, chunk));
+                    if self.log_authority.outdated().is_none() {
+                        self.with_seals(effects, |seals, env| seals.adopt_seal(env, chunk));
                     }
                     return;
                 }
-                if self.skip_if_of_mistaken_history(server, chunk, fx) {
+                if self.skip_if_of_mistaken_history(server, chunk, effects) {
                     return;
                 }
                 let description = format!("{chunk} {:?} at {}", replica.state, replica.version);
-                self.run(fx, |m, out| m.witnesses.on_unknown_replica(server, &description, out));
+                self.run(effects, |master, out| {
+                    master.log_authority.on_unknown_replica(server, &description, out)
+                });
             }
             None => {}
         }
     }
 
-    fn skip_if_of_mistaken_history(&mut self, server: ServerId, chunk: ChunkId, fx: &mut Fx) -> bool {
-        self.run(fx, |m, out| {
-            let env = HistoryEnv { cx: &m.cx, raft: &m.group, cluster: &mut m.cluster };
-            m.witnesses.skip_if_of_mistaken_history(env, server, chunk, out)
+    fn skip_if_of_mistaken_history(
+        &mut self,
+        server: ServerId,
+        chunk: ChunkId,
+        effects: &mut MasterEffects,
+    ) -> bool {
+        self.run(effects, |master, out| {
+            let env = HistoryEnv { cx: &master.cx, raft: &master.raft, cluster: &mut master.cluster };
+            master.log_authority.skip_if_of_mistaken_history(env, server, chunk, out)
         })
     }
 
-    pub(super) fn on_peer_lost(&mut self, peer: &Peer, fx: &mut Fx) {
+    pub(super) fn on_peer_lost(&mut self, peer: &Peer, effects: &mut MasterEffects) {
         self.cx.access.on_peer_lost(peer);
-        self.group.on_searcher_lost(peer);
-        self.early.retain(|registration| registration.peer != *peer);
+        self.raft.on_searcher_lost(peer);
+        self.early_registrations.retain(|registration| registration.peer != *peer);
         self.leader.seals.on_peer_lost(peer);
         self.leader.tails.on_peer_lost(peer);
-        let Some(server) = self.cluster.servers.lose(peer) else { return };
-        fx.note(Level::Info, format!("connection to {server} lost"));
-        self.leader.repair.copies_lost_with(&self.cx, server);
-        self.run(fx, |m, out| m.leader.stripes.abort_encodings_on(&m.cx, server, out));
+        let Some(server) = self.cluster.servers.on_peer_lost(peer) else { return };
+        effects.note(Level::Info, format!("connection to {server} lost"));
+        self.leader.repair.fail_copies_to(&self.cx, server);
+        self.run(effects, |master, out| master.leader.stripes.abort_encodings_on(&master.cx, server, out));
         if self.is_ready() {
-            self.admit_contenders(fx);
-            self.with_seals(fx, |seals, env| seals.on_server_lost(env, server));
+            self.admit_contenders(effects);
+            self.with_seals(effects, |seals, env| seals.on_server_lost(env, server));
         }
     }
 
-    pub(super) fn declare_silent_servers_dead(&mut self, fx: &mut Fx) {
+    pub(super) fn declare_silent_servers_dead(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
         let mut dead = self.cluster.servers.declare_dead(now, ms(self.cx.config.dead_after_ms));
         // Process draining servers last, so that replicas on the other dead servers no longer count when
         // their drain is evaluated.
-        dead.sort_by_key(|server| !self.cluster.stays(*server));
+        dead.sort_by_key(|server| !self.cluster.remains_in_cluster(*server));
         for &server in &dead {
             reached!("servers.dead");
             let is_drained = drain::is_drained(&self.cx, &self.cluster, &self.leader.stripes, server);
             if is_drained {
-                self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
+                self.run(effects, |master, out| {
+                    drain::remove_drained_server(&mut master.cluster, server, out)
+                });
             } else {
                 let replicas = self.cluster.locations.held_by(server);
                 let text = format!("{server} is dead: silent for too long; it had {replicas} replicas");
-                fx.note(Level::Warn, text);
+                effects.note(Level::Warn, text);
             }
             self.cluster.locations.server_died(server);
             if is_drained {
@@ -465,38 +496,44 @@ impl Master {
             // evaluated.
             self.leader.assessment.prioritize(now);
             self.reindex_replicas();
-            self.leader.repair.copies_lost_with(&self.cx, server);
-            self.run(fx, |m, out| m.leader.stripes.abort_encodings_on(&m.cx, server, out));
-            self.with_seals(fx, |seals, env| seals.on_server_lost(env, server));
+            self.leader.repair.fail_copies_to(&self.cx, server);
+            self.run(effects, |master, out| {
+                master.leader.stripes.abort_encodings_on(&master.cx, server, out)
+            });
+            self.with_seals(effects, |seals, env| seals.on_server_lost(env, server));
         }
         if !dead.is_empty() {
-            self.forget_gone_servers(fx);
+            self.forget_gone_servers(effects);
         }
     }
 
-    pub(super) fn forget_absent_drained_server(&mut self, fx: &mut Fx) {
+    pub(super) fn forget_absent_drained_server(&mut self, effects: &mut MasterEffects) {
         if let Some(server) =
-            drain::remove_absent_drained_server(&self.cx, &self.group, &self.cluster, &self.leader.stripes)
+            drain::remove_absent_drained_server(&self.cx, &self.raft, &self.cluster, &self.leader.stripes)
         {
-            self.run(fx, |m, out| drain::remove_drained_server(&mut m.cluster, server, out));
+            self.run(effects, |master, out| drain::remove_drained_server(&mut master.cluster, server, out));
             self.cluster.locations.set_draining(server, false);
-            self.forget_gone_servers(fx);
+            self.forget_gone_servers(effects);
         }
     }
 
     /// Forgets all state about servers that were drained, or replaced by another server at the same address.
-    fn forget_gone_servers(&mut self, fx: &mut Fx) {
+    fn forget_gone_servers(&mut self, effects: &mut MasterEffects) {
         for peer in self.cluster.servers.forget_gone() {
-            self.close_connection(peer, fx);
+            self.close_connection(peer, effects);
         }
         let servers = &self.cluster.servers;
         self.cx.access.forget_keys(|server| servers.by_id(server).is_some());
-        self.witnesses.forget_gone(|server| servers.by_id(server).is_some());
+        self.log_authority.forget_gone(|server| servers.by_id(server).is_some());
         self.cluster.locations.forget_servers(|server| servers.by_id(server).is_none());
     }
 
     /// Returns the reason to reject a chunkserver's registration, if there is one.
-    fn check_server_admission(&mut self, registration: &Registration, fx: &mut Fx) -> Option<String> {
+    fn check_server_admission(
+        &mut self,
+        registration: &Registration,
+        effects: &mut MasterEffects,
+    ) -> Option<String> {
         let now = self.cx.now;
         let catalog = if self.cx.phase == Phase::Starting { None } else { Some(&self.cx.catalog) };
         let registering = RegisteringServer {
@@ -506,29 +543,35 @@ impl Master {
         };
         let Refusal { reason, line } =
             self.cx.access.check_server_admission(catalog, now, self.cx.wall.at(now), registering)?;
-        audit(line, fx);
+        audit(line, effects);
         Some(reason)
     }
 
     /// Handles a probe, by which a chunkserver that has a session with the leader shows that it also reaches
     /// this master.
-    fn on_probe(&mut self, from: Peer, server: ServerId, cluster: Option<ClusterId>, fx: &mut Fx) {
+    fn on_probe(
+        &mut self,
+        from: Peer,
+        server: ServerId,
+        cluster: Option<ClusterId>,
+        effects: &mut MasterEffects,
+    ) {
         // The leader is probed by servers that know it under another address, and counts them as connected already.
-        if self.group.leader_term.is_none() && cluster == Some(self.cx.catalog.cluster()) {
-            self.group.callers.on_server(self.cx.now, server);
+        if self.raft.leader_term.is_none() && cluster == Some(self.cx.catalog.cluster()) {
+            self.raft.callers.on_server(self.cx.now, server);
         }
-        self.on_peer_lost(&from, fx);
-        self.close_connection(from, fx);
+        self.on_peer_lost(&from, effects);
+        self.close_connection(from, effects);
     }
 }
 
 /// Refuses a second process that claims the id of a running chunkserver.
-fn refuse_duplicate(server: ServerId, peer: Peer, fx: &mut Fx) {
+fn refuse_duplicate(server: ServerId, peer: Peer, effects: &mut MasterEffects) {
     reached!("servers.duplicate");
     let reason = format!(
         "{server} is already running elsewhere: each chunkserver needs data directories of its own; stop the \
                  other process or remove the copied directory"
     );
-    fx.note(Level::Alarm, reason.clone());
-    fx.send(peer, ToServer::Refused { reason });
+    effects.note(Level::Alarm, reason.clone());
+    effects.send(peer, ToServer::Refused { reason });
 }

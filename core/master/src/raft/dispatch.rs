@@ -190,7 +190,7 @@ impl RaftNode {
                 self.membership.successors.remove(&from);
                 self.membership.successors.insert(old_id, (from, address));
             }
-            PeerMessage::Succeeded if self.is_served(view) || self.adopts => {}
+            PeerMessage::Succeeded if self.is_served(view) || self.accepts_backup => {}
             PeerMessage::Succeeded => {
                 reached!("group.succeeded");
                 self.leave(out);

@@ -97,7 +97,7 @@ pub(super) struct RaftNode {
     pub(super) deferred: VecDeque<Command>,
     pending_writes: VecDeque<PendingWrite>,
     /// Whether this process was started with `--accept-backup`, only to accept its log.
-    pub(super) adopts: bool,
+    pub(super) accepts_backup: bool,
 }
 
 impl RaftNode {
@@ -105,7 +105,7 @@ impl RaftNode {
         seed: u64,
         consensus: Box<dyn Consensus>,
         membership: Membership,
-        adopts: bool,
+        accepts_backup: bool,
     ) -> RaftNode {
         RaftNode {
             consensus,
@@ -126,7 +126,7 @@ impl RaftNode {
             rejected_requests: Vec::new(),
             deferred: VecDeque::new(),
             pending_writes: VecDeque::new(),
-            adopts,
+            accepts_backup,
         }
     }
 }
@@ -200,13 +200,13 @@ impl Membership {
     }
 
     /// Returns why this master waits for the leader's checkpoint, if it does.
-    pub(super) fn awaits(&self) -> Option<&str> {
+    pub(super) fn awaited_checkpoint_reason(&self) -> Option<&str> {
         self.awaits.as_deref()
     }
 
     /// Returns why this master has no usable log, if it has none.
     pub(super) fn trouble(&self) -> Option<&str> {
-        self.awaits().or(self.unreadable.as_deref())
+        self.awaited_checkpoint_reason().or(self.unreadable.as_deref())
     }
 }
 
@@ -362,7 +362,7 @@ impl RaftNode {
     }
 
     /// Returns whether to shut down now, because the leadership transfer has completed or timed out.
-    pub(super) fn is_over(&mut self, now: Time) -> bool {
+    pub(super) fn should_shut_down(&mut self, now: Time) -> bool {
         let leads = self.leader_term.is_some();
         self.membership.shutdown_deadline.take_if(|at| now >= *at || !leads).is_some()
     }
@@ -463,7 +463,7 @@ impl RaftNode {
 
     /// Discards the leader-only state. Waiting clients must retry at the new leader.
     fn step_down(&mut self, out: &mut Actions) {
-        out.push(Action::StepDown(self.barrier.askers().collect()));
+        out.push(Action::StepDown(self.barrier.waiting_peers().collect()));
         self.leader_term = None;
         self.proposals.clear();
         self.rejected_requests.clear();

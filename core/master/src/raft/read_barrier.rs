@@ -21,7 +21,7 @@ pub(crate) struct ReadBarrier {
 
 impl ReadBarrier {
     /// Returns the peers that wait for a response.
-    pub(super) fn askers(&self) -> impl Iterator<Item = Peer> {
+    pub(super) fn waiting_peers(&self) -> impl Iterator<Item = Peer> {
         self.held_responses.iter().map(|(_, peer, _)| peer.clone())
     }
 

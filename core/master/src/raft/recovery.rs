@@ -73,12 +73,12 @@ impl RaftNode {
             (None, Ok(Vote { me, ballot })) => {
                 self.membership.me = me;
                 self.ballot = ballot;
-                match self.adopts {
+                match self.accepts_backup {
                     true => self.begin_accept_backup(view.now),
                     false => self.start_raft(view, out),
                 }
             }
-            (None, Err(_)) if self.adopts => self.begin_accept_backup(view.now),
+            (None, Err(_)) if self.accepts_backup => self.begin_accept_backup(view.now),
             (None, Err(error)) => {
                 reached!("group.vote_lost");
                 let reason =

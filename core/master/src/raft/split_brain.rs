@@ -157,7 +157,7 @@ impl RaftNode {
     ) -> bool {
         let own = view.catalog.adopted();
         // A master that is about to accept its log listens to every master that serves.
-        if self.adopts || status.adopted == own {
+        if self.accepts_backup || status.adopted == own {
             return false;
         }
         let Some(accepted) = status.adopted.filter(|accepted| Some(*accepted) > own) else {
@@ -280,7 +280,10 @@ impl RaftNode {
         their_position: LogPosition,
         out: &mut Actions,
     ) {
-        if view.catalog.adopted().is_none() || self.adopts || self.split_brain_state.stops_at.is_some() {
+        if view.catalog.adopted().is_none()
+            || self.accepts_backup
+            || self.split_brain_state.stops_at.is_some()
+        {
             return;
         }
         reached!("group.overruled");

@@ -114,7 +114,7 @@ impl CheckpointTransfer {
 
     /// Returns whether the directory's contents are about to be replaced. Nothing may be written or
     /// acknowledged meanwhile.
-    pub(crate) fn takes_over(&self) -> bool {
+    pub(crate) fn is_replacing_directory(&self) -> bool {
         let is_replacing = |incoming: &Incoming| {
             matches!(incoming.step, Step::AwaitingIdleDisk | Step::Renaming | Step::SyncingDirectory)
         };
@@ -126,7 +126,7 @@ impl CheckpointTransfer {
     }
 
     /// Returns the lowest index after which a receiver will need log entries.
-    pub(crate) fn needs_after(&self) -> Option<u64> {
+    pub(crate) fn oldest_needed_index(&self) -> Option<u64> {
         self.sending.values().map(|sending| sending.index).min()
     }
 

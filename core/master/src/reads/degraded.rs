@@ -16,7 +16,7 @@ pub(super) fn decode_plan(cx: &Context, cluster: &mut Cluster, chunk: ChunkId) -
     let mut ticket = ticket_without_sources(cx, chunk, true)?;
     let mut holders: Vec<ReplicaPlace> = Vec::new();
     for shard in ticket.shards.iter_mut().filter(|shard| shard.chunk != chunk) {
-        let mut places = cluster.places(cx, shard.chunk);
+        let mut places = cluster.readable_replicas(cx, shard.chunk);
         // A chunkserver that has lost its connection to the master may still serve reads.
         places.sort_by_key(|place| cluster.servers.peer(place.server).is_none());
         for place in places {

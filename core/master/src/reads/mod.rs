@@ -33,7 +33,7 @@ pub(super) fn add_locations(
         // The servers of an open chunk may not have reported it yet.
         extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
             Some(_) => cluster.open_chunk_places(cx, extent.chunk.chunk),
-            None => cluster.places(cx, extent.chunk.chunk),
+            None => cluster.readable_replicas(cx, extent.chunk.chunk),
         };
         if extent.replicas.is_empty() {
             extent.corrupt = cluster.corrupt_replicas(cx, extent.chunk.chunk);

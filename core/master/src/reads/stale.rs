@@ -23,7 +23,7 @@ pub(crate) const MAX_PLACES: usize = 10_000;
 pub(crate) fn serves_as_stale_read(
     cx: &Context,
     raft: &RaftNode,
-    witnesses: &LogAuthorityVotes,
+    log_authority: &LogAuthorityVotes,
     stale_ms: u64,
     body: &MasterRequest,
 ) -> bool {
@@ -31,7 +31,7 @@ pub(crate) fn serves_as_stale_read(
     if stale_ms == 0 || stale == Stale::No || cx.phase != Phase::Starting {
         return false;
     }
-    let view = witnesses.view(cx);
+    let view = log_authority.view(cx);
     if !raft.can_serve_stale_reads(view) {
         return false;
     }

@@ -208,7 +208,7 @@ impl Repair {
             }
         }
         // A server that is moving its replica to another volume is already counted as a holder.
-        let counts = |id: &ServerId| cluster.stays(*id) && !holders.contains(id);
+        let counts = |id: &ServerId| cluster.remains_in_cluster(*id) && !holders.contains(id);
         let targets: Servers = self.targets(chunk).filter(counts).collect();
         let wanted = usize::from(storage_target.replicas).saturating_sub(holders.len() + targets.len());
         if wanted == 0 {
@@ -223,7 +223,7 @@ impl Repair {
             |id: ServerId| replicas.iter().any(|(quality, r)| *quality != Quality::Bad && r.server == id);
         let is_target = |id: &ServerId| self.targets(chunk).any(|target| target == *id);
         let can_receive = |id: &ServerId| {
-            cluster.stays(*id) && !blocks_copy(id) && !is_target(id) && !self.is_busy(cx, *id)
+            cluster.remains_in_cluster(*id) && !blocks_copy(id) && !is_target(id) && !self.is_busy(cx, *id)
         };
         let eligible: Servers = cluster.servers.usable().map(|(id, _)| id).filter(can_receive).collect();
         // Return early: while servers are down, there may be many such chunks and no target for any of them.
@@ -305,7 +305,7 @@ impl Repair {
     }
 
     /// Fails all copies to a server that has disconnected, started a new session or died.
-    pub(super) fn copies_lost_with(&mut self, cx: &Context, server: ServerId) {
+    pub(super) fn fail_copies_to(&mut self, cx: &Context, server: ServerId) {
         let lost: Vec<(ChunkId, ServerId)> =
             self.copies.keys().filter(|(_, target)| *target == server).copied().collect();
         for (chunk, target) in lost {
@@ -321,7 +321,7 @@ impl Repair {
         let Some(&rack) = racks.first() else { return false };
         let could_take = |(id, server): (ServerId, &Server)| {
             server.rack != *rack
-                && cluster.stays(id)
+                && cluster.remains_in_cluster(id)
                 && self.failed_for(chunk).all(|failed| failed != id)
                 && cluster.fitting_volumes(cx, server, storage_target.class, sealed.length).next().is_some()
         };

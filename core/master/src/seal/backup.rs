@@ -116,7 +116,7 @@ fn may_have_data(cx: &Context, chunk: ChunkId, entry: &Chunk) -> bool {
 /// erasure-coded chunk. An operator gives up a server's disks by draining it.
 fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {
     let has_reported = |id| {
-        let is_readable = cluster.servers.by_id(id).is_some_and(|server| !server.has_disk_out());
+        let is_readable = cluster.servers.by_id(id).is_some_and(|server| !server.has_unreadable_disk());
         is_readable && cluster.locations.has_reported_all(id)
     };
     cx.catalog.places().any(|(id, _)| !cx.catalog.is_draining(id) && !has_reported(id))

@@ -116,7 +116,7 @@ impl Seals {
             let is_holder = holders.contains(&slot);
             // A draining server may have a replica too, and must not count as drained before it has reported
             // it.
-            if !is_holder && cluster.stays(member.server) {
+            if !is_holder && cluster.remains_in_cluster(member.server) {
                 continue;
             }
             let report = ReplicaReport {

@@ -66,8 +66,8 @@ impl SealTask {
             cluster.candidates_among(min_free_bytes, class_of(cx, self.chunk), &current_servers, |id, _| {
                 !current_servers.contains(&id)
             });
-        if candidates.iter().any(|candidate| cluster.stays(candidate.server)) {
-            candidates.retain(|candidate| cluster.stays(candidate.server));
+        if candidates.iter().any(|candidate| cluster.remains_in_cluster(candidate.server)) {
+            candidates.retain(|candidate| cluster.remains_in_cluster(candidate.server));
         }
         let racks = cluster.racks_of(current_servers.iter().copied());
         let chosen = placement::choose(&candidates, 1, &racks, &mut cluster.rng);
@@ -91,7 +91,7 @@ impl SealTask {
                 continue;
             };
             if ballot != Ballot::Void
-                || server.stands(&old, self.grant.durability)
+                || server.may_hold_acknowledged(&old, self.grant.durability)
                 || self.is_listed_twice(old.server)
             {
                 continue;
@@ -99,11 +99,11 @@ impl SealTask {
             let volume = match server.volumes.iter().any(|status| status.volume == old.volume) {
                 true => Some(old.volume),
                 // The granted replica may be on a disk that is out of use, and a new one must not displace it.
-                false => {
-                    cluster.next_volume(&old, class_of(cx, self.chunk)).filter(|_| !server.has_disk_out())
-                }
+                false => cluster
+                    .next_volume(&old, class_of(cx, self.chunk))
+                    .filter(|_| !server.has_unreadable_disk()),
             };
-            let Some(volume) = volume.filter(|volume| !server.has_lost_use_of(*volume)) else { continue };
+            let Some(volume) = volume.filter(|volume| !server.is_volume_unusable(*volume)) else { continue };
             reached!("seal.new_incarnation");
             self.votes[slot] = Some(Ballot::Void);
             let Server { session, boot, process, .. } = *server;
@@ -122,7 +122,7 @@ impl SealTask {
             let server = cluster.servers.by_id(member.server).filter(|server| server.is_usable());
             if self.votes[slot] == Some(Ballot::Void)
                 && self.slot_of(member.server) == Some(slot)
-                && server.is_some_and(|server| server.stands(member, self.grant.durability))
+                && server.is_some_and(|server| server.may_hold_acknowledged(member, self.grant.durability))
                 && self.next_restore.get(&member.server).is_none_or(|at| cx.now >= *at)
             {
                 // Each attempt can rewrite the whole replica, so the interval doubles.

@@ -126,7 +126,9 @@ impl SealTask {
             }
             match cluster.servers.by_id(member.server) {
                 Some(server) if !server.is_usable() => Ballot::Away,
-                Some(server) if server.stands(member, self.grant.durability) => Ballot::Waiting,
+                Some(server) if server.may_hold_acknowledged(member, self.grant.durability) => {
+                    Ballot::Waiting
+                }
                 Some(_) => Ballot::Void,
                 None => Ballot::Away,
             }
@@ -138,7 +140,7 @@ impl SealTask {
     /// a failed volume or an unmounted disk.
     pub(super) fn discard_void_votes(&mut self, id: ServerId, server: &Server) {
         for (vote, member) in self.votes.iter_mut().zip(&self.grant.members) {
-            let is_granted_incarnation = server.stands(member, self.grant.durability);
+            let is_granted_incarnation = server.may_hold_acknowledged(member, self.grant.durability);
             if member.server == id && !(is_granted_incarnation && matches!(vote, Some(Ballot::Prefix { .. })))
             {
                 reached!("seal.asked_anew");

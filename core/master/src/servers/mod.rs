@@ -107,7 +107,7 @@ impl LivenessCheck {
 
 impl Server {
     /// Returns a volume's free bytes without the deduction for reservations.
-    pub(super) fn free_of(&self, volume: &VolumeStatus) -> u64 {
+    pub(super) fn unreserved_free_bytes(&self, volume: &VolumeStatus) -> u64 {
         volume.free_bytes.saturating_add(self.reserved.get(&volume.volume).copied().unwrap_or(0))
     }
 
@@ -117,13 +117,13 @@ impl Server {
     }
 
     /// Returns whether one of its disks is unreadable.
-    pub(super) fn has_disk_out(&self) -> bool {
+    pub(super) fn has_unreadable_disk(&self) -> bool {
         use VolumeCondition::{Failed, Missing, Starting};
         self.volumes.iter().any(|volume| matches!(volume.condition, Some(Failed | Missing | Starting)))
     }
 
     /// Returns whether one of its volumes has failed, is missing or has become read-only.
-    pub(super) fn has_lost_use_of(&self, id: VolumeId) -> bool {
+    pub(super) fn is_volume_unusable(&self, id: VolumeId) -> bool {
         use VolumeCondition::{Failed, Missing, ReadOnly};
         self.volumes.iter().any(|volume| {
             volume.volume == id && matches!(volume.condition, Some(Failed | Missing | ReadOnly))
@@ -157,7 +157,7 @@ impl Server {
 
     /// Returns whether the data that `member` acknowledged can still be on this server: the volume exists
     /// and, in async mode, the machine has not rebooted.
-    pub(super) fn stands(&self, member: &Member, durability: Durability) -> bool {
+    pub(super) fn may_hold_acknowledged(&self, member: &Member, durability: Durability) -> bool {
         self.volumes.iter().any(|v| v.volume == member.volume)
             && match durability {
                 Durability::Sync => true,
@@ -326,7 +326,7 @@ impl Servers {
 
     /// Records a message from a server. Returns `true` if it was declared dead, in which case it is live
     /// again.
-    pub(super) fn hear(&mut self, now: Time, server: ServerId) -> bool {
+    pub(super) fn revive_if_dead(&mut self, now: Time, server: ServerId) -> bool {
         let Some(entry) = self.map.get_mut(&server).filter(|entry| !entry.live) else { return false };
         entry.live = true;
         entry.last_heard = now;
@@ -361,7 +361,7 @@ impl Servers {
     }
 
     /// Records a server's reported traffic and latency.
-    pub(super) fn count(&mut self, server: ServerId, traffic: Option<Traffic>, pace: Option<Pace>) {
+    pub(super) fn record_traffic(&mut self, server: ServerId, traffic: Option<Traffic>, pace: Option<Pace>) {
         if let Some(entry) = self.map.get_mut(&server) {
             entry.traffic = traffic;
             entry.speed.reported_pace = pace;
@@ -369,7 +369,7 @@ impl Servers {
     }
 
     /// Handles a closed connection. Returns the server whose session it carried.
-    pub(super) fn lose(&mut self, peer: &Peer) -> Option<ServerId> {
+    pub(super) fn on_peer_lost(&mut self, peer: &Peer) -> Option<ServerId> {
         self.contenders.retain(|_, request| request.peer != *peer);
         let server = self.by_peer.remove(peer)?;
         if let Some(entry) = self.map.get_mut(&server).filter(|e| e.peer.as_ref() == Some(peer)) {

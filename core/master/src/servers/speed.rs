@@ -122,7 +122,7 @@ impl Servers {
     }
 
     /// Detects slow chunkservers. Returns whether one has become slow.
-    pub(crate) fn compare_servers(&mut self, cx: &Context, out: &mut Outbox) -> bool {
+    pub(crate) fn detect_slow_servers(&mut self, cx: &Context, out: &mut Outbox) -> bool {
         let mut any_slow = false;
         for (server, is_slow, latency_text) in self.compare(cx.now, ms(cx.config.heartbeat_ms)) {
             let Some(known) = self.by_id(server) else { continue };

@@ -143,7 +143,7 @@ impl SnapshotJobs {
                 self.holds.insert(directory, hold);
             }
         }
-        open.iter().for_each(|chunk| out.want_seal(*chunk));
+        open.iter().for_each(|chunk| out.request_seal(*chunk));
         Some(Wait::Seal(open[0]))
     }
 

@@ -160,9 +160,9 @@ fn may_delete(cx: &Context) -> bool {
 pub(super) fn is_deletion_near(cx: &Context, cluster: &Cluster) -> bool {
     let floor = cx.config.min_free_bytes.saturating_add(cx.config.chunk_bytes);
     let (mut with_margin, mut nearly_full) = (0, 0);
-    for (_, server) in cluster.servers.usable().filter(|(id, _)| cluster.stays(*id)) {
+    for (_, server) in cluster.servers.usable().filter(|(id, _)| cluster.remains_in_cluster(*id)) {
         let has_margin = |volume: &VolumeStatus| {
-            let free = server.free_of(volume).saturating_add(volume.quarantine_bytes);
+            let free = server.unreserved_free_bytes(volume).saturating_add(volume.quarantine_bytes);
             free.saturating_sub(floor) >= volume.total_bytes / 10
         };
         match cluster.working_volumes(server).map(has_margin).max() {
@@ -179,7 +179,8 @@ fn may_space_return(storage: &Storage<'_>, demand: Demand, blocked_since: Time) 
     let Storage { cx, cluster, .. } = storage;
     let dead_after = ms(cx.config.dead_after_ms);
     let is_starting = |volume: &VolumeStatus| volume.condition == Some(VolumeCondition::Starting);
-    let mut live = cluster.servers.iter().filter(|(id, server)| server.live && cluster.stays(*id));
+    let mut live =
+        cluster.servers.iter().filter(|(id, server)| server.live && cluster.remains_in_cluster(*id));
     cx.is_new(dead_after) && cluster.absent(cx).next().is_some()
         || cluster.awaits_reports(cx)
         || live.any(|(_, server)| match server.is_usable() {
@@ -225,7 +226,7 @@ impl Shortfall {
 /// Returns the volumes of the reachable chunkservers that have none with `floor` bytes free.
 fn shortfalls(cluster: &Cluster, floor: u64) -> BTreeMap<(ServerId, VolumeId), Shortfall> {
     let mut shortfalls = BTreeMap::new();
-    for (id, server) in cluster.servers.usable().filter(|(id, _)| cluster.stays(*id)) {
+    for (id, server) in cluster.servers.usable().filter(|(id, _)| cluster.remains_in_cluster(*id)) {
         if cluster.working_volumes(server).any(|volume| volume.writable && volume.free_bytes >= floor) {
             continue;
         }

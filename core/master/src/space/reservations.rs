@@ -60,7 +60,7 @@ fn seal_first_half(
     });
     for chunk in chunks.iter().take((chunks.len() / 2 + 1).min(cx.config.step_budget as usize)) {
         reached!("space.reservation_released");
-        out.want_seal(*chunk);
+        out.request_seal(*chunk);
     }
     !chunks.is_empty()
 }

@@ -48,7 +48,7 @@ impl Meters {
 impl Report<'_> {
     /// Returns each kind of work with the amount remaining and the amount completed so far.
     pub(crate) fn background_work(&self) -> [(Chore, u64, u64); 4] {
-        let (to_clean, cleaned) = self.gc.cleaning();
+        let (to_clean, cleaned) = self.gc.compaction_bytes();
         [
             (Chore::Repairs, self.cluster.locations.index().to_copy(), self.repair.done()),
             (Chore::Drops, self.deletion.queued(), self.deletion.dropped()),

@@ -80,7 +80,7 @@ impl Report<'_> {
     pub(super) fn is_lost(&self, open: &OpenChunk) -> bool {
         let has_lost = |member: &&Member| {
             let server = self.cluster.servers.by_id(member.server).filter(|server| server.is_usable());
-            server.is_some_and(|server| !server.stands(member, open.durability))
+            server.is_some_and(|server| !server.may_hold_acknowledged(member, open.durability))
         };
         open.members.iter().filter(has_lost).count() >= usize::from(open.quorum)
     }
@@ -103,7 +103,7 @@ impl Report<'_> {
     fn finding(&self, chunk: ChunkId) -> Option<Finding> {
         let entry = self.cx.catalog.chunk(chunk)?;
         let expected = self.cx.expected(chunk);
-        let mut good = self.cluster.locations.good_on_writable(chunk, expected);
+        let mut good = self.cluster.locations.good_writable_count(chunk, expected);
         let goal = entry.replicas();
         let mut lacks_racks = 0;
         let (in_group, crowds_rack) = match entry.group {

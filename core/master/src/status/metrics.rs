@@ -38,7 +38,7 @@ impl Report<'_> {
             (Counter, "cairn_master_log_written_bytes", "Bytes written to the log.", log.bytes_written),
             (Counter, "cairn_master_log_read_bytes", "Bytes of the log read at startup.", log.bytes_read),
             (Gauge, "cairn_master_log_bytes", "Bytes of the log on disk.", log.bytes),
-            (Gauge, "cairn_master_log_backlog", "Changes waiting for the log.", self.group.backlog() as u64),
+            (Gauge, "cairn_master_log_backlog", "Changes waiting for the log.", self.raft.backlog() as u64),
             (
                 Gauge,
                 "cairn_master_log_full",
@@ -185,23 +185,23 @@ impl Report<'_> {
         ];
         let masters = &status.masters;
         let silent = masters.iter().filter(|master| !master.live).count() as u64;
-        let leads = self.group.leader_term.is_some();
+        let leads = self.raft.leader_term.is_some();
         let raft = [
             (Gauge, "cairn_master_leads", "Whether this master is the leader.", u64::from(leads)),
-            (Gauge, "cairn_master_term", "The current Raft term.", self.group.consensus.standing().term),
+            (Gauge, "cairn_master_term", "The current Raft term.", self.raft.consensus.standing().term),
             (Gauge, "cairn_master_masters", "Masters in the cluster.", masters.len() as u64),
             (Gauge, "cairn_master_silent_masters", "Masters that this one cannot reach.", silent),
         ];
         let mut metrics = Metrics::new();
         // Only the leader knows the state of chunkservers, replicas and the other masters.
-        let (general, raft) = match self.group.follows(self.cx.now) {
+        let (general, raft) = match self.raft.follows(self.cx.now) {
             true => (&general[..FOLLOWER_METRICS], &raft[..3]),
             false => (&general[..], &raft[..]),
         };
         for (kind, name, help, value) in general.iter().chain(raft) {
             put(&mut metrics, *kind, name, help, *value);
         }
-        if !self.group.follows(self.cx.now) {
+        if !self.raft.follows(self.cx.now) {
             put_risk_metrics(&mut metrics, &status);
             put_quota_metrics(&mut metrics, &self.cx.catalog);
         }

@@ -40,9 +40,9 @@ use cairn_core_types::message::{
 /// A read-only view of the components, from which status, `fsck` and metrics are computed.
 pub(crate) struct Report<'a> {
     pub(crate) cx: &'a Context,
-    pub(crate) group: &'a RaftNode,
+    pub(crate) raft: &'a RaftNode,
     pub(crate) cluster: &'a Cluster,
-    pub(crate) witnesses: &'a LogAuthorityVotes,
+    pub(crate) log_authority: &'a LogAuthorityVotes,
     pub(crate) clients: &'a Clients,
     pub(crate) delegations: &'a Delegations,
     pub(crate) repair: &'a Repair,
@@ -67,7 +67,7 @@ impl Report<'_> {
         let below = endangered.filter_map(|chunk| {
             let expected = self.cx.expected(chunk);
             let (_, goal) = expected?;
-            (self.cluster.locations.good_on_writable(chunk, expected) < goal.replicas)
+            (self.cluster.locations.good_writable_count(chunk, expected) < goal.replicas)
                 .then_some(goal.replicas)
         });
         let below = below.chain(self.under_replicated_tails().map(|(_, goal)| goal));
@@ -127,9 +127,9 @@ impl Report<'_> {
             shared_bytes: space.shared,
             dead_bytes: space.dead,
             trash_until: self.cx.catalog.last_trash_expiry(self.cx.config.undelete_ms),
-            outdated: self.witnesses.why_outdated(self.cx, self.group).map(Into::into),
+            outdated: self.log_authority.why_outdated(self.cx, self.raft).map(Into::into),
             wanted: self.servers_needed(),
-            masters: self.group.masters_status(self.witnesses.view(self.cx)),
+            masters: self.raft.masters_status(self.log_authority.view(self.cx)),
             access: self.cx.access.status(),
             quorum: resolve_options(StorageOptions::default(), &self.cx.config).quorum,
             backlog: self.backlogs(),
@@ -140,8 +140,8 @@ impl Report<'_> {
             move_rate: self.cx.config.background_bytes_per_second,
             lost_scratch,
             classes_pending: self.cx.catalog.has_classes()
-                && (!self.scan.is_over()
-                    || self.balancer.moves_to_media(self.cx)
+                && (!self.scan.is_idle()
+                    || self.balancer.has_pending_medium_moves(self.cx)
                     || self.stripes.next_encoding_step(self.cx).is_some()),
             snapshots: self.cx.catalog.snapshot_count(),
             snapshot_bytes: space.snapshots,
@@ -203,7 +203,7 @@ impl Report<'_> {
                 .map(|volume| self.volume_as_users_see_it(server, volume))
                 .collect(),
             connected: server.peer.is_some(),
-            draining: !self.cluster.stays(id),
+            draining: !self.cluster.remains_in_cluster(id),
             needed_for: drain::needed_for(self.cx, self.cluster, self.stripes, id),
             traffic: server.traffic,
             paths: server.paths.clone(),
@@ -219,7 +219,7 @@ impl Report<'_> {
         let floor = self.cx.config.min_free_bytes.saturating_add(self.cx.config.chunk_bytes);
         let is_full = volume.writable
             && volume.condition == Some(VolumeCondition::Good)
-            && server.free_of(volume).saturating_add(volume.quarantine_bytes) < floor;
+            && server.unreserved_free_bytes(volume).saturating_add(volume.quarantine_bytes) < floor;
         match is_full {
             true => VolumeStatus { writable: false, condition: Some(VolumeCondition::Full), ..*volume },
             false => *volume,

@@ -48,7 +48,7 @@ pub(crate) fn copy_places<'a>(
         |(quality, r): &&(Quality, Replica)| *quality != Quality::Bad && cluster.locations.lasts(r, target);
     let holders = replicas.iter().filter(holds).map(|(_, r)| r.server);
     let taken: BTreeSet<ServerId> =
-        holders.chain(repair.targets(chunk)).filter(|id| cluster.stays(*id)).collect();
+        holders.chain(repair.targets(chunk)).filter(|id| cluster.remains_in_cluster(*id)).collect();
     let failed: BTreeSet<ServerId> = repair.failed_for(chunk).collect();
     let rack = |id: &ServerId| Some((*id, cluster.rack_of(*id)?));
     let is_barred = shards::excluded_servers_for(cx, cluster, repair, chunk, target);
@@ -56,7 +56,7 @@ pub(crate) fn copy_places<'a>(
         let is_excluded =
             taken.contains(id) || failed.contains(id) || repair.is_busy(cx, *id) || is_barred(*id);
         !is_excluded
-            && cluster.stays(*id)
+            && cluster.remains_in_cluster(*id)
             && cluster.fitting_volumes(cx, server, target.class, bytes).next().is_some()
     };
     let free =

@@ -222,7 +222,7 @@ impl Stripes {
 
     /// Queues a batch of stripes for assessment although no change was reported: all their shards may be
     /// absent, or the racks may have changed.
-    pub(crate) fn touch_some_stripes(&mut self, cx: &Context, cluster: &mut Cluster) {
+    pub(crate) fn queue_periodic_assessment(&mut self, cx: &Context, cluster: &mut Cluster) {
         let count = stripes_per_step(cx);
         let page: Vec<ChunkId> = cx.catalog.stripes_after(self.health.scan_cursor).take(count).collect();
         self.health.scan_cursor = page.get(count - 1).copied().unwrap_or_default();

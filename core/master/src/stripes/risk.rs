@@ -60,7 +60,7 @@ pub(super) struct Layout {
 impl Stripes {
     /// Schedules all stripes for reassessment if a server changed its rack, or if the racks now allow a
     /// different spread.
-    pub(crate) fn compare_layout(&mut self, cx: &Context, cluster: &Cluster) {
+    pub(crate) fn detect_layout_change(&mut self, cx: &Context, cluster: &Cluster) {
         if !cx.is_ready() || !cx.catalog.has_cold() {
             return;
         }

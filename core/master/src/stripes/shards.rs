@@ -138,7 +138,10 @@ pub(super) fn hosts(cluster: &Cluster) -> impl Iterator<Item = &Server> {
 }
 
 pub(super) fn hosts_with_ids(cluster: &Cluster) -> impl Iterator<Item = (ServerId, &Server)> {
-    cluster.servers.iter().filter(|(id, server)| server.live && cluster.stays(*id) && server.has_disk())
+    cluster
+        .servers
+        .iter()
+        .filter(|(id, server)| server.live && cluster.remains_in_cluster(*id) && server.has_disk())
 }
 
 /// Returns the number of hosts in each rack.
@@ -271,7 +274,7 @@ pub(crate) fn stripe_plan(
     let shard_index = shards.iter().position(|shard| shard.id() == chunk)? as u8;
     let available = shards.iter().filter(|shard| !sources(cluster, shard).is_empty()).count() as u8;
     let describe = |shard: &StripeShard| {
-        let mut replicas = cluster.places(cx, shard.id());
+        let mut replicas = cluster.readable_replicas(cx, shard.id());
         replicas.retain(|replica| cluster.servers.peer(replica.server).is_some());
         GroupMember { chunk: shard.sealed, replicas }
     };

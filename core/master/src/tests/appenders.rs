@@ -11,13 +11,13 @@ fn with_logs() -> (Rig, FileId, ChunkId) {
     rig.mkdir("/d").unwrap();
     let (file, grant) = rig.open_log("/d/log", 2);
     rig.open_log("/unrelated", 2);
-    rig.pass(3_000, &SERVERS);
+    rig.advance(3_000, &SERVERS);
     (rig, file, grant.chunk)
 }
 
 /// The chunks that the master starts to seal within the next few seconds.
 fn fenced(rig: &mut Rig) -> Vec<ChunkId> {
-    rig.pass(4_000, &SERVERS);
+    rig.advance(4_000, &SERVERS);
     let chunks = rig.orders(1).into_iter().filter_map(|order| match order {
         ToServer::Fence { chunk, .. } => Some(chunk),
         _ => None,
@@ -76,7 +76,7 @@ fn a_new_leader_seals_the_tail_that_the_previous_one_left_open() {
 #[test]
 fn tail_with_too_few_members_is_reported_and_is_sealed_once_another_server_has_room() {
     let (mut rig, _, grant) = Rig::with_log(2);
-    rig.pass(7_000, &[1, 2]);
+    rig.advance(7_000, &[1, 2]);
     assert_eq!((grant.members.len(), rig.status().under_replicated), (2, 1));
     assert!(!rig.orders(1).iter().any(is_fence));
     rig.register(3, 3);
@@ -86,13 +86,13 @@ fn tail_with_too_few_members_is_reported_and_is_sealed_once_another_server_has_r
 #[test]
 fn only_the_current_exclusive_writer_can_release_a_tail() {
     let mut rig = Rig::with_servers(3);
-    let file = rig.create("/log", three_with(2));
+    let file = rig.create("/log", options_with_quorum(2));
     let [replaced, current] = [(); 2].map(|()| match rig.call(MasterRequest::TakeTail { file }) {
         Ok(MasterReply::Taken(term)) => term,
         other => panic!("expected a term, got {other:?}"),
     });
     rig.call(MasterRequest::ReleaseTail { file, term: replaced }).unwrap();
-    assert!(matches!(rig.call(tail_of(file)), Err(MasterError::Taken { .. })));
+    assert!(matches!(rig.call(open_tail_request(file)), Err(MasterError::Taken { .. })));
     rig.call(MasterRequest::ReleaseTail { file, term: current }).unwrap();
     rig.open_tail(file);
 }

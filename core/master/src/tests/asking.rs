@@ -2,12 +2,12 @@
 
 use super::*;
 
-pub(super) fn named(user: &str) -> Identity {
+pub(super) fn identity_of(user: &str) -> Identity {
     Identity { user: user.into(), groups: Vec::new() }
 }
 
 /// N = 3 and W = `quorum`.
-pub(super) fn three_with(quorum: u8) -> StorageOptions {
+pub(super) fn options_with_quorum(quorum: u8) -> StorageOptions {
     StorageOptions { replication: 3, quorum, ..StorageOptions::default() }
 }
 
@@ -19,7 +19,7 @@ pub(super) fn stat(path: &str) -> MasterRequest {
     MasterRequest::Stat { path: path.into() }
 }
 
-pub(super) fn chunk_of(upload: UploadId, ordinal: u32) -> MasterRequest {
+pub(super) fn open_chunk_request(upload: UploadId, ordinal: u32) -> MasterRequest {
     MasterRequest::OpenChunk { upload, ordinal, avoid: Vec::new() }
 }
 
@@ -27,7 +27,7 @@ pub(super) fn seal(upload: UploadId, grant: &Grant) -> MasterRequest {
     MasterRequest::SealChunk { upload, chunk: grant.chunk, version: grant.version, length: None }
 }
 
-pub(super) fn tail_of(file: FileId) -> MasterRequest {
+pub(super) fn open_tail_request(file: FileId) -> MasterRequest {
     MasterRequest::OpenTail { file, term: ExclusiveWriter::NONE, avoid: Vec::new() }
 }
 
@@ -35,13 +35,13 @@ pub(super) fn seal_tail(file: FileId, grant: &Grant) -> MasterRequest {
     MasterRequest::SealTail { file, chunk: grant.chunk, version: grant.version, writer: WriterId(1) }
 }
 
-pub(super) fn status_in(answer: Answer) -> FileStatus {
+pub(super) fn status_in(answer: RequestResult) -> FileStatus {
     let Ok(MasterReply::Status(status)) = answer else { panic!("a file, not {answer:?}") };
     status
 }
 
 impl Rig {
-    pub(super) fn mkdir(&mut self, path: &str) -> Answer {
+    pub(super) fn mkdir(&mut self, path: &str) -> RequestResult {
         self.call(mkdir(path))
     }
 
@@ -52,8 +52,8 @@ impl Rig {
 
     /// Begins an upload of `path` with N = 3 and W = `quorum`, and opens its first chunk.
     pub(super) fn open_chunk(&mut self, path: &str, quorum: u8) -> (UploadId, Grant) {
-        let (upload, _) = self.begin_upload(path, false, three_with(quorum));
-        match self.call(chunk_of(upload, 0)) {
+        let (upload, _) = self.begin_upload(path, false, options_with_quorum(quorum));
+        match self.call(open_chunk_request(upload, 0)) {
             Ok(MasterReply::Grant(grant)) => (upload, grant),
             other => panic!("a grant, not {other:?}"),
         }
@@ -82,7 +82,7 @@ impl Rig {
 
     /// Opens a file's tail. Returns the grant and the tail's offset in the file.
     pub(super) fn open_tail(&mut self, file: FileId) -> (Grant, u64) {
-        match self.call(tail_of(file)) {
+        match self.call(open_tail_request(file)) {
             Ok(MasterReply::Tail { grant, offset }) => (grant, offset),
             other => panic!("a tail, not {other:?}"),
         }
@@ -90,7 +90,7 @@ impl Rig {
 
     /// Creates a file and opens its tail.
     pub(super) fn open_log(&mut self, path: &str, quorum: u8) -> (FileId, Grant) {
-        let file = self.create(path, three_with(quorum));
+        let file = self.create(path, options_with_quorum(quorum));
         (file, self.open_tail(file).0)
     }
 

@@ -28,12 +28,12 @@ fn one_each(medium: Medium, used: &[u64]) -> Vec<ServerVolumes> {
 }
 
 /// Lets time pass while the servers report these volumes.
-fn pass(rig: &mut Rig, seconds: u64, servers: &[ServerVolumes]) {
+fn advance(rig: &mut Rig, seconds: u64, servers: &[ServerVolumes]) {
     for second in 0..seconds {
         for (server, volumes) in servers {
             rig.message(conn(*server), heartbeat(1_000 + second, 0, volumes.clone()));
         }
-        rig.pass(1_000, &[]);
+        rig.advance(1_000, &[]);
     }
 }
 
@@ -61,7 +61,7 @@ fn memory_replicas_count_only_while_the_cluster_has_no_disk() {
     pass(&mut rig, 6, &servers);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 0);
     assert_eq!(copies(&mut rig, 4, sealed), [(VolumeId(40), false)]);
-    rig.copied_to(4, sealed);
+    rig.report_copy(4, sealed);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 1);
 
     // A server that has both memory and a disk moves its replica to the disk.
@@ -81,16 +81,16 @@ fn storage_class_sets_the_replication_target() {
     let sealed = file(&mut rig, "/d/f");
     rig.register(4, 4);
     let all = [1, 2, 3, 4];
-    rig.pass(3_000, &all);
+    rig.advance(3_000, &all);
     rig.set_class("/d", Some(StorageClass::Standard), 4);
-    rig.pass(2_000, &all);
+    rig.advance(2_000, &all);
     assert_eq!(rig.stat("/d/f").replication, 4);
     assert_eq!(copies(&mut rig, 4, sealed), [(VolumeId(40), false)]);
-    rig.copied_to(4, sealed);
+    rig.report_copy(4, sealed);
     all.iter().for_each(|n| drop(rig.orders(*n)));
 
     rig.set_class("/d", Some(StorageClass::Standard), 2);
-    rig.pass(40_000, &all);
+    rig.advance(40_000, &all);
     assert_eq!((rig.stat("/d/f").replication, rig.master.good_replicas(sealed.chunk)), (2, 2));
     let drops = all.into_iter().flat_map(|n| rig.drops(n));
     assert_eq!(drops.filter(|(_, reason)| *reason == DropReason::Excess).count(), 2);
@@ -109,7 +109,7 @@ fn storage_class_sets_the_replication_target() {
     assert_eq!(class_of(&mut rig, "/d/f"), ("/d".into(), two));
     rig.set_class("/d", None, 0);
     assert_eq!(class_of(&mut rig, "/d/f"), (String::new(), Keeping { replicas: 3, ..two }));
-    rig.pass(4_000, &[1]);
+    rig.advance(4_000, &[1]);
     assert_eq!(
         (rig.stat("/d/f").replication, rig.master.catalog().chunk(sealed.chunk).unwrap().goal),
         (3, 3)
@@ -131,8 +131,8 @@ fn a_class_with_more_replicas_than_servers_is_refused() {
 #[test]
 fn class_with_one_replica_per_server_is_accepted_while_a_server_is_down() {
     let mut rig = Rig::with_servers(3);
-    rig.lose(3);
-    rig.pass(rig.master.cx.config.dead_after_ms + 1_000, &[1, 2]);
+    rig.disconnect(3);
+    rig.advance(rig.master.cx.config.dead_after_ms + 1_000, &[1, 2]);
     let Ok(MasterReply::Cluster(status)) = rig.call(MasterRequest::ClusterStatus) else {
         panic!("no status")
     };
@@ -166,14 +166,14 @@ fn chunks_go_to_racks_that_were_added() {
     rig.admit(Server { rack: "c", ..Server::new(5, 5) });
     let all = [1, 2, 3, 4, 5];
     for left in [2, 1] {
-        rig.pass(3_000, &all);
+        rig.advance(3_000, &all);
         assert_eq!((lacks(&mut rig), rig.status().few_racks), (Vec::from([left]), 1));
         let targets: Vec<u64> =
             all.into_iter().filter(|n| !copies(&mut rig, *n, sealed).is_empty()).collect();
         assert!(matches!(targets[..], [4 | 5]), "{targets:?}");
-        rig.copied_to(targets[0], sealed);
+        rig.report_copy(targets[0], sealed);
     }
-    rig.pass(3_000, &all);
+    rig.advance(3_000, &all);
     let racks: Vec<&str> = rig.master.good_places(sealed.chunk).into_iter().map(|(_, rack)| rack).collect();
     assert_eq!(racks, ["r", "b", "c"]);
     assert_eq!((lacks(&mut rig), rig.status().few_racks), (Vec::new(), 0));
@@ -202,7 +202,7 @@ fn chunks_leave_a_full_disk_for_an_empty_one() {
     let status = rig.status();
     assert!(status.moves == 1 && status.bytes_to_move > 100 << 30, "{status:?}");
     rig.orders(1);
-    rig.copied_to(4, sealed);
+    rig.report_copy(4, sealed);
     pass(&mut rig, 3, &servers);
     let drops: Vec<ToServer> = rig.orders(1);
     assert!(matches!(drops[..], [ToServer::Drop { reason: DropReason::Excess, .. }]), "{drops:?}");
@@ -214,7 +214,7 @@ fn chunks_leave_a_full_disk_for_an_empty_one() {
 fn balancing_waits_for_repairs() {
     let mut rig = Rig::with_servers(3);
     let (first, second) = (file(&mut rig, "/first"), file(&mut rig, "/second"));
-    rig.lose(3);
+    rig.disconnect(3);
     let all = one_each(Medium::Hdd, &[80, 40, 40, 10]);
     pass(&mut rig, 17, &all[..2]);
     rig.register(4, 4);
@@ -234,13 +234,16 @@ fn scratch_file() -> (Rig, Vec<ServerVolumes>, SealedChunk, Vec<u64>) {
     rig.set_class("/scratch", Some(StorageClass::Scratch), 0);
     pass(&mut rig, 1, &servers);
     let (upload, grant) = rig.open_chunk("/scratch/f", 2);
-    assert!(grant.members.len() == 2 && grant.members.iter().all(|m| m.volume.0 % 10 == 1), "{grant:?}");
-    let request = rig.ask(seal(upload, &grant));
+    assert!(
+        grant.members.len() == 2 && grant.members.iter().all(|master| master.volume.0 % 10 == 1),
+        "{grant:?}"
+    );
+    let request = rig.send_request(seal(upload, &grant));
     for member in &grant.members {
         rig.vote(&grant, member.server.0, prefix(5));
     }
     pass(&mut rig, 2, &servers);
-    let Some(Ok(MasterReply::Sealed(sealed))) = rig.answer(request) else { panic!("sealed") };
+    let Some(Ok(MasterReply::Sealed(sealed))) = rig.take_result(request) else { panic!("sealed") };
     rig.call(MasterRequest::CompleteUpload { upload, length: 5 }).unwrap();
     let holders: Vec<u64> = grant.members.iter().map(|member| member.server.0).collect();
     for n in &holders {
@@ -263,7 +266,7 @@ fn lost_scratch_chunks_do_not_count_as_missing() {
 
     // Both machines lose power.
     for n in &holders {
-        rig.changed(*n, sealed, ReplicaState::Gone);
+        rig.report_state(*n, sealed, ReplicaState::Gone);
     }
     assert_eq!(status(&mut rig), (0, 0, 1));
     rig.set_class("/scratch", Some(StorageClass::Standard), 0);
@@ -276,10 +279,10 @@ fn lost_scratch_chunks_do_not_count_as_missing() {
 fn lost_scratch_files_are_removed_after_a_day() {
     let (mut rig, servers, sealed, holders) = scratch_file();
     for (n, _) in &servers {
-        rig.report(*n, 1, &[]);
+        rig.block_report(*n, 1, &[]);
     }
     for n in &holders {
-        rig.changed(*n, sealed, ReplicaState::Gone);
+        rig.report_state(*n, sealed, ReplicaState::Gone);
     }
     pass(&mut rig, 23 * 60 * 60, &servers);
     assert!(rig.exists("/scratch/f"));
@@ -291,7 +294,7 @@ fn lost_scratch_files_are_removed_after_a_day() {
 fn file_moved_out_of_scratch_is_durable_once_a_majority_of_replicas_is_on_disk() {
     let (mut rig, servers, sealed, holders) = scratch_file();
     for (n, _) in &servers {
-        rig.report(*n, 1, &[]);
+        rig.block_report(*n, 1, &[]);
     }
     let progress = |rig: &mut Rig| match rig.call(MasterRequest::CheckClass { path: "/".into(), after: None })
     {
@@ -303,7 +306,7 @@ fn file_moved_out_of_scratch_is_durable_once_a_majority_of_replicas_is_on_disk()
     for server in (1..=4).filter(|server| !holders.contains(server)) {
         assert_eq!(progress(&mut rig), (1, 1));
         pass(&mut rig, 1, &servers);
-        rig.copied_to(server, sealed);
+        rig.report_copy(server, sealed);
     }
     assert_eq!(progress(&mut rig), (0, 1));
 }

@@ -30,7 +30,7 @@ impl CompactionFixture {
         rig.knows = RECONSTRUCTS;
         for server in SERVERS {
             rig.register(server, server);
-            rig.report(server, 1, &[]);
+            rig.block_report(server, 1, &[]);
         }
         CompactionFixture { rig, heartbeats: 0, written: BTreeMap::new(), refuses_encoding: false }
     }
@@ -77,9 +77,10 @@ impl CompactionFixture {
 
     /// Requests a page, which must arrive within two seconds. Returns its number of extents and the cursor.
     fn list(&mut self, after: Option<PartPlace>) -> (usize, Option<PartPlace>) {
-        let request = self.rig.ask(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
+        let request =
+            self.rig.send_request(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
         (0..2).for_each(|_| self.pass_second());
-        match self.rig.answer(request) {
+        match self.rig.take_result(request) {
             Some(Ok(MasterReply::Parts { parts, next })) => (parts.len(), next),
             other => panic!("{other:?}"),
         }
@@ -120,7 +121,7 @@ impl CompactionFixture {
             self.rig
                 .message(conn(server), heartbeat(self.heartbeats, self.heartbeats - 1, Vec::from([volume])));
         }
-        self.rig.pass(1_000, &[]);
+        self.rig.advance(1_000, &[]);
         for server in SERVERS {
             self.rig.orders(server).into_iter().for_each(|order| self.execute_order(server, order));
         }
@@ -132,13 +133,13 @@ impl CompactionFixture {
                 let (grant, length) = &self.written[&chunk];
                 self.rig.vote(grant, server, prefix(*length));
             }
-            ToServer::Seal { sealed, .. } => self.rig.sealed_on(server, sealed),
+            ToServer::Seal { sealed, .. } => self.rig.report_sealed(server, sealed),
             ToServer::Confirm { group, sealed } | ToServer::Try { group, sealed, .. } => {
                 let error = self.refuses_encoding.then(|| "not synced".into());
                 self.rig.message(conn(server), FromServer::Checked { group, chunk: sealed.chunk, error });
             }
             ToServer::Derive { sealed, .. } | ToServer::Copy { sealed, .. } => {
-                self.rig.copied_to(server, sealed)
+                self.rig.report_copy(server, sealed)
             }
             ToServer::Drop { chunk, version, .. } => {
                 self.rig.message(conn(server), FromServer::DropDone { chunk, version, dropped: true });
@@ -156,10 +157,11 @@ impl CompactionFixture {
 
     /// Requests a page and moves its extents, leaving the packs open. Returns how many bytes moved, and where to continue.
     fn compact_page(&mut self, after: Option<PartPlace>) -> (u64, Option<PartPlace>) {
-        let request = self.rig.ask(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
+        let request =
+            self.rig.send_request(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
         let answer = (0..10).find_map(|_| {
             self.pass_second();
-            self.rig.answer(request)
+            self.rig.take_result(request)
         });
         let Some(Ok(MasterReply::Parts { parts, next })) = answer else { panic!("{answer:?}") };
         for pack in parts.chunk_by(|one, next| one.pack_key == next.pack_key) {
@@ -200,10 +202,14 @@ fn a_nearly_full_cluster_gets_the_next_stripe_only_when_the_last_one_is_encoded(
 #[test]
 fn encoded_data_is_not_compacted_while_a_chunkserver_is_away() {
     let mut fixture = CompactionFixture::with_sparse_stripes();
-    fixture.rig.lose(5);
-    let request = fixture.rig.ask(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent: 20 });
-    fixture.rig.pass(1_000, &[]);
-    assert_eq!(fixture.rig.answer(request), Some(Ok(MasterReply::Parts { parts: Vec::new(), next: None })));
+    fixture.rig.disconnect(5);
+    let request =
+        fixture.rig.send_request(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent: 20 });
+    fixture.rig.advance(1_000, &[]);
+    assert_eq!(
+        fixture.rig.take_result(request),
+        Some(Ok(MasterReply::Parts { parts: Vec::new(), next: None }))
+    );
 }
 
 #[test]
@@ -231,7 +237,7 @@ fn compactor_gets_empty_pages_until_a_slow_search_has_finished() {
 fn abandoned_searches_do_not_delay_a_compactor() {
     let mut fixture = CompactionFixture::with_slow_search();
     for dead_percent in 1..20 {
-        fixture.rig.ask(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent });
+        fixture.rig.send_request(MasterRequest::ListParts { after: None, limit: 1_000, dead_percent });
     }
     let (page, _) = fixture.first_page_with_extents(12);
     assert_eq!(page, (300, None));

@@ -21,16 +21,16 @@ pub(super) fn assert_nothing_leaks(master: &Master) {
         clients.uploads().keys().all(|upload| cx.catalog.upload(*upload).is_some()),
         "an upload has leaked"
     );
-    assert!(clients.packs().keys().copied().eq(cx.catalog.packs()), "a pack has leaked or has no timer");
+    assert!(clients.packs().keys().fork().eq(cx.catalog.packs()), "a pack has leaked or has no timer");
 }
 
 /// Checks that no client waits for an idle log, and that reindexing a chunk would change nothing.
 pub(super) fn assert_nothing_is_stale(master: &Master) {
-    let Master { cx, cluster, clients, group, .. } = master;
+    let Master { cx, cluster, clients, raft, .. } = master;
     if !cx.is_ready() || cx.catalog.has_masters() {
         return;
     }
-    assert!(group.backlog() > 0 || clients.is_idle(), "a client waits for a change that is not proposed");
+    assert!(raft.backlog() > 0 || clients.is_idle(), "a client waits for a change that is not proposed");
     let is_small = cluster.locations.len() <= MAX_CHECKED_CHUNKS && cx.uptime() <= MAX_CHECKED_UPTIME;
     if !is_small || !cluster.locations.is_indexed() {
         return;

@@ -90,15 +90,15 @@ impl Host {
         }
     }
 
-    fn call_master(&mut self, body: MasterRequest) -> Answer {
+    fn call_master(&mut self, body: MasterRequest) -> RequestResult {
         self.calls += 1;
         self.rig.send(HOST, request_key(HOST, self.calls), (*self.identity).clone(), body);
-        self.rig.last_answer(HOST)
+        self.rig.last_result(HOST)
     }
 
     fn send(&mut self) {
         // Wait longer than the mount's batching delay.
-        self.rig.pass(30 * u64::from(self.delegated.unsent().0 > 0), SERVERS);
+        self.rig.advance(30 * u64::from(self.delegated.unsent().0 > 0), SERVERS);
         self.delegated.go_on(self.rig.now);
         self.collect();
         self.deliver();
@@ -122,7 +122,7 @@ impl Host {
                 }
                 Out::Call(call, ..) => (call, Ok(ClientResponse::Done)),
                 Out::Open(call, _, Pack { file, .. }) => {
-                    assert!(self.call_master(tail_of(file)).is_ok() || self.is_full);
+                    assert!(self.call_master(open_tail_request(file)).is_ok() || self.is_full);
                     (call, Ok(ClientResponse::Appending { handle: HandleId(1), file, length: 0, term: 0 }))
                 }
                 Out::Reply(..) => continue,
@@ -272,7 +272,7 @@ fn replayed_changes_match_the_results_returned_by_the_mount() {
             chmod(below, 0o2755).into(),
         ];
         for call in calls {
-            host.rig.pass(10, SERVERS);
+            host.rig.advance(10, SERVERS);
             assert!(matches!(host.call_from_memory(call), Some(Ok(_))));
         }
         let without_storage_details = |reply| match reply {
@@ -322,7 +322,7 @@ fn other_clients_wait_for_a_delegated_directory_and_its_ancestors() {
         make_node(top, "unsent", 0o644),
         MasterRequest::DeleteFiles { files },
         MasterRequest::Link { file, to: path("/elsewhere/link") },
-        tail_of(file),
+        open_tail_request(file),
         MasterRequest::Rename { from: path("/elsewhere"), to: path("/above/top/in"), replace: false },
         MasterRequest::Rename { from: path("/above"), to: path("/moved"), replace: false },
         MasterRequest::Delete { path: path("/above"), recursive: true },
@@ -338,7 +338,7 @@ fn other_clients_wait_for_a_delegated_directory_and_its_ancestors() {
     };
     assert_eq!([name, user, waiter], ["laptop", "ann", "root"]);
     expect_status(host.call_from_memory(make_node(top, "unsent", 0o644)));
-    host.rig.pass(100, SERVERS);
+    host.rig.advance(100, SERVERS);
     host.send();
     assert!(host.rig.exists("/above/top/unsent"));
 }
@@ -349,23 +349,23 @@ fn request_in_flight_during_a_delegation_grant_is_rejected_and_can_be_retried() 
     rig.disk_held = true;
     let change =
         DelegatedChange::Borrow { path: child_path(FileId(1), "top/"), mode: 0o755, host: "h".into() };
-    let borrow = rig.ask(borrow(change));
-    let late = rig.ask(mkdir("/top/mine"));
+    let borrow = rig.send_request(borrow(change));
+    let late = rig.send_request(mkdir("/top/mine"));
     rig.release_disk();
-    let Some(Ok(MasterReply::Changed(changed))) = rig.answer(borrow) else {
+    let Some(Ok(MasterReply::Changed(changed))) = rig.take_result(borrow) else {
         panic!("no delegation was granted")
     };
-    assert_eq!(rig.answer(late), Some(Err(recall_pending())));
+    assert_eq!(rig.take_result(late), Some(Err(recall_pending())));
     rig.call(MasterRequest::EndPack { pack: changed.loan.unwrap().holder }).unwrap();
-    rig.request_as(late, mkdir("/top/mine"));
-    assert_eq!(rig.answer(late), Some(Ok(MasterReply::Done)));
+    rig.send_numbered(late, mkdir("/top/mine"));
+    assert_eq!(rig.take_result(late), Some(Ok(MasterReply::Done)));
 }
 
 #[test]
 fn silent_holder_loses_nothing_if_no_client_waits() {
     let (mut host, top) = Host::new("ann");
     let file = expect_status(host.call_from_memory(make_node(top, "file", 0o644))).node;
-    host.rig.pass(100_000, SERVERS);
+    host.rig.advance(100_000, SERVERS);
     let catalog = host.rig.master.catalog();
     let read = Catalog::from_image(catalog.image(), catalog.image_version()).unwrap();
     assert!(read.digest() == catalog.digest() && read.is_holder(host.holder().unwrap()));
@@ -387,7 +387,7 @@ fn live_holder_that_ignores_a_recall_is_revoked() {
             host.call_master(MasterRequest::Renew { holder }),
             Ok(MasterReply::Renewed { back: true, .. })
         ));
-        host.rig.pass(1_000, SERVERS);
+        host.rig.advance(1_000, SERVERS);
     }
     assert!(host.other_client_waits(stat("/above/top")) && host.rig.exists("/above/top"));
 }
@@ -468,7 +468,7 @@ fn live_holder_is_not_revoked_while_no_chunkserver_is_available() {
     let (mut host, _) = Host::new("ann");
     let holder = host.holder().unwrap();
     for _ in 0..200 {
-        host.rig.pass(1_000, &[]);
+        host.rig.advance(1_000, &[]);
         host.call_master(MasterRequest::Renew { holder }).unwrap();
         assert!(
             host.rig.master.cluster.servers.usable().count() > 0

@@ -8,7 +8,7 @@ fn delete(files: &[(&str, Option<FileId>)]) -> MasterRequest {
     MasterRequest::DeleteFiles { files: files.iter().map(file).collect() }
 }
 
-fn deletions(answer: Option<Answer>) -> Vec<Deletion> {
+fn deletions(answer: Option<RequestResult>) -> Vec<Deletion> {
     match answer {
         Some(Ok(MasterReply::Deleted { files })) => files,
         other => panic!("{other:?}"),
@@ -29,16 +29,16 @@ fn deletes_once(has_bulk_record: bool) {
     let before = rig.master.applied_index();
     let request =
         || delete(&[("/none", None), ("/a", Some(a)), ("/b", Some(a)), ("/c", None), ("/c", Some(c))]);
-    let number = rig.ask(request());
+    let number = rig.send_request(request());
     let expected = [GONE, trashed(1), Deletion::Changed, trashed(2), GONE];
-    assert_eq!(deletions(rig.answer(number)), expected);
+    assert_eq!(deletions(rig.take_result(number)), expected);
     assert_eq!(rig.master.applied_index() - before, if has_bulk_record { 1 } else { 3 });
     // The file is created again. A retry of the completed request must not delete it.
     rig.create("/c", StorageOptions::default());
     for _ in 0..2 {
         let before = rig.master.applied_index();
-        rig.request_as(number, request());
-        let again = deletions(rig.answer(number));
+        rig.send_numbered(number, request());
+        let again = deletions(rig.take_result(number));
         assert_eq!(again[..4], expected[..4]);
         assert!(rig.exists("/c") && rig.exists("/b") && !rig.exists("/a"));
         assert_eq!(rig.master.applied_index(), before);
@@ -66,13 +66,13 @@ fn batch_delete_without_effect_is_not_logged() {
     rig.mkdir("/d").unwrap();
     let before = rig.master.applied_index();
     let request = || delete(&[("/a", Some(FileId(a.0 + 1))), ("/none", None)]);
-    let number = rig.ask(request());
-    assert_eq!(deletions(rig.answer(number)), [Deletion::Changed, GONE]);
+    let number = rig.send_request(request());
+    assert_eq!(deletions(rig.take_result(number)), [Deletion::Changed, GONE]);
     assert_eq!(rig.master.applied_index(), before);
     // A late duplicate must not be executed, although its path exists by now.
     rig.call(MasterRequest::Rename { from: "/a".into(), to: "/none".into(), replace: false }).unwrap();
-    rig.request_as(number, request());
-    assert_eq!(deletions(rig.answer(number)), [Deletion::Changed, GONE]);
+    rig.send_numbered(number, request());
+    assert_eq!(deletions(rig.take_result(number)), [Deletion::Changed, GONE]);
     assert!(rig.exists("/none"));
     let many = delete(&[("/none", None); 1_001]);
     assert!(matches!(rig.call(many), Err(MasterError::InvalidArgument(_))));
@@ -88,16 +88,16 @@ fn batch_delete_at_an_earlier_feature_level_is_busy_during_a_conflicting_rename(
     rig.disk_held = true;
     let moves = [("/a", "/c"), ("/d", "/e")];
     for (from, to) in moves {
-        rig.ask(MasterRequest::Rename { from: from.into(), to: to.into(), replace: false });
+        rig.send_request(MasterRequest::Rename { from: from.into(), to: to.into(), replace: false });
     }
     for path in ["/a", "/c", "/d/f", "/e/f"] {
-        let number = rig.ask(delete(&[("/b", None), (path, None)]));
-        assert!(matches!(rig.answer(number), Some(Err(MasterError::Busy(_)))), "{path}");
+        let number = rig.send_request(delete(&[("/b", None), (path, None)]));
+        assert!(matches!(rig.take_result(number), Some(Err(MasterError::Busy(_)))), "{path}");
     }
-    let number = rig.ask(delete(&[("/b", None)]));
-    assert_eq!(rig.answer(number), None);
+    let number = rig.send_request(delete(&[("/b", None)]));
+    assert_eq!(rig.take_result(number), None);
     rig.release_disk();
-    assert_eq!(deletions(rig.answer(number)), [trashed(1)]);
+    assert_eq!(deletions(rig.take_result(number)), [trashed(1)]);
 }
 
 fn at_level(max_level: u32) -> Rig {

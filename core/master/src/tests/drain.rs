@@ -5,7 +5,7 @@ use super::*;
 
 const ALL: [u64; 4] = [1, 2, 3, 4];
 
-fn drain(rig: &mut Rig, n: u64, draining: bool) -> Answer {
+fn drain(rig: &mut Rig, n: u64, draining: bool) -> RequestResult {
     rig.call(MasterRequest::Drain { server: ServerId(n), draining })
 }
 
@@ -22,13 +22,13 @@ fn drops(rig: &mut Rig) -> usize {
 /// Returns a rig in which server 1 is draining and the three others hold all its chunks.
 fn with_drained_server() -> (Rig, SealedChunk) {
     let (mut rig, sealed) = file_on_three(4);
-    rig.pass(6_000, &ALL);
+    rig.advance(6_000, &ALL);
     drain(&mut rig, 1, true).unwrap();
     for n in ALL {
-        rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
+        rig.block_report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
-    rig.pass(1_000, &ALL);
-    rig.copied_to(4, sealed);
+    rig.advance(1_000, &ALL);
+    rig.report_copy(4, sealed);
     assert_eq!(server_status(&mut rig, 1).needed_for, Some(0));
     (rig, sealed)
 }
@@ -36,26 +36,26 @@ fn with_drained_server() -> (Rig, SealedChunk) {
 #[test]
 fn draining_server_is_released_once_its_chunks_are_copied() {
     let (mut rig, sealed) = file_on_three(4);
-    rig.pass(6_000, &ALL);
+    rig.advance(6_000, &ALL);
     assert_eq!(drain(&mut rig, 1, true), Ok(MasterReply::Done));
     assert_eq!((server_status(&mut rig, 1).needed_for, server_status(&mut rig, 2).draining), (None, false));
     for n in ALL {
         assert_eq!(server_status(&mut rig, 1).needed_for, None, "{n} has not sent its block report");
-        rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
+        rig.block_report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
     assert_eq!(server_status(&mut rig, 1).needed_for, Some(1));
-    rig.pass(1_000, &ALL);
+    rig.advance(1_000, &ALL);
     assert!(rig.orders(4).iter().any(|order| matches!(order, ToServer::Copy { .. })));
-    rig.copied_to(4, sealed);
+    rig.report_copy(4, sealed);
     assert_eq!(server_status(&mut rig, 1).needed_for, Some(0));
-    rig.pass(30_000, &ALL);
+    rig.advance(30_000, &ALL);
     assert_eq!(
         (drops(&mut rig), rig.master.good_replicas(sealed.chunk)),
         (0, 4),
         "its replica counts until the server is removed"
     );
     drain(&mut rig, 1, false).unwrap();
-    rig.pass(30_000, &ALL);
+    rig.advance(30_000, &ALL);
     assert_eq!(
         (drops(&mut rig), rig.master.good_replicas(sealed.chunk)),
         (1, 3),
@@ -67,7 +67,7 @@ fn draining_server_is_released_once_its_chunks_are_copied() {
 fn drained_server_is_forgotten_once_dead_unless_a_chunk_needs_it() {
     let mut rig = Rig::with_servers(4);
     for n in ALL {
-        rig.report(n, 1, &[]);
+        rig.block_report(n, 1, &[]);
     }
     for n in [1, 2] {
         drain(&mut rig, n, true).unwrap();
@@ -75,7 +75,7 @@ fn drained_server_is_forgotten_once_dead_unless_a_chunk_needs_it() {
     let (_, grant) = rig.open_chunk("/f", 2);
     let member = grant.members[0].server;
     drain(&mut rig, member.0, true).unwrap();
-    rig.pass(20_000, &[2]);
+    rig.advance(20_000, &[2]);
     let status = rig.status();
     let listed: Vec<(ServerId, bool)> = status.servers.iter().map(|s| (s.server, s.live)).collect();
     assert_eq!(
@@ -88,7 +88,7 @@ fn drained_server_is_forgotten_once_dead_unless_a_chunk_needs_it() {
 #[test]
 fn drained_server_is_not_forgotten_if_it_dies_with_other_holders() {
     let (mut rig, _) = with_drained_server();
-    rig.pass(20_000, &[4]);
+    rig.advance(20_000, &[4]);
     let status = rig.status();
     assert!(
         status.servers.iter().any(|server| server.server == ServerId(1)),
@@ -101,28 +101,28 @@ fn dead_drained_server_stays_listed_until_a_restarting_holder_has_reported() {
     let is_listed = |rig: &mut Rig| rig.status().servers.iter().any(|server| server.server == ServerId(1));
     let (mut rig, sealed) = with_drained_server();
     let dead_after_ms = rig.config.dead_after_ms;
-    rig.pass(dead_after_ms / 2, &[2, 3, 4]);
-    rig.lose(2);
-    rig.pass(dead_after_ms * 3 / 4, &[3, 4]);
+    rig.advance(dead_after_ms / 2, &[2, 3, 4]);
+    rig.disconnect(2);
+    rig.advance(dead_after_ms * 3 / 4, &[3, 4]);
     assert!(is_listed(&mut rig), "server 2 is disconnected");
     rig.register(2, 2);
-    rig.pass(3_000, &[2, 3, 4]);
+    rig.advance(3_000, &[2, 3, 4]);
     assert!(is_listed(&mut rig), "server 2 may have lost its replica");
-    rig.report(2, 1, &[sealed]);
-    rig.pass(3_000, &[2, 3, 4]);
+    rig.block_report(2, 1, &[sealed]);
+    rig.advance(3_000, &[2, 3, 4]);
     assert!(!is_listed(&mut rig));
 }
 
 #[test]
 fn draining_server_is_not_released_while_a_chunk_is_missing() {
     let (mut rig, sealed) = file_on_three(3);
-    rig.pass(6_000, &[1, 2, 3]);
+    rig.advance(6_000, &[1, 2, 3]);
     drain(&mut rig, 1, true).unwrap();
-    rig.pass(20_000, &[1]);
+    rig.advance(20_000, &[1]);
     // The server returns without the volume that holds the only replica.
     let volumes = Vec::from([VolumeStatus { volume: VolumeId(99), ..volumes(1)[0] }]);
     rig.admit(Server { volumes, ..Server::new(1, 1) });
-    rig.report(1, 1, &[]);
+    rig.block_report(1, 1, &[]);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 0);
     let status = rig.status();
     assert_eq!((status.missing, status.servers[0].needed_for), (1, Some(1)));
@@ -131,7 +131,7 @@ fn draining_server_is_not_released_while_a_chunk_is_missing() {
 #[test]
 fn drain_progress_is_unknown_while_the_server_is_disconnected() {
     let (mut rig, _) = with_drained_server();
-    rig.lose(1);
+    rig.disconnect(1);
     assert_eq!(server_status(&mut rig, 1).needed_for, None);
 }
 
@@ -142,10 +142,10 @@ fn drain_survives_a_master_restart() {
     rig.restart();
     for n in ALL {
         rig.register(n, n);
-        rig.report(n, 1, (n < 4).then_some(sealed).as_slice());
+        rig.block_report(n, 1, (n < 4).then_some(sealed).as_slice());
     }
     assert_eq!(server_status(&mut rig, 1).needed_for, None, "other servers may still register");
-    rig.pass(3_000, &ALL);
+    rig.advance(3_000, &ALL);
     assert_eq!(server_status(&mut rig, 1).needed_for, Some(1));
 }
 
@@ -158,11 +158,11 @@ fn draining_server_gets_no_new_chunks() {
     // A chunk is placed while the drain command is still being written to the log.
     let draining_server = grant.members[0].server;
     rig.disk_held = true;
-    let drained = rig.ask(MasterRequest::Drain { server: draining_server, draining: true });
-    let opened = rig.ask(chunk_of(upload, 1));
+    let drained = rig.send_request(MasterRequest::Drain { server: draining_server, draining: true });
+    let opened = rig.send_request(open_chunk_request(upload, 1));
     rig.release_disk();
-    assert_eq!(rig.answer(drained), Some(Ok(MasterReply::Done)));
-    let refused = rig.answer(opened);
+    assert_eq!(rig.take_result(drained), Some(Ok(MasterReply::Done)));
+    let refused = rig.take_result(opened);
     assert!(matches!(refused, Some(Err(MasterError::Busy(_)))), "a retry is safe: {refused:?}");
 }
 
@@ -172,8 +172,8 @@ fn drain_requires_root_and_a_known_server() {
     assert!(matches!(drain(&mut rig, 9, true), Err(MasterError::InvalidArgument(_))));
     rig.requests += 1;
     let body = MasterRequest::Drain { server: ServerId(1), draining: true };
-    rig.send(CLIENT, request_key(1, rig.requests), named("u"), body);
-    let refused = rig.answer(rig.requests);
+    rig.send(CLIENT, request_key(1, rig.requests), identity_of("u"), body);
+    let refused = rig.take_result(rig.requests);
     assert!(matches!(refused, Some(Err(MasterError::PermissionDenied { .. }))), "{refused:?}");
 }
 
@@ -185,7 +185,7 @@ fn new_leader_keeps_an_absent_draining_server_that_an_open_tail_needs() {
     }
     rig.restart();
     rig.register(3, 3);
-    rig.report(3, 1, &[]);
-    rig.pass(60_000, &[3]);
+    rig.block_report(3, 1, &[]);
+    rig.advance(60_000, &[3]);
     assert_eq!(rig.status().servers.len(), 3);
 }

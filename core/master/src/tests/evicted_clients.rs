@@ -17,7 +17,7 @@ fn attempt(rig: &mut Rig, client: u64, request: u64, age_ms: u64) -> Result<(), 
     let body = MasterRequest::Chmod { path: "/".into(), mode: 0o700 };
     let message = Message::MasterRequest { client, request, identity, stale_ms: 0, time: None, age_ms, body };
     rig.message(conn(CLIENT), message);
-    rig.last_answer(CLIENT).map(drop)
+    rig.last_result(CLIENT).map(drop)
 }
 
 fn reload_catalog(rig: &mut Rig) {
@@ -46,7 +46,7 @@ fn retry_that_outlasts_its_floor_is_rejected_by_its_age() {
     let mut rig = remembering_one_client(levels::LATEST);
     attempt(&mut rig, 1, 1, 0).unwrap();
     for generation in 1..=2 {
-        rig.pass(10_000, &[]);
+        rig.advance(10_000, &[]);
         let at = rig.master.cx.wall.at(rig.now);
         for client in generation << 16..(generation + 1) << 16 {
             let origin = Some((ClientId(client), RequestId(1)));

@@ -25,7 +25,7 @@ const LAYERS: &[&[&str]] = &[
 /// The root module, which declares `Master`.
 const ROOT: &str = "lib";
 /// The names of the root module that every layer may import.
-const SHARED: &[&str] = &["Fx", "read_record"];
+const SHARED: &[&str] = &["MasterEffects", "read_record"];
 const MAX_MASTER_FILES: usize = 8;
 
 /// A source file without its comments and tests.

@@ -39,12 +39,12 @@ fn lost_stand_in_is_replaced() {
     let (mut rig, _, grant) = Rig::with_log(2);
     let survivor = grant.members[0].server.0;
     let lost = grant.members[1].server.0;
-    rig.lose(lost);
+    rig.disconnect(lost);
     for stand_in in 3..6 {
         rig.register(stand_in, stand_in);
         let mut fence = None;
         for _ in 0..100 {
-            rig.pass(1_000, &[survivor, stand_in]);
+            rig.advance(1_000, &[survivor, stand_in]);
             rig.vote(&grant, survivor, prefix(9));
             fence = fence.or(fenced(&mut rig, stand_in));
         }
@@ -54,7 +54,7 @@ fn lost_stand_in_is_replaced() {
         assert!(
             rig.orders(stand_in).iter().any(|order| matches!(order, ToServer::Complete { length: 9, .. }))
         );
-        rig.lose(stand_in);
+        rig.disconnect(stand_in);
     }
 }
 
@@ -66,12 +66,12 @@ fn stand_in_is_fenced_on_each_of_its_volumes() {
     let lost = grant.members[1].server.0;
     rig.register(3, 3);
     let two = [31, 32].map(|n| VolumeStatus { volume: VolumeId(n), ..volumes(3)[0] }).to_vec();
-    rig.lose(lost);
+    rig.disconnect(lost);
     let mut fenced_volumes = std::collections::BTreeSet::new();
     for sequence in 1..=100 {
         let volumes = two.clone();
         rig.message(conn(3), heartbeat(sequence, 0, volumes));
-        rig.pass(1_000, &[survivor]);
+        rig.advance(1_000, &[survivor]);
         rig.vote(&grant, survivor, prefix(9));
         for order in rig.orders(3) {
             let ToServer::Fence { chunk, version, incarnation, .. } = order else { continue };
@@ -86,30 +86,30 @@ fn stand_in_is_fenced_on_each_of_its_volumes() {
 #[test]
 fn unknown_tail_length_fails_stat_but_not_listings_or_sealed_reads() {
     let (mut rig, file, first) = Rig::with_log(3);
-    let request = rig.ask(seal_tail(file, &first));
+    let request = rig.send_request(seal_tail(file, &first));
     first.members.iter().for_each(|member| rig.vote(&first, member.server.0, prefix(9)));
-    assert!(matches!(rig.answer(request), Some(Ok(MasterReply::TailEnd { .. }))));
+    assert!(matches!(rig.take_result(request), Some(Ok(MasterReply::TailEnd { .. }))));
     let (grant, _) = rig.open_tail(file);
     for member in &grant.members {
-        rig.lose(member.server.0);
+        rig.disconnect(member.server.0);
     }
-    let length = rig.ask(stat("/log"));
-    let list = rig.ask(MasterRequest::List { path: "/".into(), after: None, limit: 10 });
-    let locate = rig.ask(MasterRequest::Locate { path: "/log".into(), offset: 0, length: 100 });
-    let usage = rig.ask(MasterRequest::Usage { path: "/".into() });
-    let beyond = rig.ask(MasterRequest::LocateFile { file, offset: 9, length: 100 });
+    let length = rig.send_request(stat("/log"));
+    let list = rig.send_request(MasterRequest::List { path: "/".into(), after: None, limit: 10 });
+    let locate = rig.send_request(MasterRequest::Locate { path: "/log".into(), offset: 0, length: 100 });
+    let usage = rig.send_request(MasterRequest::Usage { path: "/".into() });
+    let beyond = rig.send_request(MasterRequest::LocateFile { file, offset: 9, length: 100 });
     let below = rig.call(MasterRequest::LocateFile { file, offset: 0, length: 100 });
     assert!(matches!(&below, Ok(MasterReply::Located(plan)) if plan.extents.len() == 1), "{below:?}");
-    rig.pass(60_000, &[]);
+    rig.advance(60_000, &[]);
     for request in [length, beyond] {
-        let answer = rig.answer(request);
+        let answer = rig.take_result(request);
         assert!(matches!(answer, Some(Err(MasterError::QuorumLost { .. }))), "{answer:?}");
     }
-    let listed = rig.answer(list);
+    let listed = rig.take_result(list);
     assert!(matches!(&listed, Some(Ok(MasterReply::Entries { entries, .. })) if entries[0].length == 9));
-    let usage = rig.answer(usage);
+    let usage = rig.take_result(usage);
     assert!(matches!(usage, Some(Ok(MasterReply::Usage(it))) if it.bytes == 9 && it.incomplete), "{usage:?}");
-    let located = rig.answer(locate);
+    let located = rig.take_result(locate);
     assert!(
         matches!(&located, Some(Ok(MasterReply::Located(plan))) if plan.extents.len() == 1 && plan.length == 9 + grant.capacity),
         "{located:?}"
@@ -128,12 +128,12 @@ fn without_primary(grant: &Grant, rig: &mut Rig) -> Vec<u64> {
 fn tail_length_is_requested_as_soon_as_the_primary_registers() {
     let (mut rig, _, grant) = Rig::with_log(3);
     without_primary(&grant, &mut rig);
-    let request = rig.ask(stat("/log"));
-    assert_eq!(rig.answer(request), None);
+    let request = rig.send_request(stat("/log"));
+    assert_eq!(rig.take_result(request), None);
     let primary = grant.members[0].server.0;
     rig.register(primary, primary);
     report_length(&mut rig, &grant, 7);
-    let answer = rig.answer(request);
+    let answer = rig.take_result(request);
     assert!(matches!(&answer, Some(Ok(MasterReply::Status(s))) if s.length == 7), "{answer:?}");
 }
 
@@ -141,12 +141,12 @@ fn tail_length_is_requested_as_soon_as_the_primary_registers() {
 fn stat_seals_a_tail_whose_primary_is_missing_after_a_restart() {
     let (mut rig, _, grant) = Rig::with_log(3);
     let others = without_primary(&grant, &mut rig);
-    let request = rig.ask(stat("/log"));
-    rig.pass(2_000, &others);
+    let request = rig.send_request(stat("/log"));
+    rig.advance(2_000, &others);
     for server in others {
         rig.vote(&grant, server, prefix(9));
     }
-    rig.pass(1_000, &[]);
-    let answer = rig.answer(request);
+    rig.advance(1_000, &[]);
+    let answer = rig.take_result(request);
     assert!(matches!(&answer, Some(Ok(MasterReply::Status(s))) if s.length == 9), "{answer:?}");
 }

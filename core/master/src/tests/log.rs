@@ -45,15 +45,15 @@ proptest! {
             match action {
                 Action::Mkdir => {
                     let path = format!("/{n}");
-                    pending.push((rig.ask(mkdir(&path)), path));
+                    pending.push((rig.send_request(mkdir(&path)), path));
                 }
                 Action::Disk(steps) => (0..steps).for_each(|_| rig.step_disk()),
-                Action::Pass(ms) => rig.pass(ms.into(), &[]),
+                Action::Pass(ms) => rig.advance(ms.into(), &[]),
                 Action::Crash(completed) => rig.crash(completed.into()),
                 Action::PowerLoss(surviving) => rig.power_loss(surviving.into()),
             }
             pending.retain(|(request, path)| {
-                let answer = rig.answer(*request);
+                let answer = rig.take_result(*request);
                 if answer == Some(Ok(MasterReply::Done)) {
                     acknowledged.push(path.clone());
                 }
@@ -107,12 +107,12 @@ fn no_change_is_acknowledged_before_its_sync() {
     // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
-    let request = rig.ask(mkdir("/a"));
-    assert_eq!(rig.answer(request), None);
+    let request = rig.send_request(mkdir("/a"));
+    assert_eq!(rig.take_result(request), None);
     rig.step_disk();
-    assert_eq!(rig.answer(request), None, "written, not synced");
+    assert_eq!(rig.take_result(request), None, "written, not synced");
     rig.step_disk();
-    assert_eq!(rig.answer(request), Some(Ok(MasterReply::Done)));
+    assert_eq!(rig.take_result(request), Some(Ok(MasterReply::Done)));
 }
 
 #[test]
@@ -121,12 +121,12 @@ fn concurrent_changes_share_a_sync() {
     // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
-    let requests: Vec<u64> = (0..50).map(|n| rig.ask(mkdir(&format!("/{n}")))).collect();
+    let requests: Vec<u64> = (0..50).map(|n| rig.send_request(mkdir(&format!("/{n}")))).collect();
     for _ in 0..4 {
         rig.step_disk();
     }
     for request in requests {
-        assert_eq!(rig.answer(request), Some(Ok(MasterReply::Done)));
+        assert_eq!(rig.take_result(request), Some(Ok(MasterReply::Done)));
     }
 }
 
@@ -135,17 +135,17 @@ fn a_retry_gets_the_first_outcome_even_after_a_restart() {
     let mut rig = Rig::new();
     let body = mkdir("/a");
     rig.disk_held = true;
-    rig.request_as(50, body.clone());
-    rig.request_as(50, body.clone());
+    rig.send_numbered(50, body.clone());
+    rig.send_numbered(50, body.clone());
     rig.release_disk();
-    assert_eq!(rig.answer(50), Some(Ok(MasterReply::Done)));
-    rig.request_as(50, body.clone());
-    assert_eq!(rig.answer(50), Some(Ok(MasterReply::Done)));
+    assert_eq!(rig.take_result(50), Some(Ok(MasterReply::Done)));
+    rig.send_numbered(50, body.clone());
+    assert_eq!(rig.take_result(50), Some(Ok(MasterReply::Done)));
     rig.restart();
-    rig.request_as(50, body.clone());
-    assert_eq!(rig.answer(50), Some(Ok(MasterReply::Done)));
-    rig.request_as(51, body);
-    assert!(matches!(rig.answer(51), Some(Err(MasterError::AlreadyExists(_)))));
+    rig.send_numbered(50, body.clone());
+    assert_eq!(rig.take_result(50), Some(Ok(MasterReply::Done)));
+    rig.send_numbered(51, body);
+    assert!(matches!(rig.take_result(51), Some(Err(MasterError::AlreadyExists(_)))));
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn torn_tail_is_truncated_and_acknowledged_changes_survive() {
     rig.mkdir("/kept").unwrap();
     let durable = rig.disk.edit(FIRST_SEGMENT).len();
     rig.disk_held = true;
-    rig.ask(mkdir("/torn"));
+    rig.send_request(mkdir("/torn"));
     rig.step_disk();
     let whole = rig.disk.edit(FIRST_SEGMENT).len();
     for cut in durable..whole {
@@ -178,7 +178,7 @@ fn all_files(disk: &MemoryDisk) -> Vec<(Vec<u8>, DiskPath)> {
 fn flipped_bit_before_the_end_marker_halts_and_names_the_file() {
     let mut rig = Rig::new();
     rig.mkdir("/a").unwrap();
-    rig.pass(1_500, &[]);
+    rig.advance(1_500, &[]);
     let mark = rig.disk.edit(FIRST_SEGMENT).len() - 25;
     for at in (0..mark).step_by(7) {
         let mut disk = rig.disk.clone();
@@ -250,10 +250,10 @@ fn missing_damaged_or_foreign_log_files_prevent_startup() {
 fn disk_error_halts_the_master_without_a_response() {
     let mut rig = Rig::new();
     rig.disk_held = true;
-    let request = rig.ask(mkdir("/a"));
+    let request = rig.send_request(mkdir("/a"));
     rig.step_disk();
     rig.fail_disk(DiskError::Io("gone".into()));
-    assert_eq!(rig.answer(request), None);
+    assert_eq!(rig.take_result(request), None);
     assert!(rig.halted.is_some_and(|(_, failed)| failed));
 }
 
@@ -265,20 +265,20 @@ fn full_disk_blocks_changes_but_not_reads() {
     rig.disk_held = true;
     for round in 0..8 {
         let path = format!("/{round}");
-        let blocked = rig.ask(mkdir(&path));
+        let blocked = rig.send_request(mkdir(&path));
         rig.fail_disk(DiskError::NoSpace);
-        assert_eq!(rig.answer(blocked), None);
-        let refused = rig.ask(mkdir("/refused"));
-        assert!(matches!(rig.answer(refused), Some(Err(MasterError::Busy(_)))));
-        let read = rig.ask(stat("/before"));
-        assert!(matches!(rig.answer(read), Some(Ok(_))), "reads continue");
-        rig.pass(1_100, &[]);
+        assert_eq!(rig.take_result(blocked), None);
+        let refused = rig.send_request(mkdir("/refused"));
+        assert!(matches!(rig.take_result(refused), Some(Err(MasterError::Busy(_)))));
+        let read = rig.send_request(stat("/before"));
+        assert!(matches!(rig.take_result(read), Some(Ok(_))), "reads continue");
+        rig.advance(1_100, &[]);
         rig.fail_disk(DiskError::NoSpace);
-        rig.pass(1_100, &[]);
-        while rig.answer(blocked).is_none() {
+        rig.advance(1_100, &[]);
+        while rig.take_result(blocked).is_none() {
             rig.step_disk();
         }
-        rig.pass(1_100, &[]);
+        rig.advance(1_100, &[]);
         while !rig.held.is_empty() {
             rig.step_disk();
         }
@@ -296,19 +296,19 @@ fn full_disk_blocks_changes_but_not_reads() {
 fn full_disk_does_not_block_copy_or_seal_orders() {
     let (mut rig, sealed) = file_on_three(4);
     rig.disk_held = true;
-    rig.ask(mkdir("/waits"));
+    rig.send_request(mkdir("/waits"));
     rig.fail_disk(DiskError::NoSpace);
     let fenced = SealedChunk { version: ChunkVersion(1), crc: 0, ..sealed };
-    rig.changed(2, fenced, ReplicaState::Fenced);
+    rig.report_state(2, fenced, ReplicaState::Fenced);
     let seal = ToServer::Seal { base: fenced.version, sealed };
     assert_eq!(rig.orders(2), core::slice::from_ref(&seal));
     // Server 3 dies meanwhile.
     for _ in 0..18 {
-        rig.pass(1_100, &[1, 2, 4]);
+        rig.advance(1_100, &[1, 2, 4]);
         rig.fail_disk(DiskError::NoSpace);
     }
-    let refused = rig.ask(mkdir("/refused"));
-    assert!(matches!(rig.answer(refused), Some(Err(MasterError::Busy(_)))), "it is still full");
+    let refused = rig.send_request(mkdir("/refused"));
+    assert!(matches!(rig.take_result(refused), Some(Err(MasterError::Busy(_)))), "it is still full");
     assert!(rig.orders(2).contains(&seal), "the first order may be lost");
     let copies = rig.orders(4);
     assert!(matches!(copies[..], [ToServer::Copy { sealed: s, .. }] if s == sealed), "{copies:?}");
@@ -330,14 +330,14 @@ fn start_on_a_full_disk(disk: MemoryDisk) -> (Rig, usize) {
         }
         (full, tried) = (full + 1, true);
         rig.fail_disk(DiskError::NoSpace);
-        let request = rig.ask(stat("/kept"));
-        let answer = rig.answer(request);
+        let request = rig.send_request(stat("/kept"));
+        let answer = rig.take_result(request);
         assert!(
             matches!(&answer, Some(Err(MasterError::Unavailable(reason))) if reason.contains("no space"))
                 || rig.halted.is_some(),
             "{answer:?}"
         );
-        rig.pass(1_100, &[]);
+        rig.advance(1_100, &[]);
     }
     rig.release_disk();
     (rig, full)
@@ -366,7 +366,7 @@ fn a_master_that_starts_on_a_full_disk_waits_for_space() {
 fn a_master_whose_disk_is_full_can_be_stopped() {
     let mut rig = Rig::new();
     rig.disk_held = true;
-    rig.ask(mkdir("/a"));
+    rig.send_request(mkdir("/a"));
     rig.fail_disk(DiskError::NoSpace);
     rig.shutdown();
     assert!(rig.halted.as_ref().is_some_and(|(_, failed)| !failed));
@@ -379,7 +379,7 @@ fn restart_makes_records_of_a_failed_sync_durable() {
     let mut rig = Rig::new();
     rig.mkdir("/before").unwrap();
     rig.disk_held = true;
-    rig.ask(mkdir("/doubtful"));
+    rig.send_request(mkdir("/doubtful"));
     rig.step_disk();
     rig.disk.fail_sync();
     rig.fail_disk(DiskError::Io("gone".into()));
@@ -396,11 +396,11 @@ fn restart_makes_records_of_a_failed_sync_durable() {
 fn master_that_is_closing_its_log_admits_no_chunkserver() {
     let mut rig = Rig::new();
     rig.disk_held = true;
-    rig.ask(mkdir("/a"));
+    rig.send_request(mkdir("/a"));
     rig.shutdown();
     assert!(rig.halted.is_none());
     rig.register(1, 1);
-    assert!(rig.closed.contains(&conn(1)) && rig.mail_of(1).is_empty());
+    assert!(rig.closed.contains(&conn(1)) && rig.take_messages(1).is_empty());
 }
 
 #[test]
@@ -409,13 +409,13 @@ fn shutdown_completes_writes_in_flight() {
     // The first change starts a new segment, whose batches carry the commit index.
     rig.mkdir("/first").unwrap();
     rig.disk_held = true;
-    let request = rig.ask(mkdir("/a"));
+    let request = rig.send_request(mkdir("/a"));
     rig.shutdown();
     assert!(rig.halted.is_none());
-    let late = rig.ask(mkdir("/b"));
-    assert!(matches!(rig.answer(late), Some(Err(MasterError::Unavailable(_)))));
+    let late = rig.send_request(mkdir("/b"));
+    assert!(matches!(rig.take_result(late), Some(Err(MasterError::Unavailable(_)))));
     rig.release_disk();
-    assert_eq!(rig.answer(request), Some(Ok(MasterReply::Done)));
+    assert_eq!(rig.take_result(request), Some(Ok(MasterReply::Done)));
     assert_eq!(rig.halted.as_ref().map(|(_, failed)| *failed), Some(false));
     let mut scan = Scan::new(1);
     let last = rig.files("master-0").pop().expect("a segment");

@@ -5,7 +5,7 @@ use cairn_core_types::message::{Lock, LockKind, PACK_TIMEOUT};
 
 /// Begins a pack. Returns it with the grant of its tail.
 pub(super) fn begin_pack(rig: &mut Rig) -> (FileId, Grant) {
-    let options = StorageOptions { durability: Durability::Sync, chunk_bytes: 0, ..three_with(2) };
+    let options = StorageOptions { durability: Durability::Sync, chunk_bytes: 0, ..options_with_quorum(2) };
     let file = match rig.call(MasterRequest::BeginPack { options }) {
         Ok(MasterReply::Pack(pack)) => pack.file,
         other => panic!("a pack, not {other:?}"),
@@ -52,12 +52,12 @@ fn fsck_names_each_file_beyond_the_sealed_length_of_its_chunk() {
     let (pack, grant) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b", "/c", "/d"]);
     assert_eq!(fsck(&mut rig, 500), []);
-    rig.ask(seal_tail(pack, &grant));
+    rig.send_request(seal_tail(pack, &grant));
     // The disks that held the rest of the chunk are lost.
-    rig.three_vote(&grant, prefix(25));
+    rig.vote_on_three_servers(&grant, prefix(25));
     let sealed = rig.master.catalog().sealed(grant.chunk).expect("a sealed chunk");
     assert_eq!(sealed.length, 25);
-    rig.three_report(&[sealed]);
+    rig.block_report_on_three(&[sealed]);
     let lacking = ["/c", "/d"].map(|path| (grant.chunk, path.into(), Problem::Missing));
     for limit in [500, 2, 1] {
         assert_eq!(fsck(&mut rig, limit), lacking, "{limit} per page");
@@ -66,7 +66,7 @@ fn fsck_names_each_file_beyond_the_sealed_length_of_its_chunk() {
         let entry = rig.delete(path, false);
         assert_eq!(fsck(&mut rig, 500).len(), if path == "/c" { 2 } else { 1 }, "{path} can be restored");
         rig.call(MasterRequest::PurgeTrash { entries: [entry].to_vec() }).unwrap();
-        rig.pass(10_000, &[1, 2, 3]);
+        rig.advance(10_000, &[1, 2, 3]);
     }
     assert_eq!(fsck(&mut rig, 500), []);
 }
@@ -76,10 +76,10 @@ fn fsck_names_each_file_of_a_missing_shared_chunk() {
     let mut rig = Rig::with_servers(3);
     let (pack, grant) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b"]);
-    rig.ask(seal_tail(pack, &grant));
-    rig.three_vote(&grant, prefix(20));
+    rig.send_request(seal_tail(pack, &grant));
+    rig.vote_on_three_servers(&grant, prefix(20));
     rig.call(MasterRequest::EndPack { pack }).unwrap();
-    rig.pass(20_000, &[]);
+    rig.advance(20_000, &[]);
     let found = fsck(&mut rig, 500);
     assert!(found.iter().all(|(found, _, problem)| (*found, *problem) == (grant.chunk, Problem::Missing)));
     let paths: Vec<_> = found.iter().map(|(_, path, _)| path.as_str()).collect();
@@ -110,11 +110,11 @@ fn small_files_are_located_together_but_only_those_that_the_caller_may_read() {
 fn upload_with_the_same_id_keeps_a_pack_alive_but_not_its_locks() {
     for (has_lock, survives) in [(false, true), (true, false)] {
         let mut rig = Rig::with_servers(3);
-        let pack = match rig.call(MasterRequest::BeginPack { options: three_with(2) }) {
+        let pack = match rig.call(MasterRequest::BeginPack { options: options_with_quorum(2) }) {
             Ok(MasterReply::Pack(pack)) => pack.file,
             other => panic!("a pack, not {other:?}"),
         };
-        let mut uploads = core::iter::repeat_with(|| rig.begin_upload("/f", false, three_with(2)).0);
+        let mut uploads = core::iter::repeat_with(|| rig.begin_upload("/f", false, options_with_quorum(2)).0);
         let upload = uploads.find(|upload| upload.0 >= pack.0).unwrap();
         assert_eq!(upload.0, pack.0);
         if has_lock {
@@ -123,7 +123,7 @@ fn upload_with_the_same_id_keeps_a_pack_alive_but_not_its_locks() {
             rig.call(MasterRequest::SetLock { holder: pack, file, lock }).unwrap();
         }
         for _ in 0..PACK_TIMEOUT.as_ms() / 1_000 + 5 {
-            rig.pass(1_000, &[1, 2, 3]);
+            rig.advance(1_000, &[1, 2, 3]);
             rig.call(MasterRequest::KeepUpload { upload }).unwrap();
         }
         assert_eq!(rig.master.catalog().packs().any(|other| other == pack), survives);

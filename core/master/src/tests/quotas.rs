@@ -28,7 +28,7 @@ fn an_upgraded_master_counts_in_batches_and_then_accepts_quotas() {
     );
 
     let mut rig = Rig::started(old.disk.clone(), MasterConfig { step_budget: 1, ..fast_start_config() });
-    rig.pass(2_000, &[]);
+    rig.advance(2_000, &[]);
     assert_eq!(rig.master.catalog().recount_cursor(), None);
     assert_eq!(rig.call(set_byte_limit("/0", 1)), Ok(MasterReply::Done));
 }
@@ -36,11 +36,11 @@ fn an_upgraded_master_counts_in_batches_and_then_accepts_quotas() {
 #[test]
 fn usage_includes_what_the_primary_has_committed() {
     let (mut rig, _, grant) = Rig::with_log(3);
-    let request = rig.ask(MasterRequest::Usage { path: "/".into() });
-    assert_eq!(rig.answer(request), None);
+    let request = rig.send_request(MasterRequest::Usage { path: "/".into() });
+    assert_eq!(rig.take_result(request), None);
     report_length(&mut rig, &grant, 7);
     let usage = Usage { bytes: 7, files: 1, directories: 0, replicated_bytes: 21, incomplete: false };
-    assert_eq!(rig.answer(request), Some(Ok(MasterReply::Usage(usage))));
+    assert_eq!(rig.take_result(request), Some(Ok(MasterReply::Usage(usage))));
 }
 
 #[test]
@@ -48,14 +48,14 @@ fn a_tail_is_sealed_once_it_fills_the_quota() {
     let (mut rig, file, grant) = Rig::with_log(3);
     rig.call(set_byte_limit("/", 10)).unwrap();
     for (committed, is_sealed) in [(9, false), (12, true)] {
-        rig.ask(stat("/log"));
+        rig.send_request(stat("/log"));
         report_length(&mut rig, &grant, committed);
-        rig.pass(1_000, SERVERS);
+        rig.advance(1_000, SERVERS);
         assert_eq!(rig.orders(1).iter().any(is_fence), is_sealed);
     }
-    rig.three_vote(&grant, prefix(12));
+    rig.vote_on_three_servers(&grant, prefix(12));
     assert_eq!(rig.stat("/log").length, 12);
-    assert_eq!(rig.call(tail_of(file)).unwrap_err().reason(), Some(Reason::QuotaExceeded));
+    assert_eq!(rig.call(open_tail_request(file)).unwrap_err().reason(), Some(Reason::QuotaExceeded));
 }
 
 #[test]

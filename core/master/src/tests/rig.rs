@@ -67,7 +67,7 @@ pub(super) fn conn(n: u64) -> Peer {
     Peer::Conn(ConnId(n))
 }
 
-pub(super) type Answer = Result<MasterReply, MasterError>;
+pub(super) type RequestResult = Result<MasterReply, MasterError>;
 
 /// The connection that client requests come from.
 pub(super) const CLIENT: u64 = 100;
@@ -134,7 +134,7 @@ impl Rig {
     }
 
     /// Like [`Rig::started`], for a cluster with a certificate authority.
-    pub(super) fn guarded(disk: MemoryDisk, closed: bool, config: MasterConfig) -> Rig {
+    pub(super) fn with_authority(disk: MemoryDisk, closed: bool, config: MasterConfig) -> Rig {
         let access = Some(Access { closed, private: false, secret: SECRET });
         let master = Master::new(MasterSetup { access: access.clone(), ..setup(&config) });
         let mut rig = Rig { master, access, ..Rig::on(disk, config) };
@@ -143,7 +143,7 @@ impl Rig {
     }
 
     /// Authenticates connection `n` as the principal `by`.
-    pub(super) fn prove(&mut self, n: u64, by: Proof) {
+    pub(super) fn authenticate(&mut self, n: u64, by: Proof) {
         self.input(Input::Proven { peer: conn(n), by });
     }
 
@@ -158,20 +158,20 @@ impl Rig {
         let config = self.config.clone();
         let requests = self.requests;
         *self = match &self.access {
-            Some(access) => Rig { requests, ..Rig::guarded(disk, access.closed, config) },
+            Some(access) => Rig { requests, ..Rig::with_authority(disk, access.closed, config) },
             None => Rig { requests, ..Rig::on(disk, config) },
         };
         self.settle();
     }
 
     /// Returns a new master on a copy of the disk, which starts at time `now`.
-    pub(super) fn copied(&self, now: Time) -> Rig {
+    pub(super) fn fork(&self, now: Time) -> Rig {
         Rig { now, requests: self.requests, ..Rig::on(self.disk.clone(), self.config.clone()) }
     }
 
     /// Runs a master with `--accept-backup` and this `seed` on a copy of the disk, until it exits.
-    pub(super) fn adopting(&self, seed: u64) -> Rig {
-        let mut rig = self.copied(Time(7_000_000_000));
+    pub(super) fn run_accept_backup(&self, seed: u64) -> Rig {
+        let mut rig = self.fork(Time(7_000_000_000));
         rig.master = Master::new(MasterSetup { adopt: true, seed, ..setup(&self.config) });
         rig.settle();
         assert!(matches!(rig.halted, Some((_, false))), "{:?}", rig.halted);
@@ -179,7 +179,7 @@ impl Rig {
     }
 
     /// Takes all messages sent on connection `n` so far.
-    pub(super) fn mail_of(&mut self, n: u64) -> Vec<Message> {
+    pub(super) fn take_messages(&mut self, n: u64) -> Vec<Message> {
         self.inboxes.remove(&conn(n)).unwrap_or_default().into()
     }
 
@@ -210,9 +210,9 @@ impl Rig {
         self.complete();
         super::consistency::assert_nothing_leaks(&self.master);
         // A new cluster serves no client without a chunkserver, but most tests need none.
-        let is_new = self.master.is_ready() && self.master.witnesses.awaits_first_server(&self.master.cx);
+        let is_new = self.master.is_ready() && self.master.log_authority.awaits_first_server(&self.master.cx);
         if is_new && !self.awaits_first {
-            self.master.witnesses.on_admitted();
+            self.master.log_authority.on_admitted();
         }
     }
 
@@ -271,7 +271,7 @@ impl Rig {
         self.settle();
     }
 
-    pub(super) fn lose(&mut self, peer: u64) {
+    pub(super) fn disconnect(&mut self, peer: u64) {
         self.input(Input::PeerLost { peer: conn(peer) });
         self.settle();
     }
@@ -288,7 +288,7 @@ impl Rig {
     }
 
     /// Lets time pass in steps, wakes the master, and has `alive` servers send heartbeats.
-    pub(super) fn pass(&mut self, ms: u64, alive: &[u64]) {
+    pub(super) fn advance(&mut self, ms: u64, alive: &[u64]) {
         let end = self.now + Span::from_ms(ms);
         let mut next_heartbeat = self.now;
         while self.now < end {
@@ -307,7 +307,7 @@ impl Rig {
     }
 
     /// Sends a request as root without waiting for the response.
-    pub(super) fn request_as(&mut self, request: u64, body: MasterRequest) {
+    pub(super) fn send_numbered(&mut self, request: u64, body: MasterRequest) {
         self.send(CLIENT, request_key(1, request), root(), body);
     }
 
@@ -321,24 +321,23 @@ impl Rig {
     }
 
     /// Returns the last response on connection `n`, and discards all earlier messages.
-    pub(super) fn last_answer(&mut self, n: u64) -> Answer {
-        let answer = self.mail_of(n).pop();
+    pub(super) fn last_result(&mut self, n: u64) -> RequestResult {
+        let answer = self.take_messages(n).pop();
         let Some(Message::MasterReply { result, .. }) = answer else { panic!("a response, not {answer:?}") };
         result
     }
 
     /// Sends the next request.
-    pub(super) fn ask(&mut self, body: MasterRequest) -> u64 {
+    pub(super) fn send_request(&mut self, body: MasterRequest) -> u64 {
         self.requests += 1;
-        self.request_as(self.requests, body);
+        self.send_numbered(self.requests, body);
         self.requests
     }
 
     /// Returns the response to a request, if it has arrived.
-    pub(super) fn answer(&mut self, request: u64) -> Option<Answer> {
+    pub(super) fn take_result(&mut self, request: u64) -> Option<RequestResult> {
         let inboxes = self.inboxes.entry(conn(CLIENT)).or_default();
-        let wanted =
-            |m: &Message| matches!(m, Message::MasterReply { request: r, .. } if *r == RequestId(request));
+        let wanted = |master: &Message| matches!(master, Message::MasterReply { request: r, .. } if *r == RequestId(request));
         let at = inboxes.iter().position(wanted)?;
         match inboxes.remove(at) {
             Some(Message::MasterReply { result, .. }) => Some(result),
@@ -346,9 +345,9 @@ impl Rig {
         }
     }
 
-    pub(super) fn call(&mut self, body: MasterRequest) -> Answer {
-        let request = self.ask(body);
-        self.answer(request).expect("an immediate response")
+    pub(super) fn call(&mut self, body: MasterRequest) -> RequestResult {
+        let request = self.send_request(body);
+        self.take_result(request).expect("an immediate response")
     }
 
     /// Takes the messages sent to a server since the last call, without heartbeat responses.
@@ -374,7 +373,7 @@ impl Rig {
     }
 
     /// Registers server `n` from a new process that reports `obeyed` as its last known leader position.
-    pub(super) fn comes_back(&mut self, n: u64, obeyed: Option<LogPosition>) {
+    pub(super) fn register_restarted(&mut self, n: u64, obeyed: Option<LogPosition>) {
         let cluster = Some(self.master.catalog().cluster());
         self.admit(Server { cluster, obeyed, ..Server::new(n, 100 + n) });
     }
@@ -427,8 +426,11 @@ impl Rig {
     }
 
     pub(super) fn vote(&mut self, grant: &Grant, server: u64, vote: Vote) {
-        let member =
-            grant.members.iter().find(|m| m.server == ServerId(server)).expect("a replica of the grant");
+        let member = grant
+            .members
+            .iter()
+            .find(|master| master.server == ServerId(server))
+            .expect("a replica of the grant");
         self.vote_as(server, grant, member.incarnation(), vote);
     }
 
@@ -438,38 +440,38 @@ impl Rig {
     }
 
     /// Servers 1 to 3 vote the same.
-    pub(super) fn three_vote(&mut self, grant: &Grant, vote: Vote) {
+    pub(super) fn vote_on_three_servers(&mut self, grant: &Grant, vote: Vote) {
         (1..=3).for_each(|server| self.vote(grant, server, vote));
     }
 
     /// Reports a replica's new state.
-    pub(super) fn changed(&mut self, server: u64, sealed: SealedChunk, state: ReplicaState) {
+    pub(super) fn report_state(&mut self, server: u64, sealed: SealedChunk, state: ReplicaState) {
         self.message(conn(server), FromServer::ReplicaChanged(replica(server, sealed, state)));
     }
 
     /// Reports a sealed replica.
-    pub(super) fn sealed_on(&mut self, server: u64, sealed: SealedChunk) {
-        self.changed(server, sealed, ReplicaState::Sealed);
+    pub(super) fn report_sealed(&mut self, server: u64, sealed: SealedChunk) {
+        self.report_state(server, sealed, ReplicaState::Sealed);
     }
 
-    pub(super) fn three_have(&mut self, sealed: SealedChunk) {
-        (1..=3).for_each(|server| self.sealed_on(server, sealed));
+    pub(super) fn report_sealed_on_three(&mut self, sealed: SealedChunk) {
+        (1..=3).for_each(|server| self.report_sealed(server, sealed));
     }
 
     /// Reports a completed copy.
-    pub(super) fn copied_to(&mut self, server: u64, sealed: SealedChunk) {
-        self.sealed_on(server, sealed);
+    pub(super) fn report_copy(&mut self, server: u64, sealed: SealedChunk) {
+        self.report_sealed(server, sealed);
         self.message(conn(server), FromServer::CopyDone { target: sealed, error: None });
     }
 
     /// Sends a complete block report with the number `report`.
-    pub(super) fn report(&mut self, server: u64, report: u64, sealed: &[SealedChunk]) {
+    pub(super) fn block_report(&mut self, server: u64, report: u64, sealed: &[SealedChunk]) {
         let replicas = sealed.iter().map(|sealed| replica(server, *sealed, ReplicaState::Sealed)).collect();
         self.message(conn(server), FromServer::BlockReport { report, replicas, last: true });
     }
 
-    pub(super) fn three_report(&mut self, sealed: &[SealedChunk]) {
-        (1..=3).for_each(|server| self.report(server, 1, sealed));
+    pub(super) fn block_report_on_three(&mut self, sealed: &[SealedChunk]) {
+        (1..=3).for_each(|server| self.block_report(server, 1, sealed));
     }
 
     /// Takes a server's pending orders and returns the drops among them.

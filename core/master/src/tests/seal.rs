@@ -3,7 +3,7 @@
 
 use super::*;
 
-fn sealed_length(answer: Option<Answer>) -> u64 {
+fn sealed_length(answer: Option<RequestResult>) -> u64 {
     match answer {
         Some(Ok(MasterReply::Sealed(sealed))) => sealed.length,
         other => panic!("sealed, not {other:?}"),
@@ -15,15 +15,15 @@ fn quorum_of_votes_seals_the_committed_length_and_all_replicas_are_notified() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
     let chunk = grant.chunk;
     let version = grant.version;
-    let request = rig.ask(MasterRequest::SealChunk { upload, chunk, version, length: Some(9) });
+    let request = rig.send_request(MasterRequest::SealChunk { upload, chunk, version, length: Some(9) });
     for server in 1..=3 {
         let awaits = |order: &ToServer| matches!(order, ToServer::Fence { awaits: 9, .. });
         assert!(rig.orders(server).iter().any(awaits));
     }
     rig.vote(&grant, 1, prefix(9));
-    assert_eq!(rig.answer(request), None);
+    assert_eq!(rig.take_result(request), None);
     rig.vote(&grant, 2, prefix(9));
-    assert_eq!(sealed_length(rig.answer(request)), 9);
+    assert_eq!(sealed_length(rig.take_result(request)), 9);
     for server in 1..=3 {
         let orders = rig.orders(server);
         assert!(
@@ -32,8 +32,8 @@ fn quorum_of_votes_seals_the_committed_length_and_all_replicas_are_notified() {
         );
     }
     // A retry gets the same response.
-    let again = rig.ask(seal(upload, &grant));
-    assert_eq!(sealed_length(rig.answer(again)), 9);
+    let again = rig.send_request(seal(upload, &grant));
+    assert_eq!(sealed_length(rig.take_result(again)), 9);
     let status = rig.call(MasterRequest::CompleteUpload { upload, length: 9 });
     assert!(matches!(status, Ok(MasterReply::Status(FileStatus { length: 9, .. }))), "{status:?}");
     // The holders can serve before they report.
@@ -50,22 +50,22 @@ fn quorum_of_votes_seals_the_committed_length_and_all_replicas_are_notified() {
 #[test]
 fn seal_does_not_wait_for_a_disconnected_replica() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
-    rig.lose(3);
-    let request = rig.ask(seal(upload, &grant));
+    rig.disconnect(3);
+    let request = rig.send_request(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(4));
     rig.vote(&grant, 2, prefix(4));
-    assert_eq!(sealed_length(rig.answer(request)), 4);
+    assert_eq!(sealed_length(rig.take_result(request)), 4);
 }
 
 #[test]
 fn short_replica_is_completed_before_the_seal_if_only_one_has_all_data() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
-    rig.lose(3);
-    let request = rig.ask(seal(upload, &grant));
+    rig.disconnect(3);
+    let request = rig.send_request(seal(upload, &grant));
     rig.orders(2);
     rig.vote(&grant, 1, prefix(9));
     rig.vote(&grant, 2, prefix(5));
-    assert_eq!(rig.answer(request), None);
+    assert_eq!(rig.take_result(request), None);
     let orders = rig.orders(2);
     assert!(
         orders
@@ -74,49 +74,49 @@ fn short_replica_is_completed_before_the_seal_if_only_one_has_all_data() {
         "{orders:?}"
     );
     rig.vote(&grant, 2, prefix(9));
-    assert_eq!(sealed_length(rig.answer(request)), 9);
+    assert_eq!(sealed_length(rig.take_result(request)), 9);
 }
 
 #[test]
 fn seal_fails_with_too_few_votes_and_a_later_retry_succeeds() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
-    rig.lose(2);
-    rig.lose(3);
-    let request = rig.ask(seal(upload, &grant));
+    rig.disconnect(2);
+    rig.disconnect(3);
+    let request = rig.send_request(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
-    rig.pass(11_000, &[1]);
+    rig.advance(11_000, &[1]);
     let lost = MasterError::QuorumLost { chunk: grant.chunk, needed: 2, answered: 1 };
-    assert_eq!(rig.answer(request), Some(Err(lost)));
-    let request = rig.ask(seal(upload, &grant));
+    assert_eq!(rig.take_result(request), Some(Err(lost)));
+    let request = rig.send_request(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     rig.orders(2);
     rig.register(2, 2);
     assert!(rig.orders(2).iter().any(is_fence), "a replica that reconnects is fenced");
     rig.vote(&grant, 2, prefix(9));
-    assert_eq!(sealed_length(rig.answer(request)), 9);
+    assert_eq!(sealed_length(rig.take_result(request)), 9);
 }
 
 #[test]
 fn votes_of_other_incarnations_and_damaged_ones_do_not_count() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
-    let request = rig.ask(seal(upload, &grant));
+    let request = rig.send_request(seal(upload, &grant));
     let incarnation = Incarnation { volume: VolumeId(999), ..grant.members[0].incarnation() };
     rig.vote_as(grant.members[0].server.0, &grant, incarnation, Vote::Absent);
     rig.vote(&grant, grant.members[1].server.0, Vote::Damaged);
     rig.vote(&grant, grant.members[2].server.0, Vote::Absent);
-    rig.pass(11_000, &[1, 2, 3]);
+    rig.advance(11_000, &[1, 2, 3]);
     let lost = MasterError::QuorumLost { chunk: grant.chunk, needed: 2, answered: 1 };
-    assert_eq!(rig.answer(request), Some(Err(lost)));
+    assert_eq!(rig.take_result(request), Some(Err(lost)));
 }
 
 #[test]
 fn fsck_lists_a_tail_that_damaged_replicas_keep_from_being_sealed() {
     let (mut rig, file, grant) = Rig::with_log(3);
-    rig.ask(seal_tail(file, &grant));
+    rig.send_request(seal_tail(file, &grant));
     for (member, vote) in grant.members.iter().zip([prefix(9), Vote::Damaged, Vote::Damaged]) {
         rig.vote(&grant, member.server.0, vote);
     }
-    rig.pass(120_000, &[1, 2, 3]);
+    rig.advance(120_000, &[1, 2, 3]);
     let found: Vec<_> = rig.fsck(None, 10).0.iter().map(|it| (it.chunk, it.problem, it.good)).collect();
     assert_eq!(found, [(grant.chunk, cairn_core_types::message::Problem::UnderReplicated, 1)]);
 }
@@ -124,8 +124,8 @@ fn fsck_lists_a_tail_that_damaged_replicas_keep_from_being_sealed() {
 #[test]
 fn replica_that_forgot_its_absent_vote_is_fenced_again() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
-    rig.lose(3);
-    let request = rig.ask(seal(upload, &grant));
+    rig.disconnect(3);
+    let request = rig.send_request(seal(upload, &grant));
     rig.vote(&grant, 1, prefix(9));
     rig.vote(&grant, 2, Vote::Absent);
     assert!(rig.orders(2).iter().any(|o| matches!(o, ToServer::Complete { .. })));
@@ -136,15 +136,15 @@ fn replica_that_forgot_its_absent_vote_is_fenced_again() {
     rig.vote(&grant, 2, Vote::Absent);
     assert!(rig.orders(2).iter().any(|o| matches!(o, ToServer::Complete { .. })));
     rig.vote(&grant, 2, prefix(9));
-    assert_eq!(sealed_length(rig.answer(request)), 9);
+    assert_eq!(sealed_length(rig.take_result(request)), 9);
 }
 
 #[test]
 fn absent_votes_seal_an_empty_chunk() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
-    let request = rig.ask(seal(upload, &grant));
-    rig.three_vote(&grant, Vote::Absent);
-    assert_eq!(sealed_length(rig.answer(request)), 0);
+    let request = rig.send_request(seal(upload, &grant));
+    rig.vote_on_three_servers(&grant, Vote::Absent);
+    assert_eq!(sealed_length(rig.take_result(request)), 0);
 }
 
 #[test]
@@ -152,6 +152,6 @@ fn a_chunk_of_another_upload_is_not_sealed() {
     let mut rig = Rig::with_servers(3);
     let (_, grant) = rig.open_chunk("/f", 2);
     let (other, _) = rig.open_chunk("/g", 2);
-    let request = rig.ask(seal(other, &grant));
-    assert_eq!(rig.answer(request), Some(Err(MasterError::ChunkNotOpen(grant.chunk))));
+    let request = rig.send_request(seal(other, &grant));
+    assert_eq!(rig.take_result(request), Some(Err(MasterError::ChunkNotOpen(grant.chunk))));
 }

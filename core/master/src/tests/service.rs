@@ -9,14 +9,14 @@ use cairn_core_catalog::command::ReplicaDrop;
 pub(super) fn file_on_three(servers: u64) -> (Rig, SealedChunk) {
     let mut rig = Rig::with_servers(servers);
     for n in 4..=servers {
-        rig.lose(n);
+        rig.disconnect(n);
     }
     let (upload, grant) = rig.open_chunk("/f", 2);
-    let request = rig.ask(seal(upload, &grant));
-    rig.three_vote(&grant, prefix(9));
-    let Some(Ok(MasterReply::Sealed(sealed))) = rig.answer(request) else { panic!("sealed") };
+    let request = rig.send_request(seal(upload, &grant));
+    rig.vote_on_three_servers(&grant, prefix(9));
+    let Some(Ok(MasterReply::Sealed(sealed))) = rig.take_result(request) else { panic!("sealed") };
     rig.call(MasterRequest::CompleteUpload { upload, length: 9 }).unwrap();
-    rig.three_have(sealed);
+    rig.report_sealed_on_three(sealed);
     for n in 4..=servers {
         rig.register(n, n);
     }
@@ -33,7 +33,7 @@ fn status_shows_a_disconnected_server_immediately() {
     rig.register(1, 1);
     rig.register(2, 2);
     assert!(rig.status().servers.iter().all(|server| server.live && server.connected));
-    rig.lose(2);
+    rig.disconnect(2);
     let shown = rig.status();
     let flags: Vec<(bool, bool)> = shown.servers.iter().map(|s| (s.live, s.connected)).collect();
     assert_eq!(flags, [(true, true), (true, false)]);
@@ -77,7 +77,7 @@ fn sessions_are_never_reused() {
                 [ToServer::Registered { session, .. }] => sessions.push(session),
                 ref other => panic!("{other:?}"),
             }
-            rig.lose(1);
+            rig.disconnect(1);
         }
         rig.restart();
     }
@@ -100,16 +100,16 @@ fn new_cluster_rejects_changes_until_its_first_chunkserver_registers() {
     let mut rig = Rig::on(MemoryDisk::new(), MasterConfig::default());
     rig.awaits_first = true;
     rig.settle();
-    let refusal = |answer: Answer| -> String { answer.unwrap_err().to_string() };
-    assert!(refusal(rig.told(60, "root", mkdir("/d"))).contains("waiting for its first chunkserver"));
-    assert!(rig.told(60, "root", MasterRequest::ClusterStatus).is_ok());
+    let refusal = |answer: RequestResult| -> String { answer.unwrap_err().to_string() };
+    assert!(refusal(rig.call_as(60, "root", mkdir("/d"))).contains("waiting for its first chunkserver"));
+    assert!(rig.call_as(60, "root", MasterRequest::ClusterStatus).is_ok());
     // The master's disk may be unmounted by accident, so the previous cluster's chunkservers are only
     // declined, and keep retrying.
     rig.register_on(1, 1, 1, Some(ClusterId(3)));
     assert!(matches!(rig.orders(1)[..], [ToServer::Declined { .. }]));
-    assert!(refusal(rig.told(60, "root", mkdir("/d"))).contains("not mounted?"));
+    assert!(refusal(rig.call_as(60, "root", mkdir("/d"))).contains("not mounted?"));
     rig.register_on(2, 2, 2, None);
-    assert_eq!(rig.told(60, "root", mkdir("/d")), Ok(MasterReply::Done));
+    assert_eq!(rig.call_as(60, "root", mkdir("/d")), Ok(MasterReply::Done));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn the_last_heartbeat_of_a_dead_process_does_not_refuse_its_successor() {
     let volumes = volumes(1);
     rig.message(conn(1), heartbeat(sequence, sequence - 1, volumes));
     assert!(rig.orders(50).is_empty(), "it was sent before the old process died");
-    rig.lose(1);
+    rig.disconnect(1);
     assert!(matches!(rig.orders(50)[..], [ToServer::Registered { .. }]));
 }
 
@@ -128,10 +128,10 @@ fn the_last_heartbeat_of_a_dead_process_does_not_refuse_its_successor() {
 fn a_restarted_server_is_admitted_once_its_old_process_is_silent() {
     let mut rig = Rig::with_servers(1);
     rig.register_on(50, 1, 2, None);
-    rig.pass(7_000, &[]);
+    rig.advance(7_000, &[]);
     assert!(matches!(rig.orders(50)[..], [ToServer::Registered { .. }]));
     let mut rig = Rig::with_servers(1);
-    rig.lose(1);
+    rig.disconnect(1);
     rig.register_on(50, 1, 2, None);
     assert!(matches!(rig.orders(50)[..], [ToServer::Registered { .. }]));
 }
@@ -140,27 +140,27 @@ fn a_restarted_server_is_admitted_once_its_old_process_is_silent() {
 fn grant_names_distinct_servers_and_is_idempotent() {
     let mut rig = Rig::with_servers(4);
     let (upload, grant) = rig.open_chunk("/f", 2);
-    let mut servers: Vec<ServerId> = grant.members.iter().map(|m| m.server).collect();
+    let mut servers: Vec<ServerId> = grant.members.iter().map(|master| master.server).collect();
     servers.sort_unstable();
     servers.dedup();
     assert_eq!(servers.len(), 3);
     for (member, address) in grant.members.iter().zip(&grant.addresses) {
         assert_eq!(*address, Address::new(&format!("cs{}", member.server.0)));
     }
-    let again = rig.call(chunk_of(upload, 0));
+    let again = rig.call(open_chunk_request(upload, 0));
     assert_eq!(again, Ok(MasterReply::Grant(grant.clone())));
-    let next = rig.call(chunk_of(upload, 1));
+    let next = rig.call(open_chunk_request(upload, 1));
     assert!(matches!(next, Ok(MasterReply::Grant(other)) if other.chunk != grant.chunk));
-    let gap = rig.call(chunk_of(upload, 5));
+    let gap = rig.call(open_chunk_request(upload, 5));
     assert!(matches!(gap, Err(MasterError::InvalidArgument(_))));
 }
 
 #[test]
 fn grant_fails_with_too_few_servers() {
     let mut rig = Rig::with_servers(2);
-    rig.lose(2);
-    let (upload, _) = rig.begin_upload("/f", false, three_with(2));
-    let refused = rig.call(chunk_of(upload, 0));
+    rig.disconnect(2);
+    let (upload, _) = rig.begin_upload("/f", false, options_with_quorum(2));
+    let refused = rig.call(open_chunk_request(upload, 0));
     assert_eq!(refused, Err(MasterError::NotEnoughServers { needed: 2, live: 1 }));
 }
 
@@ -168,26 +168,29 @@ fn grant_fails_with_too_few_servers() {
 fn two_servers_at_one_address_are_no_quorum() {
     let mut rig = Rig::with_servers(1);
     rig.admit(Server { address: Server::new(1, 1).address, ..Server::new(2, 2) });
-    let (upload, _) = rig.begin_upload("/f", false, three_with(2));
-    assert_eq!(rig.call(chunk_of(upload, 0)), Err(MasterError::NotEnoughServers { needed: 2, live: 1 }));
+    let (upload, _) = rig.begin_upload("/f", false, options_with_quorum(2));
+    assert_eq!(
+        rig.call(open_chunk_request(upload, 0)),
+        Err(MasterError::NotEnoughServers { needed: 2, live: 1 })
+    );
 }
 
 #[test]
 fn dead_servers_chunks_are_repaired_and_the_surplus_is_dropped_when_it_returns() {
     let (mut rig, sealed) = file_on_three(4);
-    rig.pass(3_000, &[1, 2, 3, 4]);
+    rig.advance(3_000, &[1, 2, 3, 4]);
     assert!(rig.orders(4).is_empty(), "nothing to repair");
-    rig.pass(16_000, &[1, 2, 4]);
+    rig.advance(16_000, &[1, 2, 4]);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 2);
     let copies = rig.orders(4);
     let wanted = |o: &ToServer| matches!(o, ToServer::Copy { sealed: s, sources, .. } if *s == sealed && sources.len() == 2);
     assert!(copies.len() == 1 && wanted(&copies[0]), "{copies:?}");
-    rig.copied_to(4, sealed);
+    rig.report_copy(4, sealed);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
     rig.register(3, 3);
-    rig.sealed_on(3, sealed);
+    rig.report_sealed(3, sealed);
     assert_eq!(rig.status().over_replicated, 1);
-    rig.pass(20_000, &[1, 2, 3, 4]);
+    rig.advance(20_000, &[1, 2, 3, 4]);
     let drops = (1..=4).flat_map(|n| rig.drops(n));
     assert_eq!(drops.filter(|(_, reason)| *reason == DropReason::Excess).count(), 1);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
@@ -198,7 +201,7 @@ fn file_in_three_racks() -> (Rig, SealedChunk) {
     let (mut rig, sealed) = file_on_three(4);
     for (n, rack) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
         rig.admit(Server { rack, ..Server::new(n, n + 10) });
-        rig.sealed_on(n, sealed);
+        rig.report_sealed(n, sealed);
     }
     (rig, sealed)
 }
@@ -236,7 +239,7 @@ fn a_stale_replica_that_became_good_is_not_dropped_if_it_is_alone_in_its_rack() 
 #[test]
 fn finished_copy_is_recorded_on_the_volume_that_its_server_reports() {
     let (mut rig, sealed) = file_on_three(4);
-    rig.pass(19_000, &[1, 2, 4]);
+    rig.advance(19_000, &[1, 2, 4]);
     let ordered_to = rig.orders(4).into_iter().find_map(|order| match order {
         ToServer::Copy { volume, .. } => Some(volume),
         _ => None,
@@ -256,7 +259,7 @@ fn finished_copy_is_recorded_on_the_volume_that_its_server_reports() {
 fn a_failed_copy_is_tried_elsewhere() {
     for is_failure_reported in [true, false] {
         let (mut rig, sealed) = file_on_three(5);
-        rig.pass(19_000, &[1, 2, 4, 5]);
+        rig.advance(19_000, &[1, 2, 4, 5]);
         let is_ordered_to_copy =
             |rig: &mut Rig, n: u64| rig.orders(n).iter().any(|o| matches!(o, ToServer::Copy { .. }));
         let first = if is_ordered_to_copy(&mut rig, 4) { 4 } else { 5 };
@@ -265,9 +268,9 @@ fn a_failed_copy_is_tried_elsewhere() {
         let error = Some("checksum mismatch".into());
         match is_failure_reported {
             true => rig.message(conn(first), FromServer::CopyDone { target: sealed, error }),
-            false => rig.lose(first),
+            false => rig.disconnect(first),
         }
-        rig.pass(2_500, &[1, 2, second]);
+        rig.advance(2_500, &[1, 2, second]);
         assert!(is_ordered_to_copy(&mut rig, second), "the other server is asked");
     }
 }
@@ -275,16 +278,16 @@ fn a_failed_copy_is_tried_elsewhere() {
 #[test]
 fn a_damaged_replica_is_repaired_at_once_and_dropped_afterwards() {
     let (mut rig, sealed) = file_on_three(4);
-    rig.pass(6_000, &[1, 2, 3, 4]);
-    rig.changed(2, sealed, ReplicaState::Damaged);
-    rig.pass(1_000, &[1, 2, 3, 4]);
+    rig.advance(6_000, &[1, 2, 3, 4]);
+    rig.report_state(2, sealed, ReplicaState::Damaged);
+    rig.advance(1_000, &[1, 2, 3, 4]);
     let to_four = rig.orders(4);
     let to_two = rig.orders(2);
     let copied_to = if to_four.iter().any(|o| matches!(o, ToServer::Copy { .. })) { 4 } else { 2 };
     assert!(to_two.iter().chain(&to_four).any(|o| matches!(o, ToServer::Copy { .. })));
     assert!(!to_two.iter().any(|o| matches!(o, ToServer::Drop { .. })), "not before its replacement");
-    rig.copied_to(copied_to, sealed);
-    rig.pass(2_000, &[1, 2, 3, 4]);
+    rig.report_copy(copied_to, sealed);
+    rig.advance(2_000, &[1, 2, 3, 4]);
     assert_eq!(rig.master.good_replicas(sealed.chunk), 3);
     let dropped = rig.orders(2).iter().any(|o| matches!(o, ToServer::Drop { reason: DropReason::Stale, .. }));
     assert_eq!(dropped, copied_to == 4);
@@ -298,7 +301,7 @@ fn orphans_are_dropped() {
     let report = [replica(1, orphan, ReplicaState::Open)].to_vec();
     rig.message(conn(1), FromServer::BlockReport { report: 1, replicas: report, last: true });
     assert!(rig.orders(1).is_empty(), "not before the grace period is over");
-    rig.pass(3_000, &[1, 2, 3]);
+    rig.advance(3_000, &[1, 2, 3]);
     assert_eq!(rig.drops(1), [(grant.chunk, DropReason::Reclaimed)]);
 }
 
@@ -307,10 +310,10 @@ fn surplus_replica_that_cannot_be_sealed_is_dropped() {
     let (mut rig, sealed) = file_on_three(4);
     let fenced = SealedChunk { version: ChunkVersion(1), crc: 0, length: sealed.length + 1, ..sealed };
     rig.message(conn(4), FromServer::ReplicaChanged(replica(4, fenced, ReplicaState::Fenced)));
-    rig.pass(1_000, &[1, 2, 3, 4]);
+    rig.advance(1_000, &[1, 2, 3, 4]);
     assert!(rig.orders(4).contains(&ToServer::Seal { base: ChunkVersion(1), sealed }));
     for _ in 0..rig.config.dead_after_ms / 1_000 + 2 {
-        rig.pass(1_000, &[1, 2, 3, 4]);
+        rig.advance(1_000, &[1, 2, 3, 4]);
     }
     assert_eq!(rig.drops(4), [(sealed.chunk, DropReason::Stale)]);
 }
@@ -322,10 +325,10 @@ fn idle_uploads_expire_and_their_chunks_are_freed() {
     rig.restart_with(&[1, 2, 3]);
     let (upload, _) = rig.open_chunk("/f", 2);
     for _ in 0..4 {
-        rig.pass(3_000, &[1, 2, 3]);
+        rig.advance(3_000, &[1, 2, 3]);
         assert_eq!(rig.call(MasterRequest::KeepUpload { upload }), Ok(MasterReply::Done));
     }
-    rig.pass(6_000, &[1, 2, 3]);
+    rig.advance(6_000, &[1, 2, 3]);
     assert_eq!(rig.call(MasterRequest::KeepUpload { upload }), Err(MasterError::UploadGone(upload)));
     assert_eq!(rig.status().chunks, 0);
 }
@@ -337,11 +340,11 @@ fn expired_trash_frees_its_chunks() {
     rig.restart();
     for n in 1..=3 {
         rig.register(n, n);
-        rig.sealed_on(n, sealed);
+        rig.report_sealed(n, sealed);
     }
     rig.call(MasterRequest::Delete { path: "/f".into(), recursive: false }).unwrap();
     assert_eq!(rig.status().chunks, 1);
-    rig.pass(5_000, &[1, 2, 3]);
+    rig.advance(5_000, &[1, 2, 3]);
     assert_eq!((rig.status().chunks, rig.status().trash), (0, 0));
     for n in 1..=3 {
         let reclaimed = |o: &ToServer| matches!(o, ToServer::Drop { reason: DropReason::Reclaimed, .. });
@@ -360,14 +363,14 @@ fn trash_is_freed_as_fast_as_users_fill_it() {
         rig.call(MasterRequest::Delete { path, recursive: false }).unwrap();
     }
     assert_eq!(rig.status().trash, 200);
-    rig.pass(5_000, &[1, 2, 3]);
+    rig.advance(5_000, &[1, 2, 3]);
     assert_eq!(rig.status().trash, 0);
 }
 
 #[test]
 fn fsck_finds_missing_chunks_after_the_servers_died() {
     let (mut rig, sealed) = file_on_three(3);
-    rig.pass(20_000, &[]);
+    rig.advance(20_000, &[]);
     let (findings, None) = rig.fsck(None, 100) else { panic!("one page") };
     assert_eq!(findings.len(), 1);
     assert_eq!((findings[0].chunk, findings[0].problem), (sealed.chunk, Problem::Missing));
@@ -378,9 +381,9 @@ fn fsck_finds_missing_chunks_after_the_servers_died() {
 #[test]
 fn fsck_does_not_report_a_readable_chunk_as_missing() {
     let (mut rig, upload, grant) = Rig::with_open_chunk();
-    let request = rig.ask(seal(upload, &grant));
-    rig.three_vote(&grant, prefix(9));
-    assert!(matches!(rig.answer(request), Some(Ok(MasterReply::Sealed(_)))));
+    let request = rig.send_request(seal(upload, &grant));
+    rig.vote_on_three_servers(&grant, prefix(9));
+    assert!(matches!(rig.take_result(request), Some(Ok(MasterReply::Sealed(_)))));
     // The replicas that voted serve the sealed chunk before they have reported the seal.
     let (findings, _) = rig.fsck(None, 100);
     let problems: Vec<_> = findings.iter().map(|f| (f.problem, f.good)).collect();
@@ -404,7 +407,7 @@ fn startup_grace_ends_once_all_servers_have_reported() {
     for n in 1..=3 {
         rig.register(n, n);
         assert!(rig.status().starting);
-        rig.report(n, 1, &[]);
+        rig.block_report(n, 1, &[]);
     }
     assert!(!rig.status().starting);
 }
@@ -413,7 +416,7 @@ fn startup_grace_ends_once_all_servers_have_reported() {
 fn fsck_pages_cover_every_chunk_once() {
     let mut rig = Rig::with_servers(3);
     let chunks: Vec<ChunkId> = (0..5).map(|n| rig.open_log(&format!("/log{n}"), 2).1.chunk).collect();
-    rig.pass(60_000, &[1, 2]);
+    rig.advance(60_000, &[1, 2]);
     for limit in 1..=6 {
         let found = packs::fsck(&mut rig, limit).into_iter().map(|(chunk, ..)| chunk);
         assert_eq!(Vec::from_iter(found), chunks, "{limit} per page");

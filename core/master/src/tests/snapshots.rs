@@ -14,45 +14,45 @@ fn create(name: &str) -> MasterRequest {
 fn snapshot_blocked_by_one_tail_delays_other_appenders_only_once_for_a_second() {
     let mut rig = Rig::with_servers(3);
     rig.mkdir("/d").unwrap();
-    rig.pass(3_000, &ALL);
+    rig.advance(3_000, &ALL);
     let (_, stuck) = rig.open_log("/d/stuck", 2);
     let (log, tail) = rig.open_log("/d/log", 2);
-    let manual = rig.ask(create("s"));
-    rig.three_vote(&tail, prefix(5));
-    assert!(matches!(rig.call(tail_of(log)), Err(MasterError::Busy(_))));
-    rig.pass(1_000, &ALL);
-    let Ok(MasterReply::Tail { grant: tail, .. }) = rig.call(tail_of(log)) else {
+    let manual = rig.send_request(create("s"));
+    rig.vote_on_three_servers(&tail, prefix(5));
+    assert!(matches!(rig.call(open_tail_request(log)), Err(MasterError::Busy(_))));
+    rig.advance(1_000, &ALL);
+    let Ok(MasterReply::Tail { grant: tail, .. }) = rig.call(open_tail_request(log)) else {
         panic!("appends continue")
     };
 
     let schedule = Schedule { hourly: 1, ..Schedule::default() };
     rig.call(MasterRequest::KeepSnapshots { path: "/d".into(), schedule }).unwrap();
-    let again = rig.ask(create("t"));
+    let again = rig.send_request(create("t"));
     for _ in 0..30 {
-        rig.pass(1_000, &ALL);
+        rig.advance(1_000, &ALL);
         assert!(
-            matches!(rig.call(tail_of(log)), Ok(MasterReply::Tail { grant, .. }) if grant.chunk == tail.chunk)
+            matches!(rig.call(open_tail_request(log)), Ok(MasterReply::Tail { grant, .. }) if grant.chunk == tail.chunk)
         );
     }
     for request in [manual, again] {
-        assert!(matches!(rig.answer(request), Some(Err(MasterError::QuorumLost { .. }))));
+        assert!(matches!(rig.take_result(request), Some(Err(MasterError::QuorumLost { .. }))));
     }
     let status = rig.status();
     assert!(status.snapshot_trouble.unwrap().contains("/d/stuck") && status.snapshot_trouble_since.is_some());
 
-    rig.three_vote(&stuck, prefix(5));
-    rig.pass(800, &ALL);
-    rig.three_vote(&tail, prefix(5));
+    rig.vote_on_three_servers(&stuck, prefix(5));
+    rig.advance(800, &ALL);
+    rig.vote_on_three_servers(&tail, prefix(5));
     let status = rig.status();
     assert_eq!((status.snapshots, status.snapshot_trouble), (1, None), "it is made with the last seal");
-    rig.call(tail_of(log)).unwrap();
+    rig.call(open_tail_request(log)).unwrap();
 }
 
 #[test]
 fn chunks_in_a_snapshot_keep_their_storage_class() {
     let mut rig = Rig::with_servers(3);
     ["/d", "/less"].into_iter().for_each(|path| drop(rig.mkdir(path)));
-    rig.three_report(&[]);
+    rig.block_report_on_three(&[]);
     let chunks = ["/d/moved", "/d/copied", "/less/other"].map(|path| file(&mut rig, path).chunk);
     rig.call(create("s")).unwrap();
     rig.call(MasterRequest::Rename { from: "/d/moved".into(), to: "/less/moved".into(), replace: false })
@@ -64,7 +64,7 @@ fn chunks_in_a_snapshot_keep_their_storage_class() {
     rig.call(MasterRequest::PurgeTrash { entries: Vec::from([entry]) }).unwrap();
     rig.set_class("/less", Some(StorageClass::Scratch), 1);
     let settled_classes = |rig: &mut Rig| {
-        rig.pass(6_000, &ALL);
+        rig.advance(6_000, &ALL);
         assert!(!rig.status().classes_pending);
         chunks.map(|chunk| rig.master.catalog().chunk(chunk).unwrap().keeping())
     };
@@ -103,6 +103,6 @@ fn all_pages_of_a_snapshot_diff_show_one_point_in_time() {
     }
     assert_eq!(paths, names);
     assert!(page(&mut rig, after).is_ok(), "the last page may have been lost");
-    rig.pass(21_000, &ALL);
+    rig.advance(21_000, &ALL);
     assert!(matches!(page(&mut rig, after), Err(MasterError::Changed(_))));
 }

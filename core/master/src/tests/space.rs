@@ -7,11 +7,11 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// A complete file with one chunk on three servers.
 pub(super) fn file(rig: &mut Rig, path: &str) -> SealedChunk {
     let (upload, grant) = rig.open_chunk(path, 2);
-    let request = rig.ask(seal(upload, &grant));
-    rig.three_vote(&grant, prefix(5));
-    rig.pass(1_000, &[1, 2, 3]);
-    let Some(Ok(MasterReply::Sealed(sealed))) = rig.answer(request) else { panic!("sealed") };
-    rig.three_have(sealed);
+    let request = rig.send_request(seal(upload, &grant));
+    rig.vote_on_three_servers(&grant, prefix(5));
+    rig.advance(1_000, &[1, 2, 3]);
+    let Some(Ok(MasterReply::Sealed(sealed))) = rig.take_result(request) else { panic!("sealed") };
+    rig.report_sealed_on_three(sealed);
     rig.call(MasterRequest::CompleteUpload { upload, length: 5 }).unwrap();
     sealed
 }
@@ -57,7 +57,7 @@ fn purging_trash_frees_its_space_immediately() {
     let restore = MasterRequest::Restore { entry: Some(entry), path: "".into(), to: None };
     assert!(matches!(rig.call(restore), Err(MasterError::NotFound(_))));
     rig.orders(1);
-    rig.pass(3_000, &[1, 2, 3]);
+    rig.advance(3_000, &[1, 2, 3]);
     assert_eq!(rig.drops(1), [(first.chunk, DropReason::SpaceNeeded)]);
     assert!(rig.master.catalog().chunk(second.chunk).is_some());
 }
@@ -67,33 +67,33 @@ fn many_small_files_at_once_are_not_taken_for_a_full_cluster() {
     let mut rig = Rig::with_servers(3);
     file(&mut rig, "/deleted");
     rig.delete("/deleted", true);
-    rig.pass(3_000, &[1, 2, 3]);
+    rig.advance(3_000, &[1, 2, 3]);
     report_one_gib_free(&mut rig);
     // Until the next heartbeat, each grant deducts a whole chunk of 64 MiB from a volume's free space.
     for i in 0..40 {
         rig.open_chunk(&format!("/small{i}"), 2);
     }
-    rig.pass(3_000, &[1, 2, 3]);
+    rig.advance(3_000, &[1, 2, 3]);
     assert_eq!(trash(&mut rig).len(), 1);
 }
 
 #[test]
 fn writer_filling_chunks_between_heartbeats_leaves_the_reserve_free() {
     let mut rig = Rig::with_servers(3);
-    rig.pass(3_000, &[1, 2, 3]);
+    rig.advance(3_000, &[1, 2, 3]);
     report_one_gib_free(&mut rig);
     let (upload, options) = rig.begin_upload("/large", false, StorageOptions::default());
     let mut written = 0;
     // No heartbeat comes meanwhile.
     for ordinal in 0.. {
-        let answer = rig.call(chunk_of(upload, ordinal));
+        let answer = rig.call(open_chunk_request(upload, ordinal));
         let Ok(MasterReply::Grant(grant)) = answer else {
             assert!(matches!(answer, Err(MasterError::NotEnoughServers { .. })), "{answer:?}");
             break;
         };
-        rig.ask(seal(upload, &grant));
-        rig.three_vote(&grant, prefix(options.chunk_bytes));
-        rig.pass(10, &[]);
+        rig.send_request(seal(upload, &grant));
+        rig.vote_on_three_servers(&grant, prefix(options.chunk_bytes));
+        rig.advance(10, &[]);
         assert!(rig.master.catalog().sealed(grant.chunk).is_some());
         written += options.chunk_bytes;
     }
@@ -113,12 +113,12 @@ fn full_cluster_frees_unlinked_files_that_only_other_clients_may_have_open() {
     let refused = |rig: &mut Rig| {
         report_condition(rig, &[1, 2, 3], VolumeCondition::Full);
         let (upload, _) = rig.begin_upload("/new", true, StorageOptions::default());
-        let refused = rig.call(chunk_of(upload, 0));
+        let refused = rig.call(open_chunk_request(upload, 0));
         assert!(matches!(refused, Err(MasterError::NotEnoughServers { .. })), "{refused:?}");
     };
     for second in 0..30 {
         refused(&mut rig);
-        rig.pass(1_000, &[]);
+        rig.advance(1_000, &[]);
         if second < 12 {
             assert_eq!(chunks(&rig), 2, "a client may still be reading it");
         }
@@ -135,7 +135,7 @@ fn clock_step_does_not_expire_trash() {
         let before = trash(&mut rig)[0].clone();
         // The rig's clock starts at 1,000,000 ms. Step it forward by ten years, or back to zero.
         set_clock(&mut rig, step);
-        rig.pass(5_000, &[1, 2, 3]);
+        rig.advance(5_000, &[1, 2, 3]);
         let after = trash(&mut rig);
         assert_eq!(after.len(), 1, "it can be restored for as long as before");
         let shift = i128::from(step) - 1_000_000;
@@ -155,15 +155,15 @@ fn master_downtime_counts_at_most_an_hour_towards_trash_expiry() {
         let mut rig = Rig::with_servers(3);
         file(&mut rig, "/f");
         rig.delete("/f", true);
-        let mut later = rig.copied(Time(away_ms * 1_000_000));
+        let mut later = rig.fork(Time(away_ms * 1_000_000));
         later.settle();
         later.register(1, 2);
         assert_eq!(trash(&mut later).len(), 1, "after {away_ms} ms");
         later.now = Time((away_ms + DAY_MS / 24 * 22) * 1_000_000);
-        later.pass(30_000, &[]);
+        later.advance(30_000, &[]);
         assert_eq!(trash(&mut later).len(), 1, "its day is not over");
         later.now = Time(away_ms * 1_000_000 + (DAY_MS + 1_000) * 1_000_000);
-        later.pass(30_000, &[]);
+        later.advance(30_000, &[]);
         assert_eq!(trash(&mut later), [], "its day is over");
     }
 }
@@ -172,7 +172,7 @@ fn master_downtime_counts_at_most_an_hour_towards_trash_expiry() {
 fn restarted_master_reports_known_servers_that_do_not_return() {
     let mut rig = Rig::with_servers(3);
     file(&mut rig, "/f");
-    let mut next = rig.copied(Time(5_000_000_000));
+    let mut next = rig.fork(Time(5_000_000_000));
     next.settle();
     next.register(1, 9);
     let server_states =
@@ -182,7 +182,7 @@ fn restarted_master_reports_known_servers_that_do_not_return() {
         server_states(&mut next),
         [(server(1), true, true), (server(2), false, true), (server(3), false, true)]
     );
-    next.pass(60_000, &[1]);
+    next.advance(60_000, &[1]);
     assert_eq!(
         server_states(&mut next),
         [(server(1), true, true), (server(2), false, false), (server(3), false, false)]
@@ -195,11 +195,11 @@ fn replica_on_a_read_only_disk_is_copied_elsewhere_and_kept() {
     let sealed = file(&mut rig, "/f");
     rig.register(4, 4);
     let (read_only_server, free) = (1, 4);
-    rig.pass(3_000, &[1, 2, 3, 4]);
+    rig.advance(3_000, &[1, 2, 3, 4]);
     rig.orders(free);
     for _ in 0..10 {
         report_condition(&mut rig, &[read_only_server], VolumeCondition::ReadOnly);
-        rig.pass(1_000, &[2, 3, 4]);
+        rig.advance(1_000, &[2, 3, 4]);
     }
     let copies =
         |order: &ToServer| matches!(order, ToServer::Copy { sealed: copied, .. } if *copied == sealed);
@@ -213,7 +213,7 @@ fn replica_on_a_read_only_disk_is_copied_elsewhere_and_kept() {
         (1, [(2, 3)].to_vec()),
         "the disk is needed"
     );
-    rig.copied_to(free, sealed);
+    rig.report_copy(free, sealed);
     assert_eq!((rig.status().under_replicated, listed(&mut rig)), (0, Vec::new()));
 }
 
@@ -223,7 +223,7 @@ fn tail_on_an_unusable_disk_is_sealed() {
         let (mut rig, _, tail) = Rig::with_log(3);
         for _ in 0..5 {
             report_condition(&mut rig, &[3], condition);
-            rig.pass(1_000, &[1, 2]);
+            rig.advance(1_000, &[1, 2]);
         }
         let fences =
             |order: &ToServer| matches!(order, ToServer::Fence { chunk, .. } if *chunk == tail.chunk);

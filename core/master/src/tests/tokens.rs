@@ -21,11 +21,11 @@ fn keys(rig: &mut Rig, server: u64) -> Vec<(u64, u64)> {
 /// Registers three chunkservers, of which the first `members` have joined.
 fn register(rig: &mut Rig, members: u64) {
     rig.invite_root(hash(1), UnixMs(u64::MAX));
-    rig.joins(101, 1, 1, None);
-    rig.told(101, "", invite(2, Role::Server, "", &[])).unwrap();
+    rig.join(101, 1, 1, None);
+    rig.call_as(101, "", invite(2, Role::Server, "", &[])).unwrap();
     for n in 1..=3 {
         if n <= members {
-            rig.joins(n, 2, n as u8, Some(n));
+            rig.join(n, 2, n as u8, Some(n));
         }
         rig.register(n, n);
     }
@@ -33,7 +33,7 @@ fn register(rig: &mut Rig, members: u64) {
 
 fn three_servers(members: u64) -> Rig {
     let config = MasterConfig { token_key_ms: PERIOD_MS, ..MasterConfig::default() };
-    let mut rig = Rig::guarded(MemoryDisk::new(), false, config);
+    let mut rig = Rig::with_authority(MemoryDisk::new(), false, config);
     register(&mut rig, members);
     rig
 }
@@ -54,12 +54,12 @@ fn keys_are_sent_a_period_early_and_only_to_authenticated_servers() {
     let (upload, grant) = rig.open_chunk("/f", 2);
     assert_eq!([1, 2, 3].map(|server| signing_period(&grant, server)), [Some(0), Some(0), None]);
 
-    rig.pass(3_000, &[1, 2, 3]);
+    rig.advance(3_000, &[1, 2, 3]);
     assert_eq!(keys(&mut rig, 1).len(), 2, "the same keys are sent once more");
-    rig.pass(PERIOD_MS - 1_000, &[1, 2, 3]);
+    rig.advance(PERIOD_MS - 1_000, &[1, 2, 3]);
     let rotated = keys(&mut rig, 1);
     assert_eq!(rotated.iter().map(|(period, _)| *period).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2]);
-    let again = rig.call(chunk_of(upload, 0));
+    let again = rig.call(open_chunk_request(upload, 0));
     let Ok(MasterReply::Grant(again)) = again else { panic!("the same grant, not {again:?}") };
     assert_eq!([1, 2, 3].map(|server| signing_period(&again, server)), [Some(1), Some(1), None]);
 }
@@ -69,7 +69,7 @@ fn stalled_master_does_not_revive_an_expired_key() {
     let mut rig = three_servers(2);
     assert_eq!(keys(&mut rig, 1), [(0, 120), (1, 180)]);
     rig.now = rig.now + Span::from_ms(3 * PERIOD_MS);
-    rig.pass(100, &[1, 2, 3]);
+    rig.advance(100, &[1, 2, 3]);
     assert_eq!(keys(&mut rig, 1), [(1, 120), (2, 180)]);
 }
 
@@ -84,7 +84,7 @@ fn keys_are_sent_again_after_a_heartbeat_that_is_newer_than_they_are() {
     assert_eq!(keys(&mut rig, 1), [(0, 120), (1, 180), (1, 120), (2, 180)]);
 
     rig.message(conn(1), heartbeat(3, 2, volumes(1)));
-    let sent = rig.mail_of(1);
+    let sent = rig.take_messages(1);
     let [
         Message::ToServer(ToServer::HeartbeatAck { .. }),
         Message::ToServer(ToServer::Keys { keys: again, .. }),
@@ -113,14 +113,14 @@ fn two_starts_of_a_master_share_no_key() {
 #[test]
 fn revoked_user_gets_no_new_token_and_old_tokens_expire() {
     let mut rig = three_servers(3);
-    rig.told(101, "", invite(3, Role::User, "ann", &[])).unwrap();
-    rig.joins(102, 3, 9, None);
+    rig.call_as(101, "", invite(3, Role::User, "ann", &[])).unwrap();
+    rig.join(102, 3, 9, None);
     rig.master.propose(Change::Windows {});
-    rig.pass(2_000, &[1, 2, 3]);
+    rig.advance(2_000, &[1, 2, 3]);
     let (pack, grant) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b"]);
     let by_path = || MasterRequest::Locate { path: "/b".into(), offset: 0, length: 10 };
-    let Ok(MasterReply::Located(plan)) = rig.told(102, "", by_path()) else { panic!("no plan") };
+    let Ok(MasterReply::Located(plan)) = rig.call_as(102, "", by_path()) else { panic!("no plan") };
     let replica_place = &plan.extents[0].replicas[0];
     let token = replica_place.token.unwrap();
     let right = Right::read_within(grant.chunk, grant.version, 10..20);
@@ -133,11 +133,11 @@ fn revoked_user_gets_no_new_token_and_old_tokens_expire() {
     };
     assert!(is_token_valid(&mut rig));
 
-    rig.told(101, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
+    rig.call_as(101, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
     for request in [by_path(), MasterRequest::LocateFile { file: plan.file, offset: 0, length: 10 }] {
-        let refusal = rig.told(102, "", request).unwrap_err();
+        let refusal = rig.call_as(102, "", request).unwrap_err();
         assert!(format!("{refusal}").contains("was revoked"), "{refusal}");
     }
-    rig.pass(2 * PERIOD_MS + 2_000, &[1, 2, 3]);
+    rig.advance(2 * PERIOD_MS + 2_000, &[1, 2, 3]);
     assert!(!is_token_valid(&mut rig));
 }

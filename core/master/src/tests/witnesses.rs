@@ -5,11 +5,11 @@ use super::*;
 /// Sends a block report and a heartbeat for each server. Returns the log positions in the master's responses.
 fn positions(rig: &mut Rig, servers: &[u64]) -> Vec<Option<LogPosition>> {
     for n in servers {
-        rig.report(*n, 1, &[]);
+        rig.block_report(*n, 1, &[]);
         rig.message(conn(*n), heartbeat(9, 0, Vec::new()));
     }
     let sent_position = |rig: &mut Rig, n: u64| {
-        rig.mail_of(n).into_iter().rev().find_map(|message| match message {
+        rig.take_messages(n).into_iter().rev().find_map(|message| match message {
             Message::ToServer(ToServer::HeartbeatAck { position, .. }) => position,
             _ => None,
         })
@@ -18,7 +18,7 @@ fn positions(rig: &mut Rig, servers: &[u64]) -> Vec<Option<LogPosition>> {
 }
 
 fn is_readmitted(rig: &mut Rig, n: u64, followed: Option<LogPosition>) -> bool {
-    rig.comes_back(n, followed);
+    rig.register_restarted(n, followed);
     rig.orders(n).iter().any(|order| matches!(order, ToServer::Registered { .. }))
 }
 
@@ -27,7 +27,7 @@ fn is_readmitted(rig: &mut Rig, n: u64, followed: Option<LogPosition>) -> bool {
 fn backup_and_current() -> (Rig, Rig, Vec<Option<LogPosition>>) {
     let mut current = Rig::with_servers(3);
     current.mkdir("/old").unwrap();
-    let mut backup = current.copied(Time(5_000_000_000));
+    let mut backup = current.fork(Time(5_000_000_000));
     backup.settle();
     current.mkdir("/new").unwrap();
     let followed = positions(&mut current, &[1, 2, 3]);
@@ -54,18 +54,18 @@ fn uploads_and_packs_expire_only_after_a_server_has_confirmed_the_log() {
     let mut rig = Rig::with_servers(3);
     rig.config.upload_expiry_ms = 5_000;
     let (upload, _) = rig.open_chunk("/f", 2);
-    rig.call(MasterRequest::BeginPack { options: three_with(2) }).unwrap();
+    rig.call(MasterRequest::BeginPack { options: options_with_quorum(2) }).unwrap();
     let pending = |rig: &Rig| {
         let catalog = rig.master.catalog();
         (catalog.upload(upload).is_some(), catalog.packs().count())
     };
     rig.restart();
-    (0..60).for_each(|_| rig.pass(1_000, &[]));
+    (0..60).for_each(|_| rig.advance(1_000, &[]));
     assert_eq!(pending(&rig), (true, 1), "the log may be an older copy");
     rig.register(1, 1);
-    rig.pass(2_000, &[1]);
+    rig.advance(2_000, &[1]);
     assert_eq!(pending(&rig), (true, 1), "the other servers may still object");
-    rig.pass(5_000, &[1]);
+    rig.advance(5_000, &[1]);
     assert_eq!(pending(&rig), (false, 0));
 }
 
@@ -85,7 +85,7 @@ fn current_log_is_served_despite_a_server_from_a_cloned_cluster() {
 #[test]
 fn accepted_backup_serves_and_reuses_no_id() {
     let (backup, _, followed) = backup_and_current();
-    let mut restored = backup.adopting(7).copied(Time(9_000_000_000));
+    let mut restored = backup.run_accept_backup(7).fork(Time(9_000_000_000));
     restored.settle();
     for n in [1, 2, 3] {
         assert!(is_readmitted(&mut restored, n, followed[n as usize - 1]));
@@ -93,7 +93,7 @@ fn accepted_backup_serves_and_reuses_no_id() {
     assert!(restored.exists("/old") && !restored.exists("/new"));
     let younger = SealedChunk { chunk: ChunkId(1), version: ChunkVersion(2), length: 3, crc: 4 };
     restored.report(1, 1, &[younger]);
-    restored.pass(30_000, &[1, 2, 3]);
+    restored.advance(30_000, &[1, 2, 3]);
     assert_eq!(restored.drops(1), [], "data stored after the backup is not dropped");
     let (_, grant) = restored.open_chunk("/f", 2);
     assert!(
@@ -109,13 +109,13 @@ fn chunk_that_the_log_never_allocated_is_not_dropped() {
     let sent = positions(&mut rig, &[2, 3]);
     assert!(sent.iter().all(Option::is_some), "{sent:?}");
     let unknown = SealedChunk { chunk: ChunkId(4_711), version: ChunkVersion(2), length: 3, crc: 0 };
-    rig.report(1, 1, &[unknown]);
-    rig.pass(30_000, &[1, 2, 3]);
+    rig.block_report(1, 1, &[unknown]);
+    rig.advance(30_000, &[1, 2, 3]);
     assert!(rig.orders(1).is_empty());
     assert!(rig.mkdir("/d").is_ok(), "a single deviating server does not stop the master");
     let known = SealedChunk { chunk: ChunkId(4_712), ..unknown };
     for n in [2, 3] {
-        rig.changed(n, known, ReplicaState::Sealed);
+        rig.report_state(n, known, ReplicaState::Sealed);
     }
     assert!(
         matches!(rig.mkdir("/e"), Err(MasterError::Outdated(_))),
@@ -132,17 +132,17 @@ fn upload_aborted_on_an_outdated_master_keeps_its_chunk_after_the_acceptance() {
         let (upload, grant) = rig.open_chunk("/f", 2);
         rig.config = fast_start_config();
         rig.restart();
-        rig.pass(rig.config.dead_after_ms + 1_000, &[]);
+        rig.advance(rig.config.dead_after_ms + 1_000, &[]);
         rig.call(MasterRequest::AbortUpload { upload }).unwrap();
 
-        let mut restored = rig.adopting(7).copied(Time(9_000_000_000));
+        let mut restored = rig.run_accept_backup(7).fork(Time(9_000_000_000));
         restored.settle();
         let completed = SealedChunk { chunk: grant.chunk, version: ChunkVersion(2), length: 3, crc: 4 };
         for n in 1..=3 {
             assert!(is_readmitted(&mut restored, n, None));
             restored.report(n, 1, &[completed]);
         }
-        restored.pass(30_000, &[1, 2, 3]);
+        restored.advance(30_000, &[1, 2, 3]);
         assert_eq!(restored.drops(1), []);
         restored.mkdir("/served").unwrap();
     }

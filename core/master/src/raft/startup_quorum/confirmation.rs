@@ -20,7 +20,7 @@ pub(crate) struct RecordedLeader {
 
 impl RaftNode {
     /// Decides whether this new leader must wait for chunkservers to record it before it serves.
-    pub(crate) fn begin_run(&mut self, view: View<'_>) {
+    pub(crate) fn on_elected(&mut self, view: View<'_>) {
         let has_absent_voter = self.live_voter_count(view) < view.catalog.voters();
         let with_status =
             |vouched: bool| self.live_voters(view).filter(move |(_, status)| status.vouched == vouched);

@@ -117,7 +117,7 @@ impl Fixture {
     pub(super) fn elect(&mut self) {
         self.standing(|standing| (standing.leader, standing.leads, standing.vouched) = (ME, true, true));
         (self.group.leader_term, self.may_serve) = (Some(TERM), true);
-        self.run(|group, view, _| group.begin_run(view));
+        self.run(|group, view, _| group.on_elected(view));
     }
 
     pub(super) fn standing(&mut self, change: impl FnOnce(&mut Standing)) {

@@ -77,7 +77,7 @@ fn message_gets_the_response_that_fits_its_sender_and_receiver() {
         f.raft.get().confirmed = 1;
         f.run(RaftNode::release_held);
         assert_eq!([f.raft.calls(), f.actions()].concat(), *expected, "row {row}");
-        let claimed = if f.group.membership.awaits().is_some() { none } else { own };
+        let claimed = if f.group.membership.awaited_checkpoint_reason().is_some() { none } else { own };
         assert!(f.envelopes.iter().all(|envelope| envelope.cluster == claimed), "row {row}");
     }
 }

@@ -76,7 +76,7 @@ fn unreadable_log_is_replaced_by_a_copy_only_if_there_are_other_masters() {
 fn backup_is_accepted_with_or_without_a_vote_file_and_never_runs_raft() {
     for vote in [Ok(Vote { me: ME, ..Vote::default() }), Err("it is missing".to_string())] {
         let mut f = Fixture::unused();
-        f.group.adopts = true;
+        f.group.accepts_backup = true;
         f.run(|group, view, out| group.on_vote_read(view, vote, out));
         f.expect(&[]);
         assert_eq!((f.group.runs_raft(), f.group.next_raft_tick()), (false, Some(f.now)));

@@ -41,7 +41,7 @@ impl Node {
     /// A single master that has been asked to add another, and so has become the only voter of a group.
     fn founder() -> Node {
         let mut node = Node::start(MemoryDisk::new(), false);
-        node.master.witnesses.on_admitted();
+        node.master.log_authority.on_admitted();
         node.request(1, MasterRequest::AddMaster { address: address(4), votes: true });
         node.pass(0);
         let invitation = node.envelopes.pop().unwrap();
@@ -60,7 +60,7 @@ impl Node {
     fn leader() -> Node {
         let mut node = Node::founder();
         node.begin_term(true);
-        node.master.witnesses.on_admitted();
+        node.master.log_authority.on_admitted();
         node.closed.clear();
         node
     }

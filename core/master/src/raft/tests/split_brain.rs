@@ -254,7 +254,7 @@ fn backup_is_accepted_only_if_the_other_masters_cannot_continue() {
     ];
     for (name, refresh, time, action) in rows {
         let mut f = Fixture::starting();
-        (f.group.membership.runs_raft, f.group.adopts) = (false, true);
+        (f.group.membership.runs_raft, f.group.accepts_backup) = (false, true);
         f.group.begin_accept_backup(f.now);
         let outcome = (0..=100).find_map(|tick| {
             refresh(&mut f);

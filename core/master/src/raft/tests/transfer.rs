@@ -41,7 +41,7 @@ fn offer_is_repeated_every_second_and_abandoned_after_20() {
     {
         assert_eq!(after(&mut f, wait), expected, "{wait}");
     }
-    assert_eq!(f.group.transfer.needs_after(), None);
+    assert_eq!(f.group.transfer.oldest_needed_index(), None);
 }
 
 #[test]
@@ -85,11 +85,11 @@ fn log_is_retained_for_the_oldest_transfer_until_it_ends() {
     f.expect(&["Offer to 1 at m1"]);
     for (index, needed) in [(APPLIED + 1, APPLIED), (APPLIED, APPLIED + 1)] {
         f.receive(3, Supplied { index });
-        assert_eq!(f.group.transfer.needs_after(), Some(needed));
+        assert_eq!(f.group.transfer.oldest_needed_index(), Some(needed));
     }
     assert_eq!(f.raft.calls(), ["supplied 3: true"]);
     f.run(|group, _, out| group.step_down(out));
-    assert_eq!(f.group.transfer.needs_after(), None);
+    assert_eq!(f.group.transfer.oldest_needed_index(), None);
 }
 
 /// A follower that has requested the first piece of checkpoint 50 from master 1.
@@ -117,7 +117,7 @@ fn pieces_are_written_in_order_and_the_checkpoint_is_durable_before_recovery() {
     f.complete_disk();
     assert_eq!(f.last_message(), Next { index: 50, offset: 5 });
     piece(&mut f, 50, 5, "");
-    assert!(!f.group.transfer.takes_over());
+    assert!(!f.group.transfer.is_replacing_directory());
     f.complete_disk();
     f.run(|group, view, out| group.advance_transfers(view, false, out));
     let next = "Next to 1 at m1";
@@ -128,14 +128,14 @@ fn pieces_are_written_in_order_and_the_checkpoint_is_durable_before_recovery() {
         next,
         "sync checkpoint.copy",
     ]);
-    assert!(f.group.transfer.takes_over());
+    assert!(f.group.transfer.is_replacing_directory());
     assert_eq!(after(&mut f, 0), [format!("rename to {RECEIVED}")]);
     for _ in 0..2 {
-        assert!(f.group.transfer.takes_over());
+        assert!(f.group.transfer.is_replacing_directory());
         f.disk(Ok(DiskOk::Done));
     }
     f.expect(&["sync directory", "step down, closing 0", "recover, replacing: false"]);
-    assert!(!f.group.transfer.takes_over() && !f.group.runs_raft());
+    assert!(!f.group.transfer.is_replacing_directory() && !f.group.runs_raft());
     f.run(RaftNode::start_raft);
     f.run(RaftNode::start_raft);
     f.expect(&["Supplied to 1 at m1"]);
@@ -147,7 +147,7 @@ fn rename_waits_for_a_new_id_and_for_writes_in_flight() {
     let mut f = receiving(Fixture::await_copy);
     piece(&mut f, 50, 0, "");
     for _ in 0..5 {
-        assert!(after(&mut f, 0).is_empty() && !f.group.transfer.takes_over());
+        assert!(after(&mut f, 0).is_empty() && !f.group.transfer.is_replacing_directory());
         f.disk(Ok(DiskOk::Done));
     }
     assert_eq!(after(&mut f, 0), [format!("rename to {RECEIVED}")]);

@@ -19,7 +19,7 @@ fn chunks_move_until_the_disks_differ_by_ten_percentage_points() {
     assert_table(&[((300, 200), 0), ((301, 200), 1), ((300, 100), 5), ((200, 300), 0)], |(first, second)| {
         let mut f = unbalanced(&[first, second], &ON_FIRST[..8], config());
         let moves = f.take_after(3_000, Kind::Copy).len();
-        assert_eq!((f.take(Kind::Drop).len(), f.table("moves")), (moves, 0));
+        assert_eq!((f.take(Kind::Drop).len(), f.table_size("moves")), (moves, 0));
         assert_eq!(f.rig.master.leader.repair.moved_bytes(), moves as u64 * 10 * MIB);
         moves
     });

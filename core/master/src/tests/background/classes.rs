@@ -143,13 +143,13 @@ fn chunk_of_small_files_is_downgraded_only_when_all_of_them_allow_it() {
     let mut f = Fixture::new("aaa", MasterConfig { step_budget: 2, ..config() });
     let (pack, grant) = begin_pack(&mut f.rig);
     make(&mut f.rig, pack, &["/a", "/b"]);
-    f.rig.ask(seal_tail(pack, &grant));
-    f.rig.three_vote(&grant, prefix(20));
+    f.rig.send_request(seal_tail(pack, &grant));
+    f.rig.vote_on_three_servers(&grant, prefix(20));
     f.rig.call(MasterRequest::EndPack { pack }).unwrap();
     for (path, replicas, expected) in [("/a", 1, (3, 1)), ("/b", 2, (2, 1)), ("/b", 1, (1, 0))] {
         f.rig.set_class(path, Some(StorageClass::Standard), replicas);
         f.run(2_000);
-        let mixed = f.rig.master.leader.scan.mixed().count();
+        let mixed = f.rig.master.leader.class_scan.mixed().count();
         assert_eq!((target(&f, grant.chunk), mixed), expected, "{path} with {replicas}");
         assert!(!f.rig.status().classes_pending);
     }

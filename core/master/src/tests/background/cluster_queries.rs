@@ -19,11 +19,13 @@ fn readers_get_memory_first_then_disks_in_random_order_then_unsealed_replicas_an
     let mut f = Fixture::new("aaaaa", config());
     let chunk = f.file("/f", 9, &[1, 2, 3, 4, 5]);
     let sealed = f.sealed(chunk);
-    f.rig.changed(1, SealedChunk { version: ChunkVersion(1), ..sealed }, ReplicaState::Fenced);
-    f.rig.changed(2, sealed, ReplicaState::Damaged);
+    f.rig.report_state(1, SealedChunk { version: ChunkVersion(1), ..sealed }, ReplicaState::Fenced);
+    f.rig.report_state(2, sealed, ReplicaState::Damaged);
     f.change_volume(5, |disk| disk.medium = Some(Medium::Ram));
-    let m = &mut f.rig.master;
-    let order = |_| Vec::from_iter(m.cluster.places(&m.cx, chunk).iter().map(|place| place.server.0));
+    let master = &mut f.rig.master;
+    let order = |_| {
+        Vec::from_iter(master.cluster.readable_replicas(&master.cx, chunk).iter().map(|place| place.server.0))
+    };
     let orders: BTreeSet<Vec<u64>> = (0..20).map(order).collect();
     assert_eq!(Vec::from_iter(orders), [[5, 3, 4, 1], [5, 4, 3, 1]]);
 }
@@ -36,7 +38,7 @@ fn damaged_replica_counts_as_corrupt_unless_it_only_missed_the_seal() {
         |(version, state)| {
             let mut f = Fixture::new("aa", config());
             let chunk = f.file("/f", 9, &[1, 2]);
-            f.rig.changed(1, SealedChunk { version: ChunkVersion(version), ..f.sealed(chunk) }, state);
+            f.rig.report_state(1, SealedChunk { version: ChunkVersion(version), ..f.sealed(chunk) }, state);
             f.rig.master.cluster.corrupt_replicas(&f.rig.master.cx, chunk)
         },
     );
@@ -63,10 +65,10 @@ fn media_are_ranked_by_class() {
 fn volume_is_drawn_from_the_best_medium_with_room_in_proportion_to_its_free_space() {
     let mut f = Fixture::new("a", config());
     [100, 900, 995].into_iter().for_each(|used| f.add_volume(1, Medium::Ssd, used));
-    let m = &mut f.rig.master;
+    let master = &mut f.rig.master;
     let draw = |_| {
-        m.cluster.candidates_with(
-            m.cx.config.min_free_bytes.saturating_add(1),
+        master.cluster.candidates_with(
+            master.cx.config.min_free_bytes.saturating_add(1),
             StorageClass::Hot,
             &[],
             |_| true,
@@ -95,9 +97,9 @@ fn demand_for_space_is_recorded_only_if_a_working_disk_is_full() {
         f.change_volume(1, |it| {
             (it.condition, it.writable, it.medium) = (Some(condition), writable, Some(medium))
         });
-        let m = &mut f.rig.master;
-        m.cluster.record_space_demand(&m.cx, MIB, 2, Shortage::WriterBlocked);
-        m.cluster.is_space_needed()
+        let master = &mut f.rig.master;
+        master.cluster.record_space_demand(&master.cx, MIB, 2, Shortage::WriterBlocked);
+        master.cluster.is_space_needed()
     });
 }
 
@@ -135,7 +137,7 @@ fn former_leader_forgets_all_reports_but_not_the_space_that_compaction_needs() {
     f.rig.call(MasterRequest::FinishRestore).unwrap();
     f.rig.master.cluster.set_needs_reserve(true);
     f.rig.master.cluster.reset();
-    assert_eq!((f.table("servers"), f.table("locations")), (0, 0));
+    assert_eq!((f.table_size("servers"), f.table_size("locations")), (0, 0));
     assert!(!f.rig.master.is_restore_finished() && f.rig.master.cluster.is_space_needed());
 }
 
@@ -173,7 +175,7 @@ fn cluster_is_memory_only_when_no_server_has_a_disk_and_no_absent_one_may_have()
     // The change is proposed once, however long the log takes.
     f.rig.disk_held = true;
     f.run(3 * STEP);
-    assert_eq!(f.table("changes waiting for the log"), 1);
+    assert_eq!(f.table_size("changes waiting for the log"), 1);
     f.rig.release_disk();
     assert_eq!(state(&mut f), (true, 0));
     f.add_volume(1, Medium::Hdd, 0);
@@ -231,11 +233,11 @@ fn file_that_a_client_waits_for_is_scanned_first_and_queued_once() {
     let chunk = *f.files(9, &[&[1, 2][..]; 30]).last().unwrap();
     f.rig.call(MasterRequest::Rename { from: "/29".into(), to: "/d/f".into(), replace: false }).unwrap();
     (0..2).for_each(|_| assert_eq!(progress(&mut f, None).unwrap().pending, 1));
-    assert_eq!(f.table("directories to walk through"), 1);
+    assert_eq!(f.table_size("directories to walk through"), 1);
     f.run(STEP);
     assert_eq!(f.rig.master.catalog().chunk(chunk).unwrap().goal, 3);
-    (0..1_100).for_each(|n| f.rig.master.leader.scan.prioritize(FileId(n)));
-    assert_eq!(f.table("directories to walk through"), 1_000);
+    (0..1_100).for_each(|n| f.rig.master.leader.class_scan.prioritize(FileId(n)));
+    assert_eq!(f.table_size("directories to walk through"), 1_000);
 }
 
 #[test]
@@ -247,7 +249,7 @@ fn class_scan_has_one_record_in_flight() {
     f.rig.set_class("/", Some(StorageClass::Standard), 2);
     f.rig.disk_held = true;
     f.run(5 * STEP);
-    assert_eq!(f.table("changes waiting for the log"), 1);
+    assert_eq!(f.table_size("changes waiting for the log"), 1);
 }
 
 #[test]
@@ -299,15 +301,15 @@ fn cold_files_in_a_pack_are_pending_while_compaction_may_separate_them_from_anot
 
 #[test]
 fn byte_ranges_are_enforced_once_every_server_of_a_secure_cluster_checks_them() {
-    let mut rig = Rig::guarded(MemoryDisk::new(), false, config());
+    let mut rig = Rig::with_authority(MemoryDisk::new(), false, config());
     let register = |rig: &mut Rig, server, knows| {
         rig.knows = knows;
         rig.register(server, server);
         let is_declined = rig.orders(server).iter().any(|order| matches!(order, ToServer::Declined { .. }));
-        rig.pass(3 * STEP, &[]);
+        rig.advance(3 * STEP, &[]);
         (is_declined, rig.master.catalog().has_range_tokens())
     };
-    rig.pass(3 * STEP, &[]);
+    rig.advance(3 * STEP, &[]);
     assert_eq!(register(&mut rig, 1, 0), (false, false));
     assert_eq!(register(&mut rig, 2, CHECKS_BYTE_RANGES), (false, false));
     rig.restart();

@@ -57,10 +57,10 @@ impl Fixture {
     }
 
     fn pace(&mut self, bytes: Option<u64>, has_list_request: bool) -> Pace {
-        let m = &mut self.rig.master;
+        let master = &mut self.rig.master;
         let next = bytes.map(|bytes| Step { end: 0, bytes });
         let request = StepRequest { compactor: ClientId(1), next_step: next, has_list_request };
-        m.leader.compaction.pace_compaction(&m.cx, &m.cluster, request, &mut Outbox::default())
+        master.leader.compaction.pace_compaction(&master.cx, &master.cluster, request, &mut Outbox::default())
     }
 }
 
@@ -99,7 +99,7 @@ fn steps_without_encoding(packs: usize, total_mib: u64, free_mib: u64) -> usize 
     loop {
         let ((parts, next), time) = f.list_extents(after, 1_000, 20);
         if parts.is_empty() {
-            assert!(f.rig.master.leader.gc.cleaning().0 > 0, "further steps remain");
+            assert!(f.rig.master.leader.gc.compaction_bytes().0 > 0, "further steps remain");
             assert_eq!((next, time), (after, 1_000), "a waiting compactor gets an empty page");
             return steps;
         }
@@ -126,17 +126,17 @@ fn shards_are_sealed_at_the_end_of_their_step_and_the_list_ends_once_their_repli
     assert!(f.take_after(3 * STEP, Kind::Fence).is_empty());
     assert!(shards.iter().all(|shard| f.rig.master.leader.compaction.is_encoding(*shard)));
     f.held.push(Kind::Try);
-    let request = f.rig.ask(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
+    let request = f.rig.send_request(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
     assert_eq!(f.take(Kind::Fence).len(), 6);
     assert_eq!(f.time_to(Kind::Try), Some(2 * STEP));
     let verification = f.take_after(3 * STEP, Kind::Try).remove(0);
-    assert_eq!(f.rig.answer(request), None);
+    assert_eq!(f.rig.take_result(request), None);
     f.execute(&verification);
     let end = Ok(MasterReply::Parts { parts: Vec::new(), next: None });
-    assert_eq!(f.await_answer(request), (end, 2 * STEP));
+    assert_eq!(f.await_result(request), (end, 2 * STEP));
     assert_eq!((&f.stripes()[0][..2], f.holders(shards[0]).len()), (&shards[..], 1));
     assert!(!shards.iter().any(|shard| f.rig.master.leader.compaction.is_encoding(*shard)));
-    assert_eq!(f.table("extents and queries of garbage collection"), 0);
+    assert_eq!(f.table_size("extents and queries of garbage collection"), 0);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn other_compactor_waits_until_the_writer_of_a_step_has_been_silent_for_20_secon
     f.skip(20_000 - 5 * STEP);
     let list = MasterRequest::ListParts { after: None, limit: 1, dead_percent: 20 };
     f.rig.send(CLIENT, request_key(2, 900), root(), list);
-    assert_eq!(f.await_answer(900).1, 5 * STEP);
+    assert_eq!(f.await_result(900).1, 5 * STEP);
 }
 
 #[test]
@@ -158,9 +158,9 @@ fn compactor_is_sent_back_for_a_new_plan_when_the_cluster_has_become_nearly_full
     let ((_, after), _) = f.list_extents(None, 1_000, 20);
     f.fill_all(900);
     let ((parts, restart), _) = f.list_extents(after, 1_000, 20);
-    assert_eq!((parts.len(), restart.is_some(), f.rig.master.leader.gc.cleaning().0), (0, true, 0));
+    assert_eq!((parts.len(), restart.is_some(), f.rig.master.leader.gc.compaction_bytes().0), (0, true, 0));
     let ((_, after), _) = f.list_extents(restart, 1_000, 20);
-    assert_eq!(f.rig.master.leader.gc.cleaning().0, 2_800_000);
+    assert_eq!(f.rig.master.leader.gc.compaction_bytes().0, 2_800_000);
     assert_eq!(f.list_extents(after, 1_000, 20).0.0.len(), 14);
 }
 
@@ -172,7 +172,7 @@ fn whole_stripe_is_emptied_if_enough_of_it_is_dead_and_sooner_in_a_nearly_full_c
         let mut f = sparse_stripes(&deleted);
         f.fill_all(used);
         let ((parts, _), _) = f.list_extents(None, 1_000, 40);
-        f.rig.master.leader.gc.cleaning().0 / u64::from(FILE_BYTES) + parts.len() as u64
+        f.rig.master.leader.gc.compaction_bytes().0 / u64::from(FILE_BYTES) + parts.len() as u64
     });
 }
 
@@ -185,7 +185,7 @@ fn nearly_full_cluster_empties_quarantines_each_heartbeat_while_shards_are_in_pr
         f.change_volume(1, |disk| disk.quarantine_bytes = 1);
         let (_, after) = f.first_step();
         assert!(f.take(Kind::EmptyQuarantine).is_empty());
-        f.rig.ask(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
+        f.rig.send_request(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
         let during = f.take_after(2 * HEARTBEAT, Kind::EmptyQuarantine).len();
         let uses_reserve = f.rig.master.cluster.is_space_needed();
         f.take(Kind::Try).iter().for_each(|order| f.execute(order));
@@ -310,7 +310,7 @@ fn moved_cold_files_are_pending_and_no_mixed_chunk_is_offered_while_a_step_is_be
     f.packed_files("/mixed", 100);
     f.rig.set_class("/mixed0", Some(StorageClass::Hot), 0);
     f.run(2_000);
-    assert_eq!((f.rig.master.leader.scan.mixed().count(), f.rig.status().mixed_chunks), (1, 0));
+    assert_eq!((f.rig.master.leader.class_scan.mixed().count(), f.rig.status().mixed_chunks), (1, 0));
     f.skip(18_000);
     assert_eq!(f.rig.status().mixed_chunks, 1);
 }

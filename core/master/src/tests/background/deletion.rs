@@ -35,7 +35,7 @@ fn flapping_replica_restarts_the_delay_before_a_surplus_is_dropped() {
     f.run(DEAD_AFTER / 2);
     f.lose_replica(4, chunk);
     f.run(STEP);
-    assert_eq!(f.table("over-replicated chunks"), 0);
+    assert_eq!(f.table_size("over-replicated chunks"), 0);
     f.add_replica(4, chunk);
     assert_eq!(f.time_to(Kind::Drop), Some(STEP + DEAD_AFTER));
 }
@@ -60,7 +60,7 @@ fn logged_drop_is_withdrawn_if_another_replica_becomes_doubtful_before_it_is_sen
         f.rig.release_disk();
         let drops = f.take(Kind::Drop).len();
         assert_eq!(
-            (f.rig.master.leader.deletion.dropped(), f.table("unacknowledged drops")),
+            (f.rig.master.leader.deletion.dropped(), f.table_size("unacknowledged drops")),
             (drops as u64, 0)
         );
         drops
@@ -82,7 +82,11 @@ fn mismatching_replica_is_dropped_after_the_repair_unless_it_is_newer_or_can_be_
         let mut f = Fixture::new("aaab", MasterConfig { background_bytes_per_second: 0, ..config() });
         let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
         f.held.extend([Kind::Copy, Kind::Seal]);
-        f.rig.changed(3, SealedChunk { version: ChunkVersion(version), length, ..f.sealed(chunk) }, state);
+        f.rig.report_state(
+            3,
+            SealedChunk { version: ChunkVersion(version), length, ..f.sealed(chunk) },
+            state,
+        );
         let copy = f.take_next(Kind::Copy).remove(0);
         assert!(f.take_after(3 * STEP, Kind::Drop).is_empty());
         f.execute(&copy);
@@ -110,7 +114,7 @@ fn scans_in_small_steps_get_past_replicas_that_cannot_be_dropped() {
     let chunks = f.files(1_000, &[&[1, 2][..]; 5]);
     for (n, chunk) in chunks.iter().enumerate() {
         let version = ChunkVersion(if n < 4 { 3 } else { 1 });
-        f.rig.sealed_on(3, SealedChunk { version, ..f.sealed(*chunk) });
+        f.rig.report_sealed(3, SealedChunk { version, ..f.sealed(*chunk) });
         f.add_replica(4, *chunk);
     }
     assert_eq!(servers_of(&f.take_after(3 * STEP, Kind::Drop)), [3]);
@@ -131,7 +135,7 @@ fn deleted_file_is_dropped_when_its_trash_entry_expires_or_after_the_next_startu
             f.restart_master();
             assert_eq!((f.time_to(Kind::Drop), f.holders(chunk)), (Some(STARTUP_GRACE), Vec::new()));
         }
-        assert_eq!((f.table("locations"), f.table("queued drops")), (0, 0));
+        assert_eq!((f.table_size("locations"), f.table_size("queued drops")), (0, 0));
     }
 }
 
@@ -141,10 +145,10 @@ fn many_drops_are_logged_in_batches_that_follow_each_other_without_a_pause() {
     f.rig.mkdir("/d").unwrap();
     (0..33).for_each(|n| _ = f.file(&format!("/d/{n}"), 1_000, &[1, 2, 3, 4, 5, 6, 7, 8]));
     f.purge("/d");
-    f.time_until(|f| f.table("queued drops") > 0);
+    f.time_until(|f| f.table_size("queued drops") > 0);
     f.rig.disk_held = true;
     f.run(3 * STEP);
-    assert_eq!(f.table("queued drops"), 33 * 8 - 256);
+    assert_eq!(f.table_size("queued drops"), 33 * 8 - 256);
     f.rig.release_disk();
     assert_eq!(f.take(Kind::Drop).len(), 33 * 8);
 }
@@ -153,5 +157,5 @@ fn many_drops_are_logged_in_batches_that_follow_each_other_without_a_pause() {
 pub(super) fn reject_write(f: &mut Fixture) {
     f.servers().into_iter().for_each(|server| f.fill(server, 980));
     let (upload, _) = f.rig.begin_upload("/rejected", true, StorageOptions::default());
-    assert!(matches!(f.rig.call(chunk_of(upload, 0)), Err(MasterError::NotEnoughServers { .. })));
+    assert!(matches!(f.rig.call(open_chunk_request(upload, 0)), Err(MasterError::NotEnoughServers { .. })));
 }

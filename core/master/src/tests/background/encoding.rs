@@ -73,7 +73,7 @@ fn each_phase_of_an_encoding_waits_for_all_responses_and_nothing_is_repeated() {
             f.execute(&order);
         }
     }
-    assert_eq!((f.widths(), f.table("stripes being encoded or ended")), ([4].into(), 0));
+    assert_eq!((f.widths(), f.table_size("stripes being encoded or ended")), ([4].into(), 0));
     f.restart_master();
     f.run(STARTUP_GRACE + DEAD_AFTER);
     assert!(f.orders.iter().all(|order| order.kind == Kind::Other), "{:?}", f.orders);
@@ -216,5 +216,8 @@ fn parity_is_deleted_only_after_the_replicas_of_a_former_cold_file_are_restored(
     }
     f.run(2 * STEP);
     assert_eq!(Vec::from_iter(shards.iter().map(|shard| f.holders(*shard).len())), [3, 3, 0, 0]);
-    assert_eq!((f.table("stripes that need attention"), f.table("stripes being encoded or ended")), (0, 0));
+    assert_eq!(
+        (f.table_size("stripes that need attention"), f.table_size("stripes being encoded or ended")),
+        (0, 0)
+    );
 }

@@ -160,7 +160,7 @@ impl Fixture {
             lengths: BTreeMap::new(),
         };
         fixture.add_servers(racks);
-        fixture.rig.pass(STARTUP_GRACE - STEP, &[]);
+        fixture.rig.advance(STARTUP_GRACE - STEP, &[]);
         fixture.run(STEP);
         fixture
     }
@@ -181,7 +181,7 @@ impl Fixture {
     }
 
     pub(super) fn servers(&self) -> Vec<u64> {
-        self.nodes.keys().copied().collect()
+        self.nodes.keys().fork().collect()
     }
 
     /// Registers a chunkserver without a block report.
@@ -195,18 +195,18 @@ impl Fixture {
     /// Registers a chunkserver and sends its block report.
     pub(super) fn start(&mut self, server: u64) {
         self.register(server);
-        let replicas = self.nodes[&server].replicas.values().copied().collect();
+        let replicas = self.nodes[&server].replicas.values().fork().collect();
         self.rig.message(conn(server), FromServer::BlockReport { report: 1, replicas, last: true });
     }
 
     /// Stops a chunkserver and closes its connection.
     pub(super) fn stop(&mut self, server: u64) {
         self.node(server).is_running = false;
-        self.rig.lose(server);
+        self.rig.disconnect(server);
     }
 
     pub(super) fn restart_master(&mut self) {
-        self.rig = self.rig.copied(self.rig.now);
+        self.rig = self.rig.fork(self.rig.now);
         self.rig.settle();
         self.running().into_iter().for_each(|server| self.start(server));
     }
@@ -248,9 +248,9 @@ impl Fixture {
         let answer = self.rig.call(MasterRequest::OpenChunk { upload, ordinal: 0, avoid });
         let Ok(MasterReply::Grant(grant)) = answer else { panic!("a grant, not {answer:?}") };
         self.lengths.insert(grant.chunk, length);
-        let request = self.rig.ask(MasterRequest::CompleteUpload { upload, length });
+        let request = self.rig.send_request(MasterRequest::CompleteUpload { upload, length });
         self.serve();
-        self.rig.answer(request).expect("a response").unwrap();
+        self.rig.take_result(request).expect("a response").unwrap();
         self.orders.retain(|order| order.chunk != grant.chunk);
         holders.iter().for_each(|holder| self.heartbeat(*holder));
         grant.chunk
@@ -279,7 +279,7 @@ impl Fixture {
 
     pub(super) fn lose_replica(&mut self, server: u64, chunk: ChunkId) {
         self.node(server).remove(chunk);
-        self.rig.changed(server, self.sealed(chunk), ReplicaState::Gone);
+        self.rig.report_state(server, self.sealed(chunk), ReplicaState::Gone);
     }
 
     /// The running chunkservers that store a chunk.
@@ -293,7 +293,7 @@ impl Fixture {
     }
 
     /// The number of entries in one of the master's volatile tables.
-    pub(super) fn table(&self, name: &str) -> usize {
+    pub(super) fn table_size(&self, name: &str) -> usize {
         self.rig.master.table_sizes().into_iter().find(|table| table.0 == name).expect("a table").1
     }
 
@@ -313,7 +313,7 @@ impl Fixture {
     /// Blocks the log with a full disk, behind one waiting change.
     pub(super) fn fill_log(&mut self) {
         self.rig.disk_held = true;
-        self.rig.ask(mkdir("/blocked"));
+        self.rig.send_request(mkdir("/blocked"));
         self.rig.fail_disk(DiskError::NoSpace);
     }
 
@@ -361,7 +361,7 @@ impl Fixture {
     pub(super) fn execute(&mut self, order: &Order) {
         let server = order.server;
         let chunk = order.chunk;
-        let length = self.lengths.get(&chunk).copied().unwrap_or(9);
+        let length = self.lengths.get(&chunk).fork().unwrap_or(9);
         let response = match order.body {
             ToServer::Copy { mut sealed, volume, .. } | ToServer::Derive { mut sealed, volume, .. } => {
                 if matches!(order.body, ToServer::Derive { is_new: true, .. }) {
@@ -412,7 +412,7 @@ impl Fixture {
     /// Runs one background step. The chunkservers report the effect of their orders on their disks at once.
     fn step(&mut self) {
         let orders = self.orders.len();
-        self.rig.pass(STEP, &[]);
+        self.rig.advance(STEP, &[]);
         self.serve();
         if self.orders.len() > orders || self.rig.now.since(Time::ZERO).as_ms().is_multiple_of(HEARTBEAT) {
             self.send_heartbeats();
@@ -429,7 +429,7 @@ impl Fixture {
 
     fn store(&mut self, server: u64, sealed: SealedChunk, volume: VolumeId) {
         let report = ReplicaReport { volume, ..replica(server, sealed, ReplicaState::Sealed) };
-        let old = self.nodes[&server].replicas.get(&sealed.chunk).copied();
+        let old = self.nodes[&server].replicas.get(&sealed.chunk).fork();
         if let Some(old) = old.filter(|old| old.volume != volume) {
             let gone = ReplicaReport { state: ReplicaState::Gone, ..old };
             self.rig.message(conn(server), FromServer::ReplicaChanged(gone));

@@ -43,8 +43,8 @@ fn pack_is_sealed_on_one_vote_only_if_that_covers_all_edits() {
 fn writer_of_a_blocked_pack_is_released_after_the_grace_period_and_its_late_edit_is_rejected() {
     let (mut f, pack, grant) = pack_with_one_survivor(20);
     let gone = Err(MasterError::UploadGone(UploadId(pack.0)));
-    let request = f.rig.ask(seal_tail(pack, &grant));
-    assert_eq!(f.await_answer(request), (gone.clone(), 500));
+    let request = f.rig.send_request(seal_tail(pack, &grant));
+    assert_eq!(f.await_result(request), (gone.clone(), 500));
     let file = f.rig.master.catalog().file_at("/a").unwrap();
     let edits = [Edit::Append { file, piece: Piece { at: 20, length: 10, crc: 0 } }].into();
     assert_eq!(f.rig.call(MasterRequest::Edit { pack, edits }), gone);
@@ -101,8 +101,8 @@ fn recovery_needs_root_dead_servers_and_the_longest_length() {
     f.run(DEAD_AFTER);
     assert_eq!(f.rig.status().stuck_tails[0].path.as_deref(), Some("/log"));
     let request = MasterRequest::RecoverLog { path: "/log".into(), chunk: None, accept: Some(9) };
-    f.rig.send(CLIENT, request_key(2, 900), named("ann"), request);
-    assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
+    f.rig.send(CLIENT, request_key(2, 900), identity_of("ann"), request);
+    assert!(matches!(f.rig.take_result(900), Some(Err(MasterError::PermissionDenied { .. }))));
     assert_eq!((recover(&mut f, Some(5)).longest, sealed_length(&f, &grant)), (Some(9), None));
     recover(&mut f, Some(9));
     assert_eq!((sealed_length(&f, &grant), recover(&mut f, None).chunk), (Some(9), None));

@@ -49,8 +49,8 @@ fn assert_table<I: Copy + Debug, O: Debug + PartialEq>(rows: &[(I, O)], run: imp
 /// Like [`assert_table`], for named events.
 #[track_caller]
 fn assert_events<O: Copy + Debug + PartialEq>(rows: &[(&str, Event, O)], run: impl Fn(Event) -> O) {
-    let named: Vec<(&str, O)> = rows.iter().map(|(name, _, expected)| (*name, *expected)).collect();
-    assert_table(&named, |name| run(rows.iter().find(|row| row.0 == name).unwrap().1));
+    let identity_of: Vec<(&str, O)> = rows.iter().map(|(name, _, expected)| (*name, *expected)).collect();
+    assert_table(&identity_of, |name| run(rows.iter().find(|row| row.0 == name).unwrap().1));
 }
 
 fn servers_of(orders: &[Order]) -> Vec<u64> {

@@ -18,7 +18,7 @@ fn repair_starts_as_soon_as_a_replica_counts_as_lost() {
         ("disconnected", |f| f.stop(3), Some(DEAD_AFTER)),
         ("silent", |f| f.node(3).is_running = false, Some(DEAD_AFTER)),
         ("draining", |f| f.drain(3), Some(STEP)),
-        ("omitted from two reports", |f| (2..=3).for_each(|n| f.rig.report(3, n, &[])), Some(STEP)),
+        ("omitted from two reports", |f| (2..=3).for_each(|n| f.rig.block_report(3, n, &[])), Some(STEP)),
         (
             "restarted without its disk",
             |f| {
@@ -127,8 +127,8 @@ fn copy_prefers_sealed_and_idle_sources_and_omits_unusable_ones() {
     f.lose_replica(6, chunks[0]);
     assert_eq!(f.take_next(Kind::Copy)[0].sources(), [1]);
     let sealed = f.sealed(chunks[1]);
-    f.rig.changed(2, SealedChunk { version: ChunkVersion(1), ..sealed }, ReplicaState::Fenced);
-    f.rig.changed(3, sealed, ReplicaState::Damaged);
+    f.rig.report_state(2, SealedChunk { version: ChunkVersion(1), ..sealed }, ReplicaState::Fenced);
+    f.rig.report_state(3, sealed, ReplicaState::Damaged);
     f.stop(4);
     let copies = f.take_next(Kind::Copy);
     assert_eq!((servers_of(&copies), copies[0].sources()), ([6].into(), [5, 1, 2].into()));
@@ -178,7 +178,7 @@ fn failed_copy_is_retried_on_another_server_after_a_delay() {
         event(&mut f);
         let time =
             f.time_until(|f| f.orders.iter().any(|order| (order.kind, order.server) == (Kind::Copy, 4)));
-        assert_eq!((f.rig.master.leader.repair.errors(), f.table("copies")), (1, 1));
+        assert_eq!((f.rig.master.leader.repair.errors(), f.table_size("copies")), (1, 1));
         time
     });
 }
@@ -190,9 +190,9 @@ fn only_target_is_retried_after_a_failure_which_is_forgotten_after_30_seconds() 
     f.held.clear();
     f.fail(&copy);
     f.run(30_000 - STEP);
-    assert_eq!((f.holders(chunk), f.table("failed copies")), ([1, 2, 4].into(), 1));
+    assert_eq!((f.holders(chunk), f.table_size("failed copies")), ([1, 2, 4].into(), 1));
     f.run(STEP);
-    assert_eq!(["copies", "delayed repairs", "failed copies"].map(|name| f.table(name)), [0; 3]);
+    assert_eq!(["copies", "delayed repairs", "failed copies"].map(|name| f.table_size(name)), [0; 3]);
 }
 
 #[test]

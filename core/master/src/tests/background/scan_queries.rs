@@ -39,10 +39,10 @@ impl Fixture {
     }
 
     /// Runs until a request is answered, and returns the response and how long it took.
-    pub(super) fn await_answer(&mut self, request: u64) -> (Answer, u64) {
+    pub(super) fn await_result(&mut self, request: u64) -> (RequestResult, u64) {
         let mut answer = None;
         let time = self.time_until(|f| {
-            answer = f.rig.answer(request);
+            answer = f.rig.take_result(request);
             answer.is_some()
         });
         (answer.expect("a response"), time.unwrap())
@@ -54,8 +54,8 @@ impl Fixture {
         limit: u32,
         dead_percent: u8,
     ) -> (Page, u64) {
-        let request = self.rig.ask(MasterRequest::ListParts { after, limit, dead_percent });
-        match self.await_answer(request) {
+        let request = self.rig.send_request(MasterRequest::ListParts { after, limit, dead_percent });
+        match self.await_result(request) {
             (Ok(MasterReply::Parts { parts, next }), time) => ((parts, next), time),
             other => panic!("{other:?}"),
         }
@@ -109,7 +109,7 @@ fn later_pages_come_at_once_and_reduce_the_backlog() {
         let ((parts, next), time) = f.list_extents(after, limit, 30);
         assert!(after.is_none() || time == 0);
         assert_eq!((parts.len(), next.is_some()), (count, left > 0));
-        assert_eq!(f.rig.master.leader.gc.cleaning(), (left, 1_100 - left));
+        assert_eq!(f.rig.master.leader.gc.compaction_bytes(), (left, 1_100 - left));
         offsets.extend(parts.iter().map(|part| part.at / 100));
         after = next;
     }
@@ -135,7 +135,7 @@ fn list_ends_when_it_is_replaced_or_has_been_unused_for_a_minute() {
         let ((_, after), time) = f.list_extents(None, 4, 30);
         f.run(STEP - time);
         event(&mut f);
-        let entries = f.table(QUERIES);
+        let entries = f.table_size(QUERIES);
         let ((parts, next), _) = f.list_extents(after, 100, 30);
         assert_eq!(next, None);
         (parts.len(), entries)
@@ -147,8 +147,8 @@ fn only_root_may_list_extents_and_may_then_write_into_the_reserve_for_three_minu
     let (mut f, _) = sparse_packs();
     let uses_reserve = |f: &Fixture, n| f.rig.master.cluster.is_compactor(&f.rig.master.cx, ClientId(n));
     let list = || MasterRequest::ListParts { after: None, limit: 1, dead_percent: 30 };
-    f.rig.send(CLIENT, request_key(2, 900), named("ann"), list());
-    assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
+    f.rig.send(CLIENT, request_key(2, 900), identity_of("ann"), list());
+    assert!(matches!(f.rig.take_result(900), Some(Err(MasterError::PermissionDenied { .. }))));
     f.send_as(3, 901, list());
     f.skip(180_000 - STEP);
     f.send_as(4, 902, list());
@@ -165,30 +165,33 @@ fn queries_are_answered_in_order_one_every_10_ms_and_a_retry_takes_the_place_of_
     for (request, (client, chunk)) in (900..).zip([(5, a), (6, a), (6, a), (6, b)]) {
         f.send_as(client, request, MasterRequest::FindUsers { chunk });
     }
-    assert_eq!(f.table(QUERIES), 3);
+    assert_eq!(f.table_size(QUERIES), 3);
     for (request, files) in [(900, 7), (902, 7), (903, 4)] {
-        f.rig.pass(9, &[]);
-        assert_eq!(f.rig.answer(request), None);
-        f.rig.pass(1, &[]);
-        let Some(Ok(MasterReply::Users(users))) = f.rig.answer(request) else { panic!("{request}") };
+        f.rig.advance(9, &[]);
+        assert_eq!(f.rig.take_result(request), None);
+        f.rig.advance(1, &[]);
+        let Some(Ok(MasterReply::Users(users))) = f.rig.take_result(request) else { panic!("{request}") };
         assert_eq!((users.count, users.needed, users.length, users.group), (files, files * 100, 1_000, None));
     }
-    assert_eq!((f.rig.answer(901), f.table(QUERIES), f.rig.master.leader.gc.next_gc_step()), (None, 0, None));
+    assert_eq!(
+        (f.rig.take_result(901), f.table_size(QUERIES), f.rig.master.leader.gc.next_gc_step()),
+        (None, 0, None)
+    );
 }
 
 #[test]
 fn at_most_100_queries_wait() {
     let (mut f, [chunk, _]) = sparse_packs();
     (0..101).for_each(|n| f.send_as(10 + n, 900 + n, MasterRequest::FindUsers { chunk }));
-    assert!(matches!(f.rig.answer(1_000), Some(Err(MasterError::Busy(_)))));
-    assert_eq!((f.rig.answer(999), f.table(QUERIES)), (None, 100));
+    assert!(matches!(f.rig.take_result(1_000), Some(Err(MasterError::Busy(_)))));
+    assert_eq!((f.rig.take_result(999), f.table_size(QUERIES)), (None, 100));
 }
 
 #[test]
 fn users_of_a_shard_come_with_its_stripe_but_without_the_other_shards() {
     let mut f = Fixture::encoded("aaaaa", 2, config());
-    let request = f.rig.ask(MasterRequest::FindUsers { chunk: ChunkId(2) });
-    let (Ok(MasterReply::Users(users)), _) = f.await_answer(request) else { panic!("users") };
+    let request = f.rig.send_request(MasterRequest::FindUsers { chunk: ChunkId(2) });
+    let (Ok(MasterReply::Users(users)), _) = f.await_result(request) else { panic!("users") };
     let stripe = users.group.unwrap();
     assert_eq!(
         (users.users[0].path.as_str(), stripe.place, stripe.there, stripe.members.len()),
@@ -210,8 +213,8 @@ fn space_of_snapshots_is_estimated_and_is_freed_with_the_last_one_that_needs_it(
     assert_eq!(f.rig.master.leader.gc.frees().values().sum::<u64>(), 3 * 300);
     for (names, bytes) in [(&["one"][..], 3 * 300), (&["two"], 0), (&["one", "two"], 3 * 800)] {
         let names = names.iter().map(|name| String::from(*name)).collect();
-        let request = f.rig.ask(MasterRequest::WeighSnapshots { path: "/d".into(), names });
-        assert_eq!(f.await_answer(request), (Ok(MasterReply::Weight { bytes }), STEP));
+        let request = f.rig.send_request(MasterRequest::WeighSnapshots { path: "/d".into(), names });
+        assert_eq!(f.await_result(request), (Ok(MasterReply::Weight { bytes }), STEP));
     }
     for (name, expected) in [("one", [0, 3]), ("two", [0, 0])] {
         f.rig.call(MasterRequest::DeleteSnapshot { path: "/d".into(), name: name.into() }).unwrap();
@@ -249,8 +252,11 @@ fn chunk_that_predates_a_snapshot_is_downgraded_once_no_snapshot_has_it() {
         f.run(1_000);
         let answer = f.rig.call(MasterRequest::CheckClass { path: "/".into(), after: None });
         let Ok(MasterReply::ClassProgress(progress)) = answer else { panic!("{answer:?}") };
-        assert_eq!((f.table("chunks to look for in snapshots"), f.rig.status().classes_pending), (0, false));
-        assert_eq!(f.table("chunks that snapshots hold") as u64, progress.held);
+        assert_eq!(
+            (f.table_size("chunks to look for in snapshots"), f.rig.status().classes_pending),
+            (0, false)
+        );
+        assert_eq!(f.table_size("chunks that snapshots hold") as u64, progress.held);
         (chunks.map(|chunk| f.rig.master.catalog().chunk(chunk).unwrap().goal), progress.held)
     };
     assert_eq!(state(&mut f), ([3, 1], 1));

@@ -20,8 +20,8 @@ fn each_replica_is_fenced_once_with_the_writers_length_and_every_waiting_request
     let (upload, grant) = f.rig.open_chunk("/f", 2);
     let Grant { chunk, version, durability, .. } = grant;
     let request = || MasterRequest::SealChunk { upload, chunk, version, length: Some(9) };
-    let requests = [f.rig.ask(request()), f.rig.ask(request())];
-    f.rig.request_as(requests[0], request());
+    let requests = [f.rig.send_request(request()), f.rig.send_request(request())];
+    f.rig.send_numbered(requests[0], request());
     for fence in f.take(Kind::Fence) {
         let incarnation = grant.members.iter().find(|it| it.server.0 == fence.server).unwrap().incarnation();
         assert_eq!(fence.body, ToServer::Fence { chunk, version, incarnation, durability, awaits: 9 });
@@ -33,7 +33,7 @@ fn each_replica_is_fenced_once_with_the_writers_length_and_every_waiting_request
     assert_eq!(servers_of(&orders), [1, 2, 3]);
     assert!(orders.iter().all(|order| order.body == ToServer::Seal { base: version, sealed }));
     let answer = Some(Ok(MasterReply::Sealed(sealed)));
-    assert_eq!([0, 1, 0].map(|n| f.rig.answer(requests[n])), [answer.clone(), answer.clone(), None]);
+    assert_eq!([0, 1, 0].map(|n| f.rig.take_result(requests[n])), [answer.clone(), answer.clone(), None]);
     assert_eq!((Some(f.rig.call(request())), f.take(Kind::Fence).len()), (answer, 0));
 }
 
@@ -51,9 +51,9 @@ fn request_for_another_version_file_or_user_starts_no_seal() {
     ] {
         assert_eq!(f.rig.call(request), Err(MasterError::ChunkNotOpen(grant.chunk)));
     }
-    f.rig.send(CLIENT, request_key(2, 900), named("ann"), seal_tail(file, &tail));
-    assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
-    assert_eq!((f.take(Kind::Fence).len(), f.table("seals")), (0, 0));
+    f.rig.send(CLIENT, request_key(2, 900), identity_of("ann"), seal_tail(file, &tail));
+    assert!(matches!(f.rig.take_result(900), Some(Err(MasterError::PermissionDenied { .. }))));
+    assert_eq!((f.take(Kind::Fence).len(), f.table_size("seals")), (0, 0));
 }
 
 #[test]
@@ -70,9 +70,9 @@ fn seal_that_times_out_reports_the_needed_and_the_valid_votes() {
     assert_table(rows, |votes| {
         let mut f = silent_servers();
         let (upload, grant) = f.rig.open_chunk("/f", 2);
-        let request = f.rig.ask(seal(upload, &grant));
+        let request = f.rig.send_request(seal(upload, &grant));
         (1..).zip(votes).for_each(|(server, vote)| f.rig.vote(&grant, server, *vote));
-        match f.await_answer(request) {
+        match f.await_result(request) {
             (Err(MasterError::QuorumLost { needed, answered, .. }), SEAL_TIMEOUT) => (needed, answered),
             other => panic!("{other:?}"),
         }
@@ -83,7 +83,7 @@ fn seal_that_times_out_reports_the_needed_and_the_valid_votes() {
 fn conflicting_replicas_raise_one_alarm() {
     let mut f = silent_servers();
     let (upload, grant) = f.rig.open_chunk("/f", 2);
-    f.rig.ask(seal(upload, &grant));
+    f.rig.send_request(seal(upload, &grant));
     for (crc, server) in (0..6).zip((1..=3).cycle()) {
         f.rig.vote(&grant, server, Vote::Prefix { length: 9, crc });
     }
@@ -95,8 +95,8 @@ fn votes_for_another_version_or_from_outside_the_grant_are_ignored() {
     let mut f = silent_servers();
     let (upload, grant) = f.rig.open_chunk("/f", 2);
     f.add_servers("a");
-    f.rig.ask(seal(upload, &grant));
-    f.rig.three_vote(&Grant { version: grant.version.next(), ..grant.clone() }, prefix(9));
+    f.rig.send_request(seal(upload, &grant));
+    f.rig.vote_on_three_servers(&Grant { version: grant.version.next(), ..grant.clone() }, prefix(9));
     f.rig.vote(&grant, members(&grant)[1], prefix(9));
     f.rig.vote_as(4, &grant, grant.members[0].incarnation(), prefix(9));
     f.run(1_000);
@@ -107,16 +107,16 @@ fn votes_for_another_version_or_from_outside_the_grant_are_ignored() {
 fn seal_is_logged_once_and_sends_no_orders_while_the_log_is_slow() {
     let mut f = silent_servers();
     let (upload, grant) = f.rig.open_chunk("/f", 2);
-    f.rig.ask(seal(upload, &grant));
+    f.rig.send_request(seal(upload, &grant));
     f.take(Kind::Fence);
     assert_eq!(f.rig.master.proposed_seals().count(), 0);
     f.rig.disk_held = true;
-    (0..2).for_each(|_| f.rig.three_vote(&grant, prefix(9)));
+    (0..2).for_each(|_| f.rig.vote_on_three_servers(&grant, prefix(9)));
     f.start(1);
     assert!(f.take_after(SEAL_TIMEOUT, Kind::Fence).is_empty());
-    assert_eq!(f.table("changes waiting for the log"), 1);
+    assert_eq!(f.table_size("changes waiting for the log"), 1);
     f.rig.release_disk();
-    assert!(matches!(f.rig.last_answer(CLIENT), Ok(MasterReply::Sealed(_))));
+    assert!(matches!(f.rig.last_result(CLIENT), Ok(MasterReply::Sealed(_))));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn server_that_registers_again_is_fenced_only_if_it_has_no_valid_vote() {
     assert_table(&[(Some(prefix(9)), 0), (Some(Vote::Damaged), 1), (None, 1)], |vote| {
         let mut f = silent_servers();
         let (upload, grant) = f.rig.open_chunk("/f", 2);
-        f.rig.ask(seal(upload, &grant));
+        f.rig.send_request(seal(upload, &grant));
         f.rig.vote(&grant, 2, Vote::Damaged);
         vote.into_iter().for_each(|vote| f.rig.vote(&grant, 1, vote));
         f.take(Kind::Fence);
@@ -140,7 +140,7 @@ fn replica_on_a_replaced_volume_is_neither_fenced_nor_awaited() {
     let mut f = silent_servers();
     let (upload, grant) = f.rig.open_chunk("/f", 2);
     f.change_volume(3, |disk| disk.volume = VolumeId(99));
-    f.rig.ask(seal(upload, &grant));
+    f.rig.send_request(seal(upload, &grant));
     assert_eq!(servers_of(&f.take(Kind::Fence)), [1, 2]);
     (1..=2).for_each(|server| f.rig.vote(&grant, server, prefix(9)));
     assert!(is_sealed(&f, &grant));
@@ -150,7 +150,7 @@ fn replica_on_a_replaced_volume_is_neither_fenced_nor_awaited() {
 fn completion_names_the_longest_prefix_and_waits_until_its_holder_is_connected() {
     let mut f = silent_servers();
     let (upload, grant) = f.rig.open_chunk("/f", 2);
-    f.rig.ask(seal(upload, &grant));
+    f.rig.send_request(seal(upload, &grant));
     f.rig.vote(&grant, 1, prefix(9));
     f.stop(1);
     (2..=3).for_each(|server| f.rig.vote(&grant, server, prefix(5)));
@@ -169,7 +169,7 @@ fn holders_of_the_sealed_length_serve_reads_before_they_report_and_all_replicas_
     let mut f = silent_servers();
     let (file, grant) = f.rig.open_log("/log", 2);
     let before = [1, 2, 3].map(|server| f.reserved(server));
-    f.rig.ask(seal_tail(file, &grant));
+    f.rig.send_request(seal_tail(file, &grant));
     (1..).zip([9, 5, 9]).for_each(|(server, length)| f.rig.vote(&grant, server, prefix(length)));
     let answer = f.rig.call(MasterRequest::Locate { path: "/log".into(), offset: 0, length: 9 });
     let Ok(MasterReply::Located(plan)) = answer else { panic!("{answer:?}") };
@@ -198,7 +198,7 @@ fn short_replica_is_assumed_to_exist_only_on_a_live_draining_server() {
         let mut f = silent_servers();
         let (upload, grant) = f.rig.open_chunk("/f", 2);
         event(&mut f);
-        f.rig.ask(seal(upload, &grant));
+        f.rig.send_request(seal(upload, &grant));
         (1..).zip([9, 9, 5]).for_each(|(server, length)| f.rig.vote(&grant, server, prefix(length)));
         f.rig.master.cluster.locations.replicas(grant.chunk, None).len()
     });
@@ -208,12 +208,12 @@ fn short_replica_is_assumed_to_exist_only_on_a_live_draining_server() {
 fn seal_of_a_tail_outlives_its_client_and_a_retry_gets_the_result_at_once() {
     let mut f = silent_servers();
     let (file, grant) = f.rig.open_log("/log", 2);
-    let lost = f.rig.ask(seal_tail(file, &grant));
-    f.rig.lose(CLIENT);
+    let lost = f.rig.send_request(seal_tail(file, &grant));
+    f.rig.disconnect(CLIENT);
     f.run(SEAL_TIMEOUT + STEP);
-    f.rig.three_vote(&grant, prefix(9));
+    f.rig.vote_on_three_servers(&grant, prefix(9));
     let end = MasterReply::TailEnd { sealed: f.sealed(grant.chunk), offset: 0, mark: None };
-    assert_eq!((f.rig.answer(lost), f.rig.call(seal_tail(file, &grant))), (None, Ok(end)));
+    assert_eq!((f.rig.take_result(lost), f.rig.call(seal_tail(file, &grant))), (None, Ok(end)));
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn stand_in_comes_from_another_rack_and_receives_the_data_and_the_seal() {
     f.add_servers("aaab");
     f.stop(2);
     f.held.extend([Kind::Fence, Kind::Complete]);
-    f.rig.ask(seal_tail(file, &grant));
+    f.rig.send_request(seal_tail(file, &grant));
     f.rig.vote(&grant, 1, prefix(9));
     f.take(Kind::Fence);
     let fences = f.take_next(Kind::Fence);
@@ -249,14 +249,14 @@ fn seal_counts_as_slow_if_a_replica_is_disconnected_or_it_has_run_for_the_given_
         let mut f = silent_servers();
         let (file, grant) = f.rig.open_log("/log", 2);
         if is_sealing {
-            f.rig.ask(seal_tail(file, &grant));
+            f.rig.send_request(seal_tail(file, &grant));
         }
         if disconnects {
             f.stop(3);
         }
         f.run(ms);
-        let m = &f.rig.master;
-        m.leader.seals.is_slow_to_seal(&m.cx, &m.cluster, grant.chunk, Span::from_ms(300))
+        let master = &f.rig.master;
+        master.leader.seals.is_slow_to_seal(&master.cx, &master.cluster, grant.chunk, Span::from_ms(300))
     });
 }
 
@@ -269,12 +269,12 @@ fn length_request_fails_only_when_every_missing_vote_is_from_a_dead_server_and_t
         let (_, grant) = f.rig.open_log("/log", 2);
         f.held.retain(|kind| *kind != Kind::Fence || !do_vote);
         members(&grant)[..stopped].iter().for_each(|server| f.stop(*server));
-        let request = f.rig.ask(stat("/log"));
+        let request = f.rig.send_request(stat("/log"));
         // The seal begins when the primary has been silent for a heartbeat.
         f.run(HEARTBEAT + SEAL_TIMEOUT - STEP);
-        assert_eq!(f.rig.answer(request), None);
+        assert_eq!(f.rig.take_result(request), None);
         f.run(STEP);
-        f.rig.answer(request).map(|answer| match answer {
+        f.rig.take_result(request).map(|answer| match answer {
             Err(MasterError::QuorumLost { needed, answered, .. }) => (needed, answered),
             other => panic!("{other:?}"),
         })
@@ -284,7 +284,7 @@ fn length_request_fails_only_when_every_missing_vote_is_from_a_dead_server_and_t
 #[test]
 fn only_root_may_finish_a_restore() {
     let mut f = silent_servers();
-    f.rig.send(CLIENT, request_key(2, 900), named("ann"), MasterRequest::FinishRestore);
-    assert!(matches!(f.rig.answer(900), Some(Err(MasterError::PermissionDenied { .. }))));
+    f.rig.send(CLIENT, request_key(2, 900), identity_of("ann"), MasterRequest::FinishRestore);
+    assert!(matches!(f.rig.take_result(900), Some(Err(MasterError::PermissionDenied { .. }))));
     assert!(!f.rig.master.is_restore_finished());
 }

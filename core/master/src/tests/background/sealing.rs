@@ -31,12 +31,17 @@ fn optional_vote_is_awaited_as_long_as_the_required_ones_took_but_at_most_for_th
         let (mut f, upload, grant) = open_chunk();
         f.slow_down(if is_slow { 3 } else { 4 });
         f.run(STEP);
-        f.rig.ask(MasterRequest::SealChunk { upload, chunk: grant.chunk, version: grant.version, length });
+        f.rig.send_request(MasterRequest::SealChunk {
+            upload,
+            chunk: grant.chunk,
+            version: grant.version,
+            length,
+        });
         f.run(delay);
         (1..=2).for_each(|server| f.rig.vote(&grant, server, prefix(9)));
         let voted = f.rig.now;
         while sealed_length(&f, &grant).is_none() && f.rig.now.since(voted).as_ms() < 1_000 {
-            f.rig.pass(5, &[]);
+            f.rig.advance(5, &[]);
         }
         f.rig.now.since(voted).as_ms()
     });
@@ -46,7 +51,7 @@ fn optional_vote_is_awaited_as_long_as_the_required_ones_took_but_at_most_for_th
 fn unanswered_orders_are_repeated_every_two_seconds_or_when_the_server_registers() {
     for kind in [Kind::Fence, Kind::Complete] {
         let (mut f, upload, grant) = open_chunk();
-        f.rig.ask(seal(upload, &grant));
+        f.rig.send_request(seal(upload, &grant));
         f.rig.vote(&grant, 3, Vote::Damaged);
         f.rig.vote(&grant, 1, prefix(9));
         f.run(500);
@@ -64,14 +69,14 @@ fn unanswered_orders_are_repeated_every_two_seconds_or_when_the_server_registers
 fn seal_of_an_upload_is_abandoned_when_its_writer_times_out_or_disconnects() {
     let rows: &[(&str, Event, _)] = &[
         ("waits", |_| {}, Some(SEAL_TIMEOUT)),
-        ("disconnects", |f| f.rig.lose(CLIENT), Some(500)),
+        ("disconnects", |f| f.rig.disconnect(CLIENT), Some(500)),
         ("aborts", |f| _ = f.rig.call(MasterRequest::AbortUpload { upload: UploadId(1) }).unwrap(), Some(0)),
     ];
     assert_events(rows, |event| {
         let (mut f, upload, grant) = open_chunk();
-        f.rig.ask(seal(upload, &grant));
+        f.rig.send_request(seal(upload, &grant));
         event(&mut f);
-        f.time_until(|f| f.table("seals") == 0)
+        f.time_until(|f| f.table_size("seals") == 0)
     });
 }
 
@@ -92,7 +97,7 @@ fn chunk_is_sealed_at_the_longest_valid_vote_that_two_replicas_hold() {
     ];
     assert_table(rows, |votes| {
         let (mut f, upload, grant) = open_chunk();
-        f.rig.ask(seal(upload, &grant));
+        f.rig.send_request(seal(upload, &grant));
         votes.iter().for_each(|(server, vote)| f.rig.vote(&grant, *server, *vote));
         sealed_length(&f, &grant)
     });
@@ -107,14 +112,14 @@ fn longest_vote_is_disregarded_once_its_only_holder_is_corrupt_or_dead() {
             "corrupt",
             |f| {
                 let open = SealedChunk { chunk: ChunkId(1), version: ChunkVersion(1), length: 9, crc: 0 };
-                f.rig.changed(1, open, ReplicaState::Damaged);
+                f.rig.report_state(1, open, ReplicaState::Damaged);
             },
             Some(0),
         ),
     ];
     assert_events(rows, |event| {
         let (mut f, upload, grant) = open_chunk();
-        f.rig.ask(seal(upload, &grant));
+        f.rig.send_request(seal(upload, &grant));
         (1..).zip([9, 5, 5]).for_each(|(server, length)| f.rig.vote(&grant, server, prefix(length)));
         let completions = f.take(Kind::Complete);
         assert_eq!((servers_of(&completions), completions[0].sources()), ([2, 3].into(), [1].into()));
@@ -134,7 +139,7 @@ fn stand_in_is_recruited_for_a_tail_after_the_seal_timeout_but_never_for_an_uplo
         let (file, tail) = f.rig.open_log("/log", 2);
         let (upload, chunk) = f.rig.open_chunk("/f", 2);
         f.add_servers("a");
-        f.rig.ask(if is_tail { seal_tail(file, &tail) } else { seal(upload, &chunk) });
+        f.rig.send_request(if is_tail { seal_tail(file, &tail) } else { seal(upload, &chunk) });
         let grant = if is_tail { tail } else { chunk };
         f.rig.vote(&grant, 1, prefix(9));
         if has_voted {
@@ -153,7 +158,7 @@ fn two_stand_ins_are_recruited_for_a_tail_whose_completions_fail() {
         f.held.extend([Kind::Fence, Kind::Complete]);
         let (file, grant) = f.rig.open_log("/log", 2);
         f.add_servers("aaaa");
-        f.rig.ask(seal_tail(file, &grant));
+        f.rig.send_request(seal_tail(file, &grant));
         let mut fenced = alloc::collections::BTreeSet::new();
         for _ in 0..4 * SEAL_TIMEOUT.max(DEAD_AFTER) / STEP {
             let fences = f.take(Kind::Fence);
@@ -182,7 +187,7 @@ fn prefix_that_no_replica_can_copy_is_given_up_only_if_the_other_votes_suffice()
         let mut f = Fixture::new("aaa", config());
         f.held.extend([Kind::Fence, Kind::Complete]);
         let (file, grant) = f.rig.open_log("/log", 2);
-        f.rig.ask(seal_tail(file, &grant));
+        f.rig.send_request(seal_tail(file, &grant));
         let timeout = SEAL_TIMEOUT.max(DEAD_AFTER);
         for step in 0..4 * timeout / STEP {
             // A replica whose completion fails repeats its vote.
@@ -199,7 +204,7 @@ fn both_lengths_are_retried_while_all_completions_fail() {
     let mut f = Fixture::new("aaa", config());
     f.held.extend([Kind::Fence, Kind::Complete]);
     let (file, grant) = f.rig.open_log("/log", 2);
-    f.rig.ask(seal_tail(file, &grant));
+    f.rig.send_request(seal_tail(file, &grant));
     let mut lengths = Vec::new();
     for _ in 0..4 * SEAL_TIMEOUT.max(DEAD_AFTER) / STEP - 1 {
         (1..).zip([9, 7, 5]).for_each(|(server, length)| f.rig.vote(&grant, server, prefix(length)));
@@ -222,7 +227,7 @@ fn stand_in_whose_disk_fails_moves_to_another_disk_but_not_into_memory() {
     for medium in [Medium::Ram, Medium::Hdd, Medium::Ram] {
         f.add_volume(3, medium, 0);
     }
-    f.rig.ask(seal_tail(file, &grant));
+    f.rig.send_request(seal_tail(file, &grant));
     f.rig.vote(&grant, 1, prefix(9));
     f.stop(2);
     let mut volumes = alloc::collections::BTreeSet::new();
@@ -244,7 +249,7 @@ fn sealed_tail_records_the_writer_sequence_of_the_prefix_that_was_sealed() {
         let mut f = Fixture::new("aaa", config());
         f.held.extend([Kind::Fence, Kind::Complete]);
         let (file, grant) = f.rig.open_log("/log", 2);
-        let request = f.rig.ask(seal_tail(file, &grant));
+        let request = f.rig.send_request(seal_tail(file, &grant));
         for (member, mark) in grant.members.iter().zip([mark(2, 9), mark(1, 5), mark(1, 5)]) {
             let chunk = grant.chunk;
             let version = grant.version;
@@ -266,7 +271,9 @@ fn sealed_tail_records_the_writer_sequence_of_the_prefix_that_was_sealed() {
             f.stop(members(&grant)[0])
         }
         f.run(DEAD_AFTER);
-        let Some(Ok(MasterReply::TailEnd { mark, .. })) = f.rig.answer(request) else { panic!("sealed") };
+        let Some(Ok(MasterReply::TailEnd { mark, .. })) = f.rig.take_result(request) else {
+            panic!("sealed")
+        };
         mark
     });
 }
@@ -275,16 +282,16 @@ fn sealed_tail_records_the_writer_sequence_of_the_prefix_that_was_sealed() {
 fn upload_is_completed_with_one_log_write_only_if_all_its_chunks_are_sealed() {
     let (mut f, upload, first) = open_chunk();
     f.stop(4);
-    let Ok(MasterReply::Grant(second)) = f.rig.call(chunk_of(upload, 1)) else { panic!("a grant") };
-    let request = f.rig.ask(MasterRequest::CompleteUpload { upload, length: 18 });
-    f.rig.three_vote(&first, prefix(9));
-    assert_eq!(f.rig.answer(request), None);
+    let Ok(MasterReply::Grant(second)) = f.rig.call(open_chunk_request(upload, 1)) else { panic!("a grant") };
+    let request = f.rig.send_request(MasterRequest::CompleteUpload { upload, length: 18 });
+    f.rig.vote_on_three_servers(&first, prefix(9));
+    assert_eq!(f.rig.take_result(request), None);
     f.rig.disk_held = true;
-    f.rig.three_vote(&second, prefix(9));
-    assert_eq!(f.table("changes waiting for the log"), 2);
+    f.rig.vote_on_three_servers(&second, prefix(9));
+    assert_eq!(f.table_size("changes waiting for the log"), 2);
     assert_eq!(Vec::from_iter(f.rig.master.proposed_seals()), [(second.chunk, second.version)]);
     f.rig.release_disk();
-    assert_eq!(status_in(f.rig.answer(request).unwrap()).length, 18);
+    assert_eq!(status_in(f.rig.take_result(request).unwrap()).length, 18);
 }
 
 #[test]

@@ -13,13 +13,13 @@ fn revived_server_counts_only_after_a_report_that_began_after_its_death() {
     f.rig.message(conn(3), FromServer::BlockReport { report: 2, replicas: Vec::new(), last: false });
     f.node(3).is_running = false;
     assert_eq!(f.time_until(|f| !server_status(f, 3).unwrap().live), Some(DEAD_AFTER));
-    f.rig.report(3, 2, &[]);
+    f.rig.block_report(3, 2, &[]);
     assert_eq!(f.rig.orders(3), [ToServer::RequestReport]);
     let state = |f: &Fixture| {
         (f.rig.master.cluster.locations.has_reported_all(ServerId(3)), f.rig.master.good_replicas(chunk))
     };
     assert_eq!(state(&f), (false, 2));
-    f.rig.report(3, 3, &[f.sealed(chunk)]);
+    f.rig.block_report(3, 3, &[f.sealed(chunk)]);
     assert_eq!(state(&f), (true, 3));
     assert_eq!(f.time_until(|f| !server_status(f, 3).unwrap().live), Some(DEAD_AFTER));
 }
@@ -34,7 +34,7 @@ fn replicas_of_a_dead_server_are_reindexed_in_steps_and_count_as_lost_meanwhile(
         let locations = &f.rig.master.cluster.locations;
         assert_eq!((locations.index().to_copy(), locations.is_indexed()), (indexed, indexed == 7));
         assert_eq!(f.rig.status().under_replicated, 7);
-        f.rig.pass(2, &[]);
+        f.rig.advance(2, &[]);
     }
 }
 
@@ -47,7 +47,7 @@ fn new_process_of_a_server_is_admitted_when_the_old_one_is_silent_or_disconnecte
         ("old process silent", |_| {}, Some(2 * HEARTBEAT)),
         ("old process disconnected", |f| f.stop(1), Some(0)),
         ("old process alive", |f| f.node(1).is_running = true, None),
-        ("new process disconnected", |f| f.rig.lose(9), None),
+        ("new process disconnected", |f| f.rig.disconnect(9), None),
         (
             "new process retries",
             |f| {
@@ -101,7 +101,7 @@ fn slow_or_avoided_server_gets_new_chunks_only_if_needed_and_is_last_in_the_pipe
             f.run(STEP);
             f.start(1);
         }
-        let (upload, _) = f.rig.begin_upload("/f", false, three_with(2));
+        let (upload, _) = f.rig.begin_upload("/f", false, options_with_quorum(2));
         let positions = [0, 1, 2, 3].map(|ordinal| {
             let avoid = if is_slow { Vec::new() } else { Vec::from([ServerId(1)]) };
             let answer = f.rig.call(MasterRequest::OpenChunk { upload, ordinal, avoid });
@@ -120,11 +120,11 @@ fn grants_and_copies_reserve_space_until_the_next_heartbeat() {
     let chunk = f.files(4 * MIB, &[&[1, 2, 3]])[0];
     let (upload, _) = f.rig.open_chunk("/f", 2);
     assert_eq!(used(&mut f), 4 + 16);
-    assert!(matches!(f.rig.call(chunk_of(upload, 2)), Err(MasterError::InvalidArgument(_))));
+    assert!(matches!(f.rig.call(open_chunk_request(upload, 2)), Err(MasterError::InvalidArgument(_))));
     f.lose_replica(3, chunk);
     f.fill(3, 0);
     assert_eq!(used(&mut f), 0);
-    f.rig.pass(STEP, &[]);
+    f.rig.advance(STEP, &[]);
     assert_eq!(used(&mut f), 4);
 }
 
@@ -134,7 +134,7 @@ fn grant_is_repeated_after_a_master_restart_once_absent_servers_had_time_to_reco
     let (upload, _) = f.rig.open_chunk("/f", 2);
     f.stop(3);
     f.restart_master();
-    assert_eq!(f.time_until(|f| f.rig.call(chunk_of(upload, 0)).is_ok()), Some(2_000));
+    assert_eq!(f.time_until(|f| f.rig.call(open_chunk_request(upload, 0)).is_ok()), Some(2_000));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn draining_server_is_needed_for_its_chunks_and_for_those_that_it_may_hold() {
         f.rig.open_chunk("/open", 2);
         f.drain(1);
         event(&mut f);
-        f.rig.pass(10, &[]);
+        f.rig.advance(10, &[]);
         server_status(&mut f, 1).unwrap().needed_for
     });
 }
@@ -183,6 +183,9 @@ fn absent_draining_server_is_removed_once_its_chunks_are_repaired() {
         let copy = f.take_after(3 * STEP, Kind::Copy).remove(0);
         assert!(server_status(&mut f, 1).is_some());
         f.execute(&copy);
-        assert_eq!((f.time_until(|f| server_status(f, 1).is_none()), f.table("servers")), (Some(STEP), 3));
+        assert_eq!(
+            (f.time_until(|f| server_status(f, 1).is_none()), f.table_size("servers")),
+            (Some(STEP), 3)
+        );
     }
 }

@@ -91,7 +91,11 @@ fn lost_and_shared_shards_are_counted_and_listed_until_the_stripe_is_whole_again
         );
         f.set_layout(0, WHOLE);
         assert_eq!(f.rig.master.leader.stripes.problems(), Default::default(), "{layout}");
-        assert_eq!((f.table("stripes that need attention"), f.tolerance()), (0, Some((2, 0))), "{layout}");
+        assert_eq!(
+            (f.table_size("stripes that need attention"), f.tolerance()),
+            (0, Some((2, 0))),
+            "{layout}"
+        );
     }
 }
 
@@ -249,7 +253,7 @@ fn read_plan_lists_only_the_shards_on_connected_servers() {
     let stripe = plan.extents.remove(0).group.unwrap();
     let servers = |shard: &GroupMember| Vec::from_iter(shard.replicas.iter().map(|replica| replica.server.0));
     assert_eq!(Vec::from_iter(stripe.members.iter().map(servers)), [&[1][..], &[], &[3], &[4], &[5], &[]]);
-    assert_eq!((stripe.place, stripe.there, f.table("shards that readers wait for")), (2, 4, 0));
+    assert_eq!((stripe.place, stripe.there, f.table_size("shards that readers wait for")), (2, 4, 0));
 }
 
 #[test]
@@ -261,7 +265,7 @@ fn ended_stripe_leaves_the_index_of_problems_and_tolerances() {
     f.run(5 * STEP);
     let cold = f.cold_status();
     assert_eq!((cold.groups, cold.hurt, cold.tolerance, cold.risk), (0, 0, None, None));
-    assert_eq!((f.table("stripes that need attention"), f.table("locations")), (0, 0));
+    assert_eq!((f.table_size("stripes that need attention"), f.table_size("locations")), (0, 0));
 }
 
 #[test]
@@ -276,7 +280,7 @@ fn draining_server_is_needed_while_the_only_other_copy_of_its_shard_adds_no_tole
     assert_table(&rows, |(racks, layout)| {
         let mut f = Fixture::with_layout(racks, layout);
         f.drain(1);
-        (0..10).for_each(|_| f.rig.pass(2, &[]));
+        (0..10).for_each(|_| f.rig.advance(2, &[]));
         f.rig.status().servers[0].needed_for
     });
 }

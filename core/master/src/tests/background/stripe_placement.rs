@@ -60,7 +60,7 @@ fn stripe_is_made_whole_with_one_transfer_per_misplaced_or_lost_shard() {
         servers.dedup();
         assert_eq!(servers.concat().len(), 6, "{layout} became {}", f.layout());
         let cold = f.cold_status();
-        assert_eq!((f.transfers(), cold.risk, f.table("copies")), (Vec::new(), None, 0), "{layout}");
+        assert_eq!((f.transfers(), cold.risk, f.table_size("copies")), (Vec::new(), None, 0), "{layout}");
         assert_eq!(
             cold.derived as usize,
             transfers.iter().filter(|transfer| transfer.0 == Derive).count(),
@@ -96,7 +96,7 @@ fn reconstruction_needs_a_server_with_room_that_supports_it_and_reserves_that_ro
         f.rig.master.cx.config.background_bytes_per_second = 0;
         f.fill(7, 980);
         event(&mut f);
-        f.rig.pass(STEP, &[]);
+        f.rig.advance(STEP, &[]);
         assert_eq!((f.reserved(7), f.transfers()), (1_000, [(Kind::Derive, 7)].into()), "{name}");
     }
 }
@@ -110,19 +110,19 @@ fn shard_is_reconstructed_for_a_reader_only_while_no_connected_server_has_it() {
         for _ in 0..2 {
             f.read_first_file();
         }
-        assert_eq!(f.table("shards that readers wait for"), 1);
+        assert_eq!(f.table_size("shards that readers wait for"), 1);
         if returns {
             f.start(1);
         }
         f.run(STEP);
-        assert_eq!(f.table("shards that readers wait for"), 0);
+        assert_eq!(f.table_size("shards that readers wait for"), 0);
         f.read_first_file();
         f.run(STEP);
         assert_eq!(f.transfers(), expected);
     }
     let mut f = Fixture::new("a", config());
     (0..300).for_each(|n| f.rig.master.leader.stripes.request_reconstruction(ChunkId(n)));
-    assert_eq!(f.table("shards that readers wait for"), 256);
+    assert_eq!(f.table_size("shards that readers wait for"), 256);
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn shards_that_must_share_servers_are_spread_one_at_a_time_until_no_server_has_t
             f.execute(copy);
             copies += 1;
         }
-        assert!(f.take(Kind::Drop).is_empty() && f.table("copies") == 0 && !f.is_dissolved());
+        assert!(f.take(Kind::Drop).is_empty() && f.table_size("copies") == 0 && !f.is_dissolved());
         copies
     });
 }
@@ -241,7 +241,7 @@ fn stripe_is_dissolved_only_if_its_replicas_and_the_parity_of_its_successor_fit(
         for server in [1, 3, 4, 5, 6] {
             f.change_volume(server, |disk| disk.free_bytes = 10 * MIB + 2 * parity + spare);
         }
-        f.rig.pass(STEP, &[]);
+        f.rig.advance(STEP, &[]);
         f.is_dissolved()
     });
 }
@@ -264,7 +264,7 @@ fn chunks_of_a_dissolved_stripe_are_replicated_before_its_parity_goes_and_are_th
     f.held.clear();
     f.take(Kind::Confirm).iter().for_each(|confirmation| f.execute(confirmation));
     assert_eq!(f.take(Kind::Try).len(), 2);
-    assert_eq!((f.widths(), f.table("stripes being encoded or ended")), ([4, 4].into(), 0));
+    assert_eq!((f.widths(), f.table_size("stripes being encoded or ended")), ([4, 4].into(), 0));
 }
 
 #[test]
@@ -294,7 +294,10 @@ fn full_log_delays_dissolving_but_not_reconstruction() {
     f.make_unwritable(&[1, 7]);
     f.fill_log();
     assert_eq!(f.take_after(3 * STEP, Kind::Derive).len(), 1);
-    assert_eq!((f.table("changes waiting for the log"), f.table("stripes being encoded or ended")), (1, 0));
+    assert_eq!(
+        (f.table_size("changes waiting for the log"), f.table_size("stripes being encoded or ended")),
+        (1, 0)
+    );
 }
 
 #[test]

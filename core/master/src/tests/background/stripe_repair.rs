@@ -90,7 +90,7 @@ fn stripes_and_replicated_chunks_are_repaired_in_the_order_of_their_fault_tolera
     let stripe_of = |order: &Order| stripes.iter().position(|shards| shards.contains(&order.chunk));
     let repaired: Vec<Option<usize>> = f.orders.iter().map(stripe_of).collect();
     assert_eq!(repaired, [Some(1), Some(1), None, Some(0), Some(1)]);
-    assert_eq!((f.cold_status().derived, f.table("stripes that need attention")), (4, 0));
+    assert_eq!((f.cold_status().derived, f.table_size("stripes that need attention")), (4, 0));
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn all_stripes_are_assessed_in_small_steps_after_the_racks_change() {
     f.rig.master.cx.config.step_budget = 1;
     f.set_racks("abababa");
     assert!(f.cold_status().assessing);
-    (0..20).for_each(|_| f.rig.pass(2, &[]));
+    (0..20).for_each(|_| f.rig.advance(2, &[]));
     let cold = f.cold_status();
     assert_eq!((cold.assessing, cold.too_wide), (false, 3));
     let risk = cold.risk.unwrap();

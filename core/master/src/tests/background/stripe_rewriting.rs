@@ -69,9 +69,9 @@ fn stripe_is_dissolved_once_and_keeps_its_surplus_copies_while_the_record_is_in_
     f.rig.disk_held = true;
     let is_surplus = |f: &mut Fixture| {
         f.add_replica(7, parity);
-        let m = &f.rig.master;
-        m.leader.stripes.is_shard_copy_surplus(
-            ReplicaView { cx: &m.cx, cluster: &m.cluster, repair: &m.leader.repair },
+        let master = &f.rig.master;
+        master.leader.stripes.is_shard_copy_surplus(
+            ReplicaView { cx: &master.cx, cluster: &master.cluster, repair: &master.leader.repair },
             parity,
             ServerId(7),
         )
@@ -79,7 +79,10 @@ fn stripe_is_dissolved_once_and_keeps_its_surplus_copies_while_the_record_is_in_
     assert!(is_surplus(&mut f));
     f.lose_replica(7, parity);
     f.run(3 * STEP);
-    assert_eq!((f.table("changes waiting for the log"), f.table("stripes being encoded or ended")), (1, 1));
+    assert_eq!(
+        (f.table_size("changes waiting for the log"), f.table_size("stripes being encoded or ended")),
+        (1, 1)
+    );
     assert!(!is_surplus(&mut f));
 }
 
@@ -128,7 +131,7 @@ fn narrow_stripe_takes_new_chunks_instead_of_being_dissolved() {
     f.file("/new", 1_000, &[4, 5, 6]);
     f.rig.set_class("/", Some(StorageClass::Cold), 0);
     f.run(1_500);
-    assert_eq!((f.widths(), f.take(Kind::Try).len(), f.table("locations")), ([6].into(), 1, 6));
+    assert_eq!((f.widths(), f.take(Kind::Try).len(), f.table_size("locations")), ([6].into(), 1, 6));
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn new_stripes_survive_a_rack_without_further_moves() {
 fn encoding_reserves_space_for_parity_and_charges_each_server_for_what_it_reads() {
     let mut f = Fixture::cold(SEVEN, &[1_000, 900, 900, 900], config());
     f.rig.master.cx.config.background_bytes_per_second = 2_000;
-    f.rig.pass(2 * STEP, &[]);
+    f.rig.advance(2 * STEP, &[]);
     let reserved = Vec::from_iter(f.servers().into_iter().map(|server| f.reserved(server)));
     let parity = servers_of(&f.take(Kind::Derive));
     assert_eq!(reserved, Vec::from_iter((1..=7).map(|n| if parity.contains(&n) { 1_000 } else { 0 })));
@@ -191,11 +191,11 @@ fn encoding_is_aborted_before_its_next_phase_if_a_shard_or_its_server_has_gone()
         let last = orders.pop().unwrap();
         orders.iter().for_each(|order| f.execute(order));
         event(&mut f);
-        assert_eq!(f.table(ENCODINGS), 1, "{kind:?}");
+        assert_eq!(f.table_size(ENCODINGS), 1, "{kind:?}");
         f.execute(&last);
         let pending = f.rig.master.catalog().pending_stripes().len();
         assert_eq!(
-            (f.table(ENCODINGS), pending, f.rig.master.leader.stripes.errors()),
+            (f.table_size(ENCODINGS), pending, f.rig.master.leader.stripes.errors()),
             (0, 0, 1),
             "{kind:?}"
         );
@@ -211,13 +211,17 @@ fn deleting_a_file_while_its_stripe_is_being_logged_or_encoded_leaves_nothing_be
         f.run(if is_begun { 2 * STEP } else { STEP });
         let entries = Vec::from([f.rig.delete("/0", false)]);
         f.rig.disk_held = !is_begun;
-        f.rig.ask(MasterRequest::PurgeTrash { entries });
+        f.rig.send_request(MasterRequest::PurgeTrash { entries });
         f.run(2 * STEP);
         f.rig.release_disk();
         f.run(2 * STEP);
         f.take(Kind::Try).iter().for_each(|order| f.execute(order));
         f.run(1_000);
-        assert_eq!((f.table(ENCODINGS), f.stripes().len(), f.table("locations")), (0, 0, 1), "{is_begun}");
+        assert_eq!(
+            (f.table_size(ENCODINGS), f.stripes().len(), f.table_size("locations")),
+            (0, 0, 1),
+            "{is_begun}"
+        );
         assert_eq!(f.holders(ChunkId(2)).len(), 3);
     }
 }
@@ -243,7 +247,7 @@ fn search_is_busy_until_a_round_after_the_last_encoding_finds_nothing() {
     assert_eq!(f.rig.master.leader.stripes.next_encoding_step(&f.rig.master.cx), None);
     // Chunks that compaction no longer reserves may join any stripe.
     for (reserved, is_idle) in [(&[1][..], true), (&[1, 2], true), (&[2], false)] {
-        f.rig.master.leader.stripes.reserve(reserved.iter().copied().map(ChunkId).collect());
+        f.rig.master.leader.stripes.reserve(reserved.iter().fork().map(ChunkId).collect());
         assert_eq!(f.rig.master.leader.stripes.is_idle(), is_idle, "{reserved:?}");
     }
 }
@@ -254,9 +258,9 @@ fn search_examines_its_budget_of_chunks_every_20_ms() {
     f.held.push(Kind::Confirm);
     f.run(STEP);
     f.rig.master.cx.config.step_budget = 16;
-    f.rig.pass(STEP, &[]);
+    f.rig.advance(STEP, &[]);
     let making = [19, 1, 20, 19, 1].map(|ms| {
-        f.rig.pass(ms, &[]);
+        f.rig.advance(ms, &[]);
         f.cold_status().making
     });
     assert_eq!(making, [0, 1, 1, 1, 2]);

@@ -79,10 +79,10 @@ fn idle_tails_are_polled_periodically_and_sealed_if_the_primary_does_not_know_th
     let polls = f.take_after(DEAD_AFTER - STEP, Kind::Measure);
     let mut polled: Vec<u64> = polls.iter().map(|poll| poll.chunk.0).collect();
     polled.sort_unstable();
-    assert_eq!((polled, f.table("lengths of tails")), ([1, 2, 3, 4, 5].into(), 5));
+    assert_eq!((polled, f.table_size("lengths of tails")), ([1, 2, 3, 4, 5].into(), 5));
     assert!(f.time_to(Kind::Measure).is_some_and(|time| time <= 3 * STEP));
     respond(&mut f, polls[0].server, &polls[0], None, 0);
-    assert_eq!((f.take(Kind::Fence).len(), f.table("lengths of tails")), (3, 4));
+    assert_eq!((f.take(Kind::Fence).len(), f.table_size("lengths of tails")), (3, 4));
 }
 
 #[test]
@@ -99,12 +99,12 @@ fn tail_is_sealed_when_its_primary_does_not_answer_a_length_query_in_time() {
             if !is_connected {
                 f.stop(members(&grant)[0]);
             }
-            let request = f.rig.ask(stat("/d/log"));
+            let request = f.rig.send_request(stat("/d/log"));
             f.run(2 * STEP);
-            f.rig.request_as(request, stat("/d/log"));
-            assert_eq!(f.table("requests waiting for tail lengths"), 1);
+            f.rig.send_numbered(request, stat("/d/log"));
+            assert_eq!(f.table_size("requests waiting for tail lengths"), 1);
             let time = f.time_to(Kind::Fence).unwrap();
-            assert_eq!(status_in(f.rig.answer(request).unwrap()).length, 9);
+            assert_eq!(status_in(f.rig.take_result(request).unwrap()).length, 9);
             2 * STEP + time
         },
     );
@@ -123,12 +123,12 @@ fn length_comes_only_from_the_primary_and_neither_shrinks_nor_exceeds_the_capaci
         (5, 800, (7, 1, 400)),
         (u64::MAX, 0, (grant.capacity, 1, 1_000)),
     ] {
-        let request = f.rig.ask(stat("/d/log"));
+        let request = f.rig.send_request(stat("/d/log"));
         let query = f.take(Kind::Measure).pop().unwrap();
         respond(&mut f, members(&grant)[1], &query, Some(99), 0);
-        assert_eq!(f.rig.answer(request), None);
+        assert_eq!(f.rig.take_result(request), None);
         respond(&mut f, query.server, &query, Some(committed), idle_ms);
-        let status = status_in(f.rig.answer(request).unwrap());
+        let status = status_in(f.rig.take_result(request).unwrap());
         assert_eq!((status.length, status.extents, status.modified.0 - created), expected);
     }
 }
@@ -139,15 +139,17 @@ fn listing_waits_for_every_tail_and_is_forgotten_when_its_client_disconnects() {
     f.rig.open_log("/d/other", 2);
     f.held.push(Kind::Measure);
     let list = || MasterRequest::List { path: "/d".into(), after: None, limit: 10 };
-    let request = f.rig.ask(list());
+    let request = f.rig.send_request(list());
     for query in f.take(Kind::Measure) {
-        assert_eq!(f.rig.answer(request), None);
+        assert_eq!(f.rig.take_result(request), None);
         f.execute(&query);
     }
-    let Some(Ok(MasterReply::Entries { entries, .. })) = f.rig.answer(request) else { panic!("a listing") };
+    let Some(Ok(MasterReply::Entries { entries, .. })) = f.rig.take_result(request) else {
+        panic!("a listing")
+    };
     assert_eq!(Vec::from_iter(entries.iter().map(|entry| entry.length)), [9, 9]);
-    f.rig.ask(list());
-    f.rig.lose(CLIENT);
+    f.rig.send_request(list());
+    f.rig.disconnect(CLIENT);
     assert!(f.take_after(2 * HEARTBEAT, Kind::Fence).is_empty());
 }
 
@@ -156,17 +158,17 @@ fn appenders_share_a_tail_and_get_the_next_one_only_after_its_seal() {
     let (mut f, file, first) = open_tail(config());
     assert_eq!(f.rig.open_tail(file), (first.clone(), 0));
     f.held.push(Kind::Fence);
-    f.rig.ask(seal_tail(file, &first));
-    let request = f.rig.ask(tail_of(file));
-    assert_eq!(f.rig.answer(request), None);
-    f.rig.three_vote(&first, prefix(5));
-    let answer = f.rig.answer(request);
+    f.rig.send_request(seal_tail(file, &first));
+    let request = f.rig.send_request(open_tail_request(file));
+    assert_eq!(f.rig.take_result(request), None);
+    f.rig.vote_on_three_servers(&first, prefix(5));
+    let answer = f.rig.take_result(request);
     assert!(matches!(answer, Some(Ok(MasterReply::Tail { grant, offset: 5 })) if grant.chunk > first.chunk));
     // A read plan has the tail as an extent only if the requested range reaches it.
     for (offset, extents) in [(0, &[(0, 5), (5, 9)][..]), (5, &[(5, 9)])] {
-        let request = f.rig.ask(MasterRequest::Locate { path: "/d/log".into(), offset, length: 99 });
+        let request = f.rig.send_request(MasterRequest::Locate { path: "/d/log".into(), offset, length: 99 });
         f.take(Kind::Measure);
-        let Some(Ok(MasterReply::Located(plan))) = f.rig.answer(request) else { panic!("a plan") };
+        let Some(Ok(MasterReply::Located(plan))) = f.rig.take_result(request) else { panic!("a plan") };
         let ranges: Vec<_> = plan.extents.iter().map(|extent| (extent.file_offset, extent.length)).collect();
         assert_eq!((plan.length, &ranges[..], plan.tail.map(|tail| tail.index)), (14, extents, Some(1)));
     }

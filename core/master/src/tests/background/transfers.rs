@@ -14,7 +14,11 @@ fn without_balancing(racks: &'static str, holders: &[&[u64]]) -> (Fixture, Vec<C
 
 /// Reports a replica that has all bytes but has missed the seal.
 fn report_unsealed(f: &mut Fixture, server: u64, chunk: ChunkId) {
-    f.rig.changed(server, SealedChunk { version: ChunkVersion(1), ..f.sealed(chunk) }, ReplicaState::Fenced);
+    f.rig.report_state(
+        server,
+        SealedChunk { version: ChunkVersion(1), ..f.sealed(chunk) },
+        ReplicaState::Fenced,
+    );
 }
 
 #[test]
@@ -41,10 +45,10 @@ fn loss_of_one_target_fails_only_its_own_copies() {
     assert_eq!((f.rig.status().repairs, f.rig.master.leader.repair.errors()), (1, 1));
     // A failure that is reported twice, or for a copy that was never ordered, counts once or not at all.
     [3, 3, 1].into_iter().for_each(|server| f.fail(&Order { server, ..copies[1].clone() }));
-    assert_eq!((f.rig.master.leader.repair.errors(), f.table("failed copies")), (2, 2));
+    assert_eq!((f.rig.master.leader.repair.errors(), f.table_size("failed copies")), (2, 2));
     f.purge("/0");
     f.run(2 * STEP);
-    assert_eq!(f.table("delayed repairs"), 0);
+    assert_eq!(f.table_size("delayed repairs"), 0);
 }
 
 #[test]
@@ -65,7 +69,11 @@ fn places_for_a_copy_exclude_servers_that_have_it_or_cannot_take_it() {
         ("draining", |f| [2, 3].into_iter().for_each(|server| f.drain(server)), (&[1], &[4])),
         ("disconnected", |f| f.stop(3), (&[1, 2], &[4])),
         ("full", |f| f.fill(3, 990), (&[1, 2], &[4])),
-        ("corrupt", |f| f.rig.changed(2, f.sealed(ChunkId(1)), ReplicaState::Damaged), (&[1], &[2, 3, 4])),
+        (
+            "corrupt",
+            |f| f.rig.report_state(2, f.sealed(ChunkId(1)), ReplicaState::Damaged),
+            (&[1], &[2, 3, 4]),
+        ),
         ("in memory", |f| f.change_volume(2, |disk| disk.medium = Some(Medium::Ram)), (&[1], &[3, 4])),
         ("receiving", |f| _ = copy_to_fourth(f, 1), (&[1, 4], &[2, 3])),
         ("busy", |f| _ = copy_to_fourth(f, 2), (&[1, 2], &[3])),
@@ -107,16 +115,16 @@ fn move_reserves_its_space_and_reads_from_the_least_busy_connected_holder_other_
     f.stop(4);
     f.add_volume(2, Medium::Hdd, 0);
     let sealed = f.sealed(chunks[1]);
-    let (m, mut out) = (&mut f.rig.master, Outbox::default());
+    let (master, mut out) = (&mut f.rig.master, Outbox::default());
     let order = MoveOrder::new(sealed, ServerId(2), VolumeId(21));
-    assert!(m.leader.repair.order_move(&m.cx, &mut m.cluster, order, &mut out));
+    assert!(master.leader.repair.order_move(&master.cx, &mut master.cluster, order, &mut out));
     let sent = out.into_events().pop();
     let Some(ComponentEvent::Send(to, Message::ToServer(order))) = sent else { panic!("{sent:?}") };
     let ToServer::Copy { sources, moves: true, volume: VolumeId(21), .. } = order else {
         panic!("{order:?}")
     };
     assert_eq!((to, Vec::from_iter(sources.iter().map(server_at))), (conn(2), [3, 1, 2].into()));
-    assert_eq!((f.reserved(2), f.rig.status().repairs, f.table("copies")), (1_000, 1, 2));
+    assert_eq!((f.reserved(2), f.rig.status().repairs, f.table_size("copies")), (1_000, 1, 2));
 }
 
 #[test]
@@ -128,7 +136,7 @@ fn move_is_cancelled_when_its_chunk_needs_a_repair() {
     f.take_next(Kind::Copy);
     assert_eq!(f.rig.master.copy_places(chunk).leaves, Some(ServerId(1)));
     (2..=3).for_each(|server| f.lose_replica(server, chunk));
-    assert_eq!((f.take_after(STEP, Kind::Copy).len(), f.table("moves")), (1, 0));
+    assert_eq!((f.take_after(STEP, Kind::Copy).len(), f.table_size("moves")), (1, 0));
 }
 
 #[test]
@@ -232,14 +240,14 @@ fn unsealed_surplus_replica_gets_the_seal_each_step_and_is_dropped_if_that_keeps
     let (version, volume, reason) = (ChunkVersion(1), VolumeId(30), DropReason::Stale);
     assert_eq!(f.take(Kind::Drop)[0].body, ToServer::Drop { chunk: chunks[0], version, volume, reason });
     f.run(STEP);
-    assert_eq!(f.table("chunks with unsealed surplus replicas"), 0);
+    assert_eq!(f.table_size("chunks with unsealed surplus replicas"), 0);
 }
 
 #[test]
 fn no_replica_is_dropped_while_a_copy_could_change_which_one_is_surplus() {
     let rows: &[(&str, Event, _)] = &[
         ("another replica", |_| {}, 0),
-        ("corrupt on the target", |f| f.rig.changed(3, f.sealed(ChunkId(1)), ReplicaState::Damaged), 0),
+        ("corrupt on the target", |f| f.rig.report_state(3, f.sealed(ChunkId(1)), ReplicaState::Damaged), 0),
     ];
     assert_events(rows, |event| {
         let (mut f, chunks) = without_balancing("aaaa", &[&[1, 2]]);
@@ -297,7 +305,7 @@ fn expired_trash_is_freed_in_batches_of_64_that_follow_each_other_without_a_paus
     f.rig.disk_held = true;
     f.run(3 * STEP);
     assert_eq!(
-        (f.table("changes waiting for the log"), f.rig.master.leader.deletion.is_freeing()),
+        (f.table_size("changes waiting for the log"), f.rig.master.leader.deletion.is_freeing()),
         (64, true)
     );
     f.rig.release_disk();
@@ -311,10 +319,10 @@ fn background_work_proposes_nothing_to_a_full_log_and_resumes_afterwards() {
     f.add_replica(3, chunks[0]);
     f.rig.delete("/1", false);
     f.rig.set_class("/2", Some(StorageClass::Standard), 1);
-    f.rig.master.leader.scan.rest(f.rig.now);
+    f.rig.master.leader.class_scan.schedule_next_step(f.rig.now);
     f.fill_log();
     f.run(DEAD_AFTER + 2 * STEP);
-    assert_eq!((f.table("changes waiting for the log"), f.table("queued drops")), (1, 0));
+    assert_eq!((f.table_size("changes waiting for the log"), f.table_size("queued drops")), (1, 0));
     f.rig.release_disk();
     f.run(DEAD_AFTER + 5 * STEP);
     assert_eq!(Vec::from_iter(chunks.iter().map(|chunk| f.holders(*chunk).len())), [2, 0, 1]);
@@ -325,7 +333,7 @@ fn at_most_256_small_chunks_move_at_once() {
     let mut f = Fixture::new("aa", MasterConfig { repair_streams_per_server: 999, ..config() });
     (0..260).for_each(|n| _ = f.file(&format!("/{n}"), 9, &[1]));
     f.fill(1, 500);
-    f.rig.pass(STEP, &[]);
+    f.rig.advance(STEP, &[]);
     assert_eq!((f.rig.status().moves, f.reserved(2)), (256, 256 * 9));
 }
 
@@ -358,7 +366,7 @@ fn absent_draining_server_is_not_removed_while_the_log_is_busy_or_another_server
             "slow log",
             |f| {
                 f.rig.disk_held = true;
-                f.rig.ask(mkdir("/d"));
+                f.rig.send_request(mkdir("/d"));
             },
             true,
         ),
@@ -370,7 +378,7 @@ fn absent_draining_server_is_not_removed_while_the_log_is_busy_or_another_server
         f.restart_master();
         event(&mut f);
         f.run(STARTUP_GRACE + STEP);
-        assert!(f.table("changes waiting for the log") <= 1);
+        assert!(f.table_size("changes waiting for the log") <= 1);
         f.rig.master.catalog().is_draining(ServerId(2))
     });
 }

@@ -11,7 +11,7 @@ const ALL: [u64; 5] = [1, 2, 3, 4, 5];
 fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
     let config = MasterConfig { cold_least_bytes: 1, ..fast_start_config() };
     let mut rig = if is_guarded {
-        Rig::guarded(MemoryDisk::new(), false, config)
+        Rig::with_authority(MemoryDisk::new(), false, config)
     } else {
         Rig::started(MemoryDisk::new(), config)
     };
@@ -29,7 +29,7 @@ fn execute_orders(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool
     let (mut all, servers) =
         (Vec::new(), Vec::from_iter(1..=rig.master.cluster.servers.iter().count() as u64));
     for _ in 0..seconds {
-        rig.pass(1_000, &servers);
+        rig.advance(1_000, &servers);
         let orders = servers.iter().flat_map(|n| rig.orders(*n).into_iter().map(move |order| (*n, order)));
         for (server, order) in Vec::from_iter(orders) {
             let error: Option<String> = fails(&order).then(|| "no".into());
@@ -39,7 +39,7 @@ fn execute_orders(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool
                 }
                 ToServer::Derive { sealed, .. } | ToServer::Copy { sealed, .. } => {
                     if error.is_none() {
-                        rig.sealed_on(server, sealed);
+                        rig.report_sealed(server, sealed);
                     }
                     rig.message(conn(server), FromServer::CopyDone { target: sealed, error });
                 }
@@ -125,7 +125,7 @@ fn chunk_is_missing_only_when_fewer_than_k_shards_are_left() {
     // The data is on the first two of them.
     for (lost, missing) in [(1, 0), (2, 0), (3, 2)] {
         let alive: Vec<u64> = ALL.into_iter().filter(|n| !holders[..lost].contains(n)).collect();
-        rig.pass(20_000, &alive);
+        rig.advance(20_000, &alive);
         let (all, cold) = status(&mut rig);
         let data = holders[..lost].iter().filter(|n| **n <= 3).count().min(missing) as u64;
         assert_eq!((all.under_replicated, cold.hurt), (lost as u64, 1));
@@ -139,8 +139,8 @@ fn with_authentication_only_root_sees_the_other_shards_of_a_stripe() {
         let (mut rig, _) = cold(is_guarded, RECONSTRUCTS);
         execute_orders(&mut rig, 30, |_| false);
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
-        rig.send(CLIENT, request_key(2, 999), named(user), body);
-        let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
+        rig.send(CLIENT, request_key(2, 999), identity_of(user), body);
+        let Some(Ok(MasterReply::Located(plan))) = rig.take_result(999) else { panic!("a plan") };
         let group = plan.extents[0].group.as_ref().expect("a stripe");
         assert_eq!((group.there, group.members.len()), (4, members), "{user}");
     }
@@ -154,8 +154,8 @@ fn only_chunkservers_that_support_decoding_are_offered_as_decoders() {
         let (mut rig, _) = cold(true, knows);
         execute_orders(&mut rig, 30, |_| false);
         let body = MasterRequest::Locate { path: "/a".into(), offset: 0, length: 5 };
-        rig.send(CLIENT, request_key(2, 999), named(user), body);
-        let Some(Ok(MasterReply::Located(plan))) = rig.answer(999) else { panic!("a plan") };
+        rig.send(CLIENT, request_key(2, 999), identity_of(user), body);
+        let Some(Ok(MasterReply::Located(plan))) = rig.take_result(999) else { panic!("a plan") };
         assert_eq!(plan.extents[0].decode.as_ref().map_or(0, |plan| plan.decoders.len()), decoders, "{user}");
     }
 }

@@ -63,20 +63,20 @@ impl Fleet {
     fn set_racks(&mut self, racks: &'static str) {
         for (index, n) in (0..racks.len()).zip(1..) {
             self.rig.admit(Server { rack: &racks[index..=index], ..Server::new(n, n) });
-            let held: Vec<SealedChunk> = self.disks.entry(n).or_default().values().copied().collect();
-            self.rig.report(n, 1, &held);
+            let held: Vec<SealedChunk> = self.disks.entry(n).or_default().values().fork().collect();
+            self.rig.block_report(n, 1, &held);
         }
     }
 
-    fn lose(&mut self, servers: &[u64]) {
+    fn disconnect(&mut self, servers: &[u64]) {
         for server in servers {
             self.disks.remove(server);
-            self.rig.lose(*server);
+            self.rig.disconnect(*server);
         }
     }
 
     fn run(&mut self, seconds: u64) {
-        let servers: Vec<u64> = self.disks.keys().copied().collect();
+        let servers: Vec<u64> = self.disks.keys().fork().collect();
         for _ in 0..2 * seconds {
             self.sequence += 1;
             for &server in &servers {
@@ -92,7 +92,7 @@ impl Fleet {
                 }
                 self.rig.message(conn(server), heartbeat(self.sequence, self.sequence - 1, volumes));
             }
-            self.rig.pass(500, &[]);
+            self.rig.advance(500, &[]);
             for &server in &servers {
                 self.rig.orders(server).into_iter().for_each(|order| self.execute(server, order));
             }
@@ -110,7 +110,7 @@ impl Fleet {
             ToServer::Derive { sealed, .. } | ToServer::Copy { sealed, .. } => {
                 disk.insert(sealed.chunk, sealed);
                 self.copied += 1;
-                self.rig.copied_to(server, sealed);
+                self.rig.report_copy(server, sealed);
             }
             ToServer::Drop { chunk, version, .. } => {
                 disk.remove(&chunk);
@@ -158,11 +158,11 @@ impl Fleet {
     /// Asserts that the files survive the loss of any two servers, and of any rack if there are several.
     #[track_caller]
     fn assert_guarantee(&self, racks: &str) {
-        let servers: Vec<u64> = self.disks.keys().copied().collect();
+        let servers: Vec<u64> = self.disks.keys().fork().collect();
         for (a, b) in servers.iter().flat_map(|a| servers.iter().map(move |b| (*a, *b))) {
             let rack_of = |server: u64| racks.as_bytes()[server as usize - 1];
             let rack: Vec<u64> =
-                servers.iter().copied().filter(|other| rack_of(*other) == rack_of(a)).collect();
+                servers.iter().fork().filter(|other| rack_of(*other) == rack_of(a)).collect();
             assert!(self.survives(&[a, b]), "{racks}: without {a} and {b}");
             assert!(rack.len() == servers.len() || self.survives(&rack), "{racks}: without {rack:?}");
         }
@@ -197,7 +197,7 @@ fn stripes_are_encoded_narrower_or_replicated_after_servers_are_lost() {
     for (racks, steps) in table {
         let mut fleet = Fleet::new(racks, 12, config());
         for (lost, codes) in steps {
-            fleet.lose(lost);
+            fleet.disconnect(lost);
             fleet.run(60);
             fleet.assert_restored(racks, codes);
         }
@@ -240,7 +240,7 @@ fn a_drained_server_is_needed_until_stripes_survive_a_rack_without_it() {
             fleet.rig.status().servers[2].needed_for == Some(0)
         });
         assert!(is_released, "at {rate} bytes per second");
-        fleet.lose(&[3]);
+        fleet.disconnect(&[3]);
         fleet.assert_guarantee("abcabca");
     }
 }
@@ -251,7 +251,7 @@ fn only_a_few_stripes_have_replicas_at_a_time_while_they_are_encoded_again() {
     fleet.run(60);
     assert_eq!(fleet.cold().groups, 24);
     fleet.peak = 0;
-    fleet.lose(&[1, 2]);
+    fleet.disconnect(&[1, 2]);
     fleet.run(300);
     fleet.assert_restored("aaaaaaa", "2+2");
     assert_eq!(fleet.stored(), 192);
@@ -262,7 +262,7 @@ fn only_a_few_stripes_have_replicas_at_a_time_while_they_are_encoded_again() {
 fn the_status_says_when_a_delayed_repair_starts_and_counts_a_disconnected_server_as_lost() {
     let mut fleet = Fleet::new("aaaaaaaaaa", 6, MasterConfig { cold_repair_delay_ms: 60_000, ..config() });
     assert_eq!((fleet.tolerance(), fleet.rig.status().next_repair_ms), (Some((3, 0)), None));
-    fleet.lose(&fleet.holders(fleet.files[0].chunk));
+    fleet.disconnect(&fleet.holders(fleet.files[0].chunk));
     assert_eq!(fleet.tolerance(), Some((2, 0)));
     fleet.run(20);
     let status = fleet.rig.status();
@@ -280,7 +280,7 @@ fn without_room_for_replicas_shards_are_spread_evenly_and_the_status_says_why() 
     let holders: Vec<u64> = fleet.files.iter().flat_map(|file| fleet.holders(file.chunk)).collect();
     let others: Vec<u64> = (1..=7).filter(|server| !holders.contains(server)).collect();
     fleet.full = holders[1..].to_vec();
-    fleet.lose(&others);
+    fleet.disconnect(&others);
     fleet.run(30);
     assert_eq!((fleet.disks[&holders[0]].len(), fleet.tolerance()), (3, Some((0, 0))));
 
@@ -337,7 +337,7 @@ fn corrupt_shards_are_reported_as_corrupt_once_they_cannot_be_reconstructed() {
     for (count, file) in fleet.files.clone().into_iter().take(3).enumerate() {
         assert_eq!(fleet.rig.status().corrupt, 0, "with {count} corrupt shards");
         let holder = fleet.holders(file.chunk)[0];
-        fleet.rig.changed(holder, file, ReplicaState::Damaged);
+        fleet.rig.report_state(holder, file, ReplicaState::Damaged);
     }
     let status = fleet.rig.status();
     assert_eq!((status.missing, status.corrupt), (3, 3));

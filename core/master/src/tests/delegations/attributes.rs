@@ -48,7 +48,7 @@ fn precise_times_come_from_the_hosts_clock() {
         make_node(sub, "inner", 0o600).into(),
     ];
     for call in calls {
-        host.rig.pass(10, SERVERS);
+        host.rig.advance(10, SERVERS);
         assert!(matches!(host.call_from_memory(call), Some(Ok(_))));
     }
     assert_eq!(host.rig.now.since(started).as_ms(), 60);

@@ -15,7 +15,7 @@ impl Host {
                 self.rig
                     .message(conn(*server), heartbeat(self.rig.heartbeats, self.rig.heartbeats - 1, volumes));
             }
-            self.rig.pass(1_000, &[]);
+            self.rig.advance(1_000, &[]);
             self.renew();
         }
     }

@@ -74,7 +74,7 @@ fn mount_returns_its_delegations_to_work_under_another_quota() {
     for (round, team) in teams.into_iter().cycle().take(6).enumerate() {
         let top = expect_status(host.complete(make_node(team, &format!("{round}/"), 0o755))).node;
         let from_memory = (0..30).filter(|name| {
-            host.rig.pass(1, SERVERS);
+            host.rig.advance(1, SERVERS);
             host.completes_from_memory(make_node(top, &format!("{name}"), 0o644))
         });
         let from_memory = from_memory.count();

@@ -18,7 +18,7 @@ fn with_queue() -> (Host, FileId) {
 /// The same, after the host was cut off while another client waited.
 fn revoked() -> (Host, FileId) {
     let (mut host, top) = with_queue();
-    host.rig.pass(10_000, SERVERS);
+    host.rig.advance(10_000, SERVERS);
     assert!(host.other_client_waits(list(top)) && host.is_revoked() && !host.other_client_waits(list(top)));
     (host, top)
 }
@@ -38,7 +38,7 @@ fn the_queue_is_replayed_after_reads_new_files_and_a_restart_of_the_master() {
     assert_eq!(host.complete(DelegationCall::Settle(None)), Some(Ok(ClientResponse::Done)));
     assert_eq!(host.rig.stat("/above/top/second").length, 5);
     assert!(host.rig.exists("/above/top/renamed") && !host.rig.exists("/above/top/stored"));
-    host.rig.pass(100, SERVERS);
+    host.rig.advance(100, SERVERS);
     host.send();
     assert!(host.holder().is_none());
 }
@@ -58,7 +58,7 @@ fn a_change_of_an_older_file_stops_the_replay_and_fences_the_mount() {
             DelegationCall::Settle(Some(stored)).into(),
         ]
     };
-    host.rig.pass(100_000, SERVERS);
+    host.rig.advance(100_000, SERVERS);
     assert!(later().into_iter().all(|call| is_lost(host.complete(call))));
     assert!(
         is_lost(host.call_from_memory(DelegationCall::Acknowledge)),
@@ -105,7 +105,7 @@ fn a_tree_is_not_delegated_again_while_a_replay_is_possible() {
 fn a_revoked_holder_that_never_returns_is_removed_after_a_day() {
     let (mut host, _) = revoked();
     host.rig.now = host.rig.now + Span::from_ms(24 * 3_600_000);
-    host.rig.pass(1_000, &[]);
+    host.rig.advance(1_000, &[]);
     assert!(host.holder().is_none());
     assert!(is_lost(host.complete(DelegationCall::Settle(None))));
 }
@@ -113,13 +113,13 @@ fn a_revoked_holder_that_never_returns_is_removed_after_a_day() {
 #[test]
 fn a_silent_holder_is_revoked_ten_seconds_after_a_new_leader_starts() {
     let (mut host, top) = with_queue();
-    host.rig.pass(60_000, SERVERS);
-    host.rig = host.rig.copied(host.rig.now);
+    host.rig.advance(60_000, SERVERS);
+    host.rig = host.rig.fork(host.rig.now);
     host.rig.settle();
     SERVERS.iter().for_each(|server| host.rig.register(*server, 1));
-    host.rig.pass(9_900, SERVERS);
+    host.rig.advance(9_900, SERVERS);
     assert!(host.other_client_waits(list(top)) && !host.is_revoked());
-    host.rig.pass(100, SERVERS);
+    host.rig.advance(100, SERVERS);
     assert!(host.other_client_waits(list(top)) && host.is_revoked());
 }
 
@@ -130,7 +130,7 @@ fn time_in_which_the_master_is_stalled_or_cut_off_does_not_count() {
         assert!(host.other_client_waits(list(top)));
         match is_stalled {
             true => host.rig.now = host.rig.now + Span::from_ms(30_000),
-            false => host.rig.pass(30_000, &[]),
+            false => host.rig.advance(30_000, &[]),
         }
         assert!(host.other_client_waits(list(top)) && !host.is_revoked());
     }
@@ -142,7 +142,7 @@ fn time_in_which_the_chunkservers_are_down_does_not_count_although_no_client_wai
     let holder = host.holder().unwrap();
     assert!(host.other_client_waits(list(top)));
     for _ in 0..60 {
-        host.rig.pass(1_000, &[]);
+        host.rig.advance(1_000, &[]);
         host.call_master(MasterRequest::Renew { holder }).unwrap();
     }
     SERVERS.iter().for_each(|server| host.rig.register(*server, 2));
@@ -155,9 +155,9 @@ fn time_in_which_the_log_is_stalled_does_not_count() {
     let holder = host.holder().unwrap();
     assert!(host.other_client_waits(list(top)));
     host.rig.disk_held = true;
-    host.rig.ask(mkdir("/elsewhere"));
+    host.rig.send_request(mkdir("/elsewhere"));
     for _ in 0..30 {
-        host.rig.pass(1_000, SERVERS);
+        host.rig.advance(1_000, SERVERS);
         host.call_master(MasterRequest::Renew { holder }).unwrap();
     }
     host.rig.release_disk();

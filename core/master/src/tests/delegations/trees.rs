@@ -50,7 +50,7 @@ fn recursive_removal_gets_a_delegation_at_the_third_entry_and_then_on_siblings()
         }
         assert_eq!(sent_to_master, [(0, 0), (0, 1), (0, 2)]);
         assert!(host.other_client_waits(stat("/above/old")));
-        host.rig.pass(100, SERVERS);
+        host.rig.advance(100, SERVERS);
         host.send();
         assert_eq!(host.rig.stat("/above/old").length, 0);
     }
@@ -62,7 +62,7 @@ fn holder_lists_a_delegated_tree_as_the_master_does() {
     host.warm_up(old);
     host.completes_from_memory(make_node(old, "z", 0o644));
     let file = expect_status(host.call_from_memory(stat(&child_path(subdirectories[1], "7")))).node;
-    host.rig.pass(10, SERVERS);
+    host.rig.advance(10, SERVERS);
     let from = child_path(subdirectories[0], "3");
     let to = child_path(subdirectories[1], "4");
     for request in [chmod(file, 0o755), MasterRequest::Move { from, to, replace: true, keep_ms: Some(0) }] {
@@ -95,7 +95,7 @@ fn tree_is_not_delegated_while_an_entry_in_it_needs_the_master() {
                 class: Some(StorageClass::Hot),
                 replicas: 0,
             },
-            5 => tail_of(file),
+            5 => open_tail_request(file),
             6 => chmod(subdirectories[1], 0o300),
             _ => borrow(DelegatedChange::BorrowTree { directory: subdirectories[1], host: path("other") }),
         };

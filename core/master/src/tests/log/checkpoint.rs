@@ -10,7 +10,7 @@ fn checkpointed() -> (Rig, Vec<String>) {
     for n in 0..60 {
         names.push(format!("/directory-{n}"));
         assert_eq!(rig.mkdir(&names[n]), Ok(MasterReply::Done));
-        rig.pass(300, &[]);
+        rig.advance(300, &[]);
     }
     (rig, names)
 }
@@ -36,8 +36,8 @@ fn a_start_reads_the_checkpoint_and_the_end_of_the_log() {
     for (request, path) in (last + 1 - names.len() as u64..).zip(&names) {
         assert!(rig.exists(path));
         // A retried request gets its original response.
-        rig.request_as(request, mkdir(path));
-        assert_eq!(rig.answer(request), Some(Ok(MasterReply::Done)));
+        rig.send_numbered(request, mkdir(path));
+        assert_eq!(rig.take_result(request), Some(Ok(MasterReply::Done)));
     }
 }
 
@@ -47,7 +47,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_and_the_log() {
         let (mut rig, names) = checkpointed();
         let found = rig.files("checkpoint-");
         flip(&mut rig, &found[1], at);
-        let mut both = rig.copied(rig.now);
+        let mut both = rig.fork(rig.now);
         rig.restart();
         assert!(rig.master.is_ready(), "{:?}", rig.halted);
         assert!(names.iter().all(|name| rig.exists(name)), "byte {at}");
@@ -64,16 +64,16 @@ fn checkpoint_that_finds_no_space_is_retried_and_blocks_nothing() {
     let (mut rig, _) = checkpointed();
     rig.disk_held = true;
     while !rig.held.iter().any(|(_, request)| format!("{request:?}").contains("checkpoint.new")) {
-        rig.ask(mkdir(&format!("/more-{}", rig.requests)));
+        rig.send_request(mkdir(&format!("/more-{}", rig.requests)));
         (0..4).for_each(|_| rig.step_disk());
-        rig.pass(300, &[]);
+        rig.advance(300, &[]);
     }
     rig.fail_disk(DiskError::NoSpace);
     rig.release_disk();
     assert_eq!(rig.mkdir("/last"), Ok(MasterReply::Done));
     assert!(rig.files("checkpoint.new").is_empty());
     let before = rig.files("checkpoint-");
-    rig.pass(61_000, &[]);
+    rig.advance(61_000, &[]);
     assert_ne!(rig.files("checkpoint-"), before, "the checkpoint is retried, even without new changes");
     rig.restart();
     assert!(rig.exists("/last"));

@@ -24,8 +24,8 @@ pub(super) struct Control(Arc<Mutex<Mode>>);
 impl Control {
     pub(super) fn install(rig: &mut Rig) -> Control {
         let control = Control(Arc::new(Mutex::new(Mode::Leading)));
-        let inner = rig.master.group.consensus.copied();
-        rig.master.group.consensus = Box::new(Controlled { inner, control: control.clone() });
+        let inner = rig.master.raft.consensus.fork();
+        rig.master.raft.consensus = Box::new(Controlled { inner, control: control.clone() });
         control
     }
 
@@ -37,7 +37,7 @@ impl Control {
     /// Makes the master the leader again, with the empty record that begins a term.
     pub(super) fn elect(&self, rig: &mut Rig) {
         self.set(rig, Mode::Leading);
-        rig.master.group.consensus.propose(0, Bytes::new());
+        rig.master.raft.consensus.propose(0, Bytes::new());
         poll(rig);
     }
 
@@ -92,12 +92,12 @@ impl Consensus for Controlled {
         self.inner.progress()
     }
 
-    fn copied(&self) -> Box<dyn Consensus> {
+    fn fork(&self) -> Box<dyn Consensus> {
         Box::new(self.clone())
     }
 
     fn tick(&mut self) {}
-    fn hear(&mut self, _: &[u8]) {}
+    fn revive_if_dead(&mut self, _: &[u8]) {}
     fn receive_unverified(&mut self, _: &[u8]) {}
     fn receive_if_unanimous(&mut self, _: &[u8]) {}
     fn forget(&mut self, _: u64) {}

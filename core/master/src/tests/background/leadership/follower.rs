@@ -14,24 +14,24 @@ fn demote(f: &mut Fixture, leader: u64) {
     for change in [own_seat(), seat(2), seat(3)] {
         master.cx.catalog.apply(&Command { origin: None, at, time: None, change }).reply.unwrap();
     }
-    master.group.start_raft(master.witnesses.view(&master.cx), &mut Actions::default());
+    master.raft.start_raft(master.log_authority.view(&master.cx), &mut Actions::default());
     f.rig.closed.clear();
 }
 
-fn call_stale(f: &mut Fixture, stale_ms: u64, body: MasterRequest) -> Answer {
+fn call_stale(f: &mut Fixture, stale_ms: u64, body: MasterRequest) -> RequestResult {
     f.rig.requests += 1;
     let (client, request) = (ClientId(1), RequestId(f.rig.requests));
     let message =
         Message::MasterRequest { client, request, identity: root(), stale_ms, age_ms: 0, time: None, body };
     f.rig.message(conn(CLIENT), message);
-    f.rig.last_answer(CLIENT)
+    f.rig.last_result(CLIENT)
 }
 
 fn locate(path: &str) -> MasterRequest {
     MasterRequest::Locate { path: path.into(), offset: 0, length: 1 << 40 }
 }
 
-fn plan_in(answer: Answer) -> FilePlan {
+fn plan_in(answer: RequestResult) -> FilePlan {
     let Ok(MasterReply::Located(plan)) = answer else { panic!("a plan, not {answer:?}") };
     plan
 }
@@ -41,7 +41,7 @@ fn follower_that_never_heard_from_a_leader_serves_only_reads_that_accept_any_age
     let mut f = Fixture::new("aaa", config());
     f.file("/f", 1_000, &[1, 2]);
     demote(&mut f, 0);
-    f.rig.pass(300, &[]);
+    f.rig.advance(300, &[]);
     assert_eq!(status_in(call_stale(&mut f, UNBOUNDED_STALENESS, stat("/f"))).length, 1_000);
     assert_eq!(call_stale(&mut f, 60_000, stat("/f")), Err(MasterError::Behind(300)));
     for (stale_ms, body) in [(0, stat("/f")), (UNBOUNDED_STALENESS, mkdir("/d"))] {
@@ -72,7 +72,7 @@ fn without_a_leader_only_the_sealed_part_of_a_growing_file_can_be_read() {
     let mut f = Fixture::new("aaa", config());
     f.rig.open_log("/new", 2);
     let (file, first) = f.rig.open_log("/log", 2);
-    f.rig.ask(seal_tail(file, &first));
+    f.rig.send_request(seal_tail(file, &first));
     f.take(Kind::Seal);
     let (tail, _) = f.rig.open_tail(file);
     demote(&mut f, 0);
@@ -93,9 +93,9 @@ fn follower_redirects_clients_and_a_new_leader_asks_them_to_wait() {
     assert_eq!([f.rig.call(stat("/")), f.rig.mkdir("/d")], [redirect.clone(), redirect]);
 
     let master = &mut f.rig.master;
-    assert_eq!(master.witnesses.election_error(&master.cx, &master.group), None);
-    master.group.leader_term = Some(1);
-    let error = master.witnesses.election_error(&master.cx, &master.group);
+    assert_eq!(master.log_authority.election_error(&master.cx, &master.raft), None);
+    master.raft.leader_term = Some(1);
+    let error = master.log_authority.election_error(&master.cx, &master.raft);
     assert_eq!(error, Some(MasterError::Busy("this master is becoming the leader".into())));
 }
 
@@ -104,10 +104,10 @@ fn follower_admits_no_chunkserver_and_disconnects_those_of_other_clusters() {
     let mut f = Fixture::new("aaa", config());
     demote(&mut f, 2);
     (1..=3).for_each(|server| drop(f.rig.orders(server)));
-    f.rig.comes_back(1, None);
+    f.rig.register_restarted(1, None);
     f.rig.register_on(2, 2, 2, Some(ClusterId(5)));
     f.rig.register(3, 3);
     assert_eq!(f.rig.closed, [conn(2), conn(3)]);
     assert!((1..=3).all(|server| f.rig.orders(server).is_empty()));
-    assert_eq!((f.table("servers"), f.table("early registrations")), (0, 0));
+    assert_eq!((f.table_size("servers"), f.table_size("early registrations")), (0, 0));
 }

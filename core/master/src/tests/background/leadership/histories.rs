@@ -15,8 +15,8 @@ fn restored(had_group: bool, accept_backup_hold_ms: u64) -> (Fixture, ChunkId) {
     if had_group {
         commit(&mut f.rig, Change::Lead { term: 2 });
     }
-    let accepted = f.rig.adopting(7);
-    f.rig = accepted.copied(accepted.now + Span::from_ms(DOWNTIME));
+    let accepted = f.rig.run_accept_backup(7);
+    f.rig = accepted.fork(accepted.now + Span::from_ms(DOWNTIME));
     f.rig.settle();
     (f, old)
 }
@@ -108,7 +108,7 @@ fn held_replicas_of_a_deleted_file_are_dropped_with_the_first_block_report_after
     f.purge("/old");
     let holders = [(2, 5 * STEP), (3, HOLD)].map(|(report, wait)| {
         f.run(wait);
-        (1..=3).for_each(|server| f.rig.report(server, report, &[sealed]));
+        (1..=3).for_each(|server| f.rig.block_report(server, report, &[sealed]));
         f.run(2 * STEP);
         f.holders(old).len()
     });
@@ -149,7 +149,7 @@ fn with_returned_server(has_group: bool, before: u64) -> Fixture {
 #[test]
 fn server_of_an_accepted_backup_is_no_evidence_against_a_group_that_served_since() {
     assert_table(&[((true, 1), false), ((true, 0), true), ((false, 1), true)], |(has_group, before)| {
-        with_returned_server(has_group, before).rig.master.witnesses.votes_against(ServerId(1))
+        with_returned_server(has_group, before).rig.master.log_authority.votes_against(ServerId(1))
     });
 }
 
@@ -158,18 +158,21 @@ fn group_skips_the_ids_of_a_mistaken_history_and_then_requests_one_new_report() 
     let mut f = with_returned_server(true, 1);
     let next = f.rig.master.catalog().next_chunk().0;
     let highest = next + (1 << 43);
-    let awaits = |f: &Fixture| [1, 2].map(|n| f.rig.master.witnesses.awaits_skipped_ids(ServerId(n)));
+    let awaits = |f: &Fixture| [1, 2].map(|n| f.rig.master.log_authority.awaits_skipped_ids(ServerId(n)));
     f.rig.orders(1);
     assert_eq!(awaits(&f), [false, false]);
     f.rig.disk_held = true;
     for id in [next, highest, next + 1] {
-        f.rig.sealed_on(1, SealedChunk { chunk: ChunkId(id), version: ChunkVersion(2), length: 1, crc: 0 });
+        f.rig.report_sealed(
+            1,
+            SealedChunk { chunk: ChunkId(id), version: ChunkVersion(2), length: 1, crc: 0 },
+        );
     }
-    assert_eq!((f.rig.master.group.backlog(), awaits(&f)), (1, [true, false]));
+    assert_eq!((f.rig.master.raft.backlog(), awaits(&f)), (1, [true, false]));
     assert!(f.rig.orders(1).is_empty());
     f.rig.release_disk();
     assert!(f.rig.master.catalog().next_chunk().0 > highest);
     assert!(matches!(f.rig.orders(1)[..], [ToServer::RequestReport]));
-    assert!(f.rig.orders(2).is_empty() && !f.rig.master.witnesses.votes_against(ServerId(1)));
+    assert!(f.rig.orders(2).is_empty() && !f.rig.master.log_authority.votes_against(ServerId(1)));
     assert_eq!(awaits(&f), [false, false]);
 }

@@ -27,17 +27,17 @@ fn health_check_names_each_phase_in_which_the_master_does_not_serve() {
     assert_eq!(unready(&rig), None);
 
     rig.restart();
-    rig.pass(DEAD_AFTER - 1, &[]);
+    rig.advance(DEAD_AFTER - 1, &[]);
     assert_eq!(unready(&rig).unwrap(), unavailable("starting: waiting for the first chunkserver"));
-    rig.pass(1, &[]);
+    rig.advance(1, &[]);
     assert_eq!(unready(&rig), None);
 
     rig.disk_held = true;
-    let request = rig.ask(mkdir("/d"));
+    let request = rig.send_request(mkdir("/d"));
     rig.shutdown();
     assert_eq!((unready(&rig).unwrap(), &rig.halted), (unavailable("shutting down"), &None));
     rig.release_disk();
-    assert!(matches!(rig.answer(request), Some(Ok(_))));
+    assert!(matches!(rig.take_result(request), Some(Ok(_))));
     assert_eq!(rig.halted, Some(("stopped; the operation log is complete on disk".into(), false)));
 }
 
@@ -47,20 +47,23 @@ fn unavailable(reason: &str) -> String {
 
 #[test]
 fn shutdown_during_recovery_halts_at_once_and_later_inputs_are_ignored() {
-    let mut rig = Rig::new().copied(Time::ZERO);
+    let mut rig = Rig::new().fork(Time::ZERO);
     rig.disk_held = true;
     rig.settle();
     rig.shutdown();
     assert_eq!(rig.halted, Some(("stopped while starting".into(), false)));
     rig.release_disk();
-    let request = rig.ask(stat("/"));
-    assert_eq!((rig.answer(request), rig.master.next_wake(), rig.master.applied_index()), (None, None, 0));
+    let request = rig.send_request(stat("/"));
+    assert_eq!(
+        (rig.take_result(request), rig.master.next_wake(), rig.master.applied_index()),
+        (None, None, 0)
+    );
 }
 
 #[test]
 fn message_for_a_chunkserver_closes_the_connection_and_is_audited_in_a_secure_cluster() {
     assert_table(&[(false, (1, 0)), (true, (0, 1))], |is_secure| {
-        let mut rig = Rig::guarded(MemoryDisk::new(), is_secure, config());
+        let mut rig = Rig::with_authority(MemoryDisk::new(), is_secure, config());
         rig.audit.clear();
         rig.message(conn(5), ToServer::RequestReport);
         assert_eq!(rig.closed, [conn(5)]);

@@ -28,7 +28,7 @@ fn logged(rig: &Rig, text: &str) -> Vec<Level> {
 
 /// Delivers an input without a meaning, so that the master looks at its consensus again.
 fn poll(rig: &mut Rig) {
-    rig.lose(999);
+    rig.disconnect(999);
 }
 
 fn commit(rig: &mut Rig, change: Change) {

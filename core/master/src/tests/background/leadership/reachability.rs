@@ -11,11 +11,11 @@ fn assert_reach(f: &mut Fixture, ms: u64, reach: Reach, case: &str) {
     let (connected, needed) = reach;
     let master = &mut f.rig.master;
     master.cx.now = f.rig.now + Span::from_ms(ms);
-    let mut expected = master.group.callers.clone();
+    let mut expected = master.raft.callers.clone();
     expected.set_connected(connected);
     expected.set_needed(master.cx.now, needed);
-    master.cluster.servers.report_reachable_servers(&master.cx, &mut master.group);
-    assert_eq!(format!("{:?}", master.group.callers), format!("{expected:?}"), "{case}");
+    master.cluster.servers.report_reachable_servers(&master.cx, &mut master.raft);
+    assert_eq!(format!("{:?}", master.raft.callers), format!("{expected:?}"), "{case}");
 }
 
 #[test]

@@ -21,12 +21,12 @@ fn used_components(master: &Master) -> Vec<&'static str> {
         ("stripes", is_used(&master.leader.stripes)),
         ("balancer", is_used(&master.leader.balancer)),
         ("deletion", is_used(&master.leader.deletion)),
-        ("scan", is_used(&master.leader.scan)),
+        ("scan", is_used(&master.leader.class_scan)),
         ("gc", is_used(&master.leader.gc)),
         ("space", is_used(&master.leader.space)),
         ("meters", is_used(&master.leader.meters)),
         ("delegations", is_used(&master.leader.delegations)),
-        ("votes", master.witnesses.len() > 0),
+        ("votes", master.log_authority.len() > 0),
         ("clients", master.clients.table_sizes().iter().any(|table| table.1 > 0)),
         ("clock", !master.cx.wall.is_settled()),
     ];
@@ -59,7 +59,7 @@ fn deposed_leader_discards_its_work_and_disconnects_all_waiting_peers() {
     assert_eq!(used_components(&f.rig.master), [""; 0]);
     let closed = BTreeSet::from_iter(f.rig.closed.clone());
     assert_eq!(closed, [1, 2, 3, 4, 201, 202, 203].map(conn).into());
-    assert!((201..=203).all(|n| f.rig.mail_of(n).is_empty()), "the outcomes are unknown");
+    assert!((201..=203).all(|n| f.rig.take_messages(n).is_empty()), "the outcomes are unknown");
     assert!(!f.rig.master.is_ready());
 }
 
@@ -87,9 +87,9 @@ fn change_fails_at_once_during_a_transfer_and_its_retry_succeeds_if_the_leader_s
     let control = Control::install(&mut f.rig);
     control.set(&mut f.rig, Mode::Transferring);
     let error = MasterError::Unavailable("the masters are electing a leader".into());
-    assert_eq!((f.rig.mkdir("/d"), f.table("waiters")), (Err(error), 0));
+    assert_eq!((f.rig.mkdir("/d"), f.table_size("waiters")), (Err(error), 0));
     control.set(&mut f.rig, Mode::Leading);
-    f.rig.request_as(f.rig.requests, mkdir("/d"));
-    f.rig.last_answer(CLIENT).unwrap();
+    f.rig.send_numbered(f.rig.requests, mkdir("/d"));
+    f.rig.last_result(CLIENT).unwrap();
     assert!(f.rig.exists("/d") && f.rig.closed.is_empty());
 }

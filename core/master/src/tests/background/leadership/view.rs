@@ -13,7 +13,7 @@ fn view_shows_since_when_the_master_serves_and_whether_its_log_is_idle() {
     assert_eq!((view(&f).serving_since(), view(&f).now()), (Some(Time::ZERO), f.rig.now));
     assert!(view(&f).is_trusted() && view(&f).is_log_idle() && view(&f).is_indexed());
     f.rig.disk_held = true;
-    f.rig.ask(mkdir("/d"));
+    f.rig.send_request(mkdir("/d"));
     assert!(!view(&f).is_log_idle());
     f.rig.release_disk();
     control.set(&mut f.rig, Mode::Following(0));
@@ -43,7 +43,7 @@ fn view_lists_the_live_servers() {
 #[test]
 fn view_rates_each_replica() {
     fn report(f: &mut Fixture, state: ReplicaState) {
-        f.rig.changed(1, f.sealed(ChunkId(1)), state);
+        f.rig.report_state(1, f.sealed(ChunkId(1)), state);
     }
     // Whether it is readable, counts, is confirmed, and is good.
     let rows: &[(&str, Event, _)] = &[

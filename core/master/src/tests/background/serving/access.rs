@@ -9,21 +9,21 @@ const ADMIN: u64 = 50;
 
 fn with_root(is_secure: bool) -> Rig {
     let mut rig =
-        Rig::guarded(MemoryDisk::new(), is_secure, MasterConfig { token_key_ms: 4_000, ..config() });
+        Rig::with_authority(MemoryDisk::new(), is_secure, MasterConfig { token_key_ms: 4_000, ..config() });
     rig.invite_root(hash(1), UnixMs(u64::MAX));
-    rig.joins(ADMIN, 1, 1, None);
-    rig.told(ADMIN, "", invite(2, Role::Server, "", &[])).unwrap();
+    rig.join(ADMIN, 1, 1, None);
+    rig.call_as(ADMIN, "", invite(2, Role::Server, "", &[])).unwrap();
     rig.audit.clear();
     rig
 }
 
 fn add_user(rig: &mut Rig, connection: u8, name: &str) {
-    rig.told(ADMIN, "", invite(connection, Role::User, name, &[])).unwrap();
-    rig.joins(connection.into(), connection, connection, None);
+    rig.call_as(ADMIN, "", invite(connection, Role::User, name, &[])).unwrap();
+    rig.join(connection.into(), connection, connection, None);
 }
 
 fn add_server(rig: &mut Rig, server: u64) {
-    rig.joins(server, 2, 100 + server as u8, Some(server));
+    rig.join(server, 2, 100 + server as u8, Some(server));
     rig.register(server, server);
 }
 
@@ -42,10 +42,12 @@ fn audited(rig: &mut Rig, action: impl FnOnce(&mut Rig)) -> usize {
 fn audit_log_has_ten_rejections_per_principal_and_sixty_in_all_each_minute() {
     let mut rig = with_root(true);
     let reject = |rig: &mut Rig, user: u64| {
-        audited(rig, |rig| (0..11).for_each(|_| _ = rig.told(ADMIN, &format!("u{user}"), snapshot("/", "s"))))
+        audited(rig, |rig| {
+            (0..11).for_each(|_| _ = rig.call_as(ADMIN, &format!("u{user}"), snapshot("/", "s")))
+        })
     };
     assert_eq!([0, 1, 2, 3, 4, 5, 6].map(|user| reject(&mut rig, user)), [10, 10, 10, 10, 10, 10, 0]);
-    assert_eq!(audited(&mut rig, |rig| _ = rig.told(9, "", stat("/"))), 1);
+    assert_eq!(audited(&mut rig, |rig| _ = rig.call_as(9, "", stat("/"))), 1);
     // The first period begins with the first wake-up.
     assert_eq!(audited(&mut rig, |rig| skip(rig, 60_000 - STEP)), 0);
     skip(&mut rig, STEP);
@@ -56,11 +58,11 @@ fn audit_log_has_ten_rejections_per_principal_and_sixty_in_all_each_minute() {
 #[test]
 fn audit_log_has_each_change_of_principals_and_only_errors_that_deny_access() {
     let mut rig = with_root(true);
-    rig.told(ADMIN, "", invite(3, Role::Server, "", &[])).unwrap();
+    rig.call_as(ADMIN, "", invite(3, Role::Server, "", &[])).unwrap();
     add_user(&mut rig, 4, "ann");
-    rig.told(4, "", stat("/none")).unwrap_err();
-    rig.told(4, "", snapshot("/", "s")).unwrap_err();
-    rig.told(ADMIN, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
+    rig.call_as(4, "", stat("/none")).unwrap_err();
+    rig.call_as(4, "", snapshot("/", "s")).unwrap_err();
+    rig.call_as(ADMIN, "", MasterRequest::Revoke { name: "ann".into() }).unwrap();
     rig.message(conn(9), ToServer::RequestReport);
     rig.message(conn(8), Message::Masters(bytes::Bytes::new()));
     let expected = [
@@ -76,7 +78,7 @@ fn audit_log_has_each_change_of_principals_and_only_errors_that_deny_access() {
     for (line, start) in rig.audit.iter().zip(expected) {
         assert!(line.starts_with(start), "{line}");
     }
-    rig.told(9, "", stat(&"/long".repeat(300))).unwrap_err();
+    rig.call_as(9, "", stat(&"/long".repeat(300))).unwrap_err();
     assert_eq!(rig.audit.last().unwrap().chars().count(), 1_000);
 }
 
@@ -84,12 +86,12 @@ fn audit_log_has_each_change_of_principals_and_only_errors_that_deny_access() {
 fn rejection_that_several_connections_wait_for_is_audited_once() {
     let mut rig = with_root(false);
     rig.disk_held = true;
-    rig.ask(mkdir("/d"));
+    rig.send_request(mkdir("/d"));
     for connection in [7, 8] {
-        rig.send(connection, request_key(7, 1), named("eve"), snapshot("/", "s"));
+        rig.send(connection, request_key(7, 1), identity_of("eve"), snapshot("/", "s"));
     }
     assert_eq!(audited(&mut rig, Rig::release_disk), 1);
-    assert!(rig.last_answer(7).is_err() && rig.last_answer(8).is_err());
+    assert!(rig.last_result(7).is_err() && rig.last_result(8).is_err());
 }
 
 #[test]
@@ -99,7 +101,7 @@ fn denials_are_audited_only_in_a_cluster_with_principals() {
         let denial =
             FromServer::TurnedAway { peer: "p".into(), chunk: ChunkId(1), reason: "r".into(), others: 0 };
         rig.message(conn(1), denial);
-        rig.told(9, "eve", snapshot("/", "s")).unwrap_err();
+        rig.call_as(9, "eve", snapshot("/", "s")).unwrap_err();
         assert_eq!(rig.audit.len(), expected);
     }
 }
@@ -113,7 +115,7 @@ fn rejected_server_is_audited_every_ten_minutes_and_is_listed_until_it_joins() {
     });
     assert_eq!(lines, [1, 0, 1, 0, 1]);
     skip(&mut rig, 1);
-    rig.told(9, "cs1", stat("/")).unwrap_err();
+    rig.call_as(9, "cs1", stat("/")).unwrap_err();
     assert_eq!(unauthenticated(&rig), ["cs1", "cs1", "cs2"]);
     add_server(&mut rig, 1);
     assert_eq!(unauthenticated(&rig), ["cs1", "cs2"], "the user of that name has not joined");
@@ -127,7 +129,7 @@ fn only_the_hundred_latest_unauthenticated_peers_are_listed() {
         (0..99).chain([0]).map(|n| n.to_string()).chain([longest.clone(), "n".repeat(256), "new".into()]);
     for name in names {
         skip(&mut rig, 1);
-        rig.told(9, &name, stat("/")).ok();
+        rig.call_as(9, &name, stat("/")).ok();
     }
     let listed = unauthenticated(&rig);
     assert_eq!((listed.len(), &*listed[99]), (100, "2"));
@@ -149,15 +151,15 @@ fn clients_can_have_each_replica_verified_once_a_minute_and_250_in_all() {
 #[test]
 fn closed_connection_forgets_only_its_own_principal_and_impersonations() {
     let mut rig = with_root(true);
-    rig.joins(51, 1, 1, None);
+    rig.join(51, 1, 1, None);
     rig.disk_held = true;
     for (connection, request) in [(ADMIN, 1), (ADMIN, 2), (51, 3)] {
-        rig.send(connection, request_key(7, request), named("ann"), mkdir(&format!("/{request}")));
+        rig.send(connection, request_key(7, request), identity_of("ann"), mkdir(&format!("/{request}")));
     }
     let sizes =
         |rig: &Rig| ["callers known by name", "requests for others"].map(|name| table_size(rig, name));
     assert_eq!(sizes(&rig), [2, 3]);
-    rig.lose(ADMIN);
+    rig.disconnect(ADMIN);
     assert_eq!(sizes(&rig), [1, 1]);
     rig.message(conn(51), ToServer::RequestReport);
     assert_eq!(sizes(&rig), [0, 0]);
@@ -166,7 +168,7 @@ fn closed_connection_forgets_only_its_own_principal_and_impersonations() {
 #[test]
 fn master_may_make_only_the_requests_of_its_compactor() {
     let mut rig = with_root(true);
-    rig.prove(8, Proof { role: Role::Master, name: "closed master".into(), joined: 0 });
+    rig.authenticate(8, Proof { role: Role::Master, name: "closed master".into(), joined: 0 });
     let file = FileId(9);
     let piece = Piece { at: 0, length: 1, crc: 0 };
     let moved = Edit::Move { file, offset: 0, chunk: ChunkId(1), from: 0, piece, keep: false };
@@ -176,8 +178,8 @@ fn master_may_make_only_the_requests_of_its_compactor() {
         (MasterRequest::ListScattered { from: None, rest_ms: 0 }, true),
         (MasterRequest::StatFile { file }, true),
         (MasterRequest::LocateFile { file, offset: 0, length: 1 }, true),
-        (MasterRequest::BeginPack { options: three_with(2) }, true),
-        (tail_of(file), true),
+        (MasterRequest::BeginPack { options: options_with_quorum(2) }, true),
+        (open_tail_request(file), true),
         (MasterRequest::KeepUpload { upload: UploadId(9) }, true),
         (MasterRequest::EndPack { pack: file }, true),
         (edit(core::slice::from_ref(&moved)), true),
@@ -185,7 +187,7 @@ fn master_may_make_only_the_requests_of_its_compactor() {
         (stat("/"), false),
     ];
     for (request, is_admitted) in rows {
-        let answer = rig.told(8, "", request.clone());
+        let answer = rig.call_as(8, "", request.clone());
         let is_denied =
             matches!(answer, Err(MasterError::NotAdmitted(_) | MasterError::PermissionDenied { .. }));
         assert_eq!(!is_denied, is_admitted, "{request:?}: {answer:?}");
@@ -205,7 +207,7 @@ fn principals_are_listed_in_pages_and_invitations_on_the_first() {
     ];
     for ((connection, after, limit), expected) in rows {
         let answer =
-            rig.told(connection, "", MasterRequest::ListMembers { after: after.map(Into::into), limit });
+            rig.call_as(connection, "", MasterRequest::ListMembers { after: after.map(Into::into), limit });
         let Ok(MasterReply::Members { members, more, invitations }) = answer else { panic!("{answer:?}") };
         let names: Vec<String> = members.into_iter().map(|member| member.name).collect();
         assert_eq!((&*names.join(" "), more, !invitations.is_empty()), expected);
@@ -217,19 +219,19 @@ fn only_its_owner_keeps_an_upload_or_a_pack_alive_or_has_a_tail_sealed() {
     let mut rig = with_root(true);
     (1..=3).for_each(|server| add_server(&mut rig, server));
     add_user(&mut rig, 9, "eve");
-    let options = three_with(2);
+    let options = options_with_quorum(2);
     let begin = MasterRequest::BeginUpload { path: "/f".into(), replace: false, mode: 0o600, options };
-    let Ok(MasterReply::Upload { upload, .. }) = rig.told(ADMIN, "", begin) else { panic!("an upload") };
-    let Ok(MasterReply::Pack(pack)) = rig.told(ADMIN, "", MasterRequest::BeginPack { options }) else {
+    let Ok(MasterReply::Upload { upload, .. }) = rig.call_as(ADMIN, "", begin) else { panic!("an upload") };
+    let Ok(MasterReply::Pack(pack)) = rig.call_as(ADMIN, "", MasterRequest::BeginPack { options }) else {
         panic!("a pack")
     };
     let create = MasterRequest::CreateFile { path: "/log".into(), mode: 0o600, options };
-    let file = status_in(rig.told(ADMIN, "", create)).id;
-    rig.told(ADMIN, "", tail_of(file)).unwrap();
+    let file = status_in(rig.call_as(ADMIN, "", create)).id;
+    rig.call_as(ADMIN, "", open_tail_request(file)).unwrap();
     skip(&mut rig, 1);
     for (connection, is_owner) in [(9, false), (ADMIN, true)] {
-        rig.told(connection, "", MasterRequest::KeepUpload { upload }).ok();
-        rig.told(connection, "", MasterRequest::KeepUpload { upload: UploadId(pack.file.0) }).ok();
+        rig.call_as(connection, "", MasterRequest::KeepUpload { upload }).ok();
+        rig.call_as(connection, "", MasterRequest::KeepUpload { upload: UploadId(pack.file.0) }).ok();
         let clients = &rig.master.clients;
         assert_eq!(
             [clients.uploads()[&upload], clients.packs()[&pack.file]].map(|at| at == rig.now),
@@ -237,7 +239,7 @@ fn only_its_owner_keeps_an_upload_or_a_pack_alive_or_has_a_tail_sealed() {
         );
         let cut = MasterRequest::Edit { pack: pack.file, edits: Vec::from([Edit::Cut { file, length: 0 }]) };
         for (number, request) in (1_000..).zip([copy("/log", "/copy"), cut]) {
-            rig.send(connection, request_key(1, number), named(""), request);
+            rig.send(connection, request_key(1, number), identity_of(""), request);
         }
         assert_eq!(rig.orders(1).iter().any(is_fence), is_owner);
     }
@@ -256,8 +258,8 @@ fn keys(rig: &mut Rig, server: u64) -> Vec<(u32, u64)> {
 fn keys_rotate_at_the_end_of_their_period_and_are_kept_one_more_for_an_absent_server() {
     let mut rig = with_root(true);
     (1..=2).for_each(|server| add_server(&mut rig, server));
-    rig.lose(2);
-    let signing = |rig: &Rig| rig.master.group.leaders_key.as_ref().unwrap().0 as u32;
+    rig.disconnect(2);
+    let signing = |rig: &Rig| rig.master.raft.leaders_key.as_ref().unwrap().0 as u32;
     skip(&mut rig, 4_000 - STEP);
     assert_eq!((keys(&mut rig, 1), signing(&rig)), (Vec::from([(0, 8_000), (1, 12_000)]), 0));
     skip(&mut rig, STEP);

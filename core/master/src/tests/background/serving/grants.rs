@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn width(answer: Answer) -> Result<usize, MasterError> {
+fn width(answer: RequestResult) -> Result<usize, MasterError> {
     match answer? {
         MasterReply::Grant(grant) | MasterReply::Tail { grant, .. } => {
             let addresses = members(&grant).into_iter().map(|n| Address::new(&format!("cs{n}")));
@@ -24,8 +24,8 @@ fn grant_needs_room_for_a_chunk_above_the_reserve_on_a_quorum_of_servers() {
                 f.change_volume(server, |disk| disk.free_bytes = 26 * MIB - u64::from(server <= short));
             }
             let request = match is_tail {
-                true => tail_of(f.rig.create("/f", three_with(2))),
-                false => chunk_of(f.rig.begin_upload("/f", false, three_with(2)).0, 0),
+                true => open_tail_request(f.rig.create("/f", options_with_quorum(2))),
+                false => open_chunk_request(f.rig.begin_upload("/f", false, options_with_quorum(2)).0, 0),
             };
             width(f.rig.call(request))
         });
@@ -60,16 +60,16 @@ fn repeated_open_gets_the_same_grant_or_the_sealed_chunk_without_a_record() {
     let (upload, grant) = f.rig.open_chunk("/f", 2);
     let (file, tail) = f.rig.open_log("/log", 2);
     f.rig.disk_held = true;
-    assert_eq!(f.rig.call(chunk_of(upload, 0)), Ok(MasterReply::Grant(grant.clone())));
+    assert_eq!(f.rig.call(open_chunk_request(upload, 0)), Ok(MasterReply::Grant(grant.clone())));
     assert_eq!(f.rig.open_tail(file), (tail, 0));
     f.rig.release_disk();
-    f.rig.ask(seal(upload, &grant));
+    f.rig.send_request(seal(upload, &grant));
     f.take(Kind::Seal);
     f.rig.disk_held = true;
-    assert_eq!(f.rig.call(chunk_of(upload, 0)), Ok(MasterReply::Sealed(f.sealed(grant.chunk))));
-    assert_eq!(f.rig.call(chunk_of(UploadId(99), 0)), Err(MasterError::UploadGone(UploadId(99))));
-    assert!(matches!(f.rig.call(chunk_of(upload, 2)), Err(MasterError::InvalidArgument(_))));
-    assert!(f.rig.call(tail_of(FileId(99))).is_err());
+    assert_eq!(f.rig.call(open_chunk_request(upload, 0)), Ok(MasterReply::Sealed(f.sealed(grant.chunk))));
+    assert_eq!(f.rig.call(open_chunk_request(UploadId(99), 0)), Err(MasterError::UploadGone(UploadId(99))));
+    assert!(matches!(f.rig.call(open_chunk_request(upload, 2)), Err(MasterError::InvalidArgument(_))));
+    assert!(f.rig.call(open_tail_request(FileId(99))).is_err());
 }
 
 #[test]
@@ -78,9 +78,11 @@ fn exclusive_writer_gets_a_tail_of_its_own_and_then_keeps_it() {
     let (file, _) = f.rig.open_log("/log", 2);
     let Ok(MasterReply::Taken(term)) = f.rig.call(MasterRequest::TakeTail { file }) else { panic!("a term") };
     for fences in [3, 0] {
-        let request = f.rig.ask(MasterRequest::OpenTail { file, term, avoid: Vec::new() });
+        let request = f.rig.send_request(MasterRequest::OpenTail { file, term, avoid: Vec::new() });
         assert_eq!(f.take(Kind::Fence).len(), fences);
-        let Some(Ok(MasterReply::Tail { grant, offset })) = f.rig.answer(request) else { panic!("a tail") };
+        let Some(Ok(MasterReply::Tail { grant, offset })) = f.rig.take_result(request) else {
+            panic!("a tail")
+        };
         assert_eq!((grant.chunk, offset), (ChunkId(2), 9));
     }
 }
@@ -90,8 +92,8 @@ fn restarted_single_master_grants_without_waiting_for_servers_that_are_not_neede
     let mut f = Fixture::new("aaa", config());
     let (upload, _) = f.rig.open_chunk("/f", 2);
     f.restart_master();
-    assert_eq!(width(f.rig.call(chunk_of(upload, 0))), Ok(3));
+    assert_eq!(width(f.rig.call(open_chunk_request(upload, 0))), Ok(3));
     f.stop(3);
     f.restart_master();
-    assert_eq!(width(f.rig.call(chunk_of(upload, 1))), Ok(2));
+    assert_eq!(width(f.rig.call(open_chunk_request(upload, 1))), Ok(2));
 }

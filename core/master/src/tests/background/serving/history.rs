@@ -14,7 +14,7 @@ fn is_outdated(f: &mut Fixture) -> bool {
 
 /// Restarts the master from its own log as an accepted backup. No chunkserver has registered yet.
 fn accept_backup(f: &mut Fixture) {
-    f.rig = f.rig.adopting(7).copied(Time(9_000_000_000));
+    f.rig = f.rig.run_accept_backup(7).fork(Time(9_000_000_000));
     f.rig.settle();
 }
 
@@ -22,9 +22,9 @@ fn accept_backup(f: &mut Fixture) {
 fn log_is_outdated_only_while_more_servers_vote_against_it_than_for_it() {
     let mut f = Fixture::new("aaaa", config());
     let outdated = [1, 1, 2, 3, 4].map(|server| {
-        f.rig.sealed_on(server, unknown(99));
+        f.rig.report_sealed(server, unknown(99));
         // A later report does not change a vote.
-        f.rig.report(server, 2, &[]);
+        f.rig.block_report(server, 2, &[]);
         is_outdated(&mut f)
     });
     assert_eq!(outdated, [false, false, false, true, true]);
@@ -33,7 +33,7 @@ fn log_is_outdated_only_while_more_servers_vote_against_it_than_for_it() {
     let position = f.rig.master.catalog().position();
     let outdated = [1, 2, 3].map(|server| {
         f.stop(server);
-        f.rig.comes_back(server, position);
+        f.rig.register_restarted(server, position);
         is_outdated(&mut f)
     });
     assert_eq!(outdated, [true, false, false]);
@@ -43,16 +43,16 @@ fn log_is_outdated_only_while_more_servers_vote_against_it_than_for_it() {
 #[test]
 fn server_from_another_log_is_admitted_with_an_alarm_while_it_is_a_minority() {
     let mut f = Fixture::new("a", config());
-    f.rig.comes_back(2, Some(OTHER_LOG));
-    f.rig.comes_back(3, Some(OTHER_LOG));
+    f.rig.register_restarted(2, Some(OTHER_LOG));
+    f.rig.register_restarted(3, Some(OTHER_LOG));
     assert!(matches!(f.rig.orders(2)[..], [ToServer::Registered { .. }]));
     assert!(matches!(f.rig.orders(3)[..], [ToServer::Declined { .. }]));
     assert_eq!(logged(&f.rig, "followed a master with another log"), [Level::Alarm]);
     // Its vote stays when the master forgets the servers that are gone.
     f.add_servers("a");
     f.stop(1);
-    f.rig.pass(DEAD_AFTER, &[]);
-    assert!(f.rig.master.witnesses.votes_against(ServerId(3)));
+    f.rig.advance(DEAD_AFTER, &[]);
+    assert!(f.rig.master.log_authority.votes_against(ServerId(3)));
 }
 
 #[test]
@@ -62,8 +62,12 @@ fn replica_of_an_open_chunk_is_evidence_of_another_log_only_if_it_is_sealed_or_n
     assert_table(&rows, |(state, version)| {
         let mut f = Fixture::new("aaa", config());
         let (_, grant) = f.rig.open_chunk("/f", 2);
-        f.rig.changed(1, SealedChunk { version: ChunkVersion(version), ..unknown(grant.chunk.0) }, state);
-        f.rig.master.witnesses.votes_against(ServerId(1))
+        f.rig.report_state(
+            1,
+            SealedChunk { version: ChunkVersion(version), ..unknown(grant.chunk.0) },
+            state,
+        );
+        f.rig.master.log_authority.votes_against(ServerId(1))
     });
 }
 
@@ -71,12 +75,12 @@ fn replica_of_an_open_chunk_is_evidence_of_another_log_only_if_it_is_sealed_or_n
 fn outdated_master_starts_no_background_work() {
     let mut f = Fixture::new("aaa", MasterConfig { upload_expiry_ms: 500, ..config() });
     let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
-    f.rig.begin_upload("/idle", false, three_with(2));
+    f.rig.begin_upload("/idle", false, options_with_quorum(2));
     schedule_hourly(&mut f.rig, "/");
     f.rig.open_log("/log", 2);
     f.drain(3);
     f.lose_replica(1, chunk);
-    (1..=2).for_each(|server| f.rig.sealed_on(server, unknown(99)));
+    (1..=2).for_each(|server| f.rig.report_sealed(server, unknown(99)));
     f.orders.clear();
     let before = f.rig.master.applied_index();
     f.run(2_000);
@@ -120,8 +124,8 @@ fn accepted_backup_skips_the_highest_reported_id_with_one_record_at_a_time() {
     let next = f.rig.master.catalog().next_chunk().0;
     let highest = next + (1 << 43);
     f.rig.disk_held = true;
-    [next, highest, next + 1].into_iter().for_each(|chunk| f.rig.sealed_on(1, unknown(chunk)));
-    assert_eq!(f.rig.master.group.backlog(), 1);
+    [next, highest, next + 1].into_iter().for_each(|chunk| f.rig.report_sealed(1, unknown(chunk)));
+    assert_eq!(f.rig.master.raft.backlog(), 1);
     f.rig.release_disk();
     assert!(f.rig.master.catalog().next_chunk().0 > highest && !is_outdated(&mut f));
 }

@@ -49,7 +49,7 @@ fn table_size(rig: &Rig, name: &str) -> usize {
     rig.master.table_sizes().into_iter().find(|table| table.0 == name).expect("a table").1
 }
 
-fn is_busy(answer: Option<Answer>) -> bool {
+fn is_busy(answer: Option<RequestResult>) -> bool {
     matches!(answer, Some(Err(MasterError::Busy(_))))
 }
 
@@ -78,7 +78,7 @@ fn new_pack(rig: &mut Rig) -> FileId {
 }
 
 fn damage(f: &mut Fixture, server: u64, chunk: ChunkId) {
-    f.rig.changed(server, f.sealed(chunk), ReplicaState::Damaged);
+    f.rig.report_state(server, f.sealed(chunk), ReplicaState::Damaged);
 }
 
 fn set_full(f: &mut Fixture, servers: &[u64], is_full: bool) {

@@ -27,7 +27,7 @@ fn rejection(rig: &mut Rig, pack: FileId, edit: Edit) -> Option<MasterError> {
 fn extended_attribute_is_created_or_replaced_only_as_requested_and_stays_in_a_snapshot() {
     let mut rig = without_servers(config());
     rig.mkdir("/d").unwrap();
-    let file = rig.create("/d/f", three_with(2));
+    let file = rig.create("/d/f", options_with_quorum(2));
     assert!(matches!(rig.call(set_xattr(file, "user.a", 1, Some(true))), Err(MasterError::NotFound(_))));
     rig.call(set_xattr(file, "user.a", 2, Some(false))).unwrap();
     let again = rig.call(set_xattr(file, "user.a", 3, Some(false)));
@@ -45,7 +45,7 @@ fn extended_attribute_is_created_or_replaced_only_as_requested_and_stays_in_a_sn
 #[test]
 fn file_in_the_trash_gets_no_new_attributes_or_locks_but_can_be_unlocked() {
     let mut rig = without_servers(config());
-    let file = rig.create("/f", three_with(2));
+    let file = rig.create("/f", options_with_quorum(2));
     let holder = new_pack(&mut rig);
     rig.call(lock(holder, file, LockKind::Exclusive)).unwrap();
     rig.delete("/f", false);
@@ -66,11 +66,11 @@ fn file_in_the_trash_gets_no_new_attributes_or_locks_but_can_be_unlocked() {
 #[test]
 fn clients_that_open_a_tail_at_the_same_time_get_the_same_one() {
     let mut f = Fixture::new("aaaaa", config());
-    let file = f.rig.create("/log", three_with(2));
+    let file = f.rig.create("/log", options_with_quorum(2));
     f.rig.disk_held = true;
-    let requests = [(); 2].map(|()| f.rig.ask(tail_of(file)));
+    let requests = [(); 2].map(|()| f.rig.send_request(open_tail_request(file)));
     f.rig.release_disk();
-    let [first, second] = requests.map(|request| f.rig.answer(request).unwrap().unwrap());
+    let [first, second] = requests.map(|request| f.rig.take_result(request).unwrap().unwrap());
     assert_eq!((first, f.rig.status().open_chunks), (second, 1));
 }
 
@@ -78,18 +78,18 @@ fn clients_that_open_a_tail_at_the_same_time_get_the_same_one() {
 fn edit_is_rejected_while_its_file_has_another_writer() {
     let mut f = Fixture::new("aaa", config());
     let (pack, _) = begin_pack(&mut f.rig);
-    let [taken, appended] = ["/taken", "/appended"].map(|path| f.rig.create(path, three_with(2)));
+    let [taken, appended] = ["/taken", "/appended"].map(|path| f.rig.create(path, options_with_quorum(2)));
     f.rig.call(MasterRequest::TakeTail { file: taken }).unwrap();
     let error = rejection(&mut f.rig, pack, Edit::Cut { file: taken, length: 0 });
     assert!(matches!(error, Some(MasterError::Taken { .. })), "{error:?}");
 
     // The tail is opened after the master has looked for one to seal.
     f.rig.disk_held = true;
-    f.rig.ask(tail_of(appended));
+    f.rig.send_request(open_tail_request(appended));
     let edits = Vec::from([Edit::Cut { file: appended, length: 0 }]);
-    let request = f.rig.ask(MasterRequest::Edit { pack, edits });
+    let request = f.rig.send_request(MasterRequest::Edit { pack, edits });
     f.rig.release_disk();
-    let Some(Ok(MasterReply::Edited { edits })) = f.rig.answer(request) else { panic!("edits") };
+    let Some(Ok(MasterReply::Edited { edits })) = f.rig.take_result(request) else { panic!("edits") };
     assert!(matches!(edits[..], [Edited::Refused(MasterError::Busy(_))]), "{edits:?}");
 }
 
@@ -97,7 +97,7 @@ fn edit_is_rejected_while_its_file_has_another_writer() {
 fn edit_needs_a_piece_inside_a_pack_with_enough_replicas() {
     let mut f = Fixture::new("aaaa", config());
     let (pack, grant) = begin_pack(&mut f.rig);
-    let file = f.rig.create("/f", three_with(2));
+    let file = f.rig.create("/f", options_with_quorum(2));
     let wider = f.rig.create("/wider", StorageOptions { replication: 4, ..StorageOptions::default() });
     let end = grant.capacity;
     let rows = [

@@ -34,12 +34,12 @@ fn assert_in_flight(level: u32, rows: &[(Request, bool)], observe: fn(&mut Rig) 
     for (request, expected) in rows {
         let mut rig = Fixture::new("aaa", MasterConfig { max_level: level, ..config() }).rig;
         ["/d", "/d/sub", "/x", "/other"].into_iter().for_each(|path| _ = rig.mkdir(path).unwrap());
-        ["/plain", "/d/f"].into_iter().for_each(|path| _ = rig.create(path, three_with(2)));
+        ["/plain", "/d/f"].into_iter().for_each(|path| _ = rig.create(path, options_with_quorum(2)));
         rig.open_log("/x/log", 2);
         let request = request(&mut rig);
         rig.disk_held = true;
-        let number = rig.ask(request.clone());
-        assert_eq!((rig.answer(number), observe(&mut rig)), (None, *expected), "{request:?}");
+        let number = rig.send_request(request.clone());
+        assert_eq!((rig.take_result(number), observe(&mut rig)), (None, *expected), "{request:?}");
     }
 }
 
@@ -67,7 +67,7 @@ fn copy_waits_only_for_a_move_of_an_open_tail_near_its_source() {
         (|_| mkdir("/d/new"), false),
     ];
     assert_in_flight(levels::LATEST, rows, |rig| {
-        moves_open_tail(rig.master.catalog(), &rig.master.group, &["/d".into()])
+        moves_open_tail(rig.master.catalog(), &rig.master.raft, &["/d".into()])
     });
 }
 
@@ -91,7 +91,7 @@ fn expiry_of_a_snapshot_waits_for_changes_of_its_schedule_its_name_or_its_path()
     ];
     assert_in_flight(levels::LATEST, rows, |rig| {
         let expiry = Change::DropSnapshot { identity: as_root(), path: "/d/sub".into(), name: "s".into() };
-        affects_deletion(rig.master.catalog(), &rig.master.group, &expiry)
+        affects_deletion(rig.master.catalog(), &rig.master.raft, &expiry)
     });
 }
 
@@ -99,11 +99,14 @@ fn expiry_of_a_snapshot_waits_for_changes_of_its_schedule_its_name_or_its_path()
 fn bulk_deletion_at_an_earlier_level_waits_only_for_changes_of_its_files_and_their_directories() {
     fn is_deletion_busy(rig: &mut Rig) -> bool {
         let files = ["/d/f", "/d/new"].map(|path| FileToDelete { path: path.into(), only: None });
-        let request = rig.ask(MasterRequest::DeleteFiles { files: files.into() });
-        is_busy(rig.answer(request))
+        let request = rig.send_request(MasterRequest::DeleteFiles { files: files.into() });
+        is_busy(rig.take_result(request))
     }
     fn complete(rig: &mut Rig, path: &str) -> MasterRequest {
-        MasterRequest::CompleteUpload { upload: rig.begin_upload(path, false, three_with(2)).0, length: 0 }
+        MasterRequest::CompleteUpload {
+            upload: rig.begin_upload(path, false, options_with_quorum(2)).0,
+            length: 0,
+        }
     }
     let rows: &[(Request, bool)] = &[
         (|_| mkdir("/d/new"), true),
@@ -112,7 +115,14 @@ fn bulk_deletion_at_an_earlier_level_waits_only_for_changes_of_its_files_and_the
         (|_| MasterRequest::Chmod { path: "/d/sub".into(), mode: 0o700 }, false),
         (|_| MasterRequest::Chown { path: "/d".into(), owner: Some("ann".into()), group: None }, true),
         (|_| MasterRequest::Delete { path: "/d/f".into(), recursive: false }, true),
-        (|_| MasterRequest::CreateFile { path: "/d/new".into(), mode: 0o644, options: three_with(2) }, true),
+        (
+            |_| MasterRequest::CreateFile {
+                path: "/d/new".into(),
+                mode: 0o644,
+                options: options_with_quorum(2),
+            },
+            true,
+        ),
         (|_| publish("/plain", "/d/f"), true),
         (|_| copy("/plain", "/d/new"), true),
         (|_| copy("/d/f", "/copy"), false),

@@ -8,7 +8,7 @@ use cairn_core_types::access::{self, Proof, Right, Role, derive_server_key};
 const FIRST: ChunkId = ChunkId(1);
 
 fn locate_as(f: &mut Fixture, user: &str) -> Result<ExtentPlan, MasterError> {
-    match f.rig.told(70, user, MasterRequest::Locate { path: "/0".into(), offset: 0, length: 1_000 })? {
+    match f.rig.call_as(70, user, MasterRequest::Locate { path: "/0".into(), offset: 0, length: 1_000 })? {
         MasterReply::Located(mut plan) => Ok(plan.extents.remove(0)),
         other => panic!("a plan, not {other:?}"),
     }
@@ -26,7 +26,7 @@ fn add_authority(f: &mut Fixture, decodes: impl Fn(u64) -> bool) {
     cx.access = Access::new(Some(access::Access { closed: false, private: false, secret: SECRET }));
     cx.access.begin_keys(f.rig.now, 1, Span::from_ms(60_000));
     for n in f.servers() {
-        f.rig.prove(n, Proof { role: Role::Server, name: ServerId(n).to_string(), joined: 0 });
+        f.rig.authenticate(n, Proof { role: Role::Server, name: ServerId(n).to_string(), joined: 0 });
         f.rig.knows = RECONSTRUCTS | CHECKS_BYTE_RANGES | if decodes(n) { DECODES } else { 0 };
         let volumes = f.node(n).volumes.clone();
         f.rig.admit(Server { rack: "a", volumes, ..Server::new(n, n) });
@@ -150,7 +150,7 @@ fn plan_without_locations_names_every_server_for_every_shard() {
     let f = Fixture::encoded("aaaaaaa", 4, config());
     let master = &f.rig.master;
     let plan = master.catalog().plan(&root(), "/0", 0, 1_000, 1).unwrap();
-    let Ok(MasterReply::Located(mut plan)) = stale::list_all_servers(&master.cx, &master.group, plan) else {
+    let Ok(MasterReply::Located(mut plan)) = stale::list_all_servers(&master.cx, &master.raft, plan) else {
         panic!("a plan")
     };
     let extent = plan.extents.remove(0);
@@ -171,7 +171,7 @@ fn small_files_are_located_in_stored_order_up_to_the_limits_of_size() {
         |lengths| {
             let mut f = Fixture::new("aaa", config());
             f.rig.mkdir("/directory").unwrap();
-            f.rig.create("/empty", three_with(2));
+            f.rig.create("/empty", options_with_quorum(2));
             // The names are in the reverse order of the chunks.
             for (n, length) in lengths.iter().enumerate() {
                 f.file(&format!("/{}", 9 - n), *length, &[1, 2, 3]);

@@ -8,13 +8,13 @@ const ALL: [u64; 3] = [1, 2, 3];
 /// The client id and the connection of the mount.
 const MOUNT: u64 = 77;
 
-fn from_mount(f: &mut Fixture, body: MasterRequest) -> Answer {
+fn from_mount(f: &mut Fixture, body: MasterRequest) -> RequestResult {
     f.rig.requests += 1;
     f.rig.send(MOUNT, request_key(MOUNT, f.rig.requests), root(), body);
-    f.rig.last_answer(MOUNT)
+    f.rig.last_result(MOUNT)
 }
 
-fn send_step(f: &mut Fixture, change: DelegatedChange) -> Answer {
+fn send_step(f: &mut Fixture, change: DelegatedChange) -> RequestResult {
     let steps = Vec::from([Step { number: FileId(0), at: wall(&f.rig), change, precise: None }]);
     let holder = FileId(0);
     let pack = FileId(0);
@@ -92,7 +92,7 @@ fn revocation_is_proposed_once_and_ends_the_holder_at_an_earlier_level() {
         f.run(10_000);
         f.rig.disk_held = true;
         assert!(waits(&mut f) && waits(&mut f));
-        assert_eq!(f.rig.master.group.backlog(), 1);
+        assert_eq!(f.rig.master.raft.backlog(), 1);
         f.rig.release_disk();
         assert_eq!((waits(&mut f), f.rig.master.catalog().is_holder(holder)), (false, remains));
         assert_eq!(renew(&mut f, holder).ok(), remains.then_some(true));
@@ -117,7 +117,7 @@ fn status_lists_a_recall_until_five_seconds_after_the_last_request() {
     f.run(500);
     assert!(waits(&mut f));
     f.run(1_000);
-    f.rig.send(7, request_key(7, 1), named("ann"), stat("/d/f"));
+    f.rig.send(7, request_key(7, 1), identity_of("ann"), stat("/d/f"));
     f.run(4_900);
     let recall =
         Recall { host: "laptop".into(), user: "root".into(), waiter: "ann".into(), waited_ms: 5_900 };
@@ -214,7 +214,7 @@ fn holder_that_no_client_recalls_is_ended_once_after_a_day() {
     f.rig.disk_held = true;
     let proposed = [0, STEP, STEP].map(|ms| {
         skip(&mut f.rig, ms);
-        f.rig.master.group.backlog()
+        f.rig.master.raft.backlog()
     });
     assert_eq!(proposed, [0, 1, 1]);
     f.rig.release_disk();
@@ -235,10 +235,10 @@ fn revoked_holder_may_replay_until_another_client_changes_an_older_file() {
         |_, path| rename(path, "/d/free"),
         |_, path| MasterRequest::Rename { from: "/d/spare".into(), to: path.into(), replace: true },
         |rig, path| MasterRequest::CompleteUpload {
-            upload: rig.begin_upload(path, true, three_with(2)).0,
+            upload: rig.begin_upload(path, true, options_with_quorum(2)).0,
             length: 0,
         },
-        |rig, path| tail_of(rig.stat(path).id),
+        |rig, path| open_tail_request(rig.stat(path).id),
         |rig, path| {
             let edits = Vec::from([Edit::Stamp { file: rig.stat(path).id, modified: UnixMs(5) }]);
             MasterRequest::Edit { pack: new_pack(rig), edits }
@@ -253,7 +253,7 @@ fn revoked_holder_may_replay_until_another_client_changes_an_older_file() {
         let mut f =
             Fixture::new("aaa", MasterConfig { heartbeat_ms: 3_000, dead_after_ms: 60_000, ..config() });
         f.rig.mkdir("/d").unwrap();
-        f.rig.create("/d/old", three_with(2));
+        f.rig.create("/d/old", options_with_quorum(2));
         let directory = f.rig.stat("/d").node;
         send_step(&mut f, DelegatedChange::BorrowTree { directory, host: "laptop".into() }).unwrap();
         let holder = f.rig.master.catalog().packs().next().unwrap();
@@ -261,14 +261,15 @@ fn revoked_holder_may_replay_until_another_client_changes_an_older_file() {
             skip(&mut f.rig, 5_000);
             waits(&mut f);
         });
-        ["/d/new", "/d/spare"].into_iter().for_each(|path| _ = f.rig.create(path, three_with(2)));
+        ["/d/new", "/d/spare"].into_iter().for_each(|path| _ = f.rig.create(path, options_with_quorum(2)));
         let request = request(&mut f.rig, path);
         f.rig.call(request.clone()).unwrap();
         let file = directory;
         let change =
             DelegatedChange::Attributes { file, mode: Some(0o750), owner: None, group: None, modified: None };
         let steps = Vec::from([Step { number: FileId(0), at: wall(&f.rig), change, precise: None }]);
-        let replay = MasterRequest::Changes { holder, pack: holder, first: 0, steps, options: three_with(2) };
+        let replay =
+            MasterRequest::Changes { holder, pack: holder, first: 0, steps, options: options_with_quorum(2) };
         let Ok(MasterReply::Changed(changed)) = from_mount(&mut f, replay) else { panic!("{request:?}") };
         assert_eq!(changed.done, u64::from(path == "/d/new"), "{request:?}");
     }
@@ -284,7 +285,7 @@ fn change_that_ends_in_a_delegated_directory_waits_for_its_recall() {
             MasterRequest::Edit { pack: new_pack(rig), edits: Vec::from([make]) }
         },
         |rig, path| {
-            rig.create("/deleted", three_with(2));
+            rig.create("/deleted", options_with_quorum(2));
             let entry = Some(rig.delete("/deleted", false));
             MasterRequest::Restore { entry, path: String::new(), to: Some(path.into()) }
         },

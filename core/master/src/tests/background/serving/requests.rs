@@ -16,11 +16,11 @@ fn retries_of_a_change_in_flight_share_one_record_and_one_response_per_connectio
         for connection in [7, 7, 8] {
             rig.send(connection, request_key(1, 1), root(), mkdir("/d"));
         }
-        assert_eq!((rig.mail_of(7), table_size(rig, "waiters")), (Vec::new(), 1));
+        assert_eq!((rig.take_messages(7), table_size(rig, "waiters")), (Vec::new(), 1));
         rig.release_disk();
     });
     let done = [Message::MasterReply { request: RequestId(1), result: Ok(MasterReply::Done) }];
-    assert_eq!((rig.mail_of(7), rig.mail_of(8)), (done.to_vec(), done.to_vec()));
+    assert_eq!((rig.take_messages(7), rig.take_messages(8)), (done.to_vec(), done.to_vec()));
     assert_eq!((count, table_size(&rig, "waiters")), (1, 0));
 }
 
@@ -29,14 +29,14 @@ fn change_is_rejected_without_a_record_unless_one_in_flight_could_make_it_valid(
     let mut rig = without_servers(config());
     rig.disk_held = true;
     assert!(matches!(rig.mkdir("/a/b"), Err(MasterError::NotFound(_))));
-    let requests = ["/a", "/a/b", "/a"].map(|path| rig.ask(mkdir(path)));
+    let requests = ["/a", "/a/b", "/a"].map(|path| rig.send_request(mkdir(path)));
     let unknown = MasterRequest::Drain { server: ServerId(9), draining: true };
     assert!(matches!(rig.call(unknown), Err(MasterError::InvalidArgument(_))));
     assert!(rig.mkdir(&"/long".repeat(10_000)).is_err(), "no other change can make it valid");
     assert!(!rig.exists("/a"), "reads do not wait for the log");
-    assert_eq!(requests.map(|request| rig.answer(request)), [None, None, None]);
+    assert_eq!(requests.map(|request| rig.take_result(request)), [None, None, None]);
     rig.release_disk();
-    assert_eq!(requests.map(|request| rig.answer(request).unwrap().is_ok()), [true, true, false]);
+    assert_eq!(requests.map(|request| rig.take_result(request).unwrap().is_ok()), [true, true, false]);
 }
 
 #[test]
@@ -44,10 +44,10 @@ fn changes_are_busy_while_ten_thousand_wait_for_the_log() {
     let mut rig = without_servers(config());
     rig.disk_held = true;
     (1..10_000).for_each(|_| rig.master.propose(Change::Tell {}));
-    let [last, excess] = ["/a", "/b"].map(|path| rig.ask(mkdir(path)));
-    assert!(is_busy(rig.answer(excess)) && rig.exists("/"));
-    rig.request_as(last, mkdir("/a"));
-    assert_eq!(rig.answer(last), None, "a retry adds nothing to the queue");
+    let [last, excess] = ["/a", "/b"].map(|path| rig.send_request(mkdir(path)));
+    assert!(is_busy(rig.take_result(excess)) && rig.exists("/"));
+    rig.send_numbered(last, mkdir("/a"));
+    assert_eq!(rig.take_result(last), None, "a retry adds nothing to the queue");
 }
 
 #[test]
@@ -95,13 +95,13 @@ fn upload_expires_a_full_timeout_after_its_last_use() {
             |f| _ = f.rig.call(MasterRequest::KeepUpload { upload: UploadId(2) }),
             Some(600),
         ),
-        ("chunk opened", |f| _ = f.rig.call(chunk_of(UploadId(1), 0)).unwrap(), Some(1_000)),
+        ("chunk opened", |f| _ = f.rig.call(open_chunk_request(UploadId(1), 0)).unwrap(), Some(1_000)),
         ("master restarted", Fixture::restart_master, Some(1_000)),
         ("aborted", |f| _ = f.rig.call(MasterRequest::AbortUpload { upload: UploadId(1) }), Some(0)),
     ];
     assert_events(rows, |event| {
         let mut f = Fixture::new("aaa", MasterConfig { upload_expiry_ms: 1_000, ..config() });
-        let (upload, _) = f.rig.begin_upload("/f", false, three_with(2));
+        let (upload, _) = f.rig.begin_upload("/f", false, options_with_quorum(2));
         f.run(400);
         event(&mut f);
         f.time_until(|f| f.rig.master.catalog().upload(upload).is_none())
@@ -111,12 +111,12 @@ fn upload_expires_a_full_timeout_after_its_last_use() {
 #[test]
 fn expiry_is_limited_by_the_step_budget_and_is_proposed_once() {
     let mut rig = without_servers(MasterConfig { upload_expiry_ms: 1_000, step_budget: 2, ..config() });
-    ["/a", "/b", "/c"].into_iter().for_each(|path| _ = rig.begin_upload(path, false, three_with(2)));
+    ["/a", "/b", "/c"].into_iter().for_each(|path| _ = rig.begin_upload(path, false, options_with_quorum(2)));
     new_pack(&mut rig);
     rig.disk_held = true;
     let proposed = [900, STEP, STEP, STEP].map(|ms| {
-        rig.pass(ms, &[]);
-        rig.master.group.backlog()
+        rig.advance(ms, &[]);
+        rig.master.raft.backlog()
     });
     assert_eq!(proposed, [0, 3, 4, 4]);
     rig.release_disk();
@@ -147,7 +147,7 @@ fn time_is_logged_every_half_hour_only_while_the_trash_is_not_empty() {
     assert_eq!(counts, [0, 1, 0]);
     rig.disk_held = true;
     [HALF_HOUR, STEP].into_iter().for_each(|ms| skip(&mut rig, ms));
-    assert_eq!(rig.master.group.backlog(), 1);
+    assert_eq!(rig.master.raft.backlog(), 1);
 }
 
 #[test]
@@ -229,8 +229,8 @@ fn earlier_feature_level_gets_the_older_form_of_a_change_or_a_busy_error() {
         let publish = MasterRequest::PublishNew { from, to, replaces, notes: String::new(), mode: 0o600 };
         assert_eq!(status_in(rig.call(publish)).mode, if is_new { 0o600 } else { 0o644 });
 
-        let exchange = rig.ask(MasterRequest::Exchange { first: "/b".into(), second: "/d".into() });
-        assert_eq!(is_busy(rig.answer(exchange)), !is_new);
+        let exchange = rig.send_request(MasterRequest::Exchange { first: "/b".into(), second: "/d".into() });
+        assert_eq!(is_busy(rig.take_result(exchange)), !is_new);
     }
 }
 
@@ -254,9 +254,9 @@ fn dry_run_of_a_deletion_checks_it_and_changes_nothing() {
 fn listings_return_at_least_one_entry_and_at_most_a_thousand() {
     let mut rig = without_servers(config());
     rig.disk_held = true;
-    (0..1_003).for_each(|n| _ = rig.ask(mkdir(&format!("/{n}"))));
+    (0..1_003).for_each(|n| _ = rig.send_request(mkdir(&format!("/{n}"))));
     rig.release_disk();
-    rig.mail_of(CLIENT);
+    rig.take_messages(CLIENT);
     ["/0", "/1"].into_iter().for_each(|path| _ = rig.delete(path, true));
     for (limit, expected) in [(0, 1), (u32::MAX, 1_000)] {
         let page = rig.call(MasterRequest::List { path: "/".into(), after: None, limit });
@@ -294,12 +294,13 @@ fn copy_waits_only_for_the_tails_that_were_open_when_it_arrived() {
     let [(first, _), (_, second)] = ["/a", "/b"].map(|path| f.rig.open_log(path, 2));
     f.held.push(Kind::Fence);
     let sources = Vec::from(["/a".into(), "/b".into()]);
-    let request = f.rig.ask(MasterRequest::Concat { sources, to: "/c".into(), replace: false, mode: 0o644 });
+    let request =
+        f.rig.send_request(MasterRequest::Concat { sources, to: "/c".into(), replace: false, mode: 0o644 });
     f.take(Kind::Fence).iter().for_each(|fence| f.execute(fence));
     let (reopened, _) = f.rig.open_tail(first);
-    assert_eq!(f.rig.answer(request), None);
-    f.rig.three_vote(&second, prefix(5));
-    assert_eq!(status_in(f.rig.answer(request).expect("a response")).length, 9 + 5);
+    assert_eq!(f.rig.take_result(request), None);
+    f.rig.vote_on_three_servers(&second, prefix(5));
+    assert_eq!(status_in(f.rig.take_result(request).expect("a response")).length, 9 + 5);
     assert!(f.take(Kind::Fence).iter().all(|fence| fence.chunk != reopened.chunk));
 }
 
@@ -308,9 +309,10 @@ fn edit_seals_the_tail_of_its_file_first() {
     let mut f = Fixture::new("aaa", config());
     let (file, _) = f.rig.open_log("/log", 2);
     let pack = new_pack(&mut f.rig);
-    let request = f.rig.ask(MasterRequest::Edit { pack, edits: Vec::from([Edit::Cut { file, length: 0 }]) });
-    assert_eq!((f.rig.answer(request), f.take(Kind::Fence).len()), (None, 3));
-    assert!(matches!(f.rig.answer(request), Some(Ok(MasterReply::Edited { .. }))));
+    let request =
+        f.rig.send_request(MasterRequest::Edit { pack, edits: Vec::from([Edit::Cut { file, length: 0 }]) });
+    assert_eq!((f.rig.take_result(request), f.take(Kind::Fence).len()), (None, 3));
+    assert!(matches!(f.rig.take_result(request), Some(Ok(MasterReply::Edited { .. }))));
     assert_eq!(f.rig.stat("/log").length, 0);
 }
 
@@ -321,7 +323,7 @@ fn requests_that_need_lost_scratch_data_fail() {
         f.rig.set_class("/", Some(StorageClass::Scratch), 3);
         let stored = f.file("/f", 1_000, &[1, 2, 3]);
         let (upload, grant) = f.rig.open_chunk("/upload", 2);
-        f.rig.ask(seal(upload, &grant));
+        f.rig.send_request(seal(upload, &grant));
         f.take(Kind::Seal);
         for server in 1..=2 + u64::from(is_lost) {
             [stored, grant.chunk].into_iter().for_each(|chunk| f.lose_replica(server, chunk));

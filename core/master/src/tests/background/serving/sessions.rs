@@ -63,7 +63,7 @@ fn each_capability_flag_enables_one_feature_and_paths_are_limited() {
 fn heartbeat_response_has_the_log_position_only_after_a_complete_report() {
     let mut f = Fixture::new("a", config());
     let assert_ack = |rig: &mut Rig, is_verified: bool| {
-        rig.mail_of(1);
+        rig.take_messages(1);
         rig.message(conn(1), heartbeat(77, 0, volumes(1)));
         let catalog = rig.master.catalog();
         let ack = ToServer::HeartbeatAck {
@@ -74,16 +74,16 @@ fn heartbeat_response_has_the_log_position_only_after_a_complete_report() {
             lineage: is_verified.then(|| catalog.lineage()),
             probe: false,
         };
-        assert_eq!(rig.mail_of(1), [Message::ToServer(ack)]);
+        assert_eq!(rig.take_messages(1), [Message::ToServer(ack)]);
     };
     f.register(1);
     assert_ack(&mut f.rig, false);
     f.rig.message(conn(1), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: false });
     assert_ack(&mut f.rig, false);
-    f.rig.report(1, 1, &[]);
+    f.rig.block_report(1, 1, &[]);
     assert_ack(&mut f.rig, true);
     let unknown = SealedChunk { chunk: ChunkId(99), version: ChunkVersion(2), length: 1, crc: 0 };
-    f.rig.sealed_on(1, unknown);
+    f.rig.report_sealed(1, unknown);
     assert_ack(&mut f.rig, false);
 }
 
@@ -95,14 +95,14 @@ fn new_connection_of_the_same_process_replaces_the_old_one_at_once() {
     f.rig.register_on(9, 1, 1, None);
     assert_eq!(f.rig.closed, [conn(1)]);
     let mut responses = |connection| {
-        f.rig.mail_of(connection);
+        f.rig.take_messages(connection);
         f.rig.message(conn(connection), heartbeat(50, 0, volumes(1)));
-        f.rig.mail_of(connection).len()
+        f.rig.take_messages(connection).len()
     };
     assert_eq!([1, 9].map(&mut responses), [0, 1]);
-    f.rig.lose(1);
+    f.rig.disconnect(1);
     assert!(f.rig.status().servers[0].connected && logged(&f.rig, "lost").is_empty());
-    f.rig.lose(9);
+    f.rig.disconnect(9);
     assert_eq!(logged(&f.rig, "connection to server-1 lost"), [Level::Info]);
 }
 
@@ -140,7 +140,7 @@ fn probe_and_misdirected_message_close_the_connection_and_leave_sessions_alone()
     f.rig.message(conn(8), registration(1, PROBES, Vec::new()));
     f.rig.message(conn(9), ToServer::RequestReport);
     assert_eq!(f.rig.closed, [conn(8), conn(9)]);
-    assert_eq!((f.rig.mail_of(8), f.rig.mail_of(9)), (Vec::new(), Vec::new()));
+    assert_eq!((f.rig.take_messages(8), f.rig.take_messages(9)), (Vec::new(), Vec::new()));
     assert_eq!(logged(&f.rig, "is not for a master"), [Level::Warn]);
     assert!(f.rig.audit.is_empty() && f.rig.status().servers[0].connected);
     // The master closes a probing connection, so a session that it carried ends too.
@@ -154,7 +154,7 @@ fn registrations_during_recovery_are_answered_once_when_it_ends() {
     rig.disk_held = true;
     [1, 1, 2, 3].into_iter().for_each(|server| rig.register(server, server));
     assert_eq!(table_size(&rig, "early registrations"), 3);
-    rig.lose(2);
+    rig.disconnect(2);
     assert_eq!((table_size(&rig, "early registrations"), rig.orders(1)), (2, Vec::new()));
     rig.release_disk();
     assert_eq!([1, 2, 3].map(|server| rig.orders(server).len()), [1, 0, 1]);
@@ -169,8 +169,8 @@ fn shutdown_during_recovery_halts_at_once_and_later_input_is_ignored() {
     rig.settle();
     rig.shutdown();
     assert_eq!(rig.halted, Some(("stopped while starting".into(), false)));
-    let request = rig.ask(stat("/"));
-    assert_eq!(rig.answer(request), None);
+    let request = rig.send_request(stat("/"));
+    assert_eq!(rig.take_result(request), None);
     assert_eq!(cairn_core_types::machine::Machine::next_wake(&rig.master), None);
 }
 
@@ -179,14 +179,14 @@ fn each_silent_server_dies_at_its_own_deadline_between_background_steps() {
     let mut f = Fixture::new("aaa", config());
     f.files(1_000, &[&[1, 2], &[1, 3]]);
     for server in 1..=3 {
-        f.rig.pass(20, &[server]);
+        f.rig.advance(20, &[server]);
     }
     let mut live_after = |ms| {
-        f.rig.pass(ms, &[]);
+        f.rig.advance(ms, &[]);
         f.rig.master.cluster.servers.iter().filter(|(_, server)| server.live).count()
     };
     assert_eq!([DEAD_AFTER - 41, 1, 19, 1, 19, 1].map(&mut live_after), [3, 2, 2, 1, 1, 0]);
-    f.rig.pass(DEAD_AFTER, &[]);
+    f.rig.advance(DEAD_AFTER, &[]);
     assert_eq!(logged(&f.rig, "server-1 is dead: silent for too long; it had 2 replicas"), [Level::Warn]);
 }
 
@@ -194,8 +194,8 @@ fn each_silent_server_dies_at_its_own_deadline_between_background_steps() {
 fn revived_server_is_fenced_again_without_waiting_for_a_retry() {
     let mut f = Fixture::new("aaa", config());
     let (file, grant) = f.rig.open_log("/log", 2);
-    f.rig.pass(DEAD_AFTER, &[]);
-    f.rig.ask(seal_tail(file, &grant));
+    f.rig.advance(DEAD_AFTER, &[]);
+    f.rig.send_request(seal_tail(file, &grant));
     f.rig.orders(1);
     f.fill(1, 0);
     assert!(matches!(f.rig.orders(1)[..], [ToServer::RequestReport, ToServer::Fence { .. }]));
@@ -242,7 +242,7 @@ fn damaged_replica_is_a_warning_unless_it_only_missed_the_seal() {
         let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
         assert_eq!(logged(&f.rig, "reports its replica"), []);
         let sealed = SealedChunk { version: ChunkVersion(version), ..f.sealed(chunk) };
-        f.rig.changed(1, sealed, ReplicaState::Damaged);
+        f.rig.report_state(1, sealed, ReplicaState::Damaged);
         logged(&f.rig, "server-1 reports its replica")[0]
     });
 }
@@ -255,7 +255,7 @@ fn replica_is_forgotten_only_if_the_server_has_dropped_that_version() {
         let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
         f.rig.master.cluster.locations.leave(ServerId(1), chunk);
         f.rig.message(conn(1), FromServer::DropDone { chunk, version: ChunkVersion(version), dropped });
-        assert_eq!(f.table("unacknowledged drops"), 0);
+        assert_eq!(f.table_size("unacknowledged drops"), 0);
         (f.rig.master.good_replicas(chunk), logged(&f.rig, "refused to drop").len())
     });
 }
@@ -279,10 +279,16 @@ fn server_whose_disks_were_replaced_leaves_no_state_behind() {
         f.rig.master.cluster.locations.leave(ServerId(3), ChunkId(1));
         f.node(3).is_running = false;
         f.run(if is_replaced_first { HEARTBEAT } else { DEAD_AFTER });
-        assert_eq!(["servers", "witnesses", "unacknowledged drops"].map(|name| f.table(name)), [3, 3, 1]);
+        assert_eq!(
+            ["servers", "witnesses", "unacknowledged drops"].map(|name| f.table_size(name)),
+            [3, 3, 1]
+        );
         f.rig.admit(Server { address: Address::new("cs3"), ..Server::new(9, 9) });
         f.run(if is_replaced_first { DEAD_AFTER - HEARTBEAT } else { 0 });
-        assert_eq!(["servers", "witnesses", "unacknowledged drops"].map(|name| f.table(name)), [3, 2, 0]);
+        assert_eq!(
+            ["servers", "witnesses", "unacknowledged drops"].map(|name| f.table_size(name)),
+            [3, 2, 0]
+        );
         assert_eq!(f.rig.closed, [conn(3)]);
     }
 }
@@ -299,7 +305,7 @@ fn slow_server_is_logged_with_its_latency_and_recovers_after_ten_heartbeats() {
         (f.node(2).pace, f.node(3).pace) = (usual, usual);
         f.node(1).pace = Some(Pace { answer_us, sync_us });
         f.run(0);
-        f.rig.pass(STEP, &[]);
+        f.rig.advance(STEP, &[]);
         f.node(1).pace = usual;
         f.run(0);
         assert_eq!(f.time_until(|f| !f.rig.status().servers[0].slow), Some(10 * HEARTBEAT));

@@ -7,10 +7,10 @@ const ALL: [u64; 3] = [1, 2, 3];
 
 /// Sends a request that needs a scan of the catalog, and waits for the response.
 fn scanned(f: &mut Fixture, request: MasterRequest) -> MasterReply {
-    let request = f.rig.ask(request);
+    let request = f.rig.send_request(request);
     let mut answer = None;
     f.time_until(|f| {
-        answer = f.rig.answer(request);
+        answer = f.rig.take_result(request);
         answer.is_some()
     });
     answer.expect("a response").unwrap()
@@ -23,8 +23,8 @@ fn users(f: &mut Fixture, chunk: ChunkId) -> (u64, Vec<(UserKind, String, u64)>)
 }
 
 fn end_pack(f: &mut Fixture, pack: FileId, grant: &Grant, length: u64) {
-    f.rig.ask(seal_tail(pack, grant));
-    f.rig.three_vote(grant, prefix(length));
+    f.rig.send_request(seal_tail(pack, grant));
+    f.rig.vote_on_three_servers(grant, prefix(length));
     f.take(Kind::Seal);
     f.rig.call(MasterRequest::EndPack { pack }).unwrap();
 }
@@ -63,7 +63,7 @@ fn users_of_a_chunk_are_its_files_its_trash_entries_and_one_snapshot_per_directo
     assert_eq!(found[0].1, "/d/a");
     assert!(found[4].1.starts_with("/d/.snapshot/") && found[4].1.ends_with("/c"), "{found:?}");
     let (upload, grant) = f.rig.open_chunk("/upload", 2);
-    f.rig.ask(seal(upload, &grant));
+    f.rig.send_request(seal(upload, &grant));
     f.take(Kind::Seal);
     assert_eq!(users(&mut f, grant.chunk), (9, [(UserKind::Upload, "/upload".into(), 9)].into()));
 }

@@ -19,16 +19,16 @@ fn snapshots(f: &mut Fixture) -> u64 {
 fn each_seal_extends_the_hold_on_appenders_by_a_second_up_to_four() {
     assert_table(&[(0, 1_000), (1, 1_900), (3, 3_700), (4, 4_000)], |seals| {
         let (mut f, logs) = with_logs(5);
-        let [inside, outside] = ["/d/new", "/new"].map(|path| f.rig.create(path, three_with(2)));
+        let [inside, outside] = ["/d/new", "/new"].map(|path| f.rig.create(path, options_with_quorum(2)));
         let began = f.rig.now;
-        f.rig.ask(snapshot("/d", "s"));
+        f.rig.send_request(snapshot("/d", "s"));
         assert_eq!(f.take(Kind::Fence).len(), 5 * 3, "all tails are sealed at the same time");
         f.rig.open_tail(outside);
         for (_, grant) in &logs[1..=seals] {
             f.run(900);
-            f.rig.three_vote(grant, prefix(5));
+            f.rig.vote_on_three_servers(grant, prefix(5));
         }
-        f.time_until(|f| f.rig.call(tail_of(inside)).is_ok());
+        f.time_until(|f| f.rig.call(open_tail_request(inside)).is_ok());
         f.rig.now.since(began).as_ms()
     });
 }
@@ -36,26 +36,26 @@ fn each_seal_extends_the_hold_on_appenders_by_a_second_up_to_four() {
 #[test]
 fn appenders_resume_as_soon_as_the_snapshot_is_taken() {
     let (mut f, logs) = with_logs(2);
-    let request = f.rig.ask(snapshot("/d", "s"));
-    logs.iter().for_each(|(_, grant)| f.rig.three_vote(grant, prefix(5)));
-    assert_eq!(f.rig.answer(request), Some(Ok(MasterReply::Done)));
+    let request = f.rig.send_request(snapshot("/d", "s"));
+    logs.iter().for_each(|(_, grant)| f.rig.vote_on_three_servers(grant, prefix(5)));
+    assert_eq!(f.rig.take_result(request), Some(Ok(MasterReply::Done)));
     assert_eq!(f.rig.open_tail(logs[0].0).1, 5);
 }
 
 #[test]
 fn appenders_get_four_seconds_after_a_hold_that_timed_out() {
     let (mut f, logs) = with_logs(2);
-    let request = f.rig.ask(snapshot("/d", "s"));
-    f.rig.three_vote(&logs[1].1, prefix(5));
+    let request = f.rig.send_request(snapshot("/d", "s"));
+    f.rig.vote_on_three_servers(&logs[1].1, prefix(5));
     f.run(1_000);
     f.rig.open_tail(logs[1].0);
-    f.rig.three_vote(&logs[0].1, prefix(5));
-    assert!(is_busy(f.rig.answer(request)));
+    f.rig.vote_on_three_servers(&logs[0].1, prefix(5));
+    assert!(is_busy(f.rig.take_result(request)));
     f.take(Kind::Fence);
     let elapsed = f.time_until(|f| {
         assert_eq!(f.take(Kind::Fence).len(), 0);
-        let retry = f.rig.ask(snapshot("/d", "s"));
-        !is_busy(f.rig.answer(retry))
+        let retry = f.rig.send_request(snapshot("/d", "s"));
+        !is_busy(f.rig.take_result(retry))
     });
     assert_eq!((elapsed, f.take(Kind::Fence).len()), (Some(4_000), 3));
 }
@@ -63,8 +63,8 @@ fn appenders_get_four_seconds_after_a_hold_that_timed_out() {
 #[test]
 fn snapshot_that_would_be_rejected_seals_no_tail() {
     let (mut f, _) = with_logs(1);
-    f.rig.send(7, request_key(7, 1), named("eve"), snapshot("/d", "s"));
-    assert!(matches!(f.rig.last_answer(7), Err(MasterError::PermissionDenied { .. })));
+    f.rig.send(7, request_key(7, 1), identity_of("eve"), snapshot("/d", "s"));
+    assert!(matches!(f.rig.last_result(7), Err(MasterError::PermissionDenied { .. })));
     assert_eq!(f.take(Kind::Fence).len(), 0);
 }
 
@@ -73,14 +73,14 @@ fn only_a_restore_waits_for_a_tail_that_is_being_opened_below_its_directory() {
     let rows = [(("/d/log", true), true), (("/log", true), false), (("/d/log", false), false)];
     assert_table(&rows, |(path, is_restore)| {
         let (mut f, _) = with_logs(0);
-        let file = f.rig.create(path, three_with(2));
+        let file = f.rig.create(path, options_with_quorum(2));
         f.rig.call(snapshot("/d", "s")).unwrap();
         f.rig.disk_held = true;
-        f.rig.ask(tail_of(file));
+        f.rig.send_request(open_tail_request(file));
         let restore =
             MasterRequest::RestoreSnapshot { path: "/d".into(), name: "s".into(), keep_as: "t".into() };
-        let request = f.rig.ask(if is_restore { restore } else { snapshot("/d", "t") });
-        is_busy(f.rig.answer(request))
+        let request = f.rig.send_request(if is_restore { restore } else { snapshot("/d", "t") });
+        is_busy(f.rig.take_result(request))
     });
 }
 
@@ -108,7 +108,7 @@ fn scheduled_snapshot_is_reported_once_when_it_has_waited_two_seconds_for_a_tail
     f.run(1_000);
     assert_eq!(f.rig.status().snapshot_trouble_since, Some(due));
     assert_eq!(logged(&f.rig, "cannot create a scheduled snapshot: the end of /d/0"), [Level::Warn]);
-    f.rig.three_vote(&logs[0].1, prefix(5));
+    f.rig.vote_on_three_servers(&logs[0].1, prefix(5));
     assert_eq!(f.time_until(|f| snapshots(f) == 1), Some(STEP));
     assert_eq!(f.rig.status().snapshot_trouble, None);
 }
@@ -120,7 +120,7 @@ fn scheduled_snapshot_that_is_rejected_is_reported_at_once() {
     schedule_hourly(&mut f.rig, "/d");
     let limits = QuotaLimits { bytes: None, inodes: None, snapshots: Some(1) };
     f.rig.call(MasterRequest::SetQuota { path: "/d".into(), limits, merge: false }).unwrap();
-    assert_eq!(records(&mut f.rig, |rig| rig.pass(STEP, &[])), 0);
+    assert_eq!(records(&mut f.rig, |rig| rig.advance(STEP, &[])), 0);
     assert!(f.rig.status().snapshot_trouble.is_some());
     assert_eq!(logged(&f.rig, "cannot create a scheduled snapshot"), [Level::Warn]);
 }
@@ -132,7 +132,7 @@ fn scheduled_snapshot_is_retried_in_the_next_step_after_a_log_was_moved() {
     f.rig.open_log("/log", 2);
     schedule_hourly(&mut f.rig, "/d");
     f.rig.disk_held = true;
-    f.rig.ask(rename("/log", "/d/log"));
+    f.rig.send_request(rename("/log", "/d/log"));
     f.run(STEP);
     f.rig.release_disk();
     assert_eq!(f.time_until(|f| snapshots(f) == 1), Some(STEP));
@@ -146,9 +146,9 @@ fn with_differences(count: usize) -> Rig {
     rig.mkdir("/d").unwrap();
     rig.call(snapshot("/d", "s")).unwrap();
     rig.disk_held = true;
-    (0..count).for_each(|n| _ = rig.ask(mkdir(&format!("/d/{n}"))));
+    (0..count).for_each(|n| _ = rig.send_request(mkdir(&format!("/d/{n}"))));
     rig.release_disk();
-    rig.mail_of(CLIENT);
+    rig.take_messages(CLIENT);
     rig
 }
 
@@ -168,8 +168,8 @@ fn diff_is_cached_for_its_caller_for_ten_minutes_and_for_twenty_seconds_after_it
     let mut rig = with_differences(1_001);
     let [(count, second), (_, abandoned)] = [(); 2].map(|()| page(&mut rig, None).unwrap());
     assert_eq!((count, second.unwrap().line), (1_000, 1_000));
-    rig.send(7, request_key(7, 1), named("eve"), diff(second));
-    assert!(matches!(rig.last_answer(7), Err(MasterError::Changed(_))));
+    rig.send(7, request_key(7, 1), identity_of("eve"), diff(second));
+    assert!(matches!(rig.last_result(7), Err(MasterError::Changed(_))));
     skip(&mut rig, 600_000 - STEP);
     assert_eq!(page(&mut rig, second), Ok((1, None)));
     skip(&mut rig, STEP);

@@ -37,7 +37,7 @@ fn replace_volumes(f: &mut Fixture, count: u64) {
 type Health = ([u64; 4], Option<u8>, Option<(Problem, u8)>);
 
 fn health(f: &mut Fixture, path: &str) -> Health {
-    f.rig.pass(10, &[]);
+    f.rig.advance(10, &[]);
     let status = f.rig.status();
     let (mut findings, next) = f.rig.fsck(None, 10);
     let finding = findings.pop().map(|found| {
@@ -148,7 +148,7 @@ fn only_unreadable_chunks_with_a_corrupt_replica_count_as_corrupt() {
     chunks[..2].iter().for_each(|chunk| damage(&mut f, 1, *chunk));
     f.lose_replica(1, chunks[2]);
     let obsolete = SealedChunk { version: ChunkVersion(1), ..f.sealed(chunks[3]) };
-    f.rig.changed(1, obsolete, ReplicaState::Damaged);
+    f.rig.report_state(1, obsolete, ReplicaState::Damaged);
     let status = f.rig.status();
     assert_eq!((status.missing, status.corrupt), (3, 1));
     let corrupt: Vec<bool> = f.rig.fsck(None, 10).0.iter().map(|finding| finding.corrupt).collect();
@@ -185,7 +185,7 @@ fn next_repair_is_now_or_at_the_end_of_the_startup_grace_period() {
         let mut f = Fixture::new("aaa", config());
         f.files(1_000, &[&[1, 2, 3]]);
         event(&mut f);
-        f.rig.pass(10, &[]);
+        f.rig.advance(10, &[]);
         f.rig.status().next_repair_ms
     });
 }
@@ -195,7 +195,7 @@ fn fsck_reports_an_upload_that_has_been_silent_for_half_of_its_lifetime() {
     let mut f = Fixture::new("aaa", MasterConfig { upload_expiry_ms: 1_000, ..config() });
     f.rig.open_chunk("/f", 2);
     let problems = [499, 1].map(|ms| {
-        f.rig.pass(ms, &[]);
+        f.rig.advance(ms, &[]);
         f.rig.fsck(None, 10).0.pop().map(|finding| finding.problem)
     });
     assert_eq!(problems, [None, Some(Problem::Unsettled)]);
@@ -206,7 +206,7 @@ fn strays_are_listed_in_pages_without_the_chunks_of_the_log() {
     let mut f = Fixture::new("aaaaa", config());
     f.files(1_000, &[&[1, 2, 3]]);
     for (server, chunk) in [(1, 50), (2, 50), (2, 60)] {
-        f.rig.sealed_on(server, SealedChunk { chunk: ChunkId(chunk), ..f.sealed(FIRST) });
+        f.rig.report_sealed(server, SealedChunk { chunk: ChunkId(chunk), ..f.sealed(FIRST) });
     }
     let mut page = |after: Option<u64>, limit| {
         f.rig.call(MasterRequest::ListStrays { after: after.map(ChunkId), limit }).unwrap()
@@ -264,7 +264,7 @@ fn server_is_shown_as_reported_once_its_report_is_complete_and_indexed() {
     assert_eq!(shown(&mut f), (true, 5, 0));
     f.drain(2);
     assert_eq!(shown(&mut f), (false, 5, 0));
-    (0..5).for_each(|_| f.rig.pass(2, &[]));
+    (0..5).for_each(|_| f.rig.advance(2, &[]));
     assert_eq!(shown(&mut f), (true, 5, 10));
 }
 
@@ -358,7 +358,7 @@ fn metrics_count_requests_objects_and_background_work() {
     f.rig.delete("/4", false);
     f.purge("/3");
     f.rig.open_chunk("/a", 2);
-    f.rig.begin_upload("/b", false, three_with(2));
+    f.rig.begin_upload("/b", false, options_with_quorum(2));
     f.held.push(Kind::Copy);
     (1..=3).for_each(|chunk| f.lose_replica(1, ChunkId(chunk)));
     let copies = f.take_after(STEP, Kind::Copy);
@@ -373,7 +373,7 @@ fn metrics_count_requests_objects_and_background_work() {
     assert_eq!((status.quorum, status.dead_after_ms), (2, DEAD_AFTER));
     assert_eq!(status.trash_until, Some(UnixMs(wall(&f.rig).0 - 3 * STEP + config().undelete_ms)));
     f.rig.disk_held = true;
-    f.rig.ask(mkdir("/d"));
+    f.rig.send_request(mkdir("/d"));
     let expected = [
         ("requests_total", f.rig.requests),
         ("uptime_ms", f.rig.now.since(Time::ZERO).as_ms()),
@@ -414,7 +414,7 @@ fn metrics_describe_stripes_and_their_tolerance() {
     ];
     assert_metrics(&mut f.rig, &expected);
     f.lose_replica(f.holders(FIRST)[0], FIRST);
-    f.rig.pass(10, &[]);
+    f.rig.advance(10, &[]);
     let expected = [("hurt_groups", 1), ("stripe_server_tolerance", 1), ("missing_chunks", 0)];
     assert_metrics(&mut f.rig, &expected);
     let finding = f.rig.fsck(None, 10).0.remove(0);
@@ -457,12 +457,12 @@ fn readiness_names_each_phase_of_a_start_and_a_shutdown() {
     rig.register(1, 1);
     assert_eq!(metrics(&mut rig).1, Ok(()));
     rig.restart();
-    rig.pass(DEAD_AFTER - 1, &[]);
+    rig.advance(DEAD_AFTER - 1, &[]);
     assert_waits(&mut rig, "starting: waiting for the first chunkserver");
-    rig.pass(1, &[]);
+    rig.advance(1, &[]);
     assert_eq!(metrics(&mut rig).1, Ok(()));
     rig.disk_held = true;
-    rig.ask(mkdir("/d"));
+    rig.send_request(mkdir("/d"));
     rig.shutdown();
     assert_waits(&mut rig, "shutting down");
 }

@@ -1,7 +1,7 @@
 //! Tests of when a checkpoint is written, and of the files that it makes obsolete.
 
 use super::*;
-use crate::Fx;
+use crate::MasterEffects;
 use crate::log::checkpoint::CheckpointSource;
 use crate::log::checkpoint::{CheckpointReader, Checkpoints};
 use cairn_core_types::machine::Effect;
@@ -10,14 +10,15 @@ use cairn_core_types::machine::Effect;
 /// repetitions merged, and its log messages.
 fn attempt(fixture: &mut Fixture, checkpoints: &mut Checkpoints, threshold: u64) -> Vec<String> {
     let config = MasterConfig { checkpoint_bytes: threshold, ..MasterConfig::default() };
-    let (catalog, mut fx, mut steps) = (catalog_at(fixture.log.last()), Fx::default(), Vec::new());
+    let (catalog, mut effects, mut steps) =
+        (catalog_at(fixture.log.last()), MasterEffects::default(), Vec::new());
     checkpoints.start_if_due(
         fixture.now,
         CheckpointSource { config: &config, catalog: &catalog, log: &fixture.log },
-        &mut fx,
+        &mut effects,
     );
-    while !fx.is_empty() {
-        for effect in fx.drain().collect::<Vec<_>>() {
+    while !effects.is_empty() {
+        for effect in effects.drain().collect::<Vec<_>>() {
             let Effect::Disk { op, request } = effect else {
                 steps.push("log message".into());
                 continue;
@@ -27,11 +28,11 @@ fn attempt(fixture: &mut Fixture, checkpoints: &mut Checkpoints, threshold: u64)
             checkpoints.start_if_due(
                 fixture.now,
                 CheckpointSource { config: &config, catalog: &catalog, log: &fixture.log },
-                &mut fx,
+                &mut effects,
             );
             steps.push(describe(&request));
             let result = fixture.perform(&request);
-            if let Some(index) = checkpoints.on_disk(fixture.now, result, &mut fixture.log, &mut fx) {
+            if let Some(index) = checkpoints.on_disk(fixture.now, result, &mut fixture.log, &mut effects) {
                 steps.push(format!("release {index}"));
             }
         }

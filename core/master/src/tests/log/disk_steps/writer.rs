@@ -102,19 +102,19 @@ fn a_full_disk_is_reported_once_and_the_write_is_retried_every_second() {
 fn a_higher_commit_index_gets_a_new_end_marker_once_the_segment_can_carry_it() {
     let mut fixture = Fixture::with_records(2, ONE_SEGMENT);
     fixture.run_at(1_000);
-    fixture.log.on_decided(2, true);
+    fixture.log.set_commit_index(2, true);
     assert_eq!(fixture.log.next_wake(), None);
     assert_eq!(fixture.write(3..5)[0], "write segment-3");
     fixture.run_at(2_000);
-    fixture.log.on_decided(2, true);
+    fixture.log.set_commit_index(2, true);
     assert_eq!(fixture.log.next_wake(), None);
-    fixture.log.on_decided(3, true);
+    fixture.log.set_commit_index(3, true);
     assert_eq!(fixture.run_at(3_000), ["write segment-3", "sync segment-3"]);
 
     let mut fixture = fixture.restarted();
     fixture.run();
     assert_eq!(fixture.outcome().decided, 3);
-    fixture.log.on_decided(3, true);
+    fixture.log.set_commit_index(3, true);
     assert_eq!(fixture.log.next_wake(), None);
     assert_eq!(fixture.write(5..6), ["write segment-3", "sync segment-3"]);
 }
