@@ -106,9 +106,8 @@ impl Access {
             (period.saturating_sub(1)..=period + 1).map(key).filter(|key| key.left_ms > 0).collect();
         let secret = derive_server_key(&authority.secret, first + period, server);
         let resend = Resend::AwaitsHeartbeat;
-        signer
-            .issued
-            .insert(server, ServerKeys { newest_period: period + 1, signing_period: period, secret, resend });
+        let issued = ServerKeys { newest_period: period + 1, signing_period: period, secret, resend };
+        signer.issued.insert(server, issued);
         Some(ToServer::Keys { keys, closed: authority.closed })
     }
 

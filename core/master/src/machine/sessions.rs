@@ -83,32 +83,21 @@ impl Master {
                 self.cluster.servers.record_traffic(server, traffic, pace);
                 self.cluster.locations.set_volumes(server, &volumes);
                 let next_chunk = self.cx.catalog.next_chunk();
-                let duplicate = self.cluster.servers.heartbeat(
-                    now,
-                    server,
-                    Heartbeat { volumes, load, sequence, acked },
-                    next_chunk,
-                );
-                if let Some(peer) = duplicate {
+                let heartbeat = Heartbeat { volumes, load, sequence, acked };
+                if let Some(peer) = self.cluster.servers.heartbeat(now, server, heartbeat, next_chunk) {
                     refuse_duplicate(server, peer, effects);
                 }
                 self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, effects);
                 if !self.log_authority.votes_against(server) {
                     let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
-                    self.raft.on_leader_recorded(
-                        now,
-                        &self.cx.catalog,
-                        RecordedLeader { server, confirms, acked, written },
-                    );
+                    let report = RecordedLeader { server, confirms, acked, written };
+                    self.raft.on_leader_recorded(now, &self.cx.catalog, report);
                 }
             }
             FromServer::BlockReport { report, replicas, last } => {
                 let expected = |chunk| self.cx.expected(chunk);
-                let noteworthy = self.cluster.locations.report_part(
-                    server,
-                    BlockReportPart { number: report, replicas: &replicas, last },
-                    expected,
-                );
+                let part = BlockReportPart { number: report, replicas: &replicas, last };
+                let noteworthy = self.cluster.locations.report_part(server, part, expected);
                 for replica in &noteworthy {
                     self.handle_reported_replica(server, replica, effects);
                 }
@@ -145,14 +134,10 @@ impl Master {
                 }
                 // The replica counts through the server's own report of it, because one that already existed
                 // may be on another volume.
-                if self.run(effects, |master, out| {
-                    master.leader.repair.on_copy_done(
-                        &master.cx,
-                        CopyResult { server, chunk: target.chunk, error },
-                        out,
-                    )
-                }) && self.cx.grace_is_over()
-                {
+                let result = CopyResult { server, chunk: target.chunk, error };
+                let has_succeeded = self
+                    .run(effects, |master, out| master.leader.repair.on_copy_done(&master.cx, result, out));
+                if has_succeeded && self.cx.grace_is_over() {
                     self.step_repairs(effects);
                 }
             }

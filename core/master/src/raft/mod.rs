@@ -51,7 +51,7 @@ use cairn_core_catalog::{Catalog, Seat};
 use cairn_core_types::access::SigningKey;
 use cairn_core_types::config::MasterConfig;
 use cairn_core_types::consensus::{Ballot, Consensus, Entry, RaftMessage, Start, Work};
-use cairn_core_types::id::{Address, ClientId, RequestId};
+use cairn_core_types::id::Address;
 use cairn_core_types::machine::Level;
 use cairn_core_types::reached;
 use cairn_core_types::rng::Rng;

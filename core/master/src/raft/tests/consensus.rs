@@ -73,7 +73,7 @@ impl Consensus for Scripted {
         self.get().ticks += 1;
     }
 
-    fn revive_if_dead(&mut self, _: &[u8]) {
+    fn hear(&mut self, _: &[u8]) {
         self.log("hear");
     }
 

@@ -66,7 +66,7 @@ impl Node {
     }
 
     fn me(&self) -> u64 {
-        self.master.group.membership.me
+        self.master.raft.membership.me
     }
 
     fn begin_term(&mut self, leads: bool) {
@@ -248,7 +248,7 @@ fn master_that_lost_its_vote_or_records_waits_for_a_copy_under_a_new_id() {
     node.raft.get().standing.forgot = true;
     node.feed(Input::Wake);
     for (node, reason) in [(node, "records are missing"), (Node::start(disk, false), "lost its vote")] {
-        let group = &node.master.group;
+        let group = &node.master.raft;
         assert!(group.membership.trouble().unwrap().contains(reason));
         assert!(node.me() != old && !group.runs_raft() && !node.master.is_ready());
     }

@@ -1,7 +1,6 @@
 //! Tests of erasure coding: what the master waits for before it drops replicas, and which clients learn a
 //! stripe's other shards.
 
-use super::super::space::file;
 use super::*;
 use cairn_core_types::message::DECODES;
 

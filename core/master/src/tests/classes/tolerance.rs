@@ -2,7 +2,6 @@
 
 use alloc::collections::BTreeMap;
 
-use super::super::space::file;
 use super::*;
 use cairn_core_types::erasure::Code;
 
@@ -63,7 +62,7 @@ impl Fleet {
     fn set_racks(&mut self, racks: &'static str) {
         for (index, n) in (0..racks.len()).zip(1..) {
             self.rig.admit(Server { rack: &racks[index..=index], ..Server::new(n, n) });
-            let held: Vec<SealedChunk> = self.disks.entry(n).or_default().values().fork().collect();
+            let held: Vec<SealedChunk> = self.disks.entry(n).or_default().values().copied().collect();
             self.rig.block_report(n, 1, &held);
         }
     }
@@ -76,7 +75,7 @@ impl Fleet {
     }
 
     fn run(&mut self, seconds: u64) {
-        let servers: Vec<u64> = self.disks.keys().fork().collect();
+        let servers: Vec<u64> = self.disks.keys().copied().collect();
         for _ in 0..2 * seconds {
             self.sequence += 1;
             for &server in &servers {
@@ -158,11 +157,11 @@ impl Fleet {
     /// Asserts that the files survive the loss of any two servers, and of any rack if there are several.
     #[track_caller]
     fn assert_guarantee(&self, racks: &str) {
-        let servers: Vec<u64> = self.disks.keys().fork().collect();
+        let servers: Vec<u64> = self.disks.keys().copied().collect();
         for (a, b) in servers.iter().flat_map(|a| servers.iter().map(move |b| (*a, *b))) {
             let rack_of = |server: u64| racks.as_bytes()[server as usize - 1];
             let rack: Vec<u64> =
-                servers.iter().fork().filter(|other| rack_of(*other) == rack_of(a)).collect();
+                servers.iter().copied().filter(|other| rack_of(*other) == rack_of(a)).collect();
             assert!(self.survives(&[a, b]), "{racks}: without {a} and {b}");
             assert!(rack.len() == servers.len() || self.survives(&rack), "{racks}: without {rack:?}");
         }

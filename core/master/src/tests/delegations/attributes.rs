@@ -52,8 +52,10 @@ fn precise_times_come_from_the_hosts_clock() {
         assert!(matches!(host.call_from_memory(call), Some(Ok(_))));
     }
     assert_eq!(host.rig.now.since(started).as_ms(), 60);
-    let times: Vec<_> =
-        assert_master_agrees(&mut host, top).iter().map(|it| (it.modified_at(), it.changed_at())).collect();
+    let times: Vec<_> = assert_master_agrees(&mut host, top)
+        .iter()
+        .map(|entry| (entry.modified_at(), entry.changed_at()))
+        .collect();
     let expected = [
         (UnixNs::from_nanos(-1), after(10)),
         (after(1 << 40), after(20)),
@@ -97,8 +99,8 @@ fn new_files_inherit_default_acls_and_groups_instead_of_the_umask() {
     expect_status(host.call_from_memory(make_node(top, "file", CreationMode::encode(0o666, 0o077))));
     expect_status(host.call_from_memory(link(child_path(top, "link"), "file")));
     let entries = assert_master_agrees(&mut host, top);
-    assert_eq!(entries.iter().map(|it| it.mode).collect::<Vec<_>>(), [0o2770, 0o660, 0o777]);
-    assert!(entries.iter().all(|it| it.group == "team"));
+    assert_eq!(entries.iter().map(|entry| entry.mode).collect::<Vec<_>>(), [0o2770, 0o660, 0o777]);
+    assert!(entries.iter().all(|entry| entry.group == "team"));
     assert_eq!(entries[1].acl, Some(Box::new(extended)));
     assert!(entries[0].default_acl.is_some() && entries[2].acl.is_none());
 }

@@ -19,7 +19,7 @@ fn with_tree(user: &str) -> (Host, FileId, [FileId; 2]) {
 
 impl Host {
     /// Executes a call. Returns whether it was completed from memory.
-    pub(super) fn completes_from_memory(&mut self, request: MasterRequest) -> bool {
+    pub(crate) fn completes_from_memory(&mut self, request: MasterRequest) -> bool {
         let call = self.call(request);
         let completes_from_memory = self.results.contains_key(&call);
         self.send();

@@ -1,0 +1,7 @@
+//! Snapshots, their schedules and their diffs.
+
+mod data;
+mod isolation;
+mod jobs;
+
+use super::*;

@@ -1,0 +1,101 @@
+//! What `fsck` finds, and how its findings are paged.
+
+use super::*;
+
+#[test]
+fn fsck_finds_missing_chunks_after_the_servers_died() {
+    let (mut rig, sealed) = file_on_three(3);
+    rig.advance(20_000, &[]);
+    let (findings, None) = rig.fsck(None, 100) else { panic!("one page") };
+    assert_eq!(findings.len(), 1);
+    assert_eq!((findings[0].chunk, findings[0].problem), (sealed.chunk, Problem::Missing));
+    assert_eq!(findings[0].path.as_deref(), Some("/f"));
+    assert_eq!(rig.status().missing, 1);
+}
+
+#[test]
+fn fsck_does_not_report_a_readable_chunk_as_missing() {
+    let (mut rig, upload, grant) = Rig::with_open_chunk();
+    let request = rig.send_request(seal(upload, &grant));
+    rig.vote_on_three_servers(&grant, prefix(9));
+    assert!(matches!(rig.take_result(request), Some(Ok(MasterReply::Sealed(_)))));
+    // The replicas that voted serve the sealed chunk before they have reported the seal.
+    let (findings, _) = rig.fsck(None, 100);
+    let problems: Vec<_> = findings.iter().map(|f| (f.problem, f.good)).collect();
+    assert_eq!(problems, [(Problem::UnderReplicated, 0)]);
+}
+
+#[test]
+fn fsck_pages_cover_every_chunk_once() {
+    let mut rig = Rig::with_servers(3);
+    let chunks: Vec<ChunkId> = (0..5).map(|n| rig.open_log(&format!("/log{n}"), 2).1.chunk).collect();
+    rig.advance(60_000, &[1, 2]);
+    for limit in 1..=6 {
+        let found = fsck(&mut rig, limit).into_iter().map(|(chunk, ..)| chunk);
+        assert_eq!(Vec::from_iter(found), chunks, "{limit} per page");
+    }
+}
+
+#[test]
+fn fsck_names_each_file_beyond_the_sealed_length_of_its_chunk() {
+    let mut rig = Rig::with_servers(3);
+    let (pack, grant) = begin_pack(&mut rig);
+    make(&mut rig, pack, &["/a", "/b", "/c", "/d"]);
+    assert_eq!(fsck(&mut rig, 500), []);
+    rig.send_request(seal_tail(pack, &grant));
+    // The disks that held the rest of the chunk are lost.
+    rig.vote_on_three_servers(&grant, prefix(25));
+    let sealed = rig.master.catalog().sealed(grant.chunk).expect("a sealed chunk");
+    assert_eq!(sealed.length, 25);
+    rig.block_report_on_three(&[sealed]);
+    let lacking = ["/c", "/d"].map(|path| (grant.chunk, path.into(), Problem::Missing));
+    for limit in [500, 2, 1] {
+        assert_eq!(fsck(&mut rig, limit), lacking, "{limit} per page");
+    }
+    for path in ["/c", "/d"] {
+        let entry = rig.delete(path, false);
+        assert_eq!(fsck(&mut rig, 500).len(), if path == "/c" { 2 } else { 1 }, "{path} can be restored");
+        rig.call(MasterRequest::PurgeTrash { entries: [entry].to_vec() }).unwrap();
+        rig.advance(10_000, &[1, 2, 3]);
+    }
+    assert_eq!(fsck(&mut rig, 500), []);
+}
+
+#[test]
+fn fsck_names_each_file_of_a_missing_shared_chunk() {
+    let mut rig = Rig::with_servers(3);
+    let (pack, grant) = begin_pack(&mut rig);
+    make(&mut rig, pack, &["/a", "/b"]);
+    rig.send_request(seal_tail(pack, &grant));
+    rig.vote_on_three_servers(&grant, prefix(20));
+    rig.call(MasterRequest::EndPack { pack }).unwrap();
+    rig.advance(20_000, &[]);
+    let found = fsck(&mut rig, 500);
+    assert!(found.iter().all(|(found, _, problem)| (*found, *problem) == (grant.chunk, Problem::Missing)));
+    let paths: Vec<_> = found.iter().map(|(_, path, _)| path.as_str()).collect();
+    assert_eq!(paths, ["shared by files", "/a", "/b"]);
+}
+
+#[test]
+fn fsck_lists_a_tail_that_damaged_replicas_keep_from_being_sealed() {
+    let (mut rig, file, grant) = Rig::with_log(3);
+    rig.send_request(seal_tail(file, &grant));
+    for (member, vote) in grant.members.iter().zip([prefix(9), Vote::Damaged, Vote::Damaged]) {
+        rig.vote(&grant, member.server.0, vote);
+    }
+    rig.advance(120_000, &[1, 2, 3]);
+    let found: Vec<_> =
+        rig.fsck(None, 10).0.iter().map(|finding| (finding.chunk, finding.problem, finding.good)).collect();
+    assert_eq!(found, [(grant.chunk, cairn_core_types::message::Problem::UnderReplicated, 1)]);
+}
+
+#[test]
+fn fsck_reports_an_upload_that_has_been_silent_for_half_of_its_lifetime() {
+    let mut f = Fixture::new("aaa", MasterConfig { upload_expiry_ms: 1_000, ..config() });
+    f.rig.open_chunk("/f", 2);
+    let problems = [499, 1].map(|ms| {
+        f.rig.advance(ms, &[]);
+        f.rig.fsck(None, 10).0.pop().map(|finding| finding.problem)
+    });
+    assert_eq!(problems, [None, Some(Problem::Unsettled)]);
+}

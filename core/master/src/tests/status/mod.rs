@@ -1,0 +1,6 @@
+//! Reports for operators.
+
+mod fsck;
+mod reports;
+
+use super::*;
