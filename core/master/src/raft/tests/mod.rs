@@ -29,7 +29,7 @@ use cairn_core_testkit::MemoryDisk;
 use cairn_core_types::consensus::{DivergedLeader, Standing, Trust};
 use cairn_core_types::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ClusterId, ConnId, OpId, Peer, ServerId};
+use cairn_core_types::id::{ClientId, ClusterId, ConnId, OpId, Peer, RequestId, ServerId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, LogPosition, MasterReply, Message};
 
@@ -66,9 +66,5 @@ fn record(index: u64, change: Change) -> Entry {
 }
 
 fn caller(name: &str) -> Caller {
-    Caller {
-        peer: cairn_core_types::id::Peer::Conn(cairn_core_types::id::ConnId(1)),
-        key: REQUEST_KEY,
-        identity: user(name),
-    }
+    Caller { peer: Peer::Conn(ConnId(1)), key: REQUEST_KEY, identity: user(name) }
 }

@@ -89,7 +89,7 @@ fn demand_for_space_is_recorded_only_if_a_working_disk_is_full() {
     assert_table(&rows, |(condition, writable, medium)| {
         let mut f = Fixture::new("aa", config());
         f.change_volume(1, |disk| {
-            (it.condition, it.writable, it.medium) = (Some(condition), writable, Some(medium))
+            (disk.condition, disk.writable, disk.medium) = (Some(condition), writable, Some(medium))
         });
         let master = &mut f.rig.master;
         master.cluster.record_space_demand(&master.cx, MIB, 2, Shortage::WriterBlocked);
