@@ -60,7 +60,7 @@ impl Cluster {
         self.servers = Servers::default();
         self.locations = Locations::default();
         self.is_restore_finished = false;
-        self.space_demands.reset();
+        self.space_demands = SpaceDemands::default();
     }
 
     /// Orders a server to verify a replica that a client has reported as bad.

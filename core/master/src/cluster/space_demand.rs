@@ -63,13 +63,6 @@ pub(super) struct SpaceDemands {
     compactors: BTreeMap<ClientId, Time>,
 }
 
-impl SpaceDemands {
-    /// Compaction keeps its state when this master stops leading, so its demand stays too.
-    pub(super) fn reset(&mut self) {
-        *self = SpaceDemands { needs_reserve: self.needs_reserve, ..SpaceDemands::default() };
-    }
-}
-
 impl Cluster {
     pub(crate) fn capacity(&self, cx: &Context) -> Capacity {
         let (mut sum, mut quarantined) = (Capacity::default(), 0_u64);

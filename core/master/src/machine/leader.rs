@@ -17,7 +17,8 @@ use crate::stripes::Stripes;
 use crate::stripes::assessment::Assessment;
 use crate::tails::OpenTails;
 
-/// The components that only a leader uses.
+/// The components that only a leader uses. They are replaced as a whole when it steps down: other leaders may change
+/// the catalog before its next term, and a follower does not tell its components about those changes.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct LeaderState {
     pub(crate) delegations: Delegations,
@@ -39,15 +40,9 @@ pub(crate) struct LeaderState {
 }
 
 impl LeaderState {
-    /// Returns the state with which this master follows, and begins its next term.
+    /// Returns the state with which this master follows, and begins its next term. Only the count of compaction
+    /// requests survives, because compactors compare it with the last one that they saw.
     pub(super) fn after_step_down(&self) -> LeaderState {
-        LeaderState {
-            gc: self.gc.after_step_down(),
-            snapshots: self.snapshots.clone(),
-            diffs: self.diffs.clone(),
-            compaction: self.compaction.clone(),
-            awaited_tails: self.awaited_tails.clone(),
-            ..LeaderState::default()
-        }
+        LeaderState { gc: self.gc.after_step_down(), ..LeaderState::default() }
     }
 }

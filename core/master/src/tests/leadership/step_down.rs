@@ -4,6 +4,9 @@ use alloc::collections::BTreeSet;
 
 use super::*;
 use crate::Master;
+use crate::compaction::StepRequest;
+use crate::compaction::plan::Step;
+use crate::context::outbox::Outbox;
 
 /// The components of which a follower must keep nothing, and which differ from their initial state.
 fn used_components(master: &Master) -> Vec<&'static str> {
@@ -27,6 +30,9 @@ fn used_components(master: &Master) -> Vec<&'static str> {
         ("delegations", is_used(&master.leader.delegations)),
         ("votes", master.log_authority.len() > 0),
         ("clients", master.clients.table_sizes().iter().any(|table| table.1 > 0)),
+        ("snapshots", is_used(&master.leader.snapshots)),
+        ("compaction", is_used(&master.leader.compaction)),
+        ("awaited tails", is_used(&master.leader.awaited_tails)),
         ("clock", !master.cx.wall.is_settled()),
     ];
     components.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name).collect()
@@ -45,20 +51,32 @@ fn deposed_leader_discards_its_work_and_disconnects_all_waiting_peers() {
     f.take_next(Kind::Copy);
     let (upload, grant) = f.rig.open_chunk("/upload", 2);
     f.rig.open_log("/log", 2);
+    f.rig.mkdir("/logs").unwrap();
+    f.rig.open_log("/logs/open", 2);
+    f.rig.send(204, request_key(204, 1), root(), snapshot("/logs", "s"));
     reject_write(&mut f);
     f.run(2 * STEP);
+    // A step of compaction needs enough servers for a stripe.
+    f.add_servers("a");
+    let step = StepRequest {
+        compactor: ClientId(1),
+        next_step: Some(Step { end: 0, bytes: 1 }),
+        has_list_request: false,
+    };
+    let master = &mut f.rig.master;
+    master.leader.compaction.pace_compaction(&master.cx, &master.cluster, step, &mut Outbox::default());
     f.rig.disk_held = true;
     for (n, body) in [(201, seal(upload, &grant)), (202, stat("/log")), (203, mkdir("/d"))] {
         f.rig.send(n, request_key(n, 1), root(), body);
     }
     f.rig.clock(WallClock { at_zero: UnixMs(2_000_000) });
-    assert_eq!(used_components(&f.rig.master).len(), 17, "{:?}", used_components(&f.rig.master));
+    assert_eq!(used_components(&f.rig.master).len(), 20, "{:?}", used_components(&f.rig.master));
 
     control.set(&mut f.rig, Mode::Following(0));
     assert_eq!(used_components(&f.rig.master), [""; 0]);
     let closed = BTreeSet::from_iter(f.rig.closed.clone());
-    assert_eq!(closed, [1, 2, 3, 4, 201, 202, 203].map(conn).into());
-    assert!((201..=203).all(|n| f.rig.take_messages(n).is_empty()), "the outcomes are unknown");
+    assert_eq!(closed, [1, 2, 3, 4, 5, 201, 202, 203, 204].map(conn).into());
+    assert!((201..=204).all(|n| f.rig.take_messages(n).is_empty()), "the outcomes are unknown");
     assert!(!f.rig.master.is_ready());
 }
 
