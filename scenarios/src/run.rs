@@ -113,7 +113,7 @@ async fn execute_plan(
 ) -> Figures {
     if plan.upgrade_ms.is_some() {
         // The level of the oldest release, so that the run covers the transitions to all later levels.
-        world.set_max_level(levels::JOINED);
+        world.set_max_level(levels::ERASURE_CODING);
     }
     let mut cluster = Cluster::start(&world, &plan.shape).await;
     cluster.injected = injected;

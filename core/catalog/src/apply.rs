@@ -50,7 +50,7 @@ impl Catalog {
         }
         let mut events = Vec::new();
         self.namespace.clock.client = command.time;
-        self.namespace.clock.has_posix_ctime = self.rules.level >= levels::SAFETY;
+        self.namespace.clock.has_posix_ctime = self.rules.level >= levels::PRECISE_TIMES;
         let conflicts = self.replay_conflicts(client, &command.change);
         let reply = self.execute(&command.change, command.at, &mut events);
         if reply.is_ok() {
@@ -143,7 +143,7 @@ impl Catalog {
                 self.uploads.skip(skip);
                 self.skip_generations(drawn.unwrap_or(at.0));
                 self.history.adopt(at);
-                self.newly_accepted = self.rules.level >= levels::JOINED;
+                self.newly_accepted = self.rules.level >= levels::CLUSTER_HEALTH;
                 // The voters of the abandoned log lose their membership.
                 self.masters.clear();
                 // The packs' writers may continue at offsets that this log records differently.

@@ -231,7 +231,7 @@ impl Catalog {
             return Err(MasterError::denied(path, Denial::ChangeOwner));
         }
         let is_own_group = |group| identity.groups.iter().any(|own| own == group);
-        let is_posix = self.rules.level >= levels::SAFETY;
+        let is_posix = self.rules.level >= levels::POSIX_PERMISSIONS;
         let is_unchanged = |group| is_posix && group == self.namespace.names.text(node.group);
         if group.is_some_and(|group| !is_own_group(group) && !is_unchanged(group))
             && !permission::is_root(identity)

@@ -274,7 +274,7 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) {
         self.remove_all_floors(id);
-        if self.rules.level >= levels::SAFETY {
+        if self.rules.level >= levels::CLASS_INHERITANCE {
             // Earlier levels stored a replaced file's class on the hard link that replaced it.
             for name in self.namespace.links_of(id) {
                 self.classes.assigned.remove(&name);

@@ -52,7 +52,7 @@ pub struct Command {
     pub origin: Option<(ClientId, RequestId)>,
     /// The wall clock of the master that proposed it.
     pub at: UnixMs,
-    /// The clock of the client that requested it, which then replaces `at` in the timestamps of files. Requires [`SAFETY`](cairn_core_types::levels::SAFETY).
+    /// The clock of the client that requested it, which then replaces `at` in the timestamps of files. Requires [`PRECISE_TIMES`](cairn_core_types::levels::PRECISE_TIMES).
     pub time: Option<UnixNs>,
     pub change: Change,
 }

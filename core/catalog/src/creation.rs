@@ -14,7 +14,7 @@ use cairn_core_types::message::{CreationMode, Identity};
 impl Catalog {
     /// Whether the log's feature level supports usage counters, quotas, ACLs and umasks.
     pub fn supports_quotas_and_acls(&self) -> bool {
-        self.rules.level >= levels::SAFETY
+        self.rules.level >= levels::QUOTAS
     }
 
     /// Validates the mode of a new node, which may be a [`CreationMode`].

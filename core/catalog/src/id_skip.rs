@@ -6,7 +6,7 @@
 //! separate them, since it may have been set back or may show the same time at every boot. The master
 //! therefore draws a random distance and writes it into the record.
 
-use cairn_core_types::levels::GROUPS;
+use cairn_core_types::levels;
 use cairn_core_types::time::UnixMs;
 
 /// More ids than a log allocates between two backups.
@@ -36,7 +36,9 @@ impl IdSkip {
         let by_time = |seconds: u64| seconds.saturating_mul(IDS_PER_SECOND);
         let skipped = next.saturating_add(MIN_SKIPPED_IDS);
         match self {
-            IdSkip::ByTime { at, level } if level >= GROUPS && by_time(at.0 / 1_000) > next => {
+            IdSkip::ByTime { at, level }
+                if level >= levels::TIME_BASED_IDS && by_time(at.0 / 1_000) > next =>
+            {
                 by_time(at.0 / 1_000)
             }
             IdSkip::ByTime { .. } => skipped,
@@ -50,7 +52,7 @@ impl IdSkip {
     pub(super) fn epoch(self, epoch: u32) -> u32 {
         let skipped = epoch.saturating_add(1 << 16);
         match self {
-            IdSkip::ByTime { at, level } if level >= GROUPS => {
+            IdSkip::ByTime { at, level } if level >= levels::TIME_BASED_IDS => {
                 skipped.max(u32::try_from(at.0 / 1_000).unwrap_or(0))
             }
             IdSkip::ByTime { .. } => skipped,

@@ -167,9 +167,9 @@ impl Catalog {
     pub fn image_version(&self) -> u32 {
         match self.has_members() {
             _ if self.rules.level >= levels::DURABILITY => 10,
-            _ if self.rules.level >= levels::SAFETY => 9,
+            _ if self.rules.level >= levels::QUOTAS => 9,
             _ if self.has_cold() || !self.delegations.is_empty() => 8,
-            _ if self.has_joined_level() => 7,
+            _ if self.has_level(levels::ERASURE_CODING) => 7,
             _ if self.supports_mounts() => 6,
             _ if self.supports_packs() => 5,
             true => 4,

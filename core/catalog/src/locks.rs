@@ -106,8 +106,8 @@ impl Catalog {
         }
         if lock.kind != LockKind::Free {
             // Databases also lock files that they only read, including files in a snapshot.
-            let is_in_snapshot =
-                self.rules.level >= levels::JOINED && self.snapshot_node(identity, file)?.is_some();
+            let is_in_snapshot = self.rules.level >= levels::SNAPSHOT_MANAGEMENT
+                && self.snapshot_node(identity, file)?.is_some();
             if !is_in_snapshot && self.check_ancestors(identity, file)? && !self.is_unlinked(file) {
                 return Err(MasterError::NotFound(format!("{file}")));
             }

@@ -76,7 +76,7 @@ impl Catalog {
     /// Whether rejected requests go through the log. They must if another master can take over, because an
     /// earlier attempt of the request may still be on its way to that master.
     pub fn logs_rejections(&self) -> bool {
-        self.masters.len() > 1 && self.rules.level >= cairn_core_types::levels::SAFETY
+        self.masters.len() > 1 && self.rules.level >= cairn_core_types::levels::FAILOVER
     }
 
     /// Returns the number of voters, which is 0 for a master that never had peers.

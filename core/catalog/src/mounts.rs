@@ -111,7 +111,7 @@ impl Catalog {
     pub fn check_mount_change(&self, change: &Change) -> Result<(), MasterError> {
         match change {
             Change::Edit { edits, .. }
-                if self.rules.level < levels::JOINED
+                if self.rules.level < levels::WRITE_ATTRIBUTES
                     && edits.iter().any(|edit| matches!(edit, Edit::Stamp { .. })) =>
             {
                 let message = "edits cannot carry timestamps until all masters are upgraded";
@@ -131,7 +131,7 @@ impl Catalog {
                 })
             }
             // Masters of an earlier release would apply such a record, so the leader keeps it out of the log.
-            Change::Link { identity, file, to } if self.rules.level < levels::SAFETY => {
+            Change::Link { identity, file, to } if self.rules.level < levels::POSIX_PERMISSIONS => {
                 self.namespace.node(*file).map_or(Ok(()), |node| self.check_link_source(identity, &node, to))
             }
             Change::Move { identity, from, to, replace, undelete_ms, .. }
@@ -162,14 +162,14 @@ impl Catalog {
             let message = "edits cannot be admitted as a batch until all masters are upgraded";
             return Err(MasterError::InvalidArgument(message.into()));
         }
-        if self.rules.level < levels::SAFETY
+        if self.rules.level < levels::PRECISE_TIMES
             && edits.iter().any(|edit| matches!(edit, Edit::StampNs { .. } | Edit::Hole { .. }))
         {
             let message =
                 "holes cannot be punched, nor precise timestamps set, until all masters are upgraded";
             return Err(MasterError::InvalidArgument(message.into()));
         }
-        if self.rules.level < levels::SAFETY
+        if self.rules.level < levels::SMALL_FILE_EDITS
             && edits.iter().any(|edit| matches!(edit, Edit::Publish { .. } | Edit::SetAttributes { .. }))
         {
             let message = "an edit cannot store object metadata or attributes until all masters are upgraded";
@@ -294,7 +294,7 @@ impl Catalog {
         if node.directory().is_some() {
             return Err(MasterError::denied(to, Denial::DirectoryHardLink));
         }
-        let max = if self.rules.level >= levels::SAFETY { MAX_HARD_LINKS } else { MAX_UNCOUNTED_LINKS };
+        let max = if self.rules.level >= levels::POSIX_FILES { MAX_HARD_LINKS } else { MAX_UNCOUNTED_LINKS };
         if node.link_count.map_or_else(|| self.namespace.links_of(file).count(), |count| count as usize)
             >= max
         {
@@ -302,7 +302,9 @@ impl Catalog {
         }
         let slot = self.with_writable_path(identity, to, |to| self.free_slot(identity, to));
         // As on Linux, an existing name is reported first.
-        if self.rules.level >= levels::SAFETY && !matches!(slot, Err(MasterError::AlreadyExists(_))) {
+        if self.rules.level >= levels::POSIX_PERMISSIONS
+            && !matches!(slot, Err(MasterError::AlreadyExists(_)))
+        {
             self.check_link_source(identity, &node, to)?;
         }
         Ok(Plan::Link(Link { identity, file, to: slot?, path: to }))
@@ -343,10 +345,10 @@ impl Catalog {
         let node = self.namespace.node(id).ok_or_else(missing)?;
         // A writer may make the changes that a write implies: setting the time to now, and clearing the
         // set-ID bits, which the kernel does before a write.
-        let is_implied_by_write = self.rules.level >= levels::JOINED
+        let is_implied_by_write = self.rules.level >= levels::WRITE_ATTRIBUTES
             && (owner, group) == (None, None)
             && match (mode, modified) {
-                (None, None) => self.rules.level >= levels::SAFETY,
+                (None, None) => self.rules.level >= levels::POSIX_PERMISSIONS,
                 (None, Some(time)) => time == NOW.into(),
                 (Some(mode), None) => {
                     let changed_bits = node.mode ^ mode;
@@ -367,7 +369,7 @@ impl Catalog {
             self.check_new_owner(identity, &node, &requested, &self.name_for(identity, id))?;
         }
         // As on Linux, only root and members of the group can set the set-group-ID bit.
-        let may_set_group_id = self.rules.level < levels::SAFETY
+        let may_set_group_id = self.rules.level < levels::POSIX_PERMISSIONS
             || is_implied_by_write
             || group.is_some()
             || permission::is_root(identity)
@@ -383,7 +385,7 @@ impl Catalog {
         plan: &NewAttributes<'_>,
         at: UnixMs,
     ) -> MasterReply {
-        let is_now = plan.modified == Some(NOW.into()) && self.rules.level >= levels::JOINED;
+        let is_now = plan.modified == Some(NOW.into()) && self.rules.level >= levels::WRITE_ATTRIBUTES;
         let modified = if is_now { Some(self.namespace.clock.time(at)) } else { plan.modified };
         self.commit_attributes(&NewAttributes { modified, ..*plan }, at);
         MasterReply::Status(self.status_for_reply(identity, plan.node, ""))
@@ -394,7 +396,7 @@ impl Catalog {
     fn status_for_reply(&self, identity: &Identity, id: FileId, path: &str) -> FileStatus {
         let node = self.namespace.existing_node(id);
         // Responses are stored in the deduplication table, so they must be the same on all masters.
-        if self.rules.level < levels::JOINED {
+        if self.rules.level < levels::WRITE_ATTRIBUTES {
             return self.namespace.status(id, &node, path);
         }
         self.status_for(identity, id, &node, path)

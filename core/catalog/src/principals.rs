@@ -238,7 +238,7 @@ impl Catalog {
     pub(super) fn commit_invite(&mut self, hash: Sum, invitation: StoredInvitation, at: UnixMs) {
         self.principals.remove_expired(at);
         let Principals { accounts, invitations } = &mut self.principals;
-        if invitation.role == Role::User && self.rules.level >= levels::GROUPS {
+        if invitation.role == Role::User && self.rules.level >= levels::ACCESS_CHECKS {
             // The latest invitation determines a user's groups, whichever invitation the user joins with.
             let earlier = invitations.values_mut().filter(|earlier| earlier.name == invitation.name);
             let groups = earlier.map(|earlier| &mut earlier.groups);

@@ -14,7 +14,7 @@ pub(super) fn is_plausible(time: UnixNs, at: UnixMs) -> bool {
 impl Catalog {
     /// Removes the client's times from a command before it is proposed, if they are implausible or some master could not read them.
     pub fn drop_unusable_times(&self, command: &mut Command) {
-        let is_supported = self.rules.level >= levels::SAFETY;
+        let is_supported = self.rules.level >= levels::PRECISE_TIMES;
         command.time = command.time.filter(|time| is_supported && is_plausible(*time, command.at));
         if !is_supported && let Change::Changes { steps, .. } = &mut command.change {
             steps.iter_mut().for_each(|step| step.precise = None);

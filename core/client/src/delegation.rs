@@ -175,7 +175,7 @@ pub struct Delegated {
     deletions_in_flight: BTreeMap<CallId, String>,
     /// The client's wall clock: see [`ClientRequest::SetClock`].
     pub host_clock: Option<(UnixNs, bool)>,
-    /// The log is known to be at [`levels::SAFETY`], so it accepts precise times and escaped names.
+    /// The log is known to be at [`levels::PRECISE_TIMES`], so it accepts precise times and escaped names.
     is_log_upgraded: bool,
     backoff: Backoff,
     losses: Losses,
@@ -381,7 +381,7 @@ impl Delegated {
             }
             (InternalCall::FeatureLevel, _) => {
                 if let Ok(ClientResponse::Master(MasterReply::FeatureLevel { level })) = result {
-                    self.is_log_upgraded |= level >= levels::SAFETY;
+                    self.is_log_upgraded |= level >= levels::PRECISE_TIMES;
                 }
             }
             (InternalCall::Route(check), _) => self.on_route_checked(now, *check, result),

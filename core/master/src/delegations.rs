@@ -154,7 +154,7 @@ impl Delegations {
                 return out.respond(&caller, Err(not_delegated()));
             }
         }
-        if cx.catalog.rules().level < levels::JOINED {
+        if cx.catalog.rules().level < levels::DELEGATIONS {
             return out.respond(&caller, Err(MasterError::UploadGone(UploadId(holder.0))));
         }
         let change = Change::Changes {
@@ -291,7 +291,7 @@ impl Delegations {
 
 fn may_delegate(cx: &Context, cluster: &Cluster, quorum: u8) -> bool {
     let shares_packs = !cx.catalog.has_members() || cx.catalog.has_range_tokens();
-    cx.catalog.rules().level >= levels::JOINED && shares_packs && has_room(cx, cluster, quorum)
+    cx.catalog.rules().level >= levels::DELEGATIONS && shares_packs && has_room(cx, cluster, quorum)
 }
 
 /// Whether the queues of all holders would fit. A mount acknowledges queued writes, so it must stop queueing before the cluster is full.
@@ -321,7 +321,7 @@ pub(super) fn is_out_of_space(cx: &Context, cluster: &Cluster) -> bool {
 }
 
 fn allows_replay(cx: &Context) -> bool {
-    cx.catalog.rules().level >= levels::SAFETY
+    cx.catalog.rules().level >= levels::DELEGATION_REPLAY
 }
 
 /// Ends holders whose mounts are gone, revoked or not.

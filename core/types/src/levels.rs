@@ -7,6 +7,9 @@
 //!
 //! A new record or rule belongs to [`LATEST`] as long as no release has that level. Otherwise it needs a new
 //! level, because masters of that release would halt on it.
+//!
+//! Features that were released together share a level. Code that means such a level as a whole uses its first
+//! constant: [`COMMIT_INDEX`], [`ERASURE_CODING`] or [`QUOTAS`].
 
 /// The initial level of every log. Request outcomes are remembered for 4,096 clients.
 pub const FIRST: u32 = 1;
@@ -15,10 +18,21 @@ pub const FIRST: u32 = 1;
 /// remembered.
 pub const CLIENTS: u32 = 2;
 
-/// Log segments record the commit index, and masters exchange their status. One record can delete many files.
+/// Log segments record the commit index.
+pub const COMMIT_INDEX: u32 = 3;
+
+/// Masters exchange their status.
+pub const PEER_STATUS: u32 = 3;
+
+/// One record can delete many files.
+pub const BULK_DELETE: u32 = 3;
+
 /// Access to a file by id requires an accessible path to it. A principal that is invited again gets its new
-/// groups at once. Accepted backups without a random draw derive their next ids from the time.
-pub const GROUPS: u32 = 3;
+/// groups at once.
+pub const ACCESS_CHECKS: u32 = 3;
+
+/// Accepted backups without a random draw derive their next ids from the time.
+pub const TIME_BASED_IDS: u32 = 3;
 
 /// Files can be overwritten, and their extents can cover parts of chunks.
 pub const PACKS: u32 = 4;
@@ -28,21 +42,74 @@ pub const PACKS: u32 = 4;
 /// owner may change a file regardless of its mode.
 pub const MOUNTS: u32 = 5;
 
+/// Adds erasure coding.
+pub const ERASURE_CODING: u32 = 6;
+
+/// Adds directory delegations.
+pub const DELEGATIONS: u32 = 6;
+
 /// Extents that are adjacent in both the file and the chunk are merged, and an overwritten file can have more
-/// extents. A response to a name or attribute change of a file with an open tail says that its length must be
-/// queried. Snapshots can be restored and renamed, know their period, and retain the class of their chunks.
-/// Files remember how they were stored. Paths may start with a directory id, writes carry their time, and
-/// tokens have byte ranges. Adds erasure coding and directory delegations.
-pub const JOINED: u32 = 6;
+/// extents. Compaction moves extents without affecting other edits or the change time.
+pub const EXTENT_MERGING: u32 = 6;
+
+/// Snapshots can be restored and renamed, know their period, and retain the class of their chunks. Their
+/// files can be locked and compacted, and symbolic links may point into them.
+pub const SNAPSHOT_MANAGEMENT: u32 = 6;
+
+/// Files remember how they were stored.
+pub const ORIGINAL_REPLICATION: u32 = 6;
+
+/// Paths may start with a directory id.
+pub const RELATIVE_PATHS: u32 = 6;
+
+/// Writes carry their time, and a writer may make the attribute changes that a write implies. A response to a
+/// name or attribute change of a file with an open tail says that its length must be queried.
+pub const WRITE_ATTRIBUTES: u32 = 6;
+
+/// Tokens have byte ranges.
+pub const RANGE_TOKENS: u32 = 6;
+
+/// Masters report their fitness, and correct a master that was replaced or continued alone. The log records
+/// whether the cluster has only memory, and whether a backup was just accepted.
+pub const CLUSTER_HEALTH: u32 = 6;
+
+/// Adds usage counters and quotas.
+pub const QUOTAS: u32 = 7;
 
 /// The holder of a revoked delegation may replay its queued changes.
-/// Hard links are protected as on Linux. A file with several names gets the most demanding of their storage classes, including the default class.
-/// A user who moves another user's file or directory cannot lower its class. File ids of deleted snapshots are not reused.
-/// A log can skip the chunk ids of a history that was accepted by mistake. Masters report their clock with an accepted history, and understand
-/// the probes of chunkservers. An accepted backup disowns the unused chunks of packs, and snapshots do not retain its incomplete chunks.
-/// Nodes hold their original replica count, and a snapshot restore keeps floors. Compaction keeps the redundancy of deleted files.
-/// A class reaches open tails, completed uploads, and files that replace a hard link.
-pub const SAFETY: u32 = 7;
+pub const DELEGATION_REPLAY: u32 = 7;
+
+/// Adds ACLs and umasks. Hard links are protected as on Linux, whose rules also apply to changes of the group
+/// and to the set-group-ID bit.
+pub const POSIX_PERMISSIONS: u32 = 7;
+
+/// Adds escaped names, holes, held and unnamed files, and the exchange of two names. A file can have 65,000
+/// hard links.
+pub const POSIX_FILES: u32 = 7;
+
+/// Timestamps have nanoseconds and come from the client's clock. Change times follow POSIX.
+pub const PRECISE_TIMES: u32 = 7;
+
+/// A file with several names gets the most demanding of their storage classes, including the default class. A
+/// user who moves another user's file or directory cannot lower its class. Nodes hold their original replica
+/// count, and a snapshot restore keeps floors. Compaction keeps the redundancy of deleted files. A class
+/// reaches open tails, completed uploads, and files that replace a hard link.
+pub const CLASS_INHERITANCE: u32 = 7;
+
+/// File ids of deleted snapshots are not reused.
+pub const SNAPSHOT_GENERATIONS: u32 = 7;
+
+/// A log can skip the chunk ids of a history that was accepted by mistake. Masters report their clock with an
+/// accepted history. An accepted backup disowns the unused chunks of packs, and snapshots do not retain its
+/// incomplete chunks.
+pub const BACKUP_RECOVERY: u32 = 7;
+
+/// Masters understand the probes of chunkservers, and a follower can offer to lead. Rejected requests go
+/// through the log.
+pub const FAILOVER: u32 = 7;
+
+/// A small file's data can share a record with its object metadata or its attributes.
+pub const SMALL_FILE_EDITS: u32 = 7;
 
 /// Edits that a mount has already accepted into its buffer may exceed a quota by a bounded amount.
 /// An accepted backup disowns the incomplete chunks that a master released before chunkservers confirmed its log.
@@ -55,3 +122,15 @@ pub const DURABILITY: u32 = 8;
 
 /// The level of this release.
 pub const LATEST: u32 = DURABILITY;
+
+/// The released name of level 3.
+#[doc(hidden)]
+pub const GROUPS: u32 = COMMIT_INDEX;
+
+/// The released name of level 6.
+#[doc(hidden)]
+pub const JOINED: u32 = ERASURE_CODING;
+
+/// The released name of level 7.
+#[doc(hidden)]
+pub const SAFETY: u32 = QUOTAS;

@@ -18,7 +18,7 @@ impl Cluster {
         if modified < UnixNs::EPOCH {
             self.require_safety_level("a time before 1970").await?;
         }
-        if modified.is_whole_ms() || self.feature_level().await? < levels::SAFETY {
+        if modified.is_whole_ms() || self.feature_level().await? < levels::PRECISE_TIMES {
             return self.set_modified(path, modified.to_ms()).await;
         }
         self.set_modified_ns(self.stat(path).await?.node, modified).await.map(drop)
@@ -37,7 +37,7 @@ impl Cluster {
         modified: UnixNs,
     ) -> Result<FileStatus> {
         let (owner, group) = (None, None);
-        self.file_status(match self.feature_level().await? >= levels::SAFETY {
+        self.file_status(match self.feature_level().await? >= levels::PRECISE_TIMES {
             true => MasterRequest::SetAttributesNs { file, mode, owner, group, modified },
             false => {
                 MasterRequest::SetAttributes { file, mode, owner, group, modified: Some(modified.to_ms()) }

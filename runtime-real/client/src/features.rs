@@ -55,7 +55,7 @@ impl Cluster {
         let level = match self.master(MasterRequest::FeatureLevel).await {
             Ok(MasterReply::FeatureLevel { level }) => level,
             Ok(other) => unreachable!("unexpected response to FeatureLevel: {other:?}"),
-            Err(ClientError::Master(MasterError::Protocol(_))) => levels::JOINED,
+            Err(ClientError::Master(MasterError::Protocol(_))) => levels::ERASURE_CODING,
             Err(error) => return Err(error),
         };
         *self.known_level().lock() = Some((level, Instant::now()));
@@ -64,7 +64,7 @@ impl Cluster {
 
     /// Fails unless the masters support level 7. `feature` is named in the error.
     pub(crate) async fn require_safety_level(&self, feature: &str) -> Result<()> {
-        if self.feature_level().await? >= levels::SAFETY {
+        if self.feature_level().await? >= levels::QUOTAS {
             return Ok(());
         }
         let text = format!("{feature} is not supported until all masters are upgraded");

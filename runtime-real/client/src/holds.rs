@@ -139,7 +139,7 @@ struct Session {
 impl Session {
     /// Returns `None` if the masters are too old or unavailable. Readers then depend on the trash.
     async fn begin(cluster: Cluster) -> Option<Session> {
-        cluster.feature_level().await.ok().filter(|level| *level >= levels::SAFETY)?;
+        cluster.feature_level().await.ok().filter(|level| *level >= levels::POSIX_FILES)?;
         let pack = cluster.begin_holder().await.ok()?;
         let (files, requested) = Default::default();
         Some(Session { cluster, pack, renewed: Instant::now(), files, requested })

@@ -52,7 +52,7 @@ impl Cluster {
     /// Returns `None`, and changes nothing, if the file cannot be packed now or the masters are too old.
     #[doc(hidden)]
     pub async fn publish_small(&self, file: SmallFile, pack_key: PackKey) -> Result<Option<FileStatus>> {
-        if self.last_feature_level().await? < levels::SAFETY {
+        if self.last_feature_level().await? < levels::SMALL_FILE_EDITS {
             return Ok(None);
         }
         match self.call(ClientRequest::PublishSmall { file, pack_key, options: self.storage() }).await? {

@@ -259,7 +259,7 @@ impl Masters {
 
     /// Returns whether the masters support precise times, holes, held and unnamed files, quotas and ACLs.
     fn support_all_features(&self) -> bool {
-        self.level.load(Ordering::Relaxed) >= levels::SAFETY
+        self.level.load(Ordering::Relaxed) >= levels::QUOTAS
     }
 
     fn naming(&self) -> Naming {
@@ -272,7 +272,7 @@ impl Masters {
             Err(ClientError::Master(MasterError::InvalidPath { .. })) => {}
             Err(error) => return Err(error),
         }
-        // Masters that cannot report their level count as `JOINED`, although they may be older.
+        // Masters that cannot report their level count as `ERASURE_CODING`, although they may be older.
         let level =
             if self.support_file_numbers() { self.cluster.feature_level().await? } else { levels::MOUNTS };
         self.writes.step(|path| path.set_level(level));

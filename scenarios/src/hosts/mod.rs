@@ -230,8 +230,11 @@ impl Hosts {
                 return None;
             }
         };
-        let names =
-            if mount::feature_level(&clients[0]).await >= levels::SAFETY { NAMES_WITH_ESCAPE } else { NAMES };
+        let names = if mount::feature_level(&clients[0]).await >= levels::POSIX_FILES {
+            NAMES_WITH_ESCAPE
+        } else {
+            NAMES
+        };
         let mount =
             |client: &ClientHandle| Host::new(Mount::new(&cluster, client.clone(), identity.clone(), &root));
         let hosts = clients.iter().map(mount).collect();

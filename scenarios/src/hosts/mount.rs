@@ -60,7 +60,7 @@ fn known(status: &FileStatus) -> Known {
 pub(super) async fn feature_level(client: &ClientHandle) -> u32 {
     match master(client, MasterRequest::FeatureLevel).await {
         Ok(MasterReply::FeatureLevel { level }) => level,
-        _ => levels::JOINED,
+        _ => levels::ERASURE_CODING,
     }
 }
 
@@ -81,7 +81,7 @@ impl Mount {
         // The model must know when data leaves the buffer, so only calls flush it. Delegations may be enabled later.
         let timeout = Span::from_ms(cluster.shape.client.operation_deadline_ms);
         let settings = Settings { flush_delay: Span(u64::MAX / 4), ..Settings::new(timeout, true) };
-        let writes = SimWrites::new(world.clone(), client.clone(), settings, levels::JOINED);
+        let writes = SimWrites::new(world.clone(), client.clone(), settings, levels::ERASURE_CODING);
         let at_zero = world.wall_clock(client.name()).at_zero.into();
         Mount {
             world,
@@ -106,7 +106,7 @@ impl Mount {
                 self.client.call(ClientRequest::SetClock { at_zero: self.at_zero, is_precise: true }).await;
             let level = feature_level(&self.client).await;
             self.writes.step(|path| path.set_level(level));
-            self.is_upgraded = level >= levels::SAFETY;
+            self.is_upgraded = level >= levels::QUOTAS;
         }
     }
 

@@ -65,7 +65,7 @@ impl Revocations {
                     since: now,
                     done: 0,
                     revoked_at: None,
-                    may_replay: master.catalog().rules().level >= levels::SAFETY,
+                    may_replay: master.catalog().rules().level >= levels::DELEGATION_REPLAY,
                 };
                 let holder = holders.entry(status.holder).or_insert_with(new);
                 if status.is_revoked && holder.revoked_at.is_none() {

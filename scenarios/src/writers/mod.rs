@@ -111,7 +111,7 @@ pub(crate) fn start_workload(
             let constant_quota = rng.chance(1, 3).then(|| rng.between(10, 50) * RECORD_BYTES);
             let (files, level) = prepare(&operator, constant_quota).await?;
             // A mount that has not noticed an upgrade sends what older masters understand.
-            let level = if rng.chance(1, 4) { level.min(levels::SAFETY) } else { level };
+            let level = if rng.chance(1, 4) { level.min(levels::QUOTAS) } else { level };
             let max_buffered_bytes = (rng.between(4, 40) * RECORD_BYTES) as usize;
             let timeout = Span::from_ms(cluster.shape.client.operation_deadline_ms);
             let settings = Settings { max_buffered_bytes, ..Settings::new(timeout, false) };

@@ -27,7 +27,8 @@ impl Catalog {
     pub(super) fn prepare<'a>(&self, change: &'a Change) -> Result<Plan<'a>, MasterError> {
         let [path, second_path] = Self::checked_user_and_paths(change)?.1;
         // A symbolic link may point into a snapshot.
-        let is_target = matches!(change, Change::MakeNode { .. }) && self.rules.level >= levels::JOINED;
+        let is_target =
+            matches!(change, Change::MakeNode { .. }) && self.rules.level >= levels::SNAPSHOT_MANAGEMENT;
         self.check_not_in_snapshot([path, if is_target { "" } else { second_path }])?;
         self.check_name_level([
             path,

@@ -94,7 +94,7 @@ impl Floors {
 impl Catalog {
     /// Sets or removes the floor of the node that `plan`, the plan of `change`, is about to move.
     pub(crate) fn update_floor(&mut self, change: &Change, plan: &Plan<'_>) {
-        if self.rules.level < levels::SAFETY {
+        if self.rules.level < levels::CLASS_INHERITANCE {
             return;
         }
         let user = || Catalog::user_of(change);
@@ -144,7 +144,7 @@ impl Catalog {
         let Node { kind: Kind::HardLink(file), parent, .. } = self.namespace.existing_node(name) else {
             return;
         };
-        if self.rules.level >= levels::SAFETY
+        if self.rules.level >= levels::CLASS_INHERITANCE
             && !self.may_set_class(user, file)
             && !self.may_set_class(user, parent)
         {
@@ -187,7 +187,7 @@ impl Catalog {
     /// its owner or root both chose the class and did the replacing.
     pub(super) fn may_inherit(&self, from: FileId, keeping: Keeping, to: FileId, is_by_owner: bool) -> bool {
         let is_own_choice = self.owner_name(from).is_some_and(|owner| self.may_set_class(owner, to));
-        if self.rules.level < levels::SAFETY || is_by_owner && is_own_choice {
+        if self.rules.level < levels::CLASS_INHERITANCE || is_by_owner && is_own_choice {
             return true;
         }
         // The files below a directory may have any number of replicas.

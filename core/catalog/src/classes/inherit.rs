@@ -10,7 +10,7 @@ use cairn_core_types::message::{Keeping, StorageOptions};
 impl Catalog {
     /// Returns the class that is set on the file at `path`, which a new file there may take over.
     pub(super) fn class_of_replaced(&self, path: &str) -> Option<Keeping> {
-        if self.rules.level < levels::SAFETY {
+        if self.rules.level < levels::CLASS_INHERITANCE {
             return None;
         }
         self.classes.assigned.get(&self.file_at(path)?).copied()
@@ -24,8 +24,13 @@ impl Catalog {
     /// As [`Catalog::inherit_class`]. `is_by_owner` is false if a user other than its owner or root has moved the file there.
     pub(crate) fn inherit_class_from(&mut self, from: FileId, to: FileId, is_by_owner: bool) {
         // A class is set on a file. Only earlier levels passed it to a hard link.
-        let file =
-            |name| if self.rules.level >= levels::SAFETY { self.namespace.link_target(name) } else { name };
+        let file = |name| {
+            if self.rules.level >= levels::CLASS_INHERITANCE {
+                self.namespace.link_target(name)
+            } else {
+                name
+            }
+        };
         let source = |id: FileId| Some((id, *self.classes.assigned.get(&id)?));
         let to = file(to);
         if let Some((from, keeping)) = source(file(from)).or_else(|| source(from))
@@ -55,7 +60,7 @@ impl Catalog {
                 self.classes.original_options(id, self.namespace.node(id)?.file()?);
             Some([replication, quorum].to_vec())
         };
-        let row = match self.rules.level >= levels::SAFETY {
+        let row = match self.rules.level >= levels::CLASS_INHERITANCE {
             true => original(from).filter(|live| original(to).as_ref() != Some(live)),
             false => self.classes.stored.get(&key(from.0)).map(<[u8]>::to_vec),
         };

@@ -45,7 +45,7 @@ impl Catalog {
         let is_reachable = names.iter().any(|name| name.is_reachable);
         let classes = names.iter().map(|name| self.with_floor(*name, default));
         let rank = |keeping: Keeping| (keeping.class, keeping.replicas);
-        if self.rules.level < levels::SAFETY {
+        if self.rules.level < levels::CLASS_INHERITANCE {
             // Records of earlier levels chose one name, and ranked the default class as if it had no replicas.
             let chosen =
                 classes.max_by_key(|class| rank(class.map_or(default_class(0), |(_, keeping)| keeping)));
@@ -62,7 +62,7 @@ impl Catalog {
 
     /// The files and directories whose `cold` settings decide when the chunks of a cold file are erasure-coded.
     pub(super) fn cold_sources(&self, id: FileId) -> Vec<FileId> {
-        if self.rules.level < levels::SAFETY {
+        if self.rules.level < levels::CLASS_INHERITANCE {
             return self.resolve_class(id, 0).0.into_iter().map(|(source, _)| source).collect();
         }
         let classes = self.name_classes(id).into_iter().filter_map(|name| name.nearest);

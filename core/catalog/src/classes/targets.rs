@@ -91,7 +91,7 @@ impl Catalog {
     /// Whether a snapshot may contain `chunk`. If so, only
     /// [`Change::LowerGoals`](crate::command::Change::LowerGoals) can lower its target.
     pub fn may_be_in_snapshot(&self, chunk: ChunkId) -> bool {
-        self.has_joined_level() && !self.is_after_snapshots(chunk)
+        self.has_level(levels::SNAPSHOT_MANAGEMENT) && !self.is_after_snapshots(chunk)
     }
 
     /// Returns the chunks of a file of class `wanted`, each with its target.
@@ -128,7 +128,7 @@ impl Catalog {
     /// Returns a file's open tail with a raised target, if it has fewer replicas than the class `wanted`. The
     /// master then seals it, like any tail that could have more replicas.
     fn raised_tail(&self, id: FileId, wanted: Keeping) -> Option<(ChunkId, Keeping)> {
-        if self.rules.level < levels::SAFETY {
+        if self.rules.level < levels::CLASS_INHERITANCE {
             return None;
         }
         let tail = self.tails.chunk(id)?;
@@ -236,8 +236,10 @@ impl Catalog {
             let original = (options != stored).then_some([stored.replication, stored.quorum]);
             self.classes.stored.remove(&key(id.0));
             match (&mut node.kind, original) {
-                (Kind::File(file), _) if self.rules.level >= levels::SAFETY => file.original = original,
-                (_, Some(original)) if self.has_joined_level() => {
+                (Kind::File(file), _) if self.rules.level >= levels::CLASS_INHERITANCE => {
+                    file.original = original
+                }
+                (_, Some(original)) if self.has_level(levels::ORIGINAL_REPLICATION) => {
                     self.classes.stored.insert(&key(id.0), &original);
                 }
                 _ => {}

@@ -611,7 +611,7 @@ changes! {
         /// How long deleted and replaced files stay in the trash.
         undelete_ms: u64,
     } => {
-        level: JOINED,
+        level: DELEGATIONS,
         user: Some(identity),
         paths: ["", ""],
         limits: [Limit::Steps(steps)],
@@ -629,7 +629,7 @@ changes! {
         /// How long the files stay in the trash.
         undelete_ms: u64,
     } => {
-        level: GROUPS,
+        level: BULK_DELETE,
         user: Some(identity),
         paths: ["", ""],
         limits: [
@@ -685,7 +685,7 @@ changes! {
         /// The number of parity chunks.
         parity: u8,
     } => {
-        level: JOINED,
+        level: ERASURE_CODING,
         user: None,
         paths: ["", ""],
         limits: [Limit::Holds(
@@ -701,12 +701,12 @@ changes! {
         group: ChunkId,
         /// CRC32 of each parity chunk.
         crcs: Vec<u32>,
-    } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
+    } => { level: ERASURE_CODING, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Removes a stripe that was never sealed, or on which no chunk depends any more.
     #[serde(rename = "EndGroup")]
     58 = EndGroup {
         group: ChunkId,
-    } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
+    } => { level: ERASURE_CODING, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records that an operator accepted this log as a restored backup, although chunkservers followed a
     /// longer one.
     59 = Accept {
@@ -734,7 +734,7 @@ changes! {
         directory: FileId,
         /// The hour, day or week that the snapshot is for.
         period: Period,
-    } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [Touch::Tree(*directory)] }
+    } => { level: SNAPSHOT_MANAGEMENT, user: None, paths: ["", ""], limits: [], touches: [Touch::Tree(*directory)] }
     /// See [`cairn_core_types::message::MasterRequest::RenameSnapshot`].
     65 = RenameSnapshot {
         identity: Identity,
@@ -742,7 +742,7 @@ changes! {
         from: String,
         to: String,
     } => {
-        level: JOINED,
+        level: SNAPSHOT_MANAGEMENT,
         user: Some(identity),
         paths: [path, ""],
         limits: [Limit::Text(from), Limit::Text(to)],
@@ -758,7 +758,7 @@ changes! {
         /// How long removed entries stay in the trash.
         undelete_ms: u64,
     } => {
-        level: JOINED,
+        level: SNAPSHOT_MANAGEMENT,
         user: Some(identity),
         paths: [path, ""],
         limits: [Limit::Text(name), Limit::Text(keep_as)],
@@ -773,7 +773,7 @@ changes! {
         /// How long the entry stays in the trash, without its snapshots.
         undelete_ms: u64,
     } => {
-        level: JOINED,
+        level: SNAPSHOT_MANAGEMENT,
         user: Some(identity),
         paths: [path, ""],
         limits: [],
@@ -789,7 +789,7 @@ changes! {
         /// The path of the unfinished copy, which is deleted at the same time.
         copy: String,
     } => {
-        level: JOINED,
+        level: SNAPSHOT_MANAGEMENT,
         user: Some(identity),
         paths: [path, ""],
         limits: [Limit::Text(name), Limit::Text(copy)],
@@ -804,7 +804,7 @@ changes! {
         /// The change applies only if no snapshot was created after this log index.
         since: u64,
     } => {
-        level: JOINED,
+        level: SNAPSHOT_MANAGEMENT,
         user: None,
         paths: ["", ""],
         limits: [Limit::Count(chunks.len(), MAX_TARGET_CHANGES, format_args!("replication targets for {} chunks", chunks.len()))],
@@ -815,11 +815,11 @@ changes! {
     70 = SetMemoryOnly {
         #[serde(rename = "is_so")]
         is_so: bool,
-    } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
+    } => { level: CLUSTER_HEALTH, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records that all chunkservers support tokens for byte ranges. Servers that do not are rejected from
     /// now on.
     #[serde(rename = "Windows")]
-    75 = Windows {} => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
+    75 = Windows {} => { level: RANGE_TOKENS, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Like [`Change::SetClass`], for the class `cold`.
     76 = SetCold {
         identity: Identity,
@@ -832,7 +832,7 @@ changes! {
         /// Whether existing chunks count as having reached that age.
         at_once: bool,
     } => {
-        level: JOINED,
+        level: ERASURE_CODING,
         user: Some(identity),
         paths: [path, ""],
         limits: [],
@@ -843,19 +843,19 @@ changes! {
     #[serde(rename = "DissolveGroup")]
     77 = DissolveGroup {
         group: ChunkId,
-    } => { level: JOINED, user: None, paths: ["", ""], limits: [], touches: [] }
+    } => { level: ERASURE_CODING, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Skips the chunk ids that a master allocated after it was started with `--accept-backup` by mistake.
     /// Replicas with these ids are left alone, and the seals that this master made of open chunks are
     /// adopted.
     79 = SkipChunkIds {
         /// How far to skip, as in [`Change::Accept`].
         drawn: u64,
-    } => { level: SAFETY, user: None, paths: ["", ""], limits: [], touches: [] }
+    } => { level: BACKUP_RECOVERY, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Adds the lengths of the next files to the totals of their directories, which earlier levels did not keep.
     80 = Recount {
         /// The number of nodes to visit.
         nodes: u32,
-    } => { level: SAFETY, user: None, paths: ["", ""], limits: [], touches: [] }
+    } => { level: QUOTAS, user: None, paths: ["", ""], limits: [], touches: [] }
     /// See [`cairn_core_types::message::MasterRequest::SetQuota`].
     81 = SetQuota {
         identity: Identity,
@@ -864,7 +864,7 @@ changes! {
         /// Whether a limit that is `None` keeps its value.
         merge: bool,
     } => {
-        level: SAFETY,
+        level: QUOTAS,
         user: Some(identity),
         paths: [path, ""],
         limits: [Limit::Holds(
@@ -883,7 +883,7 @@ changes! {
         /// The ACLs that the node must still have.
         expected: Option<NodeAcls>,
     } => {
-        level: SAFETY,
+        level: POSIX_PERMISSIONS,
         user: Some(identity),
         paths: ["", ""],
         limits: [
@@ -912,7 +912,7 @@ changes! {
         /// How long a replaced file stays in the trash.
         undelete_ms: u64,
     } => {
-        level: SAFETY,
+        level: POSIX_PERMISSIONS,
         user: Some(identity),
         paths: [from, to],
         limits: [],
@@ -922,7 +922,7 @@ changes! {
     100 = RevokeDelegations {
         /// The pack that identifies the holder.
         holder: FileId,
-    } => { level: SAFETY, user: None, paths: ["", ""], limits: [], touches: [] }
+    } => { level: DELEGATION_REPLAY, user: None, paths: ["", ""], limits: [], touches: [] }
     /// See [`cairn_core_types::message::MasterRequest::SetAttributesNs`].
     102 = SetAttributesNs {
         identity: Identity,
@@ -934,7 +934,7 @@ changes! {
         /// New modification time.
         modified: UnixNs,
     } => {
-        level: SAFETY,
+        level: PRECISE_TIMES,
         user: Some(identity),
         paths: ["", ""],
         limits: [Limit::Principal(owner), Limit::Principal(group)],
@@ -949,7 +949,7 @@ changes! {
         first: String,
         second: String,
     } => {
-        level: SAFETY,
+        level: POSIX_FILES,
         user: Some(identity),
         paths: [first, second],
         limits: [],
@@ -963,7 +963,7 @@ changes! {
         mode: u16,
         /// Storage options, with defaults resolved.
         options: StorageOptions,
-    } => { level: SAFETY, user: Some(identity), paths: [directory, ""], limits: [], touches: [Touch::Path(directory)] }
+    } => { level: POSIX_FILES, user: Some(identity), paths: [directory, ""], limits: [], touches: [Touch::Path(directory)] }
     /// See [`cairn_core_types::message::MasterRequest::HoldFiles`].
     105 = HoldFiles {
         identity: Identity,
@@ -972,7 +972,7 @@ changes! {
         hold: Vec<cairn_core_types::message::Hold>,
         release: Vec<FileId>,
     } => {
-        level: SAFETY,
+        level: POSIX_FILES,
         user: Some(identity),
         paths: ["", ""],
         limits: [Limit::Count(
@@ -986,7 +986,7 @@ changes! {
     106 = Reject {
         /// The response, in its wire encoding.
         response: Vec<u8>,
-    } => { level: SAFETY, user: None, paths: ["", ""], limits: [], touches: [] }
+    } => { level: FAILOVER, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Counts the restorable data that the following records delete because the cluster is full.
     107 = CountEarlyDeletion {
         trash_entries: u64,

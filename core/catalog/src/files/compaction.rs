@@ -47,7 +47,7 @@ impl Catalog {
         self.check_moved_piece(plan, &file, piece)?;
         let new = Extent { is_hole: current.is_hole, ..self.extent_of(plan.pack, piece)? };
         let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
-        let merges = self.has_joined_level();
+        let merges = self.has_level(levels::EXTENT_MERGING);
         let change_time = if merges { node.changed } else { None };
         self.namespace.change(*id, node, at, |extents, file| {
             extents.replace(*id, file, Replacement { range: *offset..to, extents: &[new], merges });
@@ -61,7 +61,7 @@ impl Catalog {
         self.chunks.share(new.chunk, *id, new.length);
         self.raise_targets(*id, &[new], events);
         // No class applies to a deleted file, but it must keep its redundancy while it can be restored.
-        if self.rules.level >= levels::SAFETY
+        if self.rules.level >= levels::CLASS_INHERITANCE
             && self.has_classes()
             && self.is_discarded(*id)
             && self.chunk(old.chunk).is_some_and(|old| self.raise_target(new.chunk, old.keeping()))

@@ -8,6 +8,7 @@ use crate::changes::Discard;
 use crate::names::path::Path;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::TrashId;
+use cairn_core_types::levels;
 use cairn_core_types::message::{Deletion, FileToDelete, Identity, MasterReply};
 use cairn_core_types::time::UnixMs;
 
@@ -26,7 +27,7 @@ impl Catalog {
         undelete_ms: u64,
     ) -> Result<Discard<'a>, MasterError> {
         let path = Path::parse(&file.path)?;
-        if self.has_joined_level() {
+        if self.has_level(levels::SNAPSHOT_MANAGEMENT) {
             // Otherwise a path in a snapshot would be reported as missing, which callers treat as deleted.
             self.check_not_in_snapshot([&file.path, ""])?;
         }

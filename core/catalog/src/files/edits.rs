@@ -29,7 +29,7 @@ use cairn_core_types::levels;
 use cairn_core_types::message::{Deletion, Edit, Edited, Identity, MasterReply, Piece, StorageOptions};
 use cairn_core_types::time::{UnixMs, UnixNs};
 
-/// The maximum number of extents that one command adds. Before [`levels::JOINED`], this was also the limit
+/// The maximum number of extents that one command adds. Before [`levels::EXTENT_MERGING`], this was also the limit
 /// for an edited file.
 const MAX_EXTENTS: u64 = 200_000;
 
@@ -112,7 +112,7 @@ impl Catalog {
         let changed: BTreeMap<FileId, UnixNs> = plan.edits.iter().filter_map(changed_before).collect();
         let edit = |edit: &Edit| {
             // A move does not change the content, so later edits do not depend on its success.
-            let is_independent = self.has_joined_level() && matches!(edit, Edit::Move { .. });
+            let is_independent = self.has_level(levels::EXTENT_MERGING) && matches!(edit, Edit::Move { .. });
             let file = if is_independent { None } else { edit.file() };
             if file.is_some_and(|file| refused.contains(&file)) {
                 let message = "an earlier change to the same file was rejected";
@@ -253,7 +253,7 @@ impl Catalog {
         let mut removed = Vec::new();
         let mut new_length = 0;
         let mut content = id;
-        let merges = self.has_joined_level();
+        let merges = self.has_level(levels::EXTENT_MERGING);
         self.namespace.change(id, node, self.namespace.clock.time(at), |extents, file| {
             let replaces_all = from == 0 && to == length;
             if replaces_all {
@@ -285,8 +285,10 @@ impl Catalog {
     ) -> Result<Splice, MasterError> {
         let length = file.length;
         let hole = |piece: &Piece, size: u64| {
-            let zeros =
-                Extent { is_hole: self.rules.level >= levels::SAFETY, ..self.extent_of(plan.pack, piece)? };
+            let zeros = Extent {
+                is_hole: self.rules.level >= levels::POSIX_FILES,
+                ..self.extent_of(plan.pack, piece)?
+            };
             self.check_extent_limit(plan.identity, id, file, size.div_ceil(zeros.length.into()))?;
             plan.repeat_zeros(zeros, size)
         };
@@ -381,7 +383,7 @@ impl Catalog {
     ) -> Result<(), MasterError> {
         let extents = u64::from(file.extents).saturating_add(added_extents);
         let by_length = (MAX_EDITED_EXTENTS + file.length / BYTES_PER_EXTENT).min(u64::from(u32::MAX / 2));
-        let max = if self.has_joined_level() { by_length } else { MAX_EXTENTS };
+        let max = if self.has_level(levels::EXTENT_MERGING) { by_length } else { MAX_EXTENTS };
         if extents <= max {
             return Ok(());
         }
@@ -423,7 +425,7 @@ impl Catalog {
         if let Some(extent) = extent {
             self.chunks.share(extent.chunk, id, extent.length);
             // The writer chose its pack without knowing the class of the replaced file.
-            if self.rules.level >= levels::SAFETY && self.classes.has_own_class(id) {
+            if self.rules.level >= levels::CLASS_INHERITANCE && self.classes.has_own_class(id) {
                 self.raise_targets(id, &[extent], events);
             }
         }

@@ -9,6 +9,7 @@ use crate::Catalog;
 use crate::command::MAX_EDITS;
 use crate::names::namespace::ROOT;
 use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
 use cairn_core_types::message::{LivePart, PackKey, PartPlace, StorageClass};
 use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
@@ -46,7 +47,7 @@ impl Catalog {
         chunk_bytes: u64,
     ) -> (Vec<LivePart>, Option<PartPlace>) {
         let mut candidates = Vec::new();
-        if !self.has_joined_level() {
+        if !self.has_level(levels::EXTENT_MERGING) {
             return (candidates, None);
         }
         let from = from.unwrap_or(PartPlace { file: FileId(0), offset: 0 });

@@ -44,9 +44,9 @@ impl Catalog {
         self.range_tokens
     }
 
-    /// Whether the log has reached [`levels::JOINED`], from which contiguous extents are merged.
-    pub(crate) fn has_joined_level(&self) -> bool {
-        self.rules.level >= levels::JOINED
+    /// Whether the log has reached `level`, which is one of [`levels`].
+    pub(crate) fn has_level(&self, level: u32) -> bool {
+        self.rules.level >= level
     }
 
     /// Resolves a content id to its file. Any other id is returned unchanged.

@@ -60,7 +60,8 @@ impl Catalog {
         self.record_release(chunk);
         // A newer snapshot makes the chunk snapshot-only, but can need it only if it belongs to a pack.
         let is_unneeded = self.chunk(chunk).is_some_and(|entry| !entry.in_parts);
-        if is_unneeded && self.rules.level >= levels::SAFETY && self.predates_accepted_backup(chunk) {
+        if is_unneeded && self.rules.level >= levels::BACKUP_RECOVERY && self.predates_accepted_backup(chunk)
+        {
             self.commit_free_snapshot_only(&[chunk], self.applied, events);
         }
         if self.chunk(chunk).is_none() {
@@ -74,7 +75,7 @@ impl Catalog {
     }
 
     fn unused_chunks_of(&self, pack: FileId) -> Vec<ChunkId> {
-        if self.rules.level < levels::SAFETY {
+        if self.rules.level < levels::BACKUP_RECOVERY {
             return Vec::new();
         }
         let node = self.namespace.existing_node(pack);

@@ -21,6 +21,7 @@ use crate::{Catalog, Event};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ExclusiveWriter, FileId, WriterId};
 use cairn_core_types::invariant;
+use cairn_core_types::levels;
 use cairn_core_types::message::{
     Identity, Keeping, MasterReply, Member, SealedChunk, StorageOptions, WriterMark,
 };
@@ -330,8 +331,11 @@ impl Catalog {
             self.disown_released(chunk, events);
         } else {
             // The file's attributes may have changed after its last record was appended.
-            let changed =
-                if self.has_joined_level() { self.namespace.existing_node(file).changed } else { None };
+            let changed = if self.has_level(levels::WRITE_ATTRIBUTES) {
+                self.namespace.existing_node(file).changed
+            } else {
+                None
+            };
             let bytes = self.namespace.grow(file, Extent::new(chunk, 0, length as u32), crc, modified);
             let mut node = self.namespace.existing_node(file);
             if changed > Some(node.modified) {

@@ -301,7 +301,7 @@ impl Catalog {
             self.chunks.transfer_to_file(*chunk, id);
         }
         // The class may have changed during the upload, or come from the replaced file.
-        if self.rules.level >= levels::SAFETY {
+        if self.rules.level >= levels::CLASS_INHERITANCE {
             self.raise_targets(id, &extents, events);
         }
         self.release(empty.into_iter().map(|chunk| (chunk, Owner::File(id), 0)).collect(), false, events);

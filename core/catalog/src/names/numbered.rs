@@ -16,10 +16,10 @@ use cairn_core_types::message::{FileStatus, Identity};
 use cairn_core_types::path::split_numbered;
 
 impl Catalog {
-    /// Splits a relative path into its directory id and the rest. Below [`levels::JOINED`] such a path is
+    /// Splits a relative path into its directory id and the rest. Below [`levels::RELATIVE_PATHS`] such a path is
     /// invalid, as it is for the releases of those levels.
     pub(crate) fn split_relative<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
-        if self.rules.level >= levels::JOINED { split_numbered(path) } else { None }
+        if self.rules.level >= levels::RELATIVE_PATHS { split_numbered(path) } else { None }
     }
 
     /// Calls `operation` with the absolute form of `path`. If the starting directory is deleted, the error

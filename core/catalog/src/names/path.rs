@@ -72,17 +72,17 @@ pub(crate) fn check_length(text: &str) -> Result<(), MasterError> {
 }
 
 impl Catalog {
-    /// Rejects escaped names in a record below [`levels::SAFETY`], as the releases of those levels did.
+    /// Rejects escaped names in a record below [`levels::POSIX_FILES`], as the releases of those levels did.
     pub(crate) fn check_name_level(&self, paths: [&str; 2]) -> Result<(), MasterError> {
-        match paths.into_iter().find(|path| self.rules.level < levels::SAFETY && is_escaped(path)) {
+        match paths.into_iter().find(|path| self.rules.level < levels::POSIX_FILES && is_escaped(path)) {
             Some(path) => Err(invalid(path, PathProblem::ControlCharacter)),
             None => Ok(()),
         }
     }
 
-    /// Keeps escaped names out of the log below [`levels::SAFETY`], and tells the user why.
+    /// Keeps escaped names out of the log below [`levels::POSIX_FILES`], and tells the user why.
     pub fn check_new_names(&self, change: &Change) -> Result<(), MasterError> {
-        if self.rules.level >= levels::SAFETY {
+        if self.rules.level >= levels::POSIX_FILES {
             return Ok(());
         }
         let paths: Vec<&str> = match change {

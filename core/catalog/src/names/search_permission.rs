@@ -114,7 +114,11 @@ impl Catalog {
         identity: &Identity,
         id: FileId,
     ) -> Result<(), MasterError> {
-        if self.rules.level < levels::GROUPS { Ok(()) } else { self.check_ancestors(identity, id).map(drop) }
+        if self.rules.level < levels::ACCESS_CHECKS {
+            Ok(())
+        } else {
+            self.check_ancestors(identity, id).map(drop)
+        }
     }
 
     /// Checks that `identity` has the permission bits `needs` on a file that it named by id.

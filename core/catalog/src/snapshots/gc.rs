@@ -14,6 +14,7 @@ use crate::files::chunks::PartialChunk;
 use crate::files::file::Extent;
 use crate::tree::Tree;
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::levels;
 
 /// Which snapshots need a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -295,7 +296,9 @@ impl Catalog {
 
     /// Returns the chunks from the last pass that are at least `percent` dead, each with its dead percentage.
     pub fn mostly_dead(&self, uses: &Uses, percent: u8) -> BTreeMap<ChunkId, u8> {
-        let may_move = |chunk: &&ChunkId| self.has_joined_level() || self.is_after_snapshots(**chunk);
+        let may_move = |chunk: &&ChunkId| {
+            self.has_level(levels::SNAPSHOT_MANAGEMENT) || self.is_after_snapshots(**chunk)
+        };
         let dead =
             uses.chunks.keys().filter(may_move).map(|chunk| (*chunk, self.dead_percent(*chunk, uses) as u8));
         dead.filter(|(_, dead)| *dead >= percent.max(1)).collect()

@@ -54,14 +54,17 @@ impl Catalog {
     pub(crate) fn start_generations(&mut self, level: u32) {
         let snapshots = &mut self.snapshots;
         let has_wrapped = snapshots.dropped + snapshots.all.len() as u64 > u64::from(snapshots.last);
-        if self.rules.level < levels::SAFETY && level >= levels::SAFETY && has_wrapped {
+        if self.rules.level < levels::SNAPSHOT_GENERATIONS
+            && level >= levels::SNAPSHOT_GENERATIONS
+            && has_wrapped
+        {
             snapshots.generations.current += 1;
         }
     }
 
     /// An operator has accepted a backup. Clients may still hold ids of snapshots that only the abandoned log knew.
     pub(crate) fn skip_generations(&mut self, random: u64) {
-        if self.rules.level >= levels::SAFETY {
+        if self.rules.level >= levels::SNAPSHOT_GENERATIONS {
             self.snapshots.generations.current += SKIPPED + random % RANDOM_SKIPPED;
         }
     }

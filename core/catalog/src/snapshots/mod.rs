@@ -100,7 +100,7 @@ struct Stamp {
     period: Option<Period>,
 }
 
-/// The snapshot state that was added in [`levels::JOINED`].
+/// The snapshot state that was added in [`levels::SNAPSHOT_MANAGEMENT`].
 #[derive(Clone, Debug, Default, PartialEq, Hash, Serialize, Deserialize)]
 pub(super) struct Ledger {
     stamps: BTreeMap<u16, Stamp>,
@@ -320,12 +320,14 @@ impl Catalog {
             }
         }
         let has_wrapped = number <= self.snapshots.last;
-        self.snapshots.generations.assign(number, has_wrapped && self.rules.level >= levels::SAFETY);
+        self.snapshots
+            .generations
+            .assign(number, has_wrapped && self.rules.level >= levels::SNAPSHOT_GENERATIONS);
         self.snapshots.last = number;
         let namespace = Some(Arc::new(self.namespace.clone()));
         let next_chunk = self.chunks.next();
         let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, namespace };
-        if self.has_joined_level() {
+        if self.has_level(levels::SNAPSHOT_MANAGEMENT) {
             let stamp = Stamp { record: self.applied, ..self.stamp(number, &snapshot) };
             self.snapshots.ledger.stamps.insert(number, stamp);
         }
@@ -347,7 +349,7 @@ impl Catalog {
     /// Stores stamps for all snapshots after the feature level was raised, so that later clock adjustments do
     /// not affect them.
     pub(super) fn store_snapshot_stamps(&mut self) {
-        if self.has_joined_level() {
+        if self.has_level(levels::SNAPSHOT_MANAGEMENT) {
             let stamps =
                 self.snapshots.all.iter().map(|(number, snapshot)| (*number, self.stamp(*number, snapshot)));
             self.snapshots.ledger.stamps = stamps.collect();

@@ -16,6 +16,7 @@ use crate::tree::number;
 use crate::{Catalog, Event};
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::levels;
 use cairn_core_types::message::{Edit, Edited};
 
 /// Old extent locations and their new extents, keyed by the directory whose snapshots contain them.
@@ -38,8 +39,10 @@ impl Catalog {
             return Err(MasterError::denied(id.to_string(), Denial::Root));
         }
         let changed = || MasterError::Changed(id.to_string());
-        let (namespace, file_id, number) =
-            self.namespace_of(*id).filter(|_| self.has_joined_level()).ok_or_else(changed)?;
+        let (namespace, file_id, number) = self
+            .namespace_of(*id)
+            .filter(|_| self.has_level(levels::SNAPSHOT_MANAGEMENT))
+            .ok_or_else(changed)?;
         let node = namespace.node(file_id).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?;
         let old = Extent::new(*chunk, *from, piece.length);

@@ -17,6 +17,7 @@ use crate::names::path::Path;
 use crate::names::permission;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply, Period, PeriodKind, Schedule};
 use cairn_core_types::time::UnixMs;
 
@@ -202,7 +203,7 @@ impl Catalog {
                 let period = Period::of(kind, now);
                 if retained_count(schedule, kind) > 0 && !self.was_scheduled(directory, period) {
                     let (path, name) = (path.clone(), name_of(period));
-                    if self.has_joined_level() {
+                    if self.has_level(levels::SNAPSHOT_MANAGEMENT) {
                         due.push(Change::ScheduledSnapshot { directory, period });
                     } else if self.snapshots.number_of(directory, &name).is_none() {
                         due.push(Change::Snapshot { identity: identity(), path, name, by_schedule: true });

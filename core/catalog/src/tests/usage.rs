@@ -79,11 +79,11 @@ fn each_hard_link_carries_the_length_including_the_open_tail() {
 
 #[test]
 fn totals_are_unknown_until_counted_and_stay_so_in_an_older_snapshot() {
-    let mut fixture = Fixture::at_level(levels::JOINED);
+    let mut fixture = Fixture::at_level(levels::ERASURE_CODING);
     fixture.directories(&["/d"]);
     fixture.put("ann", "/d/f", 10, false);
     fixture.ok(snapshot("ann", "/d", "old"));
-    fixture.ok(raise(levels::SAFETY));
+    fixture.ok(raise(levels::QUOTAS));
     let reason = |catalog: &Catalog, path| catalog.usage(&caller("ann"), path, |_| 0).unwrap_err().reason();
     assert_eq!(reason(&fixture.catalog, "/d"), Some(Reason::UsageUnknown));
     fixture.ok(Change::Recount { nodes: 100 });
@@ -135,7 +135,7 @@ proptest! {
         steps in proptest::collection::vec((0..15_u8, 0..PATHS.len(), 0..PATHS.len(), 1..100_u32), 1..120),
         upgrade_at in 0..60_usize,
     ) {
-        let mut fixture = Fixture::at_level(levels::JOINED);
+        let mut fixture = Fixture::at_level(levels::ERASURE_CODING);
         fixture.directories(&["/a", "/b", "/a/a"]);
         let (pack, _) = fixture.open_pack("root");
         for (index, (kind, path, other, number)) in steps.into_iter().enumerate() {
@@ -146,7 +146,7 @@ proptest! {
             let piece = Some(Piece { at: 0, length: number, crc: 0 });
             let make = Edit::Make { path: other.into(), replace: true, mode: 0o644, modified: None, piece };
             let change = match kind {
-                _ if index == upgrade_at => raise(levels::SAFETY),
+                _ if index == upgrade_at => raise(levels::QUOTAS),
                 0 => mkdir("root", path),
                 1 | 2 => edit(vec![append(file, number), make, append(file, 1)]),
                 3 => edit(vec![append(file, number), append(file, 3), append(second, 5), Edit::Cut { file, length: 40 }]),
@@ -167,7 +167,7 @@ proptest! {
                 fixture.catalog = fixture.checkpointed();
             }
         }
-        fixture.ok(raise(levels::SAFETY));
+        fixture.ok(raise(levels::QUOTAS));
         fixture.ok(Change::Recount { nodes: u32::MAX });
         prop_assert_eq!(fixture.catalog.recount_cursor(), None);
         fixture.check_totals();

@@ -15,7 +15,7 @@ impl Cluster {
     pub(crate) fn enable_token_ranges(&self, cx: &Context, raft: &RaftNode, out: &mut Outbox) {
         let is_due = cx.access.has_members()
             && !cx.catalog.has_range_tokens()
-            && cx.catalog.rules().level >= levels::JOINED;
+            && cx.catalog.rules().level >= levels::RANGE_TOKENS;
         if is_due
             && self.absent(cx).next().is_none()
             && self.servers.iter().next().is_some()
@@ -45,7 +45,7 @@ impl Cluster {
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         if is_memory_only != cx.catalog.is_memory_only()
             && (is_memory_only || has_disk)
-            && cx.catalog.rules().level >= levels::JOINED
+            && cx.catalog.rules().level >= levels::CLUSTER_HEALTH
             && !cx.log.is_full()
             && !raft.proposes(|change| matches!(change, Change::SetMemoryOnly { .. }))
         {

@@ -76,7 +76,7 @@ impl LogAuthorityVotes {
         if !returned.servers.contains(&server) {
             return false;
         }
-        if cx.catalog.rules().level >= levels::SAFETY {
+        if cx.catalog.rules().level >= levels::BACKUP_RECOVERY {
             returned.highest_unskipped = returned.highest_unskipped.max(Some(chunk));
             self.propose_skip(cx, raft, cluster, out);
         }

@@ -85,9 +85,10 @@ impl Machine for Master {
         self.reindex_replicas();
         if self.cx.phase != Phase::Halted && !self.raft.transfer.is_replacing_directory() {
             self.advance_raft(effects);
-            self.cx
-                .log
-                .set_commit_index(self.cx.catalog.applied(), self.cx.catalog.rules().level >= levels::GROUPS);
+            self.cx.log.set_commit_index(
+                self.cx.catalog.applied(),
+                self.cx.catalog.rules().level >= levels::COMMIT_INDEX,
+            );
             let outcome = self.cx.log.advance(now);
             self.apply_log_outcome(outcome, effects);
         }

@@ -59,7 +59,7 @@ impl RaftNode {
             && voters * 2 > view.catalog.voters()
             && view.catalog.has_vote(self.membership.me)
             && !view.log.is_full()
-            && self.level_of(leader) >= Some(levels::SAFETY)
+            && self.level_of(leader) >= Some(levels::FAILOVER)
         {
             self.send_to(view, leader, PeerMessage::Electable, out);
         }

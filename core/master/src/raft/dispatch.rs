@@ -241,8 +241,9 @@ impl RaftNode {
         let Sender { id: master, address, level } = sender;
         let is_member = view.catalog.masters().contains_key(&master);
         let has_its_address = |seat: &Seat| seat.address == *address;
-        let is_old_disk =
-            level >= levels::JOINED && !is_member && view.catalog.masters().values().any(has_its_address);
+        let is_old_disk = level >= levels::CLUSTER_HEALTH
+            && !is_member
+            && view.catalog.masters().values().any(has_its_address);
         let peer_message = if is_old_disk { PeerMessage::Succeeded } else { PeerMessage::Gone };
         let dismissal = self.enclose(view, master, peer_message);
         if let Some((to, dismissal)) = self.hold(Peer::Dial(address.clone()), dismissal) {

@@ -176,7 +176,7 @@ impl RaftNode {
         let served_ms = self.split_brain_state.served_ms(view.now);
         let own = Fitness { served_ms, ..self.callers.own(view.now, leads) };
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
-        for master in others.filter(|master| self.level_of(**master) >= Some(levels::JOINED)) {
+        for master in others.filter(|master| self.level_of(**master) >= Some(levels::CLUSTER_HEALTH)) {
             self.send_to(view, *master, PeerMessage::Fitness(own), out);
             if leads && let Some(key) = self.leaders_key.clone() {
                 self.send_to(view, *master, PeerMessage::Signs(key), out);
@@ -189,7 +189,7 @@ impl RaftNode {
     pub(crate) fn wants_probes(&self, view: View<'_>) -> bool {
         self.callers.needed_for(view.now, SUSTAINED).is_some()
             && view.catalog.voters() > 1
-            && view.catalog.rules().level >= levels::SAFETY
+            && view.catalog.rules().level >= levels::FAILOVER
     }
 
     /// Transfers leadership if another master would be the better leader.

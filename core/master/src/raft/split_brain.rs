@@ -134,7 +134,7 @@ impl RaftNode {
         out: &mut Actions,
     ) {
         let is_non_member = status.adopted.is_some() && !view.catalog.masters().contains_key(&sender.id);
-        let peer_message = match is_non_member && sender.level >= levels::SAFETY {
+        let peer_message = match is_non_member && sender.level >= levels::BACKUP_RECOVERY {
             true => PeerMessage::AcceptedStatus { stand: status, clock: view.at },
             false => PeerMessage::PeerStatus(status),
         };
@@ -250,7 +250,7 @@ impl RaftNode {
 
     /// Tells a master that continued alone that this Raft group kept serving.
     fn overrule(&mut self, view: View<'_>, sender: Sender<'_>, status: &PeerStatus, out: &mut Actions) {
-        if sender.level >= levels::JOINED
+        if sender.level >= levels::CLUSTER_HEALTH
             && let Some(position) = view.catalog.position()
         {
             self.reply(view, sender, PeerMessage::Overruled(position), out);

@@ -45,7 +45,7 @@ const LEADERLESS_WARNING_DELAY: Span = Span::from_ms(5_000);
 /// A higher term marks a message as malformed.
 const MAX_TERM: u64 = 1 << 62;
 /// The feature level from which masters send and understand status reports.
-pub(super) const STATUS_LEVEL: u32 = levels::GROUPS;
+pub(super) const STATUS_LEVEL: u32 = levels::PEER_STATUS;
 /// A chunkserver that does not confirm recording its leader is assumed to have done so after this time.
 const ASSUME_RECORDED_AFTER: Span = Span::from_ms(1_000);
 

@@ -112,7 +112,7 @@ pub(crate) fn to_change(
             Change::SetAttributes { identity, file, mode, owner, group, modified }
         }
         MasterRequest::SetAttributesNs { file, mode, owner, group, modified }
-            if catalog.rules().level >= levels::SAFETY =>
+            if catalog.rules().level >= levels::PRECISE_TIMES =>
         {
             Change::SetAttributesNs { identity, file, mode, owner, group, modified }
         }
@@ -147,7 +147,7 @@ pub(crate) fn to_change(
             Change::SetClass { identity, path, keeping: class.map(|class| Keeping { class, replicas }) }
         }
         MasterRequest::BorrowSnapshot { path, name, pack, copy }
-            if catalog.rules().level >= levels::JOINED =>
+            if catalog.rules().level >= levels::SNAPSHOT_MANAGEMENT =>
         {
             Change::BorrowSnapshot { identity, path, name, pack, copy }
         }

@@ -38,7 +38,7 @@ pub(crate) fn on_delete_files(env: &mut DeleteEnv<'_>, caller: Caller, files: Ve
     let (true, Change::DeleteFiles { files, .. }) = (Catalog::check_bounds(&change).is_ok(), &change) else {
         return out.submit(caller, change);
     };
-    let has_bulk_record = cx.catalog.rules().level >= levels::GROUPS;
+    let has_bulk_record = cx.catalog.rules().level >= levels::BULK_DELETE;
     if !has_bulk_record && !is_log_idle && is_about_to_change(cx, raft, files) {
         let reason = "some of the files to delete are being changed";
         return out.respond(&caller, Err(MasterError::Busy(reason.into())));

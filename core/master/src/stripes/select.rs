@@ -496,7 +496,9 @@ pub(crate) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, String> {
     let outdated = shards::hosts(cluster).filter(|server| !server.derives).count();
     let servers: usize = racks.iter().sum();
     match code_for(&racks) {
-        _ if cx.catalog.rules().level < levels::JOINED => Err("not all masters run this release".into()),
+        _ if cx.catalog.rules().level < levels::ERASURE_CODING => {
+            Err("not all masters run this release".into())
+        }
         None if servers < MIN_SERVERS => Err(format!(
             "erasure coding needs {MIN_SERVERS} chunkservers with disks, but there are {servers}"
         )),

@@ -134,7 +134,7 @@ impl WritePath {
     /// Records that a file has got a name in another directory, where other quotas may apply.
     pub fn on_moved(&mut self, file: FileId) {
         self.update(file, |path, inode| {
-            inode.needs_room |= path.level >= levels::SAFETY
+            inode.needs_room |= path.level >= levels::QUOTAS
                 && inode.descriptors.values().any(|descriptor| descriptor.writes);
         });
     }
@@ -189,7 +189,7 @@ impl WritePath {
     /// Returns whether the masters have quotas, but do not state the room in their responses. In write-back mode the request would wait for the
     /// whole queue.
     pub(super) fn must_request_room(&self) -> bool {
-        self.level == levels::SAFETY && !self.settings.is_write_back
+        self.level == levels::QUOTAS && !self.settings.is_write_back
     }
 
     pub(super) fn record_status(&self, inode: &mut Inode, status: &FileStatus, epoch: RoomEpoch) {

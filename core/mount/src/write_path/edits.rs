@@ -76,8 +76,8 @@ impl WritePath {
     /// Returns the edit that sets the modification time, as precisely as the masters allow.
     pub(super) fn mtime_edit(&self, modified: UnixNs) -> Option<FileEdit> {
         match self.level {
-            levels::SAFETY.. => Some(FileEdit::StampNs { modified }),
-            levels::JOINED => Some(FileEdit::Stamp { modified: modified.to_ms() }),
+            levels::PRECISE_TIMES.. => Some(FileEdit::StampNs { modified }),
+            levels::WRITE_ATTRIBUTES => Some(FileEdit::Stamp { modified: modified.to_ms() }),
             _ => None,
         }
     }

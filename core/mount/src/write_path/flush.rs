@@ -146,7 +146,7 @@ impl WritePath {
         let is_last = data_bytes(&data) == inode.buffer.len();
         edits.extend(data.into_iter().chain(self.mtime_edit(inode.modified)));
         // A delegation batches its steps anyway, and cannot serve that edit from memory.
-        if is_last && self.level >= levels::SAFETY && !self.settings.is_write_back {
+        if is_last && self.level >= levels::SMALL_FILE_EDITS && !self.settings.is_write_back {
             edits.extend(inode.attributes.edit_for(&writer));
         }
         inode.request = Some(InFlight::Batch(self.send_edits(inode, writer, edits, inode.modified)));

@@ -202,7 +202,7 @@ fn refused_batch_fails_fsync_at_once_and_is_resent_only_after_a_probe_succeeds()
 
 #[test]
 fn older_masters_supply_the_room_on_request_and_a_partly_stored_append_is_not_repeated() {
-    let mut mount = Fixture::at_level(levels::SAFETY);
+    let mut mount = Fixture::at_level(levels::QUOTAS);
     let file = mount.open(&status(FILE));
     let first = mount.call(file, append("data"));
     let bytes = Some(Capacity { limit: 5, used: 0 });

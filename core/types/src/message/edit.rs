@@ -133,14 +133,14 @@ pub enum Edit {
         holder: FileId,
     },
     /// Sets the time at which the preceding edits of the file were made, however long they took to arrive.
-    /// Requires feature level [`levels::JOINED`](crate::levels::JOINED).
+    /// Requires feature level [`levels::WRITE_ATTRIBUTES`](crate::levels::WRITE_ATTRIBUTES).
     Stamp {
         /// The file to change.
         file: FileId,
         /// The modification time, by the writer's clock.
         modified: UnixMs,
     },
-    /// Like `Stamp`, with full precision. Requires feature level [`levels::SAFETY`](crate::levels::SAFETY).
+    /// Like `Stamp`, with full precision. Requires feature level [`levels::PRECISE_TIMES`](crate::levels::PRECISE_TIMES).
     StampNs {
         /// The file to change.
         file: FileId,

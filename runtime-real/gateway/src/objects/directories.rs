@@ -203,7 +203,7 @@ impl User {
 
     /// Removes an empty directory without putting it in the trash.
     async fn remove_directory(&self, path: &str) -> cairn_client::Result<()> {
-        if self.cluster.feature_level().await? >= levels::SAFETY {
+        if self.cluster.feature_level().await? >= levels::POSIX_FILES {
             let request = MasterRequest::Unlink { path: path.to_owned(), directory: true, keep_ms: Some(0) };
             return self.cluster.master(request).await.map(drop);
         }

@@ -120,7 +120,8 @@ fn request_class(
 pub async fn link_into_fewer_replicas(cluster: &Cluster) {
     let (client, (storage, class)) = (&cluster.clients[0], effective_storage(cluster));
     // Earlier feature levels follow one name only, and a cold file would delay the run until it is encoded.
-    let combines_names = cluster.catalog(|catalog| catalog.rules().level >= levels::SAFETY) == Some(true);
+    let combines_names =
+        cluster.catalog(|catalog| catalog.rules().level >= levels::CLASS_INHERITANCE) == Some(true);
     if !combines_names || class == StorageClass::Cold || storage.replication < 2 {
         return;
     }

@@ -164,7 +164,7 @@ impl<'a> Preserver<'a> {
 
     /// Returns what the cluster keeps of a time.
     async fn storable_time(&self, time: UnixNs) -> Result<UnixNs> {
-        let is_exact = time.is_whole_ms() || self.cluster.feature_level().await? >= levels::SAFETY;
+        let is_exact = time.is_whole_ms() || self.cluster.feature_level().await? >= levels::PRECISE_TIMES;
         Ok(if is_exact { time } else { time.to_ms().into() })
     }
 

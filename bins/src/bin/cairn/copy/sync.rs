@@ -136,7 +136,7 @@ impl Synchronizer<'_> {
     async fn copy_tree(&self) -> Result<()> {
         let top = self.from.stat_top_directory(self.cluster).await?;
         if let Location::Remote(_) = self.to {
-            self.rounds_times.set(self.cluster.feature_level().await? < levels::SAFETY);
+            self.rounds_times.set(self.cluster.feature_level().await? < levels::PRECISE_TIMES);
         }
         self.copier.progress.begin_tree();
         if self.args.delete {

@@ -39,7 +39,7 @@ pub(crate) async fn touch(cluster: &Cluster, out: Output, args: TouchArgs) -> Re
 
 /// Returns `time` as the masters can store it. Those of earlier releases have milliseconds since 1970.
 async fn storable_time(cluster: &Cluster, out: Output, time: UnixNs) -> Result<UnixNs> {
-    if time.is_whole_ms() || cluster.feature_level().await? >= levels::SAFETY {
+    if time.is_whole_ms() || cluster.feature_level().await? >= levels::PRECISE_TIMES {
         return Ok(time);
     }
     if time < UnixNs::EPOCH {

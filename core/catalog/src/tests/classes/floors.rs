@@ -29,7 +29,7 @@ impl TwoUsers {
     }
 
     fn new() -> TwoUsers {
-        TwoUsers::at_level(levels::SAFETY)
+        TwoUsers::at_level(levels::CLASS_INHERITANCE)
     }
 
     fn link(&self, user: &str, to: &str) -> Change {
@@ -88,7 +88,7 @@ fn linking_needs_ownership_or_read_and_write_permission_without_set_id() {
 
 #[test]
 fn records_of_level_6_keep_their_meaning_and_raising_the_level_restores_the_replicas() {
-    let mut users = TwoUsers::at_level(levels::JOINED);
+    let mut users = TwoUsers::at_level(levels::ERASURE_CODING);
     users.fixture.ok(chmod("ann", "/ann/f", 0o600));
     let link = users.link("bob", "/bob/link");
     assert!(
@@ -96,9 +96,9 @@ fn records_of_level_6_keep_their_meaning_and_raising_the_level_restores_the_repl
         "a new leader does not log such a link"
     );
     assert_eq!(users.target_after(link), standard(1));
-    assert_eq!(users.target_after(raise(levels::SAFETY)), standard(3));
+    assert_eq!(users.target_after(raise(levels::CLASS_INHERITANCE)), standard(3));
 
-    let mut users = TwoUsers::at_level(levels::JOINED);
+    let mut users = TwoUsers::at_level(levels::ERASURE_CODING);
     assert_eq!(users.target_after(rename("bob", "/ann/f", "/bob/f", false)), standard(1));
     assert_eq!(users.fixture.catalog.image_version(), 7, "masters of level 6 can read the checkpoint");
 }
@@ -276,10 +276,10 @@ fn a_snapshot_knows_the_original_replica_count_of_a_file_that_has_left_the_trash
 
 #[test]
 fn original_replica_count_survives_the_upgrade_from_level_6() {
-    let mut users = TwoUsers::at_level(levels::JOINED);
+    let mut users = TwoUsers::at_level(levels::ERASURE_CODING);
     assert_eq!(users.target_after(set_class("ann", "/ann", standard(1))), standard(1));
     users.fixture.ok(snapshot("ann", "/ann", "then"));
-    assert_eq!(users.target_after(raise(levels::SAFETY)), standard(1));
+    assert_eq!(users.target_after(raise(levels::CLASS_INHERITANCE)), standard(1));
     let unset = Change::SetClass { identity: caller("ann"), path: "/ann".into(), keeping: None };
     assert_eq!(users.target_after(unset), standard(3));
     assert_eq!(users.class_after_restore("/ann", "/ann/f"), standard(3));

@@ -107,7 +107,7 @@ fn pack_keys_in_responses_distinguish_classes_and_ages() {
 
 #[test]
 fn an_overwrite_needs_level_8_and_keeps_the_attributes() {
-    let mut fixture = Fixture::at_level(levels::SAFETY);
+    let mut fixture = Fixture::at_level(levels::QUOTAS);
     let old = fixture.status_of(create("ann", "/shared", 0o4606)).node;
     fixture.catalog.commit_set_xattr(old, "user.origin", Some(b"camera"), UnixMs(1));
     fixture.ok(create("ann", "/source", 0o644));

@@ -92,7 +92,7 @@ fn a_snapshot_allows_erasure_coding_but_no_lower_target() {
 
 #[test]
 fn removing_a_class_restores_the_original_replication() {
-    for level in [levels::JOINED, levels::SAFETY] {
+    for level in [levels::ERASURE_CODING, levels::QUOTAS] {
         let mut fixture = Fixture::at_level(level);
         let chunks = fixture.put("ann", "/f", 5_000, false);
         let file = fixture.id_of("/f");

@@ -92,7 +92,7 @@ fn a_clients_time_is_logged_only_if_it_is_plausible_and_all_masters_can_read_it(
         [5_000, 8_000, 12_000, 13_000].map(|seconds| is_logged(&Fixture::at_latest_level(), seconds)),
         [false, true, true, false]
     );
-    let mut old = Fixture::at_level(levels::JOINED);
+    let mut old = Fixture::at_level(levels::ERASURE_CODING);
     assert!(!is_logged(&old, 9_000));
     old.ok(create("ann", "/f", 0o644));
     old.ok(move_replacing("/f", "/g"));

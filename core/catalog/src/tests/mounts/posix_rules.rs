@@ -4,7 +4,7 @@ use super::*;
 
 /// Runs `test` at the last level without the rules and at the first with them.
 fn at_both_levels(test: impl Fn(Fixture, bool)) {
-    for level in [levels::SAFETY, levels::DURABILITY] {
+    for level in [levels::QUOTAS, levels::DURABILITY] {
         test(Fixture::at_level(level), level == levels::DURABILITY);
     }
 }

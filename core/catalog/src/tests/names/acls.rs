@@ -111,7 +111,7 @@ fn only_root_and_members_of_the_group_can_set_the_set_group_id_bit() {
 
 #[test]
 fn records_of_the_released_level_keep_their_meaning() {
-    let mut fixture = Fixture::at_level(levels::JOINED);
+    let mut fixture = Fixture::at_level(levels::ERASURE_CODING);
     fixture.make_team_directory();
     fixture.create_in_every_way(0o644);
     let groups: Vec<_> = CREATED[..5].iter().map(|path| fixture.status_at(path).group).collect();

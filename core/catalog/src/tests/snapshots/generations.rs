@@ -61,7 +61,7 @@ fn inode_numbers(fixture: &Fixture) -> [u64; 2] {
 
 #[test]
 fn a_reused_snapshot_number_gets_new_file_ids_and_the_same_inode_numbers() {
-    let mut fixture = with_file(levels::SAFETY);
+    let mut fixture = with_file(levels::SNAPSHOT_GENERATIONS);
     let first = take_snapshot(&mut fixture);
     let inodes = inode_numbers(&fixture);
     let mut earlier = vec![first];
@@ -77,13 +77,13 @@ fn a_reused_snapshot_number_gets_new_file_ids_and_the_same_inode_numbers() {
 
 #[test]
 fn level_6_reuses_ids_and_raising_the_level_ends_that() {
-    let mut fixture = with_file(levels::JOINED);
+    let mut fixture = with_file(levels::ERASURE_CODING);
     let first = take_snapshot(&mut fixture);
     use_numbers(&mut fixture, 0);
     let second = take_snapshot(&mut fixture);
     use_numbers(&mut fixture, 4_092);
     assert_eq!(take_snapshot(&mut fixture), first);
-    fixture.ok(raise(levels::SAFETY));
+    fixture.ok(raise(levels::SNAPSHOT_GENERATIONS));
     assert!(fixture.catalog.stat_file(&caller("ann"), first[1]).is_ok(), "open files survive the upgrade");
     use_numbers(&mut fixture, 0);
     let new = take_snapshot(&mut fixture);
@@ -92,7 +92,7 @@ fn level_6_reuses_ids_and_raising_the_level_ends_that() {
 
 #[test]
 fn an_accepted_backup_does_not_reuse_the_ids_of_snapshots_that_it_lacks() {
-    let mut fixture = with_file(levels::SAFETY);
+    let mut fixture = with_file(levels::SNAPSHOT_GENERATIONS);
     let backup = fixture.checkpointed();
     let lost = take_snapshot(&mut fixture);
     fixture.catalog = backup;

@@ -31,8 +31,10 @@ fn new_directory_is_created_by_one_request_for_a_delegation() {
 
 #[test]
 fn further_directories_join_the_holder_and_the_level_is_requested_until_it_suffices() {
-    let rows: [(_, &[_]); 2] =
-        [(levels::SAFETY, &["acquire new for 100"]), (levels::JOINED, &["level", "acquire new for 100"])];
+    let rows: [(_, &[_]); 2] = [
+        (levels::QUOTAS, &["acquire new for 100"]),
+        (levels::ERASURE_CODING, &["level", "acquire new for 100"]),
+    ];
     for (level, expected) in rows {
         let mut fixture = Fixture::new().with_new_directory(level, |_| {});
         fixture.advance_ms(4_000);

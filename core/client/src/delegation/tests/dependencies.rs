@@ -179,7 +179,7 @@ fn change_of_a_file_that_memory_cannot_decide_waits_for_the_commit() {
 fn root_waits_for_the_commit_only_if_it_takes_permissions_away() {
     let root = |owner, mode| {
         move || {
-            let mut fixture = populated(Fixture::as_user("root").with_new_directory(levels::SAFETY, |_| {}));
+            let mut fixture = populated(Fixture::as_user("root").with_new_directory(levels::QUOTAS, |_| {}));
             fixture.call(set_attributes(1000, Some(mode), Some(owner), None));
             fixture.commit();
             fixture.call_ok(create("101/queued"));
@@ -208,7 +208,7 @@ fn root_waits_for_the_commit_only_if_it_takes_permissions_away() {
 fn directory_without_full_permissions_is_left_to_the_master_except_for_root() {
     for user in ["ann", "root"] {
         let restricted = || {
-            let mut fixture = populated(Fixture::as_user(user).with_new_directory(levels::SAFETY, |_| {}));
+            let mut fixture = populated(Fixture::as_user(user).with_new_directory(levels::QUOTAS, |_| {}));
             assert_eq!(fixture.handling(chmod(101, 0o555)), ServedAfterCommit);
             fixture
         };
@@ -228,7 +228,7 @@ fn set_group_id_bit_in_a_foreign_group_is_left_to_the_master() {
             let inherits = |delegation: &mut Delegation| {
                 (delegation.status.mode, delegation.status.group) = (0o2775, group.into())
             };
-            let mut fixture = Fixture::as_user(user).with_new_directory(levels::SAFETY, inherits);
+            let mut fixture = Fixture::as_user(user).with_new_directory(levels::QUOTAS, inherits);
             assert_eq!(fixture.status(create("101/a")).group, group);
             fixture
         };
@@ -254,7 +254,7 @@ fn older_log_gets_no_escaped_names_or_precise_times_from_memory() {
         (set_mtime(1000, UnixNs::EPOCH), ForwardedAfterCommit),
         (edit(1000, &[FileEdit::StampNs { modified: UnixNs::EPOCH }]), ForwardedAfterCommit),
     ];
-    assert_handling(|| populated(Fixture::new().with_new_directory(levels::JOINED, |_| {})), rows);
+    assert_handling(|| populated(Fixture::new().with_new_directory(levels::ERASURE_CODING, |_| {})), rows);
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl Fixture {
 
     /// Holds the new directory 101, which is `delegation` in directory 5.
     pub(super) fn holding() -> Fixture {
-        Fixture::new().with_new_directory(levels::SAFETY, |_| {})
+        Fixture::new().with_new_directory(levels::QUOTAS, |_| {})
     }
 
     pub(super) fn with_new_directory(mut self, level: u32, change: impl FnOnce(&mut Delegation)) -> Fixture {
@@ -258,7 +258,7 @@ impl Fixture {
                 Ok(ClientResponse::Appended { offset })
             }
             Ok(ClientRequest::Master(MasterRequest::FeatureLevel)) => {
-                reply(MasterReply::FeatureLevel { level: levels::SAFETY })
+                reply(MasterReply::FeatureLevel { level: levels::QUOTAS })
             }
             Ok(ClientRequest::Master(MasterRequest::BeginPack { .. })) => {
                 self.packs += 1;

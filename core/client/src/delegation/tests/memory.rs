@@ -89,17 +89,19 @@ fn changes_of_names_update_their_directories_and_drop_removed_files() {
 
 #[test]
 fn change_time_follows_changes_of_names_only_in_an_upgraded_log() {
-    for level in [levels::JOINED, levels::SAFETY] {
+    for level in [levels::ERASURE_CODING, levels::PRECISE_TIMES] {
         let mut fixture = Fixture::new().with_new_directory(level, |_| {});
         let first = fixture.clock();
         fixture.call_ok(create("101/a"));
         fixture.call_ok(chmod(101, 0o777));
         fixture.advance_ms(1);
         fixture.call_ok(rename("101/a", "101/b"));
-        let expected = if level == levels::SAFETY { [fixture.clock(); 2] } else { [first, UnixMs(0)] };
+        let expected = if level == levels::PRECISE_TIMES { [fixture.clock(); 2] } else { [first, UnixMs(0)] };
         assert_eq!([101, 1000].map(|node| fixture.status(stat_file(node)).changed), expected);
         fixture.ms_until_sent("steps");
-        assert!(fixture.steps().iter().all(|step| step.precise.is_some() == (level == levels::SAFETY)));
+        assert!(
+            fixture.steps().iter().all(|step| step.precise.is_some() == (level == levels::PRECISE_TIMES))
+        );
     }
 }
 
@@ -134,7 +136,7 @@ fn only_an_edit_that_replaces_bytes_takes_a_new_content_id() {
 #[test]
 fn write_is_split_into_pieces_that_fit_a_chunk() {
     let mut fixture =
-        Fixture::new().with_new_directory(levels::SAFETY, |delegation| delegation.options.chunk_bytes = 4);
+        Fixture::new().with_new_directory(levels::QUOTAS, |delegation| delegation.options.chunk_bytes = 4);
     fixture.call_ok(create("101/a"));
     fixture.commit();
     fixture.call_ok(write(1000, 0, "abcdefghi"));
@@ -182,7 +184,7 @@ fn time_of_a_write_is_taken_if_plausible_and_never_moves_the_change_time_back() 
 
 #[test]
 fn attributes_change_only_as_requested_and_precise_times_travel_with_the_step() {
-    let mut fixture = Fixture::as_user("root").with_new_directory(levels::SAFETY, |_| {});
+    let mut fixture = Fixture::as_user("root").with_new_directory(levels::PRECISE_TIMES, |_| {});
     let created = fixture.status(create("101/a")).modified_at();
     fixture.commit();
     let now = advance_clock(&mut fixture);
@@ -205,10 +207,10 @@ fn attributes_change_only_as_requested_and_precise_times_travel_with_the_step() 
 fn host_clock_is_used_if_the_master_would_accept_it() {
     let skew = i128::from(SKEW_MS) * 1_000_000;
     for (level, is_precise, ahead, expected) in [
-        (levels::SAFETY, true, 2_000_005, 2_000_005),
-        (levels::SAFETY, false, 2_000_005, 2_000_000),
-        (levels::JOINED, true, 2_000_005, 2_000_000),
-        (levels::SAFETY, true, skew + 1, 0),
+        (levels::PRECISE_TIMES, true, 2_000_005, 2_000_005),
+        (levels::PRECISE_TIMES, false, 2_000_005, 2_000_000),
+        (levels::ERASURE_CODING, true, 2_000_005, 2_000_000),
+        (levels::PRECISE_TIMES, true, skew + 1, 0),
     ] {
         let mut fixture = Fixture::new().with_new_directory(level, |_| {});
         let master_time = advance_clock(&mut fixture);

@@ -211,7 +211,7 @@ fn follower_offers_to_lead_if_the_leader_is_unfit_and_it_has_a_majority_without_
         ("half of the voters", |f| f.apply(seat(4, 4, Role::Votes)), false),
         ("own disk full", Fixture::fill_disk, false),
         ("no vote", |f| f.apply(seat(ME, ME, Role::Learns)), false),
-        ("earlier release", |f| f.contact(1, levels::JOINED), false),
+        ("earlier release", |f| f.contact(1, levels::ERASURE_CODING), false),
     ];
     for (name, setup, expected) in rows {
         let mut f = Fixture::follower();
@@ -271,7 +271,7 @@ fn chunkservers_probe_other_voters_after_2_seconds_of_shortage() {
         (Fixture::leader(), 2_000, Some(4), true),
         (Fixture::leader(), 2_000, None, false),
         (Fixture::single(), 2_000, Some(3), false),
-        (Fixture::starting_at(levels::JOINED), 2_000, Some(3), false),
+        (Fixture::starting_at(levels::ERASURE_CODING), 2_000, Some(3), false),
     ] {
         f.group.callers.set_needed(f.now, Some(3));
         f.pass(wait);

@@ -126,7 +126,9 @@ fn unknown_master_of_the_same_history_is_trusted() {
 
 #[test]
 fn replaced_master_is_told_to_rejoin_if_its_release_can() {
-    for (level, expected) in [(levels::JOINED, "Succeeded to 9 at m3"), (levels::MOUNTS, "Gone to 9 at m3")] {
+    for (level, expected) in
+        [(levels::CLUSTER_HEALTH, "Succeeded to 9 at m3"), (levels::MOUNTS, "Gone to 9 at m3")]
+    {
         let mut f = Fixture::leader();
         f.deliver(9, raft_message(), |envelope| (envelope.address, envelope.level) = (address(3), level));
         f.raft.get().confirmed = 1;
@@ -306,7 +308,7 @@ fn feature_level_is_raised_once_when_all_masters_support_it() {
         (None, levels::LATEST, None),
         (Some(levels::LATEST - 1), levels::LATEST, None),
         (Some(levels::LATEST), levels::LATEST, Some(levels::LATEST)),
-        (Some(levels::LATEST), levels::JOINED, Some(levels::JOINED)),
+        (Some(levels::LATEST), levels::ERASURE_CODING, Some(levels::ERASURE_CODING)),
         (Some(levels::LATEST), levels::FIRST, None),
     ] {
         let mut f = Fixture::starting_at(levels::MOUNTS);
@@ -416,7 +418,7 @@ fn error_for_a_low_feature_level_names_the_master_that_holds_it_back() {
         f.group.level_too_low(&f.catalog),
         MasterError::Busy(alloc::format!("{reason}; no response from {third}"))
     );
-    f.contact(3, levels::JOINED);
+    f.contact(3, levels::ERASURE_CODING);
     assert_eq!(
         f.group.level_too_low(&f.catalog),
         MasterError::Protocol(alloc::format!("{reason}; upgrade {third}"))

@@ -155,8 +155,8 @@ fn accepted() -> Fixture {
 #[test]
 fn accepted_master_answers_its_former_group_in_a_form_that_the_release_knows() {
     let rows: [(_, _, &[_]); 4] = [
-        (levels::SAFETY, true, &["AcceptedStatus to 1 at m1"]),
-        (levels::GROUPS, true, &["PeerStatus to 1 at m1"]),
+        (levels::BACKUP_RECOVERY, true, &["AcceptedStatus to 1 at m1"]),
+        (levels::PEER_STATUS, true, &["PeerStatus to 1 at m1"]),
         (levels::CLIENTS, true, &["Gone to 1 at m1"]),
         (levels::CLIENTS, false, &[]),
     ];

@@ -79,7 +79,7 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
         ("only 1, of an earlier release", |f| f.contact(1, levels::CLIENTS), false, &[], &[]),
         (
             "both silent but current",
-            |f| [1, 3].into_iter().for_each(|m| f.contact(m, levels::GROUPS)),
+            |f| [1, 3].into_iter().for_each(|m| f.contact(m, levels::PEER_STATUS)),
             false,
             &[],
             &[],
@@ -243,8 +243,12 @@ fn status_is_sent_ten_times_as_often_until_a_leader_has_confirmed_this_master() 
 #[test]
 fn leaderless_master_also_tries_configured_addresses_and_probes_unknown_releases() {
     let rows: [(_, _, &[_]); 4] = [
-        (levels::GROUPS, 0, &["PeerStatus to 1 at m1", "PeerStatus to 3 at m3", "PeerStatus to 0 at m7"]),
-        (levels::GROUPS, 1, &["PeerStatus to 1 at m1", "PeerStatus to 3 at m3"]),
+        (
+            levels::PEER_STATUS,
+            0,
+            &["PeerStatus to 1 at m1", "PeerStatus to 3 at m3", "PeerStatus to 0 at m7"],
+        ),
+        (levels::PEER_STATUS, 1, &["PeerStatus to 1 at m1", "PeerStatus to 3 at m3"]),
         (levels::CLIENTS, 0, &["PeerStatus to 1 at m1", "Invite to 3 at m3", "Invite to 0 at m7"]),
         (levels::CLIENTS, 1, &["PeerStatus to 1 at m1"]),
     ];
@@ -253,7 +257,7 @@ fn leaderless_master_also_tries_configured_addresses_and_probes_unknown_releases
         (f.group.membership.address, f.group.membership.configured_addresses) =
             (address(8), [1, 7, 8].map(address).into());
         f.standing(|standing| standing.leader = leader);
-        f.contact(1, levels::GROUPS);
+        f.contact(1, levels::PEER_STATUS);
         f.tick();
         f.expect(expected);
     }

@@ -87,7 +87,7 @@ fn holder_is_revoked_at_the_first_deadline_that_applies() {
 
 #[test]
 fn revocation_is_proposed_once_and_ends_the_holder_at_an_earlier_level() {
-    for (max_level, remains) in [(levels::SAFETY, true), (levels::JOINED, false)] {
+    for (max_level, remains) in [(levels::DELEGATION_REPLAY, true), (levels::DELEGATIONS, false)] {
         let (mut f, holder) = with_holder(MasterConfig { max_level, ..config() });
         f.run(10_000);
         f.rig.disk_held = true;
@@ -147,8 +147,11 @@ fn delegation_needs_room_for_four_chunks_and_the_queues_of_all_holders() {
 
 #[test]
 fn existing_tree_is_delegated_only_with_room_and_at_a_level_that_has_delegations() {
-    let rows =
-        [((levels::JOINED, 500), true), ((levels::JOINED, 100), false), ((levels::MOUNTS, 500), false)];
+    let rows = [
+        ((levels::DELEGATIONS, 500), true),
+        ((levels::DELEGATIONS, 100), false),
+        ((levels::MOUNTS, 500), false),
+    ];
     assert_table(&rows, |(max_level, free_mib)| {
         let mut f = Fixture::new("aaa", MasterConfig { max_level, ..config() });
         f.rig.mkdir("/d").unwrap();

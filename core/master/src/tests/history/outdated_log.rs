@@ -125,7 +125,7 @@ fn chunk_that_the_log_never_allocated_is_not_dropped() {
 
 #[test]
 fn upload_aborted_on_an_outdated_master_keeps_its_chunk_after_the_acceptance() {
-    for backup_level in [cairn_core_types::levels::SAFETY, cairn_core_types::levels::LATEST] {
+    for backup_level in [cairn_core_types::levels::QUOTAS, cairn_core_types::levels::LATEST] {
         let config = MasterConfig { max_level: backup_level, ..fast_start_config() };
         let mut rig = Rig::started(MemoryDisk::new(), config);
         (1..=3).for_each(|n| rig.register(n, n));

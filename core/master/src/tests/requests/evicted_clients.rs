@@ -28,7 +28,7 @@ fn reload_catalog(rig: &mut Rig) {
 fn retry_of_an_evicted_client_is_not_executed_again() {
     let unknown = Err(MasterError::outcome_unknown());
     // Earlier records must keep their effect.
-    for (level, expected) in [(levels::SAFETY, Ok(())), (levels::DURABILITY, unknown)] {
+    for (level, expected) in [(levels::QUOTAS, Ok(())), (levels::DURABILITY, unknown)] {
         let mut rig = remembering_one_client(level);
         attempt(&mut rig, 1, 5, 0).unwrap();
         attempt(&mut rig, 2, 1, 0).unwrap();

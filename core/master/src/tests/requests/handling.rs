@@ -210,7 +210,7 @@ fn new_file_must_be_stored_outside_packs_if_they_do_not_suit_its_class() {
 
 #[test]
 fn earlier_feature_level_gets_the_older_form_of_a_change_or_a_busy_error() {
-    for (level, is_new) in [(levels::JOINED, false), (levels::SAFETY, true)] {
+    for (level, is_new) in [(levels::ERASURE_CODING, false), (levels::QUOTAS, true)] {
         let mut rig = without_servers(MasterConfig { max_level: level, ..config() });
         assert_eq!(rig.call(MasterRequest::FeatureLevel), Ok(MasterReply::FeatureLevel { level }));
         let mode = CreationMode::encode(0o777, 0o027);

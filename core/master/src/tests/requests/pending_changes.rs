@@ -131,5 +131,5 @@ fn bulk_deletion_at_an_earlier_level_waits_only_for_changes_of_its_files_and_the
         (|rig| restore(rig, "/other"), true),
     ];
     assert_in_flight(levels::CLIENTS, rows, is_deletion_busy);
-    assert_in_flight(levels::GROUPS, &[(|_| mkdir("/d/new"), false)], is_deletion_busy);
+    assert_in_flight(levels::COMMIT_INDEX, &[(|_| mkdir("/d/new"), false)], is_deletion_busy);
 }

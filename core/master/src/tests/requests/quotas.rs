@@ -12,7 +12,7 @@ fn set_byte_limit(path: &str, bytes: u64) -> MasterRequest {
 
 #[test]
 fn an_upgraded_master_counts_in_batches_and_then_accepts_quotas() {
-    let released = MasterConfig { max_level: levels::JOINED, ..fast_start_config() };
+    let released = MasterConfig { max_level: levels::ERASURE_CODING, ..fast_start_config() };
     let mut old = Rig::started(MemoryDisk::new(), released);
     let mode = CreationMode::encode(0o777, 0o027);
     for number in 0..30 {

@@ -124,7 +124,7 @@ fn move_of_snapshot_data_applies_to_all_snapshots_of_the_directory_and_frees_the
 
 #[test]
 fn temporary_snapshot_ends_with_its_pack_unless_the_level_makes_it_an_ordinary_one() {
-    assert_table(&[(levels::JOINED, 0), (levels::MOUNTS, 1)], |max_level| {
+    assert_table(&[(levels::ERASURE_CODING, 0), (levels::MOUNTS, 1)], |max_level| {
         let mut rig = without_servers(MasterConfig { max_level, ..config() });
         rig.mkdir("/d").unwrap();
         let pack = new_pack(&mut rig);
