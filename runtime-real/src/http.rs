@@ -99,10 +99,10 @@ pub(crate) async fn serve(
 
 async fn not_found(headers: HeaderMap, body: &'static str) -> (StatusCode, &'static str) {
     // A gRPC client would parse the text as a message, and report a misleading error.
-    let grpc = headers
+    let is_grpc = headers
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    (StatusCode::NOT_FOUND, if grpc { "" } else { body })
+    (StatusCode::NOT_FOUND, if is_grpc { "" } else { body })
 }
 
 async fn query_health(machine_handle: &Arc<dyn MachineHandle>) -> Result<Health, String> {
@@ -133,7 +133,7 @@ async fn ready(machine_handle: Arc<dyn MachineHandle>, readiness: Arc<Readiness>
     {
         return verdict(Err(reason.clone()));
     }
-    verdict(readiness.check(health.and_then(|(_, serves)| serves)).await)
+    verdict(readiness.check(health.and_then(|(_, local_check)| local_check)).await)
 }
 
 fn has_lost_all_volumes(metrics: &Metrics) -> bool {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::network::Network;
 use crate::node::{Node, NodeIndex, NodeState};
 use crate::options::{DiskFaults, Link, Options};
-use crate::record::{Conditions, Part};
+use crate::record::{Conditions, FaultTarget};
 
 /// Returns all current fault conditions.
 pub(crate) fn conditions(nodes: &[Node], network: &Network, options: &Options) -> Conditions {
@@ -14,17 +14,17 @@ pub(crate) fn conditions(nodes: &[Node], network: &Network, options: &Options) -
     for (index, node) in nodes.iter().enumerate() {
         let index = index as NodeIndex;
         if let Some(text) = describe_process(node) {
-            conditions.insert((index, Part::Process), text);
+            conditions.insert((index, FaultTarget::Process), text);
         }
         if let Some(text) = describe_partitions(nodes, network, index) {
-            conditions.insert((index, Part::Cut), text);
+            conditions.insert((index, FaultTarget::Cut), text);
         }
         if let Some(text) = describe_links(nodes, network, index, &options.link) {
-            conditions.insert((index, Part::Link), text);
+            conditions.insert((index, FaultTarget::Link), text);
         }
         for (volume, disk) in node.volumes.iter().enumerate() {
             if let Some(text) = describe_disk_faults(&disk.faults, &options.disk) {
-                conditions.insert((index, Part::Disk(volume as u16)), text);
+                conditions.insert((index, FaultTarget::Disk(volume as u16)), text);
             }
         }
     }

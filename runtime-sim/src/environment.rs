@@ -14,7 +14,7 @@ use cairn_core::time::Time;
 use crate::conditions::conditions;
 use crate::event::Event;
 use crate::node::{InFlightOp, MailboxItem, Node, NodeIndex, complete_call};
-use crate::record::What;
+use crate::record::EventDetails;
 use crate::shared_machine::SharedMachine;
 use crate::trace::{self, Origin};
 use crate::world::{Arrival, State, World, volume_of};
@@ -116,8 +116,8 @@ where
         MailboxItem::Message { peer, sender, message, send_event } => {
             (Origin { node: Some(sender), cause: send_event }, Input::Message { from: peer, message })
         }
-        MailboxItem::Proven { peer, sender, by } => {
-            (Origin { node: Some(sender), cause: None }, Input::Proven { peer, by })
+        MailboxItem::PeerAuthenticated { peer, sender, by } => {
+            (Origin { node: Some(sender), cause: None }, Input::PeerAuthenticated { peer, by })
         }
         MailboxItem::Disk { op, result, start_event } => {
             (Origin { node: None, cause: start_event }, Input::DiskDone { op, result })
@@ -167,8 +167,8 @@ where
                     recorder.conditions(conditions(&state.nodes, &state.network, &state.options));
                 }
                 let reason = || wake_reason::<M>(&state.nodes[usize::from(self.node)]);
-                let what = trace::event(self.origin, reason, input);
-                recorder.input(now, self.node, self.origin.cause, what, line);
+                let details = trace::event(self.origin, reason, input);
+                recorder.input(now, self.node, self.origin.cause, details, line);
             }
         }
         if state.watches_messages
@@ -251,7 +251,11 @@ impl State {
                 let op_number = node.next_op;
                 node.next_op += 1;
                 let start_event = self.trace.recorder.as_mut().map(|recorder| {
-                    recorder.effect(now, index, What::DiskBegun { op, request: Box::new(request.clone()) })
+                    recorder.effect(
+                        now,
+                        index,
+                        EventDetails::DiskStarted { op, request: Box::new(request.clone()) },
+                    )
                 });
                 node.in_flight.insert(
                     op_number,

@@ -52,7 +52,7 @@ use crate::event::{Event, LinkId};
 use crate::node::{MailboxItem, NodeIndex};
 use crate::options::Link;
 use crate::packet::{WirePacket, master_request};
-use crate::record::{TraceEventId, What};
+use crate::record::{EventDetails, TraceEventId};
 use crate::world::State;
 
 /// Delay before the first retransmission of a lost packet.
@@ -245,7 +245,7 @@ impl State {
         message: &Message,
     ) -> Option<TraceEventId> {
         let recorder = self.trace.recorder.as_mut()?;
-        Some(recorder.effect(now, from, What::Sent { to, message: Box::new(message.clone()) }))
+        Some(recorder.effect(now, from, EventDetails::Sent { to, message: Box::new(message.clone()) }))
     }
 
     fn dial(&mut self, now: Time, from: NodeIndex, address: Address, unary: Option<RequestId>) -> LinkId {
@@ -373,7 +373,7 @@ impl State {
         };
         if let Some(by) = self.proof(link, side, &message) {
             let peer = Peer::Conn(ConnId(link));
-            self.deliver(target.node, MailboxItem::Proven { peer, sender: source.node, by });
+            self.deliver(target.node, MailboxItem::PeerAuthenticated { peer, sender: source.node, by });
         }
         let connection = self.network.connections.get_mut(&link).expect("the connection exists");
         let peer = if side == 0 {

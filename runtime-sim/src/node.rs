@@ -103,7 +103,7 @@ pub(crate) enum MailboxItem {
         send_event: Option<TraceEventId>,
     },
     /// Precedes the first message of an authenticated connection.
-    Proven {
+    PeerAuthenticated {
         peer: Peer,
         sender: NodeIndex,
         by: Proof,

@@ -25,7 +25,7 @@ pub struct Options {
     /// The medium of volumes, by node and volume number. A memory volume is emptied by a power cut.
     pub media: BTreeMap<(String, u16), Medium>,
     /// Enables access tokens for chunks. Without it, there is no access control.
-    pub members: Option<Members>,
+    pub members: Option<TokenOptions>,
     /// A run that takes more simulated time fails.
     pub simulated_limit: Span,
     /// A run that handles more inputs fails, so that a feedback loop cannot exhaust the host's time and
@@ -57,7 +57,7 @@ impl Default for Options {
 
 /// Options of a cluster whose chunkservers require a token from the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Members {
+pub struct TokenOptions {
     /// Whether tokens must travel encrypted. A peer that presents one to a chunkserver is then authenticated.
     pub private: bool,
 }

@@ -4,7 +4,7 @@ use cairn_core::master::peer_messages::Envelope;
 use cairn_core::message::Message;
 
 /// Returns a message's trace text, including the content of a peer message.
-pub fn shown(message: &Message) -> String {
+pub fn describe_message(message: &Message) -> String {
     let Message::Masters(bytes) = message else { return message.to_string() };
     let Some(envelope) = Envelope::read(bytes) else { return message.to_string() };
     let agreement = envelope.agreement().and_then(|body| cairn_consensus::describe(body));

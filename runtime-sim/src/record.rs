@@ -37,14 +37,14 @@ pub struct TraceEvent {
     pub node: Option<NodeNumber>,
     /// The event that directly caused this one.
     pub cause: Option<TraceEventId>,
-    pub what: What,
+    pub details: EventDetails,
     /// The byte range of its line in the text trace; empty if it has none.
     pub line: Range<usize>,
 }
 
 /// The kind and details of an event.
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum EventDetails {
     /// Input: a timer fired.
     Woken {
         /// The reason for which the timer was set.
@@ -58,7 +58,7 @@ pub enum What {
         message: Option<Box<Message>>,
     },
     /// Input: a disk operation completed. Its cause is the request.
-    DiskEnded { op: OpId, result: DiskResult },
+    DiskCompleted { op: OpId, result: DiskResult },
     /// Input: a call from the hosting process.
     Called {
         /// The call id, which the reply repeats.
@@ -78,7 +78,7 @@ pub enum What {
         message: Box<Message>,
     },
     /// Effect: a disk operation started. If no completion refers to it, the process died first.
-    DiskBegun { op: OpId, request: Box<DiskRequest> },
+    DiskStarted { op: OpId, request: Box<DiskRequest> },
     /// Effect: a call was answered.
     Replied {
         call: CallId,
@@ -88,11 +88,11 @@ pub enum What {
         response: Option<Box<ClientResult>>,
     },
     /// Effect: a log message, or the reason for a halt.
-    Noted { text: String },
+    Logged { text: String },
     /// A fault began or ended, or the test wrote a note.
     World { text: String },
     /// A checker found a violation. Its cause is the input being handled at the time, if any.
-    Broken {
+    Violation {
         /// The name of the checker.
         checker: String,
         /// A description of the violation.
@@ -105,7 +105,7 @@ pub enum What {
 pub struct Condition {
     pub node: NodeNumber,
     /// The affected component.
-    pub part: Part,
+    pub part: FaultTarget,
     /// A description of the fault.
     pub text: String,
     pub from: Time,
@@ -117,7 +117,7 @@ pub struct Condition {
 
 /// The component of a node that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum FaultTarget {
     /// The process is down, paused or halted.
     Process,
     /// The node is partitioned.
@@ -129,7 +129,7 @@ pub enum Part {
 }
 
 /// The current fault conditions, sampled whenever the world may have changed.
-pub(crate) type Conditions = BTreeMap<(NodeNumber, Part), String>;
+pub(crate) type Conditions = BTreeMap<(NodeNumber, FaultTarget), String>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
@@ -138,7 +138,7 @@ pub(crate) struct Recorder {
     current: Option<TraceEventId>,
     calls: BTreeMap<CallId, TraceEventId>,
     /// The indexes in `record.conditions` of the conditions that are still active.
-    active: BTreeMap<(NodeNumber, Part), usize>,
+    active: BTreeMap<(NodeNumber, FaultTarget), usize>,
     /// The world events since the conditions were last sampled.
     unsampled: Vec<TraceEventId>,
 }
@@ -164,11 +164,11 @@ impl Recorder {
         at: Time,
         node: Option<NodeNumber>,
         cause: Option<TraceEventId>,
-        what: What,
+        details: EventDetails,
         line: Range<usize>,
     ) -> TraceEventId {
         let id = self.record.trace_events.len() as TraceEventId;
-        self.record.trace_events.push(TraceEvent { at, node, cause, what, line });
+        self.record.trace_events.push(TraceEvent { at, node, cause, details, line });
         id
     }
 
@@ -178,11 +178,11 @@ impl Recorder {
         at: Time,
         node: NodeNumber,
         cause: Option<TraceEventId>,
-        what: What,
+        details: EventDetails,
         line: Range<usize>,
     ) {
-        let call = if let What::Called { call, .. } = &what { Some(*call) } else { None };
-        let id = self.push(at, Some(node), cause, what, line);
+        let call = if let EventDetails::Called { call, .. } = &details { Some(*call) } else { None };
+        let id = self.push(at, Some(node), cause, details, line);
         if let Some(call) = call {
             self.calls.insert(call, id);
         }
@@ -190,8 +190,8 @@ impl Recorder {
     }
 
     /// Records an effect of the current input.
-    pub(crate) fn effect(&mut self, at: Time, node: NodeNumber, what: What) -> TraceEventId {
-        self.push(at, Some(node), self.current, what, 0..0)
+    pub(crate) fn effect(&mut self, at: Time, node: NodeNumber, details: EventDetails) -> TraceEventId {
+        self.push(at, Some(node), self.current, details, 0..0)
     }
 
     /// Records the reply to a call.
@@ -204,26 +204,26 @@ impl Recorder {
         line: Range<usize>,
     ) {
         let called = self.calls.remove(&call);
-        let what = What::Replied { call, called, response };
-        self.push(at, Some(node), self.current, what, line);
+        let details = EventDetails::Replied { call, called, response };
+        self.push(at, Some(node), self.current, details, line);
     }
 
     /// Records a trace line of the world, or a node's log message.
     pub(crate) fn line(&mut self, at: Time, source: &str, text: String, line: Range<usize>) {
         match self.record.nodes.iter().position(|name| name == source) {
             Some(node) => {
-                self.push(at, Some(node as NodeNumber), self.current, What::Noted { text }, line);
+                self.push(at, Some(node as NodeNumber), self.current, EventDetails::Logged { text }, line);
             }
             None => {
-                let id = self.push(at, None, None, What::World { text }, line);
+                let id = self.push(at, None, None, EventDetails::World { text }, line);
                 self.unsampled.push(id);
             }
         }
     }
 
-    pub(crate) fn broken(&mut self, at: Time, checker: &str, text: &str, line: Range<usize>) {
-        let what = What::Broken { checker: checker.to_owned(), text: text.to_owned() };
-        self.push(at, None, self.current, what, line);
+    pub(crate) fn violation(&mut self, at: Time, checker: &str, text: &str, line: Range<usize>) {
+        let details = EventDetails::Violation { checker: checker.to_owned(), text: text.to_owned() };
+        self.push(at, None, self.current, details, line);
     }
 
     /// Returns whether the world may have changed since the conditions were last sampled.
@@ -256,8 +256,10 @@ impl Recorder {
     /// Returns the latest event that mentions the node, or else the latest of all.
     fn likely_cause(&self, unsampled: &[TraceEventId], node: NodeNumber) -> Option<TraceEventId> {
         let name = &self.record.nodes[usize::from(node)];
-        let mentions_node = |id: &TraceEventId| match &self.record.trace_events[*id as usize].what {
-            What::World { text } => text.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == name),
+        let mentions_node = |id: &TraceEventId| match &self.record.trace_events[*id as usize].details {
+            EventDetails::World { text } => {
+                text.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == name)
+            }
             _ => false,
         };
         unsampled.iter().rev().copied().find(mentions_node).or_else(|| unsampled.last().copied())

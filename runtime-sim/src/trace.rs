@@ -14,8 +14,8 @@ use cairn_core::machine::Input;
 use cairn_core::time::Time;
 
 use crate::options::TraceMode;
-use crate::peer_messages::shown;
-use crate::record::{NodeNumber, Record, Recorder, TraceEventId, What};
+use crate::peer_messages::describe_message;
+use crate::record::{EventDetails, NodeNumber, Record, Recorder, TraceEventId};
 
 /// Collects the trace of a run.
 #[derive(Debug)]
@@ -127,10 +127,10 @@ impl Trace {
         }
     }
 
-    pub(crate) fn broken(&mut self, now: Time, checker: &str, text: &str) {
+    pub(crate) fn violation(&mut self, now: Time, checker: &str, text: &str) {
         let line = self.write(now, "world", format_args!("! invariant violated: {checker}: {text}"));
         if let Some(recorder) = &mut self.recorder {
-            recorder.broken(now, checker, text, line);
+            recorder.violation(now, checker, text, line);
         }
     }
 
@@ -168,7 +168,9 @@ pub(crate) fn input<Q: Hash + 'static>(
     let mut write = |text_args: fmt::Arguments<'_>| trace.write(now, name, text_args);
     match input {
         Input::Wake => write(format_args!("<- wake")),
-        Input::Message { from, message } => write(format_args!("<- {other:<8} {from} {}", shown(message))),
+        Input::Message { from, message } => {
+            write(format_args!("<- {other:<8} {from} {}", describe_message(message)))
+        }
         Input::DiskDone { op, result } => {
             let request = trace.disk_requests.remove(&(name.to_owned(), *op)).unwrap_or_default();
             trace.write(now, name, format_args!("<- disk     {op} {request}: {}", disk_result(result)))
@@ -180,7 +182,7 @@ pub(crate) fn input<Q: Hash + 'static>(
             Some(request) => write(format_args!("<- user     {call} {request:?}")),
             None => write(format_args!("<- host     {call}")),
         },
-        Input::Proven { peer, by } => write(format_args!("<- {other:<8} {peer} is {by}")),
+        Input::PeerAuthenticated { peer, by } => write(format_args!("<- {other:<8} {peer} is {by}")),
         Input::PeerLost { peer } => write(format_args!("<- {other:<8} {peer} lost")),
     }
 }
@@ -202,21 +204,21 @@ pub(crate) fn event<Q: 'static>(
     origin: Origin,
     wake_reason: impl FnOnce() -> &'static str,
     input: &Input<Q>,
-) -> What {
+) -> EventDetails {
     match input {
-        Input::Wake => What::Woken { reason: wake_reason() },
+        Input::Wake => EventDetails::Woken { reason: wake_reason() },
         Input::Message { message, .. } => {
             // A sent message is already stored in its send event.
             let message = origin.cause.is_none().then(|| Box::new(message.clone()));
-            What::Received { from: origin.node, message }
+            EventDetails::Received { from: origin.node, message }
         }
-        Input::DiskDone { op, result } => What::DiskEnded { op: *op, result: result.clone() },
+        Input::DiskDone { op, result } => EventDetails::DiskCompleted { op: *op, result: result.clone() },
         Input::Call { call, request } => {
             let request = (request as &dyn Any).downcast_ref::<ClientRequest>().cloned().map(Box::new);
-            What::Called { call: *call, request }
+            EventDetails::Called { call: *call, request }
         }
-        Input::Proven { .. } => What::Received { from: origin.node, message: None },
-        Input::PeerLost { .. } => What::PeerLost { other: origin.node },
+        Input::PeerAuthenticated { .. } => EventDetails::Received { from: origin.node, message: None },
+        Input::PeerLost { .. } => EventDetails::PeerLost { other: origin.node },
     }
 }
 

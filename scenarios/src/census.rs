@@ -15,7 +15,7 @@ use crate::profile::Profile;
 /// The sweeps that CI runs: profile, first seed and number of seeds.
 pub const CI: &[(Profile, u64, u64)] = &[
     (Profile::All, 1_000, 24),
-    (Profile::Short, 1, 100),
+    (Profile::Small, 1, 100),
     (Profile::Regressions, 1, 100),
     (Profile::Cold, 1, 12),
     (Profile::Space, 4, 2),
@@ -32,7 +32,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
     ("record.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
     ("record.SkipChunkIds", "needs `--accept-backup` during a partition; covered by `directed::split_brain`"),
-    ("record.Tell", "a clock must be correct for an hour; covered by `catalog::tests::members`"),
+    ("record.RecordTime", "a clock must be correct for an hour; covered by `catalog::tests::principals`"),
     ("request.AddMaster", "sent at the start of every run with several masters, before counting begins"),
     ("request.AskCleaning", "only `cairn compact` sends it; covered by `cli::secure`"),
     ("request.BorrowSnapshot", ONLY_ATOMIC_COPY),
@@ -56,8 +56,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("request.Revoke", ALREADY_JOINED),
     ("request.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
 ];
-const ONLY_ATOMIC_COPY: &str =
-    "only `cairn cp --at-once` sends it; covered by `catalog::tests::restores` and `cli::snapshots`";
+const ONLY_ATOMIC_COPY: &str = "only `cairn cp --at-once` sends it; covered by `catalog::tests::snapshots::restores` and `cli::snapshots`";
 const ALREADY_JOINED: &str = "simulated principals have already joined; covered by `cli::invitations`";
 
 static USE_COUNTS: Mutex<BTreeMap<(&str, &str), u64>> = Mutex::new(BTreeMap::new());

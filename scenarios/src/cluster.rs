@@ -15,7 +15,7 @@ use cairn_core::config::ChunkserverConfig;
 use cairn_core::id::Address;
 use cairn_core::message::{Identity, Medium};
 use cairn_core::time::Span;
-use runtime_sim::{ClientHandle, DiskFaults, Link, Members, Options, ProcessParams, World};
+use runtime_sim::{ClientHandle, DiskFaults, Link, Options, ProcessParams, TokenOptions, World};
 
 pub(crate) use self::exemptions::Exemptions;
 pub use self::files::*;
@@ -85,7 +85,7 @@ pub fn options(shape: &Shape) -> Options {
         events_limit: EVENTS_MAX,
         trace_limit: MAX_TRACE_BYTES,
         media: media(shape),
-        members: shape.members.map(|members| Members { private: members.private }),
+        members: shape.members.map(|members| TokenOptions { private: members.private }),
         ..Options::default()
     }
 }

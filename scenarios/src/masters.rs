@@ -28,7 +28,7 @@ pub(crate) type Records = BTreeMap<u64, (u8, Vec<u8>)>;
 pub(crate) type Term = (Option<UnixMs>, u64);
 
 pub(crate) fn term_of(master: &Master) -> Term {
-    (master.catalog().adopted(), master.standing().term)
+    (master.catalog().adopted(), master.raft_status().term)
 }
 
 /// The name of master `i`.
@@ -143,8 +143,9 @@ impl Cluster {
         if self.shape.masters == 1 {
             return Some(MASTER.to_owned());
         }
-        let term =
-            |master: &Master| (master.is_ready() && master.standing().leads).then(|| master.standing().term);
+        let term = |master: &Master| {
+            (master.is_ready() && master.raft_status().leads).then(|| master.raft_status().term)
+        };
         let names = self.masters().into_iter();
         let rank = |name: String| Some((self.inspect_master(&name, term)??, name));
         let leader = names.filter_map(rank).max_by_key(|(term, name)| (!self.is_abandoned(name), *term));

@@ -89,7 +89,7 @@ mod tests {
         for (first_index, records) in [(1, 2), (3, 1), (4, 3), (7, 0)] {
             let end = file.len() as u64;
             let mut batch = match first_index {
-                4 => BatchWriter::deciding(end, end, first_index, 3),
+                4 => BatchWriter::with_commit_index(end, end, first_index, 3),
                 _ => BatchWriter::new(end, end, first_index),
             };
             for record in 0..records {

@@ -120,7 +120,7 @@ async fn execute_plan(
     cluster.exemptions = exemptions;
     watch(&cluster);
     let world_handle = world.clone();
-    violations.listen(move |violation| world_handle.broken(&violation.checker, &violation.text));
+    violations.listen(move |violation| world_handle.trace_violation(&violation.checker, &violation.text));
     census::watch(&cluster);
     checker::watch(&cluster, &violations);
     let purged = early_deletion::watch(&cluster, &violations);

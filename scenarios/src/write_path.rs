@@ -12,7 +12,7 @@ use cairn_core::mount::write_path::{FileCall, Output, Reply, Settings, TICK_INTE
 use runtime_sim::{ClientHandle, World};
 
 use crate::cluster::lock;
-use crate::workload::perform::Answer;
+use crate::workload::perform::RequestResult;
 
 /// Dropping it ends all retries, as the exit of a mount's process does.
 pub(crate) struct SimWrites {
@@ -23,7 +23,7 @@ pub(crate) struct SimWrites {
 
 struct State {
     path: WritePath,
-    replies: BTreeMap<CallId, Answer<Reply>>,
+    replies: BTreeMap<CallId, RequestResult<Reply>>,
     callers: BTreeMap<CallId, Waker>,
     partial_batches: u64,
     is_ticking: bool,
@@ -125,7 +125,7 @@ impl SimWrites {
         std::mem::take(&mut state.callers).into_values().for_each(Waker::wake);
     }
 
-    pub(crate) async fn call(self: &Arc<Self>, target: Target, call: FileCall) -> Answer<Reply> {
+    pub(crate) async fn call(self: &Arc<Self>, target: Target, call: FileCall) -> RequestResult<Reply> {
         let id = self.step(|path| path.call(target, call));
         let _guard = CallGuard(self, target.file, id);
         poll_fn(|context| {

@@ -33,11 +33,11 @@ fn same_seed_produces_an_identical_trace() {
 fn finished_run_frees_its_world() {
     let (sender, receiver) = mpsc::channel();
     let report = run_watched(&short_plan(1), None, TraceMode::Hash, move |cluster| {
-        sender.send(cluster.world.remains()).unwrap();
+        sender.send(cluster.world.leak_probe()).unwrap();
     });
     assert_eq!(report.violations, []);
-    let remains = receiver.recv().unwrap();
-    assert!(!remains(), "the world of a finished run is still referenced");
+    let leak_probe = receiver.recv().unwrap();
+    assert!(!leak_probe(), "the world of a finished run is still referenced");
 }
 
 #[test]

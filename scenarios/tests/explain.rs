@@ -74,23 +74,26 @@ fn with_mutant_violation_links_back_to_the_step_that_caused_it() {
     assert!(violation.statement.contains("is held by W replicas"), "{}", violation.statement);
     assert!(violation.id >= 0 && data.events.kind.as_bytes()[violation.id as usize] == b':');
     assert!(run.focus.chunk.is_some() && run.focus.file.is_some(), "{:?}", run.focus);
-    assert_eq!(data.narrative.last().map(|step| step.tone), Some(Tone::Broken));
+    assert_eq!(data.narrative.last().map(|step| step.tone), Some(Tone::Violation));
     let odd =
         data.narrative.iter().find(|step| step.tone == Tone::Odd).expect("the faulty step is highlighted");
     assert!(odd.text.contains("are committed, but none"), "{odd:?}");
     let mut at = run.focus.event;
     let mut chain = Vec::new();
     while let Some(cause) = run.record.trace_events[at as usize].cause {
-        chain.push(&run.record.trace_events[cause as usize].what);
+        chain.push(&run.record.trace_events[cause as usize].details);
         at = cause;
     }
-    let sent = chain.iter().filter(|what| matches!(what, What::Sent { .. })).count();
-    let ends = chain.iter().filter(|what| matches!(what, What::DiskEnded { .. })).count();
+    let sent = chain.iter().filter(|details| matches!(details, EventDetails::Sent { .. })).count();
+    let ends = chain.iter().filter(|details| matches!(details, EventDetails::DiskCompleted { .. })).count();
     assert!(
         sent >= 2 && ends >= 1,
         "the causes lead from the acknowledgement back through a disk: {chain:?}"
     );
-    assert!(matches!(chain.last(), Some(What::Called { .. } | What::Woken { .. })), "{chain:?}");
+    assert!(
+        matches!(chain.last(), Some(EventDetails::Called { .. } | EventDetails::Woken { .. })),
+        "{chain:?}"
+    );
 }
 
 #[test]

@@ -18,7 +18,7 @@ use std::sync::{Mutex, mpsc};
 use cairn_core::error::{ChunkError, ClientError, MasterError};
 use cairn_core::id::{ChunkId, UploadId};
 use runtime_sim::TraceMode;
-use runtime_sim::record::What;
+use runtime_sim::record::EventDetails;
 use scenarios::defects::{Defect, HAS_MUTANTS};
 use scenarios::nemesis::{Fault, Target};
 use scenarios::plan::{Injection, Phase, Plan, PlanFile};

@@ -121,7 +121,7 @@ fn old_disks() {
 
 #[test]
 fn short() {
-    run_profile(Profile::Short, 3_000);
+    run_profile(Profile::Small, 3_000);
 }
 
 #[test]

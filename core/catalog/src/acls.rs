@@ -52,7 +52,7 @@ impl Catalog {
             .node(file)
             .filter(|node| !matches!(node.kind, Kind::HardLink(_)))
             .ok_or_else(missing)?;
-        let name = || self.name_for(identity, file);
+        let name = || self.visible_name_of(identity, file);
         if !self.namespace.owns(identity, &node) {
             return Err(MasterError::denied(name(), Denial::Ownership));
         }

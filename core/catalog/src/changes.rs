@@ -310,7 +310,7 @@ impl Catalog {
 
     /// Rejects a move or restore that would make some path exceed the length limit. This runs before logging
     /// and not when a record is applied, so that moves logged by earlier releases keep their effect.
-    pub fn check_reach(&self, change: &Change) -> Result<(), MasterError> {
+    pub fn check_path_lengths(&self, change: &Change) -> Result<(), MasterError> {
         let root = permission::as_root();
         let (node, to) = match change {
             Change::Rename { from, to, .. } | Change::Move { from, to, .. } => {

@@ -213,12 +213,12 @@ impl Catalog {
     }
 
     /// Returns the class and grant options for a new chunk of `file`.
-    pub fn granted_to(&self, file: FileId, options: StorageOptions) -> (StorageClass, StorageOptions) {
+    pub fn grant_options_of(&self, file: FileId, options: StorageOptions) -> (StorageClass, StorageOptions) {
         grant_options(options, self.keeping_for(file))
     }
 
     /// Returns the class and grant options for a new chunk of a file that will be created at `path`.
-    pub fn granted_at(&self, path: &str, options: StorageOptions) -> (StorageClass, StorageOptions) {
+    pub fn grant_options_at(&self, path: &str, options: StorageOptions) -> (StorageClass, StorageOptions) {
         grant_options(options, self.class_for_new_file(path))
     }
 
@@ -346,7 +346,7 @@ impl Catalog {
     }
 
     /// Resolves `path` with the permissions of `identity`.
-    pub fn found_at(&self, identity: &Identity, path: &str) -> Result<FileId, MasterError> {
+    pub fn resolve_path(&self, identity: &Identity, path: &str) -> Result<FileId, MasterError> {
         Ok(self.namespace.find(identity, &Path::parse(path)?)?.0)
     }
 

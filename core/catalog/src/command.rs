@@ -38,10 +38,10 @@ pub const MAX_HOLDS: usize = 1_000;
 /// Maximum entries in one [`Change::PurgeTrash`].
 pub const MAX_PURGED: usize = 1_000;
 
-/// Maximum chunks in one [`Change::FreeKept`].
+/// Maximum chunks in one [`Change::FreeSnapshotChunks`].
 pub const MAX_FREED: usize = 10_000;
 
-/// Maximum files, and maximum chunks, in one [`Change::SetGoals`].
+/// Maximum files, and maximum chunks, in one [`Change::SetTargets`].
 pub const MAX_TARGET_CHANGES: usize = 1_000;
 
 /// One entry of the operation log.
@@ -91,21 +91,21 @@ pub fn membership_change(op: u8, payload: &[u8]) -> Option<MembershipChange> {
         return None;
     }
     match Command::decode(op, payload).ok()?.change {
-        Change::SeatMaster { master, role, .. } => {
-            Some(MembershipChange::Seated { master, votes: role == Role::Votes })
+        Change::SetMaster { master, role, .. } => {
+            Some(MembershipChange::RoleAssigned { master, votes: role == Role::Votes })
         }
-        Change::UnseatMaster { master } => Some(MembershipChange::Gone { master }),
+        Change::RemoveMaster { master } => Some(MembershipChange::Gone { master }),
         _ => None,
     }
 }
 
-/// Returns the master and the address in a record, if it is a [`Change::SeatMaster`].
+/// Returns the master and the address in a record, if it is a [`Change::SetMaster`].
 pub fn master_address(op: u8, payload: &[u8]) -> Option<(u64, Address)> {
     if !MEMBERSHIP_OPS.contains(&op) {
         return None;
     }
     match Command::decode(op, payload).ok()?.change {
-        Change::SeatMaster { master, address, .. } => Some((master, address)),
+        Change::SetMaster { master, address, .. } => Some((master, address)),
         _ => None,
     }
 }
@@ -159,7 +159,7 @@ pub struct ReplicaDrop {
 
 /// The new replication target of a chunk that several files share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ChunkGoal {
+pub struct TargetChange {
     pub chunk: ChunkId,
     /// The change applies only if files still reference exactly this many bytes of the chunk.
     pub refs: u64,

@@ -201,7 +201,8 @@ impl Catalog {
     /// Checks that a holder exists and belongs to this client.
     pub fn check_holder(
         &self,
-        (identity, client): (&Identity, ClientId),
+        identity: &Identity,
+        client: ClientId,
         holder: FileId,
     ) -> Result<(), MasterError> {
         self.pack_of(identity, holder)?;
@@ -221,7 +222,7 @@ impl Catalog {
         if let [Step { change: DelegatedChange::BorrowTree { directory, .. }, .. }] = plan.steps {
             return self.check_tree(plan, *directory).map(|()| Plan::Steps(plan));
         }
-        self.check_holder((plan.identity, plan.client), plan.holder)?;
+        self.check_holder(plan.identity, plan.client, plan.holder)?;
         match self.delegations.holders.get(&plan.holder).map_or(0, |holder| holder.done) {
             done if plan.first > done => Err(MasterError::InvalidArgument(format!(
                 "step {} is out of order: only {done} steps are applied",
@@ -273,7 +274,7 @@ impl Catalog {
         self.delegations.delegated.len() < MAX_DELEGATIONS
             && !self.is_revoked(plan.holder)
             && (plan.holder == FileId(0)
-                || self.check_holder((plan.identity, plan.client), plan.holder).is_ok())
+                || self.check_holder(plan.identity, plan.client, plan.holder).is_ok())
     }
 
     /// Returns the caller's holder, which is created with its first delegation.

@@ -20,7 +20,7 @@ impl Catalog {
     }
 
     /// Counts the open chunks that have a replica on `server`.
-    pub fn open_on(&self, server: ServerId) -> u64 {
+    pub fn open_chunks_on(&self, server: ServerId) -> u64 {
         let is_member = |open: &OpenChunk| open.members.iter().any(|member| member.server == server);
         let grants = self.chunks.open().filter_map(|chunk| self.chunks.grant_of(chunk));
         grants.filter(|open| is_member(open)).count() as u64

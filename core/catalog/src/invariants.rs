@@ -52,7 +52,7 @@ impl Catalog {
     fn check_references(&self, id: ChunkId, chunk: &Chunk, references: References) -> Result<(), String> {
         let References { extents, extent_bytes, writers } = references;
         let length = chunk.sealed(id).map_or(0, |sealed| sealed.length);
-        let counts_match = if chunk.in_parts {
+        let counts_match = if chunk.is_partially_referenced {
             chunk.refs == extent_bytes
         } else {
             chunk.refs == extents + writers && extent_bytes == extents * length

@@ -52,11 +52,11 @@ pub use files::stripes::parity_of;
 pub use files::stripes::{ShardRole, Stripe, StripeBytes};
 pub use files::uploads::{Upload, resolve_options};
 pub use garbage::EarlyDeletions;
-pub use masters::Seat;
+pub use masters::MasterEntry;
 pub use names::permission::{ROOT_USER, as_root};
 pub use principals::{Account, JoinArgs, MAX_INVITATIONS, MAX_PRINCIPALS, MAX_VALID_MS};
 pub use read::ReadRange;
-pub use servers::Place;
+pub use servers::ServerLocation;
 pub use snapshots::{Diff, Finder, GcPass, Holders, Restorable, RestorableScan, Uses};
 
 use alloc::collections::BTreeSet;
@@ -211,7 +211,7 @@ pub struct Catalog {
     revoked: Revoked,
     allowances: delegations::Allowances,
     quotas: quotas::Quotas,
-    /// See [`Change::Windows`](crate::command::Change::Windows).
+    /// See [`Change::EnableRangeTokens`](crate::command::Change::Windows).
     range_tokens: bool,
     classes: Classes,
     snapshots: Snapshots,

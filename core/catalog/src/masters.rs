@@ -14,7 +14,7 @@ use cairn_core_types::time::UnixMs;
 
 /// The membership entry of one master.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Seat {
+pub struct MasterEntry {
     /// The address at which the other masters connect to it.
     pub address: Address,
     /// Its role in the Raft group.
@@ -22,7 +22,7 @@ pub struct Seat {
 }
 
 /// All masters, by id.
-pub(super) type Masters = BTreeMap<u64, Seat>;
+pub(super) type Masters = BTreeMap<u64, MasterEntry>;
 
 impl Catalog {
     /// Returns when an operator last accepted this log in place of longer ones.
@@ -64,7 +64,7 @@ impl Catalog {
     }
 
     /// Returns the members of the Raft group. Empty for a master that never had peers.
-    pub fn masters(&self) -> &BTreeMap<u64, Seat> {
+    pub fn masters(&self) -> &BTreeMap<u64, MasterEntry> {
         &self.masters
     }
 
@@ -99,7 +99,7 @@ impl Catalog {
 
     /// Checks that a voter remains after `master` is removed.
     pub(super) fn check_voter_remains(&self, master: u64) -> Result<(), MasterError> {
-        let is_other_voter = |(id, entry): (&u64, &Seat)| *id != master && entry.role == Role::Votes;
+        let is_other_voter = |(id, entry): (&u64, &MasterEntry)| *id != master && entry.role == Role::Votes;
         if self.masters.iter().any(is_other_voter) {
             return Ok(());
         }

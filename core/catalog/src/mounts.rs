@@ -127,7 +127,7 @@ impl Catalog {
                     let (identity, from, to) = (identity.clone(), from.clone(), to.clone());
                     let change =
                         Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: 0 };
-                    self.check_mount_change(&change).and_then(|()| self.check_reach(&change))
+                    self.check_mount_change(&change).and_then(|()| self.check_path_lengths(&change))
                 })
             }
             // Masters of an earlier release would apply such a record, so the leader keeps it out of the log.
@@ -140,7 +140,7 @@ impl Catalog {
                 let check = |from: &str, to: &str| {
                     let (identity, from, to) = (identity.clone(), from.into(), to.into());
                     let (replace, undelete_ms) = (*replace, *undelete_ms);
-                    self.check_reach(&Change::Rename { identity, from, to, replace, undelete_ms })
+                    self.check_path_lengths(&Change::Rename { identity, from, to, replace, undelete_ms })
                 };
                 let checked = self.with_absolute_path(identity, from, |from| {
                     self.with_absolute_path(identity, to, |to| check(from, to))
@@ -362,11 +362,11 @@ impl Catalog {
         if is_implied_by_write && !self.namespace.owns(identity, &node) {
             self.require_access_by_id(identity, id, &node, WRITE)?;
         } else if !self.namespace.owns(identity, &node) {
-            return Err(MasterError::denied(self.name_for(identity, id), Denial::Ownership));
+            return Err(MasterError::denied(self.visible_name_of(identity, id), Denial::Ownership));
         }
         let is_chown = owner.is_some() || group.is_some();
         if is_chown {
-            self.check_new_owner(identity, &node, &requested, &self.name_for(identity, id))?;
+            self.check_new_owner(identity, &node, &requested, &self.visible_name_of(identity, id))?;
         }
         // As on Linux, only root and members of the group can set the set-group-ID bit.
         let may_set_group_id = self.rules.level < levels::POSIX_PERMISSIONS
@@ -416,7 +416,7 @@ impl Catalog {
         id: FileId,
         node: &Node,
     ) -> Result<(), MasterError> {
-        node.regular_file(|| self.name_for(identity, id))?;
+        node.regular_file(|| self.visible_name_of(identity, id))?;
         if self.supports_mounts() && self.namespace.owns(identity, node) {
             return Ok(());
         }

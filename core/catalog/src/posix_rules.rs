@@ -88,7 +88,7 @@ impl Catalog {
     ) -> Result<(), MasterError> {
         let is_sticky = node.directory().is_some() && node.mode & STICKY != 0;
         if self.has_posix_rules() && (is_sticky || matches!(node.kind, Kind::Special(..))) {
-            self.require_owner(identity, node, &self.name_for(identity, id))?;
+            self.require_owner(identity, node, &self.visible_name_of(identity, id))?;
         }
         Ok(())
     }

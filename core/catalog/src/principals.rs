@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::Plan;
 use super::names::permission::{self, ROOT_USER};
 use super::{Catalog, Event};
-use cairn_core_types::access::{Proof, Role, Sum};
+use cairn_core_types::access::{Proof, Role, Sha256Digest};
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::ServerId;
 use cairn_core_types::levels;
@@ -50,7 +50,7 @@ pub struct Account {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Key {
-    hash: Sum,
+    hash: Sha256Digest,
     /// The index of the record by which the key joined.
     joined: u64,
 }
@@ -63,7 +63,7 @@ impl Account {
         MemberStatus { name, role: *role, groups, joined: *joined, since: *since }
     }
 
-    fn joined_with(&self, key: &Sum) -> Option<u64> {
+    fn joined_with(&self, key: &Sha256Digest) -> Option<u64> {
         self.keys.iter().find(|known| known.hash == *key).map(|known| known.joined)
     }
 }
@@ -77,7 +77,7 @@ pub(super) struct StoredInvitation {
     by: String,
     until: UnixMs,
     /// The key that has used this invitation, if it is single-use.
-    used: Option<Sum>,
+    used: Option<Sha256Digest>,
 }
 
 impl StoredInvitation {
@@ -96,7 +96,7 @@ impl StoredInvitation {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Principals {
     accounts: BTreeMap<String, Account>,
-    invitations: BTreeMap<Sum, StoredInvitation>,
+    invitations: BTreeMap<Sha256Digest, StoredInvitation>,
 }
 
 impl Principals {
@@ -106,7 +106,7 @@ impl Principals {
 
     /// Looks up an invitation by the hash of its secret. The caller may be guessing, so the lookup time must
     /// not reveal how close a guess is.
-    fn invitation(&self, hash: &Sum) -> Option<&StoredInvitation> {
+    fn invitation(&self, hash: &Sha256Digest) -> Option<&StoredInvitation> {
         self.invitations.iter().fold(None, |found, (known, invitation)| {
             if Catalog::is_same_hash(known, hash) { Some(invitation) } else { found }
         })
@@ -118,7 +118,7 @@ impl Principals {
 }
 
 pub(super) struct InviteArgs<'a> {
-    pub(super) hash: &'a Sum,
+    pub(super) hash: &'a Sha256Digest,
     pub(super) role: Role,
     pub(super) name: &'a str,
     pub(super) groups: &'a [String],
@@ -128,16 +128,16 @@ pub(super) struct InviteArgs<'a> {
 /// The fields of [`Change::Join`](crate::command::Change::Join).
 #[derive(Clone, Copy, Debug)]
 pub struct JoinArgs<'a> {
-    pub hash: &'a Sum,
-    pub key: &'a Sum,
+    pub hash: &'a Sha256Digest,
+    pub key: &'a Sha256Digest,
     pub server: Option<ServerId>,
     pub root_until: Option<UnixMs>,
 }
 
 /// A key to add to a principal.
 pub(super) struct NewKey {
-    hash: Sum,
-    key: Sum,
+    hash: Sha256Digest,
+    key: Sha256Digest,
     invitation: StoredInvitation,
     name: String,
 }
@@ -235,7 +235,7 @@ impl Catalog {
         Ok(Plan::Invite(*hash, StoredInvitation { role, name, groups, by, until, used: None }))
     }
 
-    pub(super) fn commit_invite(&mut self, hash: Sum, invitation: StoredInvitation, at: UnixMs) {
+    pub(super) fn commit_invite(&mut self, hash: Sha256Digest, invitation: StoredInvitation, at: UnixMs) {
         self.principals.remove_expired(at);
         let Principals { accounts, invitations } = &mut self.principals;
         if invitation.role == Role::User && self.rules.level >= levels::ACCESS_CHECKS {
@@ -249,7 +249,7 @@ impl Catalog {
     }
 
     /// Compares two hashes of secrets in constant time.
-    pub fn is_same_hash(one: &Sum, other: &Sum) -> bool {
+    pub fn is_same_hash(one: &Sha256Digest, other: &Sha256Digest) -> bool {
         one.0.iter().zip(other.0).fold(0, |bits, (a, b)| bits | (a ^ b)) == 0
     }
 
@@ -257,8 +257,8 @@ impl Catalog {
     /// join now.
     pub fn joined_before(
         &self,
-        hash: &Sum,
-        key: &Sum,
+        hash: &Sha256Digest,
+        key: &Sha256Digest,
         server: Option<ServerId>,
         root_until: Option<UnixMs>,
         at: UnixMs,

@@ -256,7 +256,7 @@ impl Catalog {
             cairn_core_types::reached!("catalog.located_in_trash");
         }
         let located = Located { namespace: &self.namespace, id, node, snapshot: 0 };
-        let file = located.node.regular_file(|| self.name_for(identity, id))?;
+        let file = located.node.regular_file(|| self.visible_name_of(identity, id))?;
         self.require_access_by_id(identity, id, &located.node, READ)?;
         Ok(self.build_read_plan(&located, file, range))
     }
@@ -317,7 +317,7 @@ impl Catalog {
     /// because disks were lost or an older backup was accepted, and then the reader finds that no replica has
     /// the data.
     fn provisional_seal(&self, extent: &Extent) -> Option<SealedChunk> {
-        let version = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts)?.version;
+        let version = self.chunk(extent.chunk).filter(|chunk| chunk.is_partially_referenced)?.version;
         let length = u64::from(extent.offset) + u64::from(extent.length);
         Some(SealedChunk { chunk: extent.chunk, version, length, crc: 0 })
     }
@@ -342,7 +342,7 @@ impl Catalog {
         if self.check_ancestors(identity, id)? && !self.is_unlinked(id) && requested == id {
             return Err(missing());
         }
-        let mut status = self.status_for(identity, id, &node, &self.name_for(identity, id));
+        let mut status = self.status_for(identity, id, &node, &self.visible_name_of(identity, id));
         // An open file outlives the directory that was deleted with it.
         if node.parent != NOWHERE && self.namespace.top_of(id) != Some(ROOT) {
             status.names = 0;
@@ -441,7 +441,7 @@ impl Catalog {
 
     fn is_shared_by_files(&self, chunk: ChunkId, owner: FileId) -> bool {
         let is_named = |node: Node| !node.name.is_empty();
-        self.chunks.chunk(chunk).is_some_and(|chunk| chunk.in_parts)
+        self.chunks.chunk(chunk).is_some_and(|chunk| chunk.is_partially_referenced)
             && !self.namespace.node(owner).is_some_and(is_named)
     }
 

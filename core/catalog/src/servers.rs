@@ -10,7 +10,7 @@ use cairn_core_types::id::{Address, ServerId};
 
 /// The address and rack of a chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Place {
+pub struct ServerLocation {
     /// The address at which it accepts connections.
     pub address: Address,
     /// The name of its rack.
@@ -18,16 +18,16 @@ pub struct Place {
 }
 
 /// The locations of all chunkservers of the cluster.
-pub(super) type ServerLocations = BTreeMap<ServerId, Place>;
+pub(super) type ServerLocations = BTreeMap<ServerId, ServerLocation>;
 
 impl Catalog {
     /// Returns the last known location of a chunkserver.
-    pub fn place(&self, server: ServerId) -> Option<&Place> {
+    pub fn place(&self, server: ServerId) -> Option<&ServerLocation> {
         self.places.get(&server)
     }
 
     /// Iterates over all chunkservers of the cluster, with their last known locations.
-    pub fn places(&self) -> impl Iterator<Item = (ServerId, &Place)> {
+    pub fn places(&self) -> impl Iterator<Item = (ServerId, &ServerLocation)> {
         self.places.iter().map(|(server, location)| (*server, location))
     }
 
@@ -38,7 +38,7 @@ impl Catalog {
 
     /// Records a server's location. Any earlier server at the same address is forgotten, because its disks
     /// must have been replaced.
-    pub(super) fn commit_set_server(&mut self, server: ServerId, location: Place) {
+    pub(super) fn commit_set_server(&mut self, server: ServerId, location: ServerLocation) {
         self.places.retain(|_, other| other.address != location.address);
         self.places.insert(server, location);
     }

@@ -33,7 +33,7 @@ pub struct ReplicaView {
     /// Whether the replica's files are being replaced or moved to the quarantine.
     pub is_moving: bool,
     /// Whether it counts as damaged only until the next startup, which reads it or writes it from the journal again.
-    pub is_unread: bool,
+    pub damage_is_transient: bool,
     /// CRC32 of a sealed replica.
     pub crc: u32,
     /// The volume that holds it.
@@ -151,7 +151,7 @@ impl Chunkserver {
                 None => !replica.stored().is_at_risk(),
             },
             is_moving: self.jobs.is_moving(chunk),
-            is_unread: replica.damage_is_transient,
+            damage_is_transient: replica.damage_is_transient,
             crc: replica.crc,
             volume: self.store.volumes[replica.volume].identity().volume,
             volume_index: replica.volume,
@@ -234,7 +234,7 @@ impl Chunkserver {
     }
 
     /// Returns the summary. It is cheap enough to call after every input.
-    pub fn glance(&self) -> StateSummary {
+    pub fn state_summary(&self) -> StateSummary {
         let is_failed = |volume: &&Volume| matches!(volume.state(), VolumeState::Failed(_));
         StateSummary {
             server: self.cx.server,

@@ -238,7 +238,7 @@ impl Delegated {
             }
             request => self.dispatch(now, Call { id, identity, request, since: now }),
         }
-        self.go_on(now);
+        self.make_progress(now);
     }
 
     /// Serves a call from memory, forwards it, or makes it wait.
@@ -418,7 +418,7 @@ impl Delegated {
             }
             (InternalCall::Renew(..) | InternalCall::Queue(..), _) => {}
         }
-        self.go_on(now);
+        self.make_progress(now);
     }
 
     fn on_returned(&mut self, holder: FileId) {
@@ -435,7 +435,7 @@ impl Delegated {
     }
 
     /// Makes all progress that is currently possible.
-    pub fn go_on(&mut self, now: Time) {
+    pub fn make_progress(&mut self, now: Time) {
         if self
             .holding
             .as_ref()

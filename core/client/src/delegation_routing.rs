@@ -50,7 +50,7 @@ impl Client {
             }
             Input::Wake => {
                 self.serve(input, &mut client_effects);
-                delegated.go_on(self.now);
+                delegated.make_progress(self.now);
             }
             input => self.serve(input, &mut client_effects),
         }

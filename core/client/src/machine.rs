@@ -411,7 +411,7 @@ impl Client {
             }
             Input::PeerLost { peer } => self.on_peer_lost(&peer, effects),
             // A client has no disk and accepts no connections.
-            Input::DiskDone { .. } | Input::Proven { .. } => {}
+            Input::DiskDone { .. } | Input::PeerAuthenticated { .. } => {}
         }
     }
 }

@@ -13,14 +13,14 @@ mod validate;
 use std::hash::Hasher;
 
 use bytes::Bytes;
-use cairn_core_types::consensus::{Alone, Consensus, Entry, Standing, Start, Trust, Work};
+use cairn_core_types::consensus::{Consensus, Entry, RaftStatus, SingleMaster, Start, Trust, Work};
 use raft::eraftpb::MessageType;
 
 use self::raft_node::RaftNode;
 
 /// State that must be durable before the Raft message that reports it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Promise {
+pub enum DurabilityClaim {
     /// The sender votes for master `vote` in `term`.
     Vote { term: u64, vote: u64 },
     /// In `term`, the sender has all entries up to `index`.
@@ -28,11 +28,15 @@ pub enum Promise {
 }
 
 /// Returns the state that a message claims to be durable, if any, so that a checker can verify it.
-pub fn promise(peer_message: &[u8]) -> Option<Promise> {
+pub fn promise(peer_message: &[u8]) -> Option<DurabilityClaim> {
     let message = messages::decode(peer_message).filter(|message| !message.reject)?;
     match message.msg_type {
-        MessageType::MsgRequestVoteResponse => Some(Promise::Vote { term: message.term, vote: message.to }),
-        MessageType::MsgAppendResponse => Some(Promise::Records { term: message.term, index: message.index }),
+        MessageType::MsgRequestVoteResponse => {
+            Some(DurabilityClaim::Vote { term: message.term, vote: message.to })
+        }
+        MessageType::MsgAppendResponse => {
+            Some(DurabilityClaim::Records { term: message.term, index: message.index })
+        }
         _ => None,
     }
 }
@@ -64,14 +68,14 @@ pub fn describe(peer_message: &[u8]) -> Option<String> {
 pub struct Member {
     /// Seeds the randomized election timeout.
     seed: u64,
-    single_master: Alone,
+    single_master: SingleMaster,
     raft: Option<RaftNode>,
 }
 
 impl Member {
     /// Creates a member. `seed` determines its randomized election timeouts.
     pub fn new(seed: u64) -> Member {
-        Member { seed, single_master: Alone::default(), raft: None }
+        Member { seed, single_master: SingleMaster::default(), raft: None }
     }
 
     fn inner(&self) -> &dyn Consensus {
@@ -103,8 +107,8 @@ impl Consensus for Member {
         self.inner_mut().tick();
     }
 
-    fn hear(&mut self, peer_message: &[u8]) {
-        self.inner_mut().hear(peer_message);
+    fn on_message_received(&mut self, peer_message: &[u8]) {
+        self.inner_mut().on_message_received(peer_message);
     }
 
     fn receive_if_unanimous(&mut self, peer_message: &[u8]) {
@@ -115,8 +119,8 @@ impl Consensus for Member {
         self.inner_mut().receive_unverified(peer_message);
     }
 
-    fn standing(&self) -> Standing {
-        self.inner().standing()
+    fn raft_status(&self) -> RaftStatus {
+        self.inner().raft_status()
     }
 
     fn propose(&mut self, op: u8, payload: Bytes) -> Option<u64> {
@@ -155,16 +159,16 @@ impl Consensus for Member {
         self.inner_mut().trust(trust);
     }
 
-    fn go_ahead(&mut self, term: u64) {
-        self.inner_mut().go_ahead(term);
+    fn advance_term(&mut self, term: u64) {
+        self.inner_mut().advance_term(term);
     }
 
     fn stand(&mut self) {
         self.inner_mut().stand();
     }
 
-    fn supplied(&mut self, master: u64, done: bool) {
-        self.inner_mut().supplied(master, done);
+    fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
+        self.inner_mut().on_checkpoint_sent(master, done);
     }
 
     fn has(&self, index: u64, term: u64) -> bool {

@@ -4,7 +4,7 @@ use std::hash::Hasher;
 
 use bytes::Bytes;
 use cairn_core_types::consensus::{
-    Ballot, Consensus, DivergedLeader, Entry, RaftMessage, Standing, Start, Trust, Work,
+    Ballot, Consensus, DivergedLeader, Entry, RaftMessage, RaftStatus, Start, Trust, Work,
 };
 use cairn_core_types::rng::Rng;
 use raft::eraftpb::{HardState, Message, MessageType};
@@ -53,7 +53,7 @@ impl std::fmt::Debug for RaftNode {
 
 impl RaftNode {
     pub(crate) fn new(seed: u64, start: Start) -> RaftNode {
-        let Start { me, members, ballot, applied: checkpoint, entries, decided, vouched } = start;
+        let Start { me, members, ballot, applied: checkpoint, entries, decided, is_state_current } = start;
         let mut log_tail = LogTail { compacted: checkpoint, applied: checkpoint, ..LogTail::default() };
         log_tail.append(&entries.iter().map(record::to_raft_entry).collect::<Vec<_>>());
         let member_ids =
@@ -97,13 +97,13 @@ impl RaftNode {
             pending_writes: 0,
             confirmed: 0,
             has_lost_entries: false,
-            is_confirmed: vouched,
-            trust: Trust { stands: vouched, ..Trust::default() },
+            is_confirmed: is_state_current,
+            trust: Trust { stands: is_state_current, ..Trust::default() },
             silent_ticks: 0,
             diverged_leader: None,
             withheld: Withheld::default(),
         };
-        if is_sole_voter && vouched {
+        if is_sole_voter && is_state_current {
             // No other master can be the leader.
             let _ = raft_node.node.campaign();
         }
@@ -179,7 +179,7 @@ impl Consensus for RaftNode {
         self.set_election_timeout();
     }
 
-    fn hear(&mut self, peer_message: &[u8]) {
+    fn on_message_received(&mut self, peer_message: &[u8]) {
         if let Some(message) = self.decode_message(peer_message) {
             self.receive(message, false);
         }
@@ -208,16 +208,16 @@ impl Consensus for RaftNode {
         }
     }
 
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         let raft = &self.node.raft;
         let log = &raft.raft_log;
-        Standing {
+        RaftStatus {
             term: raft.term,
             leader: raft.leader_id,
             leads: self.is_leader(),
-            forgot: self.has_lost_entries,
-            parted: self.diverged_leader,
-            vouched: self.is_confirmed,
+            has_lost_acked_entry: self.has_lost_entries,
+            diverged_from: self.diverged_leader,
+            is_state_current: self.is_confirmed,
             end: (log.last_term(), log.last_index()),
         }
     }
@@ -243,7 +243,7 @@ impl Consensus for RaftNode {
         let ballot = hard_state.map(|state| Ballot { term: state.term, vote: state.vote });
         let mut lacking = Vec::new();
         let peer_messages = self.encode_messages(ready.take_messages(), &mut lacking);
-        let promises = self.encode_messages(ready.take_persisted_messages(), &mut lacking);
+        let messages_after_sync = self.encode_messages(ready.take_persisted_messages(), &mut lacking);
         for confirmed in ready.take_read_states() {
             let number = confirmed.request_ctx.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
             self.confirmed = self.confirmed.max(number);
@@ -255,7 +255,7 @@ impl Consensus for RaftNode {
         self.node.advance_append_async(ready);
         self.pending_writes += 1;
         let entries = entries.iter().map(record::from_raft_entry).collect();
-        Some(Work { number, ballot, entries, peer_messages, promises, lacking })
+        Some(Work { number, ballot, entries, peer_messages, messages_after_sync, lacking })
     }
 
     fn done(&mut self, number: u64) {
@@ -308,7 +308,7 @@ impl Consensus for RaftNode {
         self.trust = trust;
     }
 
-    fn go_ahead(&mut self, term: u64) {
+    fn advance_term(&mut self, term: u64) {
         if !self.is_leader() && term > self.node.raft.term {
             self.node.raft.become_follower(term, 0);
             self.set_election_timeout();
@@ -336,7 +336,7 @@ impl Consensus for RaftNode {
         }
     }
 
-    fn supplied(&mut self, master: u64, done: bool) {
+    fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
         let status = if done { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.report_snapshot(master, status);
     }
@@ -357,8 +357,8 @@ impl Consensus for RaftNode {
     }
 
     fn fingerprint(&self, state: &mut dyn Hasher) {
-        let standing = self.standing();
-        state.write_u64(standing.term);
-        state.write_u64(standing.leader);
+        let raft_status = self.raft_status();
+        state.write_u64(raft_status.term);
+        state.write_u64(raft_status.leader);
     }
 }

@@ -23,8 +23,8 @@ fn decode_record(data: &Bytes) -> (u8, Bytes) {
 /// itself.
 pub(crate) fn conf_change(op: u8, payload: &[u8]) -> Option<ConfChange> {
     let (kind, master) = match membership_change(op, payload)? {
-        MembershipChange::Seated { master, votes: true } => (ConfChangeType::AddNode, master),
-        MembershipChange::Seated { master, votes: false } => (ConfChangeType::AddLearnerNode, master),
+        MembershipChange::RoleAssigned { master, votes: true } => (ConfChangeType::AddNode, master),
+        MembershipChange::RoleAssigned { master, votes: false } => (ConfChangeType::AddLearnerNode, master),
         MembershipChange::Gone { master } => (ConfChangeType::RemoveNode, master),
     };
     let mut change = ConfChange::default();
@@ -76,12 +76,12 @@ mod tests {
     #[test]
     fn records_round_trip_and_membership_changes_are_recognized() {
         let address = Address::new("m2:7400");
-        let set_master = |role| Change::SeatMaster { master: 7, address: address.clone(), role };
+        let set_master = |role| Change::SetMaster { master: 7, address: address.clone(), role };
         for (change, kind) in [
             (Change::Start {}, None),
             (set_master(Role::Votes), Some(ConfChangeType::AddNode)),
             (set_master(Role::Joins), Some(ConfChangeType::AddLearnerNode)),
-            (Change::UnseatMaster { master: 7 }, Some(ConfChangeType::RemoveNode)),
+            (Change::RemoveMaster { master: 7 }, Some(ConfChangeType::RemoveNode)),
         ] {
             let (op, payload) = Command { origin: None, at: UnixMs(3), change, time: None }.encode();
             let entry = Entry { index: 4, term: 5, op, payload: payload.into() };

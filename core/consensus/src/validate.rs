@@ -16,7 +16,7 @@ impl RaftNode {
         let is_current_term = message.term >= self.node.raft.term;
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if !self.is_confirmed && !self.trust.votes_for.contains(&message.from) => {}
+                if !self.is_confirmed && !self.trust.allowed_candidates.contains(&message.from) => {}
             MessageType::MsgTimeoutNow if !self.trust.stands => {}
             MessageType::MsgHeartbeat | MessageType::MsgAppend
                 if is_current_term && self.has_diverged(&message) => {}

@@ -96,8 +96,8 @@ fn next_membership_change(
     let master = if is_fault_free { *removed.first()? } else { id };
     let address = Address::new("m");
     match removed.contains(&master) {
-        true => Some(Change::SeatMaster { master, address, role: Role::Votes }),
-        false if master != leader && removed.len() < 2 => Some(Change::UnseatMaster { master }),
+        true => Some(Change::SetMaster { master, address, role: Role::Votes }),
+        false if master != leader && removed.len() < 2 => Some(Change::RemoveMaster { master }),
         false => None,
     }
 }
@@ -133,7 +133,7 @@ impl World {
         master.decided = 0;
         let mut raft = Member::new(self.seed ^ self.now << 8 ^ index as u64);
         let Disk { entries, decided, .. } = master.disk.clone();
-        let vouched = !self.rolls_back_disks || self.defect == Defect::VotesUnconfirmed;
+        let is_state_current = !self.rolls_back_disks || self.defect == Defect::VotesUnconfirmed;
         raft.begin(Start {
             me: index as u64 + 1,
             members,
@@ -141,9 +141,13 @@ impl World {
             applied: (0, 0),
             entries,
             decided,
-            vouched,
+            is_state_current,
         });
-        raft.trust(Trust { stands: vouched, votes_for: Vec::new(), trusted_leaders: (1..=count).collect() });
+        raft.trust(Trust {
+            stands: is_state_current,
+            allowed_candidates: Vec::new(),
+            trusted_leaders: (1..=count).collect(),
+        });
         master.raft = Some(raft);
     }
 
@@ -165,30 +169,31 @@ impl World {
             .filter(|master| !master.is_partitioned)
             .filter_map(|master| master.raft.as_ref())
             .collect();
-        let statuses: Vec<_> = statuses.into_iter().map(Consensus::standing).collect();
+        let statuses: Vec<_> = statuses.into_iter().map(Consensus::raft_status).collect();
         let are_all_present = statuses.len() == self.masters.len();
         if !are_all_present
-            || statuses.iter().any(|standing| standing.leads)
-            || statuses.iter().all(|standing| standing.vouched)
+            || statuses.iter().any(|raft_status| raft_status.leads)
+            || statuses.iter().all(|raft_status| raft_status.is_state_current)
         {
             return;
         }
-        let newest = statuses.iter().map(|standing| standing.end).max().unwrap_or_default();
-        let term = statuses.iter().map(|standing| standing.term).max().unwrap_or_default();
+        let newest = statuses.iter().map(|raft_status| raft_status.end).max().unwrap_or_default();
+        let term = statuses.iter().map(|raft_status| raft_status.term).max().unwrap_or_default();
         // A master whose term differs missed the last jump in terms, so jump again.
-        let have_same_term = statuses.iter().all(|standing| standing.term == term);
+        let have_same_term = statuses.iter().all(|raft_status| raft_status.term == term);
         let term =
             if have_same_term && term > 1 << 20 { term } else { term + (1 << 20) + self.rng.below(1 << 20) };
-        let ids = statuses.iter().zip(1..).filter(|(standing, _)| standing.end == newest).map(|(_, id)| id);
-        let votes_for: Vec<u64> = ids.collect();
+        let ids =
+            statuses.iter().zip(1..).filter(|(raft_status, _)| raft_status.end == newest).map(|(_, id)| id);
+        let allowed_candidates: Vec<u64> = ids.collect();
         let count = self.masters.len() as u64;
         for (master, id) in self.masters.iter_mut().zip(1..) {
             if let Some(raft) = &mut master.raft {
-                raft.go_ahead(term);
+                raft.advance_term(term);
                 let trusted_leaders = (1..=count).collect();
                 raft.trust(Trust {
-                    stands: votes_for.contains(&id),
-                    votes_for: votes_for.clone(),
+                    stands: allowed_candidates.contains(&id),
+                    allowed_candidates: allowed_candidates.clone(),
                     trusted_leaders,
                 });
             }
@@ -220,7 +225,7 @@ impl World {
             if let Some(raft) =
                 self.masters[peer_message.to as usize - 1].raft.as_mut().filter(|_| is_delivered)
             {
-                raft.hear(&peer_message.body);
+                raft.on_message_received(&peer_message.body);
             }
         }
         if self.rolls_back_disks && self.now.is_multiple_of(20 * TICK) {
@@ -240,7 +245,7 @@ impl World {
 
     /// Copies the leader's log to a master that has lost entries which it acknowledged.
     fn copy_leaders_log(&mut self, index: usize) {
-        let leads = |master: &&Master| master.raft.as_ref().is_some_and(|raft| raft.standing().leads);
+        let leads = |master: &&Master| master.raft.as_ref().is_some_and(|raft| raft.raft_status().leads);
         if let Some(leader) = self.masters.iter().find(leads) {
             let disk = Disk { ballot: Ballot::default(), ..leader.disk.clone() };
             self.kill(index);
@@ -261,23 +266,23 @@ impl World {
             let Some((_, work)) = master.pending_writes.pop_front() else { break };
             master.disk.write(&work);
             raft.done(work.number);
-            outgoing.extend(if acknowledges_early { Vec::new() } else { work.promises });
+            outgoing.extend(if acknowledges_early { Vec::new() } else { work.messages_after_sync });
         }
-        let standing = raft.standing();
-        if standing.vouched && self.rolls_back_disks {
+        let raft_status = raft.raft_status();
+        if raft_status.is_state_current && self.rolls_back_disks {
             raft.trust(Trust { stands: true, ..Trust::default() });
         }
-        if standing.forgot {
+        if raft_status.has_lost_acked_entry {
             self.copy_leaders_log(index);
             return Ok(());
         }
-        if standing.leads {
-            let leader = *self.leaders.entry(standing.term).or_insert(index as u64 + 1);
+        if raft_status.leads {
+            let leader = *self.leaders.entry(raft_status.term).or_insert(index as u64 + 1);
             if leader != index as u64 + 1 {
                 return Err(format!(
                     "masters {leader} and {} are both leaders in term {}",
                     index + 1,
-                    standing.term
+                    raft_status.term
                 ));
             }
             if self.changes_membership && (is_fault_free || self.rng.chance(1, 60)) {
@@ -296,7 +301,7 @@ impl World {
         while let Some(work) = raft.work() {
             outgoing.extend(work.peer_messages.iter().cloned());
             if acknowledges_early {
-                outgoing.extend(work.promises.iter().cloned());
+                outgoing.extend(work.messages_after_sync.iter().cloned());
             }
             let last = master.pending_writes.back().map_or(self.now, |(durable, _)| *durable);
             let latency = if is_fault_free { 1 } else { self.rng.below(15) };
@@ -316,7 +321,7 @@ impl World {
             if !self.log.contains_key(&entry.index) {
                 match membership_change(entry.op, &entry.payload) {
                     Some(MembershipChange::Gone { master }) => drop(self.removed.insert(master)),
-                    Some(MembershipChange::Seated { master, .. }) => drop(self.removed.remove(&master)),
+                    Some(MembershipChange::RoleAssigned { master, .. }) => drop(self.removed.remove(&master)),
                     None => {}
                 }
             }

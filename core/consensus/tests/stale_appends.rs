@@ -13,7 +13,7 @@ fn start(position: usize, applied: (u64, u64), term: u64) -> Member {
     let members = (1..=3).map(|id| (id, true)).collect();
     let (me, ballot, entries) = (position as u64 + 1, Ballot { term, vote: 0 }, Vec::<Entry>::new());
     let mut member = Member::new(me);
-    member.begin(Start { me, members, ballot, applied, entries, decided: applied.0, vouched: true });
+    member.begin(Start { me, members, ballot, applied, entries, decided: applied.0, is_state_current: true });
     member.trust(Trust { stands: position == LEADER, ..Trust::default() });
     member
 }
@@ -24,7 +24,7 @@ fn flush(member: &mut Member) -> Vec<RaftMessage> {
     while let Some(work) = member.work() {
         member.done(work.number);
         member.decided();
-        sent.extend(work.peer_messages.into_iter().chain(work.promises));
+        sent.extend(work.peer_messages.into_iter().chain(work.messages_after_sync));
     }
     sent
 }
@@ -38,7 +38,7 @@ fn settle(members: &mut [Member; 3], is_lost: impl Fn(usize, usize) -> bool) {
                 is_quiet = false;
                 let to = message.to as usize - 1;
                 if !is_lost(from, to) {
-                    members[to].hear(&message.body);
+                    members[to].on_message_received(&message.body);
                 }
             }
         }

@@ -48,7 +48,7 @@ impl ProgressCheck<'_> {
         path: &str,
         after: Option<FileId>,
     ) -> Result<MasterReply, MasterError> {
-        let top = self.cx.catalog.found_at(identity, path)?;
+        let top = self.cx.catalog.resolve_path(identity, path)?;
         if self.cluster.awaits_reports(self.cx) {
             return Err(self.cx.awaiting_reports());
         }
@@ -85,7 +85,7 @@ impl ProgressCheck<'_> {
         progress.coded_bytes = progress.coded_bytes.saturating_add(encoded);
         self.count_unencoded(file, bytes.saturating_sub(encoded), progress);
         let mut awaits_scan = false;
-        for ChunkTarget { id, chunk, asked: requested, goal } in
+        for ChunkTarget { id, chunk, required: requested, goal } in
             chunk_targets.iter().filter(|target| target.chunk.open().is_none())
         {
             let locations = &self.cluster.locations;
@@ -100,7 +100,7 @@ impl ProgressCheck<'_> {
             let is_held = requested != goal && self.scan.is_held(*id);
             // For a shared chunk, it is not yet known what the other files require.
             let awaits_new_target =
-                *goal != chunk.keeping() || requested != goal && !is_held && !chunk.in_parts;
+                *goal != chunk.keeping() || requested != goal && !is_held && !chunk.is_partially_referenced;
             let good = locations.good(*id, expected);
             let replicas = locations.replicas(*id, expected);
             let mut media = replicas.iter().map(|(_, replica)| locations.medium(replica));
@@ -116,7 +116,7 @@ impl ProgressCheck<'_> {
                 && match chunk.class {
                     // A chunk that is leaving a stripe becomes a candidate again when that stripe has ended.
                     StorageClass::Cold => !self.stripes.is_idle() || chunk.group.is_some(),
-                    _ if !chunk.in_parts || is_held => false,
+                    _ if !chunk.is_partially_referenced || is_held => false,
                     _ => match self.scan.conflict(*id) {
                         Some(Conflict::Mixed) => self.compaction.will_separate(*id),
                         Some(Conflict::Replicated) => false,

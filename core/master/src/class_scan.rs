@@ -11,7 +11,7 @@ use core::mem::take;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use cairn_core_catalog::command::{Change, ChunkGoal, MAX_DELETED, MAX_TARGET_CHANGES};
+use cairn_core_catalog::command::{Change, MAX_DELETED, MAX_TARGET_CHANGES, TargetChange};
 use cairn_core_catalog::{Catalog, Holders, SharedDemand, as_root, target_if_in_snapshot};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{FileToDelete, Keeping, StorageClass};
@@ -34,7 +34,7 @@ const LOST_FILE_TTL: Span = Span::from_ms(24 * 60 * 60 * 1000);
 #[derive(Clone, Debug, Default, Hash)]
 struct PredatingSnapshots {
     /// Chunks that have not been searched for in the snapshots yet.
-    unchecked: BTreeMap<ChunkId, ChunkGoal>,
+    unchecked: BTreeMap<ChunkId, TargetChange>,
     /// Chunks that a snapshot is known to reference.
     held: BTreeSet<ChunkId>,
     /// The number of deleted snapshots when `held` was computed. `held` is valid only while this number is
@@ -45,7 +45,7 @@ struct PredatingSnapshots {
 impl PredatingSnapshots {
     /// Queues a chunk for the snapshot search. Returns `false` if a snapshot is known to reference it, so
     /// that it cannot be downgraded.
-    fn queue_for_search(&mut self, goal: ChunkGoal) -> bool {
+    fn queue_for_search(&mut self, goal: TargetChange) -> bool {
         let may_downgrade = !self.held.contains(&goal.chunk);
         if may_downgrade && self.unchecked.len() < MAX_UNCHECKED {
             self.unchecked.insert(goal.chunk, goal);
@@ -81,7 +81,7 @@ pub(crate) struct ClassScan {
     /// Files whose in-memory data is lost, with the time at which that was detected.
     lost: BTreeMap<FileId, Time>,
     next_step: Time,
-    /// Whether a `SetGoals` record is proposed but not yet applied.
+    /// Whether a `SetTargets` record is proposed but not yet applied.
     is_change_in_flight: bool,
     /// Whether the last complete round found nothing.
     is_over: bool,
@@ -147,7 +147,7 @@ impl ClassScan {
     }
 
     /// Returns the chunks that can be downgraded if no snapshot references them.
-    pub(crate) fn unchecked(&self) -> &BTreeMap<ChunkId, ChunkGoal> {
+    pub(crate) fn unchecked(&self) -> &BTreeMap<ChunkId, TargetChange> {
         &self.predating.unchecked
     }
 
@@ -181,7 +181,7 @@ impl ClassScan {
         &mut self,
         cx: &Context,
         is_lost: Option<impl Fn(ChunkId) -> bool>,
-    ) -> (Vec<FileId>, Vec<ChunkGoal>) {
+    ) -> (Vec<FileId>, Vec<TargetChange>) {
         let catalog = &cx.catalog;
         let budget = cx.config.step_budget as usize;
         let at = cx.wall.at(cx.now);
@@ -238,7 +238,7 @@ impl ClassScan {
 
     /// Ends a round. Returns the shared chunks to downgrade: those for which two consecutive rounds found the
     /// same lower requirement.
-    fn end_round(&mut self, catalog: &Catalog) -> Vec<ChunkGoal> {
+    fn end_round(&mut self, catalog: &Catalog) -> Vec<TargetChange> {
         self.next = FileId(0);
         self.is_over = !take(&mut self.has_found_work);
         let before = take(&mut self.downgrade_candidates);
@@ -251,7 +251,8 @@ impl ClassScan {
         }
         self.conflicts.clear();
         for (id, users) in take(&mut self.demands) {
-            let Some(chunk) = catalog.chunk(id).filter(|chunk| chunk.in_parts && chunk.open().is_none())
+            let Some(chunk) =
+                catalog.chunk(id).filter(|chunk| chunk.is_partially_referenced && chunk.open().is_none())
             else {
                 continue;
             };
@@ -268,12 +269,12 @@ impl ClassScan {
             if lower == chunk.keeping() {
                 continue;
             }
-            let goal = ChunkGoal { chunk: id, refs: chunk.refs, keeping: lower };
+            let goal = TargetChange { chunk: id, refs: chunk.refs, keeping: lower };
             if before.get(&id) != Some(&(lower, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES {
                 self.downgrade_candidates.insert(id, (lower, chunk.refs));
             } else if catalog.may_be_in_snapshot(id) {
                 match target_if_in_snapshot(lower, chunk.keeping()) {
-                    keeping if keeping != chunk.keeping() => goals.push(ChunkGoal { keeping, ..goal }),
+                    keeping if keeping != chunk.keeping() => goals.push(TargetChange { keeping, ..goal }),
                     _ => self.is_over &= !self.predating.queue_for_search(goal),
                 }
             } else {
@@ -310,7 +311,7 @@ impl ClassScan {
         reached!("walk.goals");
         self.is_change_in_flight = true;
         self.has_found_work = true;
-        out.propose(Change::SetGoals { files, chunks });
+        out.propose(Change::SetTargets { files, chunks });
     }
 
     /// Deletes `scratch` files that have been lost for a day. There may be many, so this runs only while the

@@ -179,7 +179,7 @@ impl Delegations {
         holder: FileId,
     ) -> Result<MasterReply, MasterError> {
         let DelegationEnv { cx, cluster, clients, .. } = env;
-        cx.catalog.check_holder((&caller.identity, caller.key.client), holder)?;
+        cx.catalog.check_holder(&caller.identity, caller.key.client, holder)?;
         clients.touch_pack(holder, cx.now);
         if is_out_of_space(cx, cluster) {
             return Err(MasterError::NotEnoughServers { needed: default_quorum(cx), live: 0 });

@@ -69,7 +69,7 @@ fn last_needed_for(cx: &Context, cluster: &Cluster, stripes: &Stripes, server: S
     let problems = stripes.problems();
     let possibly_held = possibly_held
         + problems.misplaced.max(problems.needs_draining_server).saturating_sub(index.needed_for(server));
-    Some(index.needed_for(server) + possibly_held + cx.catalog.open_on(server))
+    Some(index.needed_for(server) + possibly_held + cx.catalog.open_chunks_on(server))
 }
 
 /// Removes an absent draining server once no chunk is under-replicated, so that its disks cannot hold
@@ -87,7 +87,7 @@ pub(super) fn remove_absent_drained_server(
     let is_removable = |&server: &ServerId| {
         cx.catalog.is_draining(server)
             && cluster.servers.is_dead(server)
-            && cx.catalog.open_on(server) == 0
+            && cx.catalog.open_chunks_on(server) == 0
             && are_counts_current(cluster, stripes, server)
     };
     cx.catalog.places().map(|(server, _)| server).find(is_removable)

@@ -18,7 +18,7 @@ use crate::compaction::plan::{Plan, Step};
 use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::stripes::shards;
-use cairn_core_catalog::command::{Change, ChunkGoal, MAX_FREED, MAX_TARGET_CHANGES};
+use cairn_core_catalog::command::{Change, MAX_FREED, MAX_TARGET_CHANGES, TargetChange};
 use cairn_core_catalog::{Finder, GcPass, Holders, Space, Uses};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
@@ -395,7 +395,7 @@ impl GarbageCollector {
         self.uses = gc_pass.uses(catalog);
         for chunks in gc_pass.unneeded(catalog).chunks(MAX_FREED) {
             reached!("snapshots.freed");
-            out.propose(Change::FreeKept { chunks: chunks.to_vec(), since: gc_pass.since });
+            out.propose(Change::FreeSnapshotChunks { chunks: chunks.to_vec(), since: gc_pass.since });
         }
     }
 
@@ -444,10 +444,10 @@ fn bytes_of(parts: &[LivePart]) -> u64 {
 fn downgrade_unheld_chunks(scan: &mut ClassScan, holders: Holders, out: &mut Outbox) {
     // Classes may have changed during the search.
     let unchecked = scan.unchecked();
-    let is_wanted = |goal: &ChunkGoal| unchecked.get(&goal.chunk) == Some(goal);
-    let free: Vec<ChunkGoal> = holders.free.values().copied().filter(is_wanted).collect();
+    let is_wanted = |goal: &TargetChange| unchecked.get(&goal.chunk) == Some(goal);
+    let free: Vec<TargetChange> = holders.free.values().copied().filter(is_wanted).collect();
     for chunks in free.chunks(MAX_TARGET_CHANGES) {
-        out.propose(Change::LowerGoals { chunks: chunks.to_vec(), since: holders.since });
+        out.propose(Change::LowerTargets { chunks: chunks.to_vec(), since: holders.since });
     }
     scan.on_searched(holders);
 }

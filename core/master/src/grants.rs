@@ -100,7 +100,7 @@ fn plan_grant(
     }
     cx.catalog.check_upload_quota(entry)?;
     let Upload { options, path, .. } = entry;
-    let (class, options) = cx.catalog.granted_at(path, *options);
+    let (class, options) = cx.catalog.grant_options_at(path, *options);
     let placement = PlacementRequest { options, class, avoid: &avoid, is_compactor: false };
     let members = choose_replica_servers(cx, cluster, placement)?;
     Ok(GrantPlan::Propose(Change::GrantChunk {
@@ -141,7 +141,7 @@ pub(super) fn on_open_tail(env: &mut GrantEnv<'_>, caller: Caller, args: OpenTai
         let reason = "a snapshot of a directory that contains this file is in progress";
         return out.respond(&caller, Err(MasterError::Busy(reason.into())));
     }
-    let (class, options) = cx.catalog.granted_to(file, options);
+    let (class, options) = cx.catalog.grant_options_of(file, options);
     let is_compactor = cluster.is_compactor(cx, caller.key.client);
     match choose_replica_servers(
         cx,

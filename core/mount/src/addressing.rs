@@ -9,14 +9,14 @@ use cairn_core_types::path::numbered;
 
 /// The mounted directory, and the kind of path that the masters support.
 #[derive(Clone, Copy, Debug)]
-pub struct Naming {
+pub struct Addressing {
     /// The cluster's id of the mounted directory.
     pub root: FileId,
     /// Whether the masters accept numbered paths. Older releases need full paths.
     pub by_number: bool,
 }
 
-impl Naming {
+impl Addressing {
     /// Returns the cluster's id for an inode number.
     pub fn file(self, number: u64) -> FileId {
         if number == ROOT { self.root } else { FileId(number) }

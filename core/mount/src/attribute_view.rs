@@ -1,7 +1,7 @@
 //! Merges the master's view of a file's length and times with the state and buffered writes of its open
 //! handles, so that all of them agree.
 
-use super::{ContentVersion, Known, Nodes};
+use super::{ContentVersion, Nodes, SeenAttributes};
 
 use cairn_core_types::time::UnixNs;
 
@@ -22,9 +22,9 @@ impl Nodes {
     pub fn with_written(
         &mut self,
         number: u64,
-        seen: Known,
+        seen: SeenAttributes,
         view_of: impl FnOnce(ContentVersion) -> Option<OpenFileView>,
-    ) -> Known {
+    ) -> SeenAttributes {
         let newest = self.newest(number, seen);
         let Some(view) = view_of(newest.version()) else { return newest };
         self.stored(number, view.stored, view.stamp);

@@ -78,7 +78,7 @@ impl Cached {
     }
 
     /// Marks the cached pages as invalid because the kernel's writes were rejected.
-    pub fn spoil(&mut self) {
+    pub fn mark_pages_invalid(&mut self) {
         self.content = FileId(0);
         self.own_content = FileId(0);
     }
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(cached.outdated((third, 3), false), Some(0));
         cached.dropped(0, (third, 3));
         assert_eq!(cached.outdated((third, 3), true), None);
-        cached.spoil();
+        cached.mark_pages_invalid();
         assert_eq!(cached.outdated((third, 3), false), Some(0));
     }
 }

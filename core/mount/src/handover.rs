@@ -160,7 +160,7 @@ pub fn fuzz_saved_mount(input: &[u8]) {
         let bytes = saved.encode();
         assert_eq!(SavedMount::decode(&bytes).map(|decoded| decoded.encode()), Ok(bytes));
         let status = cairn_core_types::message::FileStatus::default();
-        let mut nodes = Nodes::new("/", super::Known::of(&status, (0, 0)));
+        let mut nodes = Nodes::new("/", super::SeenAttributes::of(&status, (0, 0)));
         nodes.restore(saved.nodes);
         nodes.save();
         Locks::restore(saved.locks, Time(0)).end();
@@ -174,13 +174,16 @@ mod tests {
 
     use rand_core::{Rng, SeedableRng};
 
-    use super::super::{Known, Locks, Nodes, ROOT, Step};
+    use super::super::{Locks, Nodes, ROOT, SeenAttributes, Step};
     use super::*;
     use cairn_core_types::message::{FileStatus, Lock, LockKind};
     use cairn_core_types::time::Time;
 
-    fn known(directory: bool) -> Known {
-        Known::of(&FileStatus { id: FileId(9), directory, names: 1, ..FileStatus::default() }, (3, 4))
+    fn known(directory: bool) -> SeenAttributes {
+        SeenAttributes::of(
+            &FileStatus { id: FileId(9), directory, names: 1, ..FileStatus::default() },
+            (3, 4),
+        )
     }
 
     fn example() -> SavedMount {

@@ -17,7 +17,7 @@ mod prefetch;
 mod write_buffer;
 pub mod write_path;
 
-pub use addressing::Naming;
+pub use addressing::Addressing;
 pub use attribute_view::OpenFileView;
 pub use cached::{Cached, ContentVersion};
 #[cfg(any(test, feature = "fuzz"))]
@@ -27,6 +27,6 @@ pub use handover::{
 };
 pub use listing::{Listing, Step};
 pub use locks::{Locks, Owner, SavedLocks};
-pub use nodes::{Known, Nodes, ROOT, Route, SavedNodes};
+pub use nodes::{Nodes, ROOT, Route, SavedNodes, SeenAttributes};
 pub use prefetch::{Miss, Prefetch, Prefetcher, locate_batch, read_batch};
 pub use write_buffer::{Overlay, WriteBuffer};

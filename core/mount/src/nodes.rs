@@ -34,7 +34,7 @@ const MAX_DEPTH: usize = MAX_PATH_BYTES;
 
 /// A file's attributes as last seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct SeenAttributes {
     /// Whether it is a directory.
     pub directory: bool,
     /// The file type, if it is not a directory.
@@ -65,11 +65,11 @@ pub struct Known {
     pub has_default_acl: bool,
 }
 
-impl Known {
+impl SeenAttributes {
     /// Converts the master's status, given the local uid and gid.
-    pub fn of(status: &FileStatus, owner: (u32, u32)) -> Known {
+    pub fn of(status: &FileStatus, owner: (u32, u32)) -> SeenAttributes {
         let is_link = status.kind == FileKind::Link;
-        Known {
+        SeenAttributes {
             directory: status.directory,
             kind: status.kind,
             device: device(status).unwrap_or_default(),
@@ -94,11 +94,11 @@ impl Known {
     }
 
     /// Merges two observations, keeping the newer contents: a listing may be older than the last lookup.
-    fn newest(self, previous: Known) -> Known {
+    fn newest(self, previous: SeenAttributes) -> SeenAttributes {
         let is_older = !self.directory && self.version() < previous.version();
-        let Known { content, length, modified, is_sparse, holes, .. } = previous;
+        let SeenAttributes { content, length, modified, is_sparse, holes, .. } = previous;
         match is_older {
-            true => Known {
+            true => SeenAttributes {
                 content,
                 length,
                 modified,
@@ -123,7 +123,7 @@ fn device(status: &FileStatus) -> Option<(u32, u32)> {
 
 #[derive(Clone, Debug)]
 struct Node {
-    known: Known,
+    known: SeenAttributes,
     /// The kernel's lookup count.
     lookups: u64,
     /// The number of open handles.
@@ -134,10 +134,10 @@ struct Node {
 
 impl Node {
     /// `may_be_cached` is set if the kernel may already have pages of unknown age.
-    fn new(known: Known, may_be_cached: bool) -> Node {
+    fn new(known: SeenAttributes, may_be_cached: bool) -> Node {
         let mut cached = Cached::new(known.version());
         if may_be_cached {
-            cached.spoil();
+            cached.mark_pages_invalid();
         }
         Node { known, lookups: 0, open: 0, cached, former: None }
     }
@@ -164,7 +164,7 @@ pub struct Nodes {
 
 impl Nodes {
     /// Creates the table for a mount of the directory `root`.
-    pub fn new(root: &str, known: Known) -> Nodes {
+    pub fn new(root: &str, known: SeenAttributes) -> Nodes {
         let root: Arc<str> = root.trim_end_matches('/').into();
         let nodes = BTreeMap::from([(ROOT, Node::new(known, false))]);
         Nodes {
@@ -223,7 +223,7 @@ impl Nodes {
     /// `cp` and `diff` treat equal numbers as the same file. An unchanged file therefore has the same number
     /// in all snapshots, a directory has the same number in all snapshots of one name, and both differ from
     /// the live tree.
-    pub fn shown(&self, number: u64, known: &Known) -> u64 {
+    pub fn shown(&self, number: u64, known: &SeenAttributes) -> u64 {
         let snapshot = self.snapshots.get(&snapshot_of(number));
         let (name, mask) = snapshot.map_or((None, 0), |(name, mask)| (Some(name), *mask));
         let original = |id: FileId| id.of_present().0 ^ mask;
@@ -252,17 +252,17 @@ impl Nodes {
     }
 
     /// Returns a file's attributes as last seen.
-    pub fn known(&self, number: u64) -> Option<Known> {
+    pub fn known(&self, number: u64) -> Option<SeenAttributes> {
         self.nodes.get(&number).map(|node| node.known)
     }
 
     /// Returns the attributes to report for a file that was just seen, possibly in an outdated listing.
-    pub fn newest(&self, number: u64, seen: Known) -> Known {
+    pub fn newest(&self, number: u64, seen: SeenAttributes) -> SeenAttributes {
         self.known(number).map_or(seen, |previous| seen.newest(previous))
     }
 
     /// Records a lookup that resolved a name in a directory to this file.
-    pub fn found(&mut self, number: u64, directory: u64, name: &str, seen: Known) -> Known {
+    pub fn found(&mut self, number: u64, directory: u64, name: &str, seen: SeenAttributes) -> SeenAttributes {
         if ![0, snapshot_of(number)].contains(&snapshot_of(directory)) {
             // A snapshot's top directory and the list of snapshots have the same original id.
             let mask = FileId(number ^ directory).of_present().0;
@@ -277,7 +277,7 @@ impl Nodes {
     }
 
     /// Counts a lookup from a possibly outdated listing, without changing the known names.
-    pub fn met(&mut self, number: u64, directory: u64, name: &str, seen: Known) {
+    pub fn found_in_listing(&mut self, number: u64, directory: u64, name: &str, seen: SeenAttributes) {
         if !self.nodes.contains_key(&number) && self.at(directory, name).is_none() {
             self.found(number, directory, name, seen);
             return;
@@ -286,7 +286,7 @@ impl Nodes {
     }
 
     /// Counts a lookup by inode number.
-    pub fn found_without_name(&mut self, number: u64, seen: Known) {
+    pub fn found_without_name(&mut self, number: u64, seen: SeenAttributes) {
         self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete)).lookups += 1;
     }
 
@@ -351,7 +351,7 @@ impl Nodes {
     }
 
     /// Updates a file's attributes and returns the merged result.
-    pub fn seen(&mut self, number: u64, seen: Known) -> Known {
+    pub fn seen(&mut self, number: u64, seen: SeenAttributes) -> SeenAttributes {
         self.adopt(number, seen);
         let Some(node) = self.nodes.get_mut(&number) else { return seen };
         node.known = seen.newest(node.known);
@@ -363,12 +363,12 @@ impl Nodes {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.known.content = FileId(0);
             node.known.length = 0;
-            node.cached.spoil();
+            node.cached.mark_pages_invalid();
         }
     }
 
     /// Sets a file's link count to zero and returns its attributes.
-    pub fn nameless(&mut self, number: u64) -> Option<Known> {
+    pub fn nameless(&mut self, number: u64) -> Option<SeenAttributes> {
         let node = self.nodes.get_mut(&number)?;
         node.known.names = 0;
         Some(node.known)
@@ -425,9 +425,9 @@ impl Nodes {
 mod tests {
     use super::*;
 
-    fn known(length: u64) -> Known {
+    fn known(length: u64) -> SeenAttributes {
         let status = FileStatus { id: FileId(9), length, mode: 0o644, names: 1, ..FileStatus::default() };
-        Known::of(&status, (0, 0))
+        SeenAttributes::of(&status, (0, 0))
     }
 
     #[test]
@@ -467,16 +467,16 @@ mod tests {
     #[test]
     fn renaming_a_directory_updates_descendant_paths() {
         let mut nodes = Nodes::new("/", known(0));
-        nodes.found(2, ROOT, "d", Known { directory: true, ..known(1) });
-        nodes.found(3, 2, "sub", Known { directory: true, ..known(1) });
+        nodes.found(2, ROOT, "d", SeenAttributes { directory: true, ..known(1) });
+        nodes.found(3, 2, "sub", SeenAttributes { directory: true, ..known(1) });
         nodes.found(4, 3, "file", known(0));
         nodes.found(5, ROOT, "e", known(0));
         nodes.moved((ROOT, "d"), (ROOT, "e"));
         assert_eq!(nodes.path(4).as_deref(), Some("/e/sub/file"));
         assert_eq!((nodes.at(ROOT, "e"), nodes.at(ROOT, "d")), (Some(2), None));
         // A directory renamed by another host appears under its new name, and its old name may be reused.
-        nodes.found(7, ROOT, "x", Known { directory: true, ..known(1) });
-        nodes.found(2, 7, "there", Known { directory: true, ..known(1) });
+        nodes.found(7, ROOT, "x", SeenAttributes { directory: true, ..known(1) });
+        nodes.found(2, 7, "there", SeenAttributes { directory: true, ..known(1) });
         nodes.found(6, ROOT, "e", known(1));
         assert_eq!(nodes.path(4).as_deref(), Some("/x/there/sub/file"));
         nodes.unlinked(ROOT, "e");
@@ -487,8 +487,8 @@ mod tests {
     fn outdated_listing_does_not_change_known_names() {
         let mut nodes = Nodes::new("/", known(0));
         nodes.found(9, ROOT, "x", known(1));
-        nodes.met(5, ROOT, "x", known(1));
-        nodes.met(9, ROOT, "gone", known(1));
+        nodes.found_in_listing(5, ROOT, "x", known(1));
+        nodes.found_in_listing(9, ROOT, "gone", known(1));
         assert_eq!((nodes.at(ROOT, "x"), nodes.at(ROOT, "gone"), nodes.path(5)), (Some(9), None, None));
         nodes.forget(5, 1);
         nodes.forget(9, 2);
@@ -499,7 +499,7 @@ mod tests {
     fn hard_links_are_tracked_under_all_names() {
         let mut nodes = Nodes::new("/", known(0));
         nodes.found(7, ROOT, "a", known(1));
-        nodes.found(7, ROOT, "b", Known { names: 2, ..known(1) });
+        nodes.found(7, ROOT, "b", SeenAttributes { names: 2, ..known(1) });
         assert_eq!((nodes.at(ROOT, "a"), nodes.at(ROOT, "b")), (Some(7), Some(7)));
         nodes.unlinked(ROOT, "b");
         assert_eq!((nodes.path(7).as_deref(), nodes.known(7).unwrap().names), (Some("/a"), 1));
@@ -513,9 +513,12 @@ mod tests {
         nodes.found(7, ROOT, "log", known(100));
         assert_eq!(nodes.newest(7, known(60)).length, 100);
         assert_eq!(nodes.found(7, ROOT, "log", known(60)).length, 100);
-        assert_eq!(nodes.seen(7, Known { mode: 0o600, ..known(120) }), Known { mode: 0o600, ..known(120) });
+        assert_eq!(
+            nodes.seen(7, SeenAttributes { mode: 0o600, ..known(120) }),
+            SeenAttributes { mode: 0o600, ..known(120) }
+        );
         // The file was truncated.
-        let truncated = Known { content: FileId(10), ..known(3) };
+        let truncated = SeenAttributes { content: FileId(10), ..known(3) };
         assert_eq!((nodes.seen(7, truncated), nodes.newest(7, known(120)).length), (truncated, 3));
         nodes.stored(7, (FileId(11), 8), None);
         assert_eq!(nodes.newest(7, truncated).length, 8);

@@ -11,7 +11,9 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
+use core::ops::Range;
 
+use crate::ContentVersion;
 use cairn_core_client::{Caller, ClientRequest, ClientResponse};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
@@ -102,15 +104,16 @@ impl Prefetcher {
         &mut self,
         now: Time,
         reader: &Identity,
-        (content, length): (FileId, u64),
-        (offset, size): (u64, usize),
+        version: ContentVersion,
+        range: Range<u64>,
     ) -> Option<Bytes> {
+        let (content, length) = version;
         self.expire(now);
         let slot = self.files.get_mut(&content)?;
         let file =
             slot.as_ref().filter(|file| file.data.len() as u64 == length && *file.reader == *reader)?;
-        let end = offset.saturating_add(size as u64).min(length);
-        let bytes = file.data.slice(offset.min(end) as usize..end as usize);
+        let end = range.end.min(length);
+        let bytes = file.data.slice(range.start.min(end) as usize..end as usize);
         if end == length {
             *slot = None;
             self.unread_bytes -= length;
@@ -176,7 +179,8 @@ impl Prefetcher {
     pub fn finish(
         &mut self,
         now: Time,
-        (directory, reader): (u64, Identity),
+        directory: u64,
+        reader: Identity,
         fetched: Result<Vec<(FileId, Bytes)>, ClientError>,
     ) {
         self.in_flight.remove(&directory);

@@ -51,7 +51,7 @@ pub struct MemoryDisk {
     /// Names that contain this are left out of lists.
     pub unlisted: Option<&'static str>,
     /// The number of free inodes to report.
-    pub more_files: u64,
+    pub free_inodes: u64,
     pub syncs: u64,
 }
 
@@ -65,7 +65,7 @@ fn parent(name: &str) -> &str {
 
 impl MemoryDisk {
     pub fn new() -> MemoryDisk {
-        MemoryDisk { free: 100 << 30, more_files: u64::MAX, ..MemoryDisk::default() }
+        MemoryDisk { free: 100 << 30, free_inodes: u64::MAX, ..MemoryDisk::default() }
     }
 
     fn file(&mut self, path: &DiskPath) -> Result<&mut File, DiskError> {
@@ -145,7 +145,7 @@ impl MemoryDisk {
                 self.durable_names.extend(names.map(|(key, id)| (key.clone(), *id)));
             }
             DiskRequest::Space { .. } => {
-                return Ok(DiskOk::Space { total: self.free * 2, free: self.free, files: self.more_files });
+                return Ok(DiskOk::Space { total: self.free * 2, free: self.free, files: self.free_inodes });
             }
         }
         Ok(DiskOk::Done)

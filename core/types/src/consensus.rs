@@ -2,7 +2,7 @@
 //!
 //! The algorithm is behind the [`Consensus`] trait, so that this crate needs no dependency that requires
 //! `std`. Several masters use the Raft implementation in `cairn-consensus`, and a single master uses
-//! [`Alone`]. The implementation does no I/O: the master persists the records through its own group commit
+//! [`SingleMaster`]. The implementation does no I/O: the master persists the records through its own group commit
 //! and reports when they are durable.
 
 use alloc::boxed::Box;
@@ -38,7 +38,7 @@ pub struct Ballot {
 pub struct RaftMessage {
     /// The id of the recipient.
     pub to: u64,
-    /// The bytes to pass to the recipient's [`Consensus::hear`].
+    /// The bytes to pass to the recipient's [`Consensus::on_message_received`].
     pub body: Bytes,
 }
 
@@ -54,7 +54,7 @@ pub struct Work {
     /// Messages to send immediately.
     pub peer_messages: Vec<RaftMessage>,
     /// Messages to send only when the ballot and entries are durable, because they acknowledge them.
-    pub promises: Vec<RaftMessage>,
+    pub messages_after_sync: Vec<RaftMessage>,
     /// Masters that need records which the log no longer has. Each must be sent a checkpoint.
     pub lacking: Vec<u64>,
 }
@@ -63,7 +63,7 @@ pub struct Work {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum MembershipChange {
     /// A master becomes a voter or a learner.
-    Seated {
+    RoleAssigned {
         /// The id of the master.
         master: u64,
         /// Whether it is a voter.
@@ -95,7 +95,7 @@ pub struct Start {
     /// Whether this master's persisted state is confirmed to be current. A disk may be older than the votes
     /// and acknowledgements that the master gave. A master that has just started therefore does not vote,
     /// unless [`Trust`] allows it, until it holds everything that a leader reports as committed.
-    pub vouched: bool,
+    pub is_state_current: bool,
 }
 
 /// What a master may do before its persisted state is confirmed to be current.
@@ -104,7 +104,7 @@ pub struct Trust {
     /// Whether it may campaign for leadership. This also applies to a confirmed master.
     pub stands: bool,
     /// The candidates that it may vote for.
-    pub votes_for: Vec<u64>,
+    pub allowed_candidates: Vec<u64>,
     /// The leaders that can confirm its state: masters that have responded since it started. A message from
     /// any other master may predate the start.
     pub trusted_leaders: Vec<u64>,
@@ -112,7 +112,7 @@ pub struct Trust {
 
 /// This master's view of the leadership and of its own log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Standing {
+pub struct RaftStatus {
     pub term: u64,
     /// The id of the leader, or 0 if none is known.
     pub leader: u64,
@@ -120,12 +120,12 @@ pub struct Standing {
     pub leads: bool,
     /// Whether this master lacks a record that it acknowledged. Its log was damaged in a place where damage
     /// is indistinguishable from a crash.
-    pub forgot: bool,
+    pub has_lost_acked_entry: bool,
     /// A leader whose log differs in records that this master knows to be committed. This master does not
     /// follow it.
-    pub parted: Option<DivergedLeader>,
-    /// Whether this master's persisted state is confirmed to be current: see [`Start::vouched`].
-    pub vouched: bool,
+    pub diverged_from: Option<DivergedLeader>,
+    /// Whether this master's persisted state is confirmed to be current: see [`Start::is_state_current`].
+    pub is_state_current: bool,
     /// Term and index of the last record in the log.
     pub end: (u64, u64),
 }
@@ -150,7 +150,7 @@ pub trait Consensus: Debug + Send + Sync {
     fn tick(&mut self);
 
     /// Processes a Raft message from another master. Malformed messages are ignored.
-    fn hear(&mut self, peer_message: &[u8]);
+    fn on_message_received(&mut self, peer_message: &[u8]);
 
     /// Processes a Raft message from a peer that claims to be a master but is not at that master's known
     /// address. It may run on a copy of that master's disk. It can receive records and be followed as the
@@ -162,7 +162,7 @@ pub trait Consensus: Debug + Send + Sync {
     fn receive_if_unanimous(&mut self, peer_message: &[u8]);
 
     /// Returns the current view of the leadership.
-    fn standing(&self) -> Standing;
+    fn raft_status(&self) -> RaftStatus;
 
     /// Proposes a record and returns its index. Returns `None` if this master is not the leader or is
     /// transferring leadership, and for a membership change while another one is uncommitted.
@@ -195,13 +195,13 @@ pub trait Consensus: Debug + Send + Sync {
 
     /// Advances to `term`, in which no master can have voted yet. Does nothing if the current term is already
     /// later.
-    fn go_ahead(&mut self, term: u64);
+    fn advance_term(&mut self, term: u64);
 
     /// Starts an election now, without waiting for the election timeout.
     fn stand(&mut self);
 
     /// Reports whether sending a checkpoint to a lagging master succeeded.
-    fn supplied(&mut self, master: u64, done: bool);
+    fn on_checkpoint_sent(&mut self, master: u64, done: bool);
 
     /// Returns whether the log has a record with this index and term.
     fn has(&self, index: u64, term: u64) -> bool;
@@ -231,7 +231,7 @@ impl Hash for dyn Consensus {
 
 /// Consensus for a single master: a record is committed as soon as it is durable.
 #[derive(Clone, Debug, Default, Hash)]
-pub struct Alone {
+pub struct SingleMaster {
     last: u64,
     /// Records not yet returned as committed. The first `handed_out` of them were already returned as work.
     entries: VecDeque<Entry>,
@@ -240,22 +240,22 @@ pub struct Alone {
     durable: u64,
 }
 
-impl Consensus for Alone {
+impl Consensus for SingleMaster {
     fn begin(&mut self, start: Start) {
-        *self = Alone { last: start.applied.0, ..Alone::default() };
+        *self = SingleMaster { last: start.applied.0, ..SingleMaster::default() };
     }
 
     fn tick(&mut self) {}
 
-    fn hear(&mut self, _: &[u8]) {}
+    fn on_message_received(&mut self, _: &[u8]) {}
 
     fn receive_unverified(&mut self, _: &[u8]) {}
 
     fn receive_if_unanimous(&mut self, _: &[u8]) {}
 
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         let end = (0, self.last);
-        Standing { leader: 1, leads: true, vouched: true, end, ..Standing::default() }
+        RaftStatus { leader: 1, leads: true, is_state_current: true, end, ..RaftStatus::default() }
     }
 
     fn propose(&mut self, op: u8, payload: Bytes) -> Option<u64> {
@@ -293,11 +293,11 @@ impl Consensus for Alone {
 
     fn trust(&mut self, _: Trust) {}
 
-    fn go_ahead(&mut self, _: u64) {}
+    fn advance_term(&mut self, _: u64) {}
 
     fn stand(&mut self) {}
 
-    fn supplied(&mut self, _: u64, _: bool) {}
+    fn on_checkpoint_sent(&mut self, _: u64, _: bool) {}
 
     fn has(&self, index: u64, _: u64) -> bool {
         index <= self.last
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn single_master_commits_records_once_they_are_durable() {
-        let mut alone = Alone::default();
+        let mut alone = SingleMaster::default();
         alone.begin(Start { applied: (7, 0), ..Start::default() });
         let indices = |entries: Vec<Entry>| entries.iter().map(|entry| entry.index).collect::<Vec<u64>>();
         assert_eq!([1, 2].map(|op| alone.propose(op, Bytes::new())), [Some(8), Some(9)]);

@@ -11,12 +11,12 @@ use alloc::string::String;
 use core::fmt::Arguments;
 use core::panic::Location;
 
-/// Like `debug_assert!`, but also checked in the simulator, whose builds have no debug assertions. Use it where
-/// there is no operation to abandon, or where the check is too slow for a daemon.
+/// An assertion that only tests and the simulator check. Use it where the check is too slow for a daemon, or where no
+/// operation can be abandoned: every master must apply a committed record in the same way.
 #[macro_export]
 macro_rules! invariant {
     ($($assertion:tt)*) => {
-        if cfg!(debug_assertions) || $crate::limits::SIMULATED {
+        if cfg!(test) || $crate::limits::SIMULATED {
             assert!($($assertion)*);
         }
     };

@@ -62,7 +62,7 @@ pub enum Input<Q> {
     },
     /// The peer of an inbound connection has authenticated. This precedes its first message; without it the
     /// peer is unauthenticated.
-    Proven {
+    PeerAuthenticated {
         /// The peer of the connection.
         peer: Peer,
         /// The authenticated identity.

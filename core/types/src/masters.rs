@@ -47,7 +47,7 @@ impl Masters {
     }
 
     /// Returns the addresses learned from masters.
-    pub fn told(&self) -> &[Address] {
+    pub fn learned(&self) -> &[Address] {
         &self.learned
     }
 

@@ -16,11 +16,11 @@ pub struct Rules<'a> {
     /// The callers that may send the request, in a cluster that has principals.
     pub caller: AllowedCallers,
     /// Whether the master serves the request before a chunkserver has confirmed that its log is current.
-    pub early: Early,
+    pub early: BeforeLogConfirmed,
     /// Whether a follower may serve the request.
     pub stale: Stale,
     /// The path or file that the response describes. Any delegation that covers it must be recalled first.
-    pub tells: Subject<'a>,
+    pub read_subject: Subject<'a>,
     /// The pack that the request names, and thereby renews.
     pub pack: Option<FileId>,
     /// The upload that the request names, and thereby renews.
@@ -50,7 +50,7 @@ pub enum AllowedCallers {
 
 /// Whether a request is served while the master's log could still turn out to be an outdated copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Early {
+pub enum BeforeLogConfirmed {
     /// Never, because its effect or its response could be wrong.
     No,
     /// Always, because operators need diagnostics even from an outdated master.
@@ -106,9 +106,9 @@ pub(crate) const READ: Rules<'static> = Rules {
     changes: false,
     repeatable: false,
     caller: AllowedCallers::All,
-    early: Early::No,
+    early: BeforeLogConfirmed::No,
     stale: Stale::No,
-    tells: Subject::Nothing,
+    read_subject: Subject::Nothing,
     pack: None,
     upload: None,
     source: Source::Nothing,

@@ -17,7 +17,7 @@ impl<Q: Debug> Display for Input<Q> {
             Input::Message { from, message } => write!(f, "<- {from} {message}"),
             Input::DiskDone { op, result } => write!(f, "disk {op} {}", DiskLine(result)),
             Input::Call { call, request } => write!(f, "{call} {request:?}"),
-            Input::Proven { peer, by } => write!(f, "{peer} is {by}"),
+            Input::PeerAuthenticated { peer, by } => write!(f, "{peer} is {by}"),
             Input::PeerLost { peer } => write!(f, "PeerLost {peer}"),
         }
     }

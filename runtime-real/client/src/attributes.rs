@@ -16,7 +16,7 @@ impl Cluster {
     /// down to milliseconds, and a time before 1970 is an error.
     pub async fn set_modified_at(&self, path: impl Into<String>, modified: UnixNs) -> Result<()> {
         if modified < UnixNs::EPOCH {
-            self.require_safety_level("a time before 1970").await?;
+            self.require_level_7("a time before 1970").await?;
         }
         if modified.is_whole_ms() || self.feature_level().await? < levels::PRECISE_TIMES {
             return self.set_modified(path, modified.to_ms()).await;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use cairn_core_client::FileEdit;
 use cairn_core_mount::WriteBuffer;
-use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::error::{ClientError, Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, PackKey};
 use tokio::sync::Mutex;
@@ -87,8 +87,7 @@ impl OpenEdit {
         if status.owner == user.user && status.mode & 0o200 == 0 && user.user != "root" {
             // The master lets owners keep writing to a file that they made read-only, so the check on open
             // happens here.
-            let needs = "write permission".into();
-            return Err(ClientError::Master(MasterError::PermissionDenied { path: status.path, needs }));
+            return Err(ClientError::Master(MasterError::denied(status.path, Denial::OpenReadOnlyFile)));
         }
         File::open(cluster, status, storage.quorum).await
     }

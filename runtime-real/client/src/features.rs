@@ -63,7 +63,7 @@ impl Cluster {
     }
 
     /// Fails unless the masters support level 7. `feature` is named in the error.
-    pub(crate) async fn require_safety_level(&self, feature: &str) -> Result<()> {
+    pub(crate) async fn require_level_7(&self, feature: &str) -> Result<()> {
         if self.feature_level().await? >= levels::QUOTAS {
             return Ok(());
         }

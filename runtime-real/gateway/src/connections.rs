@@ -52,7 +52,7 @@ impl Server {
     pub(crate) async fn run(self, listener: TcpListener) {
         let limiter = ConnectionLimiter::new(ANONYMOUS_LIMITS);
         // Each connection holds a sender, so the channel closes when the last connection ends.
-        let (open, mut all_ended) = mpsc::channel::<()>(1);
+        let (connection_guard, mut connections_closed) = mpsc::channel::<()>(1);
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -69,9 +69,9 @@ impl Server {
                 }
             };
             let slot = Arc::new(limiter.admit(peer.ip()));
-            let (server, open) = (self.clone(), open.clone());
+            let (server, connection_guard) = (self.clone(), connection_guard.clone());
             tokio::spawn(async move {
-                let _open = open;
+                let _open = connection_guard;
                 tokio::select! {
                     result = server.serve_connection(stream, peer, &slot) => if let Err(error) = result {
                         tracing::debug!("S3: a connection with {peer} ended: {error}");
@@ -80,8 +80,8 @@ impl Server {
                 }
             });
         }
-        drop((listener, open));
-        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, all_ended.recv()).await;
+        drop((listener, connection_guard));
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, connections_closed.recv()).await;
     }
 
     async fn serve_connection(

@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use cairn_client::{ClientError, MasterError, Reason};
+use cairn_core_types::error::Denial;
 use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
 
 /// Converts a client error to an S3 error. `bucket` is the path of the bucket's directory.
@@ -14,7 +15,7 @@ pub(crate) fn s3_error_for(error: ClientError, bucket: &str) -> S3Error {
         ClientError::Master(MasterError::NotFound(_)) => s3_error!(NoSuchKey, "no such object"),
         // Omit the path, which the caller may not be allowed to know.
         ClientError::Master(MasterError::PermissionDenied { needs, .. }) => {
-            s3_error!(AccessDenied, "permission denied (needs {needs})")
+            s3_error!(AccessDenied, "permission denied (needs {})", Denial::displayed(needs))
         }
         ClientError::Master(MasterError::NotAdmitted(_)) => s3_error!(AccessDenied, "{text}"),
         ClientError::Master(MasterError::AlreadyExists(_) | MasterError::Changed(_)) => {

@@ -107,7 +107,7 @@ pub struct Gateway {
     ended: CancellationToken,
     serving: JoinHandle<()>,
     counts: Arc<Counts>,
-    passes: Arc<lifecycle::Metrics>,
+    lifecycle_metrics: Arc<lifecycle::Metrics>,
     certificate: Option<Arc<TlsCertificate>>,
 }
 
@@ -171,8 +171,13 @@ impl Gateway {
         let keys = store.keys.clone();
         let counts = Arc::new(Counts::default());
         tokio::spawn(sweep(store.clone(), stop.clone()));
-        let passes = Arc::new(lifecycle::Metrics::default());
-        tokio::spawn(lifecycle::work(store.clone(), controls.day_ms.max(1), passes.clone(), stop.clone()));
+        let lifecycle_metrics = Arc::new(lifecycle::Metrics::default());
+        tokio::spawn(lifecycle::work(
+            store.clone(),
+            controls.day_ms.max(1),
+            lifecycle_metrics.clone(),
+            stop.clone(),
+        ));
         let frontend_for = |store| {
             Frontend::new(
                 store,
@@ -200,7 +205,7 @@ impl Gateway {
             let _guard = guard;
             server.run(listener).await;
         });
-        Ok(Gateway { address, keys, stop, ended, serving, counts, passes, certificate })
+        Ok(Gateway { address, keys, stop, ended, serving, counts, lifecycle_metrics, certificate })
     }
 
     /// Returns the address that the gateway listens on.
@@ -221,7 +226,7 @@ impl Gateway {
         };
         let counter =
             |name, help, value: &AtomicU64| metric("counter", name, help, value.load(Ordering::Relaxed));
-        let age = match self.passes.oldest_pass_ms.load(Ordering::Relaxed) {
+        let age = match self.lifecycle_metrics.oldest_pass_ms.load(Ordering::Relaxed) {
             0 => 0,
             end => now_ms().saturating_sub(end) / 1000,
         };
@@ -240,12 +245,12 @@ impl Gateway {
             counter(
                 "cairn_gateway_lifecycle_expired_total",
                 "Objects that lifecycle rules moved to the trash.",
-                &self.passes.expired,
+                &self.lifecycle_metrics.expired,
             ),
             counter(
                 "cairn_gateway_lifecycle_failed_total",
                 "Objects and directories to which a lifecycle rule could not be applied.",
-                &self.passes.failed,
+                &self.lifecycle_metrics.failed,
             ),
             metric(
                 "gauge",
@@ -257,7 +262,7 @@ impl Gateway {
                 "gauge",
                 "cairn_gateway_lifecycle_clock_fault",
                 "1 if lifecycle passes have stopped because a clock is wrong.",
-                self.passes.clock_fault.load(Ordering::Relaxed),
+                self.lifecycle_metrics.clock_fault.load(Ordering::Relaxed),
             ),
             metric(
                 "gauge",

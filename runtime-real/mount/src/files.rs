@@ -119,7 +119,7 @@ impl Files {
         };
         self.writes.step(|path| {
             path.open(id, status, epoch, identity, open_mode.writes);
-            path.sight(status.node, file.reader.seen());
+            path.open_file_view(status.node, file.reader.seen());
         });
         let handle = Arc::new(Handle {
             id,
@@ -187,7 +187,7 @@ impl Files {
     pub(crate) fn share_version(&self, handle: &Handle) {
         let (target, mut path) = (handle.target(0), self.writes.state());
         if !path.is_stale(target) {
-            path.sight(target.file, handle.file.reader.seen());
+            path.open_file_view(target.file, handle.file.reader.seen());
         }
     }
 

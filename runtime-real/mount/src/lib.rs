@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, FileId, FileStatus, MasterError};
-use cairn_core_mount::Naming;
+use cairn_core_mount::Addressing;
 use cairn_core_types::levels;
 use cairn_core_types::path::numbered;
 use tokio::runtime::Handle;
@@ -262,8 +262,8 @@ impl Masters {
         self.level.load(Ordering::Relaxed) >= levels::QUOTAS
     }
 
-    fn naming(&self) -> Naming {
-        Naming { root: self.root, by_number: self.support_file_numbers() }
+    fn naming(&self) -> Addressing {
+        Addressing { root: self.root, by_number: self.support_file_numbers() }
     }
 
     async fn refresh_features(&self) -> Result<(), ClientError> {

@@ -244,7 +244,7 @@ impl Rescuer {
         let mut all = queue.unwrap_or_default();
         let mut causes = HashMap::new();
         for LostFile { file, cause, unsent } in self.masters.writes.step(WritePath::take_lost) {
-            locked(&self.nodes).cached(file.0).into_iter().for_each(|cached| cached.spoil());
+            locked(&self.nodes).cached(file.0).into_iter().for_each(|cached| cached.mark_pages_invalid());
             locked(&self.spoiled).insert(file.0);
             let cause = if cause == ClientError::Closed {
                 "the mount had to stop".to_owned()

@@ -188,7 +188,9 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
                 }
                 Input::PeerLost { peer }
             }
-            Event::Input(Input::Proven { peer: Peer::Conn(conn), .. }) if !self.conns.contains_key(&conn) => {
+            Event::Input(Input::PeerAuthenticated { peer: Peer::Conn(conn), .. })
+                if !self.conns.contains_key(&conn) =>
+            {
                 return None;
             }
             Event::Input(input) => input,
@@ -373,7 +375,9 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
                 }
                 Input::DiskDone { op, .. } => tracing::trace!(node = self.name, "{now} disk done {op}"),
                 Input::Call { call, .. } => tracing::trace!(node = self.name, "{now} {call}"),
-                Input::Proven { peer, by } => tracing::trace!(node = self.name, "{now} {peer} is {by}"),
+                Input::PeerAuthenticated { peer, by } => {
+                    tracing::trace!(node = self.name, "{now} {peer} is {by}")
+                }
                 Input::PeerLost { peer } => tracing::trace!(node = self.name, "{now} lost {peer}"),
             }
         }

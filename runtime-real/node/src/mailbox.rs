@@ -88,7 +88,10 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Inbox for Mailbox<M> {
         let conn = ConnId(self.conns.fetch_add(1, Ordering::Relaxed));
         self.send_event(Event::Opened { conn, from: caller.from, sink });
         if let Some(by) = &caller.proof {
-            self.send_event(Event::Input(Input::Proven { peer: Peer::Conn(conn), by: (**by).clone() }));
+            self.send_event(Event::Input(Input::PeerAuthenticated {
+                peer: Peer::Conn(conn),
+                by: (**by).clone(),
+            }));
         }
         conn
     }

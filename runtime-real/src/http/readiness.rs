@@ -57,12 +57,12 @@ impl Readiness {
         Readiness { subject, address: address.to_owned(), masters, membership, pending }
     }
 
-    /// Returns the reason why the daemon is not ready. `serves` is the verdict of the daemon's own state machine.
-    pub(super) async fn check(&self, serves: Result<(), String>) -> Result<(), String> {
+    /// Returns the reason why the daemon is not ready. `local_check` is the verdict of the daemon's own state machine.
+    pub(super) async fn check(&self, local_check: Result<(), String>) -> Result<(), String> {
         let mut state = self.pending.lock().await;
         let Some(pending) = state.as_mut() else { return Ok(()) };
         // This comes first: until the daemon has contacted the leader, the status describes its predecessor.
-        serves?;
+        local_check?;
         let client = pending.client.get_or_insert_with(|| {
             let builder = Cluster::builder().masters(&self.masters).known_as(self.membership.clone());
             builder.timeout(STATUS_TIMEOUT).connect()
@@ -86,8 +86,9 @@ impl Readiness {
 
 fn has_caught_up(masters: &[MasterStatus], address: &str, target: u64) -> Result<(), String> {
     // A master with a new disk has a new id, and is listed twice until it has replaced its predecessor.
-    let own: Vec<&MasterStatus> = masters.iter().filter(|master| *master.address.0 == *address).collect();
-    match own[..] {
+    let at_address: Vec<&MasterStatus> =
+        masters.iter().filter(|master| *master.address.0 == *address).collect();
+    match at_address[..] {
         [] => Err(format!("{address} is not a member; add it with `cairn admin masters add`")),
         [master] if master.votes && (master.leads || master.live && master.log_index >= target) => Ok(()),
         [master] if master.votes => Err(format!("catching up: at record {} of {target}", master.log_index)),

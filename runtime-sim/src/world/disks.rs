@@ -312,7 +312,7 @@ impl World {
     }
 
     /// Returns whether `predicate` holds for any injected error of a node. `predicate` must not use the world.
-    pub fn any_failed(&self, name: &str, predicate: impl Fn(&IoError) -> bool) -> bool {
+    pub fn has_io_error(&self, name: &str, predicate: impl Fn(&IoError) -> bool) -> bool {
         let state = self.lock();
         let index = state.index_of(name);
         state.io_errors.iter().any(|(node, error)| *node == index && predicate(error))

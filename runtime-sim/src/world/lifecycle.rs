@@ -40,7 +40,7 @@ impl World {
     }
 
     /// Starts a master as [`World::start_joining_master`] does, with these addresses in its `masters` setting.
-    pub fn start_master_knowing(&self, name: &str, config: MasterConfig, masters: &[impl AsRef<str>]) {
+    pub fn start_master_with_peers(&self, name: &str, config: MasterConfig, masters: &[impl AsRef<str>]) {
         self.start_master_with(name, config, true, addresses(masters));
     }
 
@@ -410,7 +410,7 @@ impl World {
     }
 
     /// Returns the true time at which a node's clock will show `reading`, at its current rate.
-    pub fn clock_shows(&self, name: &str, reading: Time) -> Option<Time> {
+    pub fn true_time_at_reading(&self, name: &str, reading: Time) -> Option<Time> {
         self.lock().node(name).clock.true_time_of(reading)
     }
 

@@ -33,7 +33,7 @@ use crate::trace::Trace;
 use observers::Observers;
 
 pub(crate) use observers::Arrival;
-pub use recovery_check::{Again, Crash, RecoveryCheck};
+pub use recovery_check::{Crash, RecoveryCheck, SecondCrash};
 
 /// A simulated world. Clones are handles to the same one.
 ///
@@ -201,7 +201,7 @@ impl World {
     }
 
     /// Returns a function that reports whether any handle still keeps this world's memory alive.
-    pub fn remains(&self) -> impl Fn() -> bool + Send + use<> {
+    pub fn leak_probe(&self) -> impl Fn() -> bool + Send + use<> {
         let inner = Arc::downgrade(&self.inner);
         move || inner.strong_count() > 0
     }
@@ -317,9 +317,9 @@ impl World {
     }
 
     /// Writes an invariant violation into the trace.
-    pub fn broken(&self, checker: &str, text: &str) {
+    pub fn trace_violation(&self, checker: &str, text: &str) {
         let now = self.now();
-        self.lock().trace.broken(now, checker, text);
+        self.lock().trace.violation(now, checker, text);
     }
 
     /// Returns the number of events recorded so far, or 0 if recording is off.
@@ -355,7 +355,7 @@ impl World {
     }
 
     /// Like `call`, but does not wait for a response. Does nothing if the process is not running.
-    pub fn tell<Q: Send + 'static>(&self, name: &str, request: Q) {
+    pub fn call_without_reply<Q: Send + 'static>(&self, name: &str, request: Q) {
         self.lock().call(name, Box::new(request), None);
     }
 

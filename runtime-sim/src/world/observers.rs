@@ -107,7 +107,7 @@ impl World {
     }
 
     /// Returns the current fault conditions as (node, description).
-    pub fn troubles(&self) -> Vec<(String, String)> {
+    pub fn active_faults(&self) -> Vec<(String, String)> {
         let state = self.lock();
         let active = conditions(&state.nodes, &state.network, &state.options);
         active

@@ -21,16 +21,16 @@ pub struct Crash {
     /// Whether the power fails, which puts unsynced data at risk.
     pub power: bool,
     /// An optional second crash during recovery, after which a third process recovers.
-    pub again: Option<Again>,
+    pub during_recovery: Option<SecondCrash>,
 }
 
 /// Describes a second crash, during recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Again {
+pub struct SecondCrash {
     /// The number of disk operations before the crash.
     pub after: u64,
     /// Count them from the first rename, removal or truncation, instead of from the start.
-    pub changing: bool,
+    pub counts_from_first_change: bool,
     /// Whether the power fails.
     pub power: bool,
     /// A file whose reads fail transiently for the process that crashes.
@@ -92,10 +92,10 @@ impl World {
         };
         fork.crash(crash.power, rng);
         let mut latest_params = next_params(crash.power, rng);
-        if let Some(again) = crash.again {
-            fork.recover(&mut create(&latest_params), now, rng, Some(&again));
-            fork.crash(again.power, rng);
-            latest_params = next_params(again.power, rng);
+        if let Some(during_recovery) = crash.during_recovery {
+            fork.recover(&mut create(&latest_params), now, rng, Some(&during_recovery));
+            fork.crash(during_recovery.power, rng);
+            latest_params = next_params(during_recovery.power, rng);
         }
         let mut machine = create(&latest_params);
         fork.alarms.clear();
@@ -164,11 +164,12 @@ impl ForkedNode {
         machine: &mut M,
         now: Time,
         rng: &mut Rng,
-        again: Option<&Again>,
+        during_recovery: Option<&SecondCrash>,
     ) -> Option<String> {
-        let mut operations_left = again.map(|again| again.after);
-        let mut awaits_first_change = again.is_some_and(|again| again.changing);
-        let unreadable = again.and_then(|again| again.unreadable.as_ref());
+        let mut operations_left = during_recovery.map(|during_recovery| during_recovery.after);
+        let mut awaits_first_change =
+            during_recovery.is_some_and(|during_recovery| during_recovery.counts_from_first_change);
+        let unreadable = during_recovery.and_then(|during_recovery| during_recovery.unreadable.as_ref());
         let mut effects = Effects::default();
         machine.handle(now, Input::Wake, &mut effects);
         loop {

@@ -31,10 +31,10 @@ use cairn_core::message::{
 use cairn_core::payload::Payload;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
-use runtime_sim::record::{Part, Record, What};
+use runtime_sim::record::{EventDetails, FaultTarget, Record};
 use runtime_sim::{
-    Again, ClientHandle, Crash, DamageKind, DiskFaults, FaultCounts, Link, NodeState, Options, Outcome,
-    RecoveryCheck, TraceMode, World, run,
+    ClientHandle, Crash, DamageKind, DiskFaults, FaultCounts, Link, NodeState, Options, Outcome,
+    RecoveryCheck, SecondCrash, TraceMode, World, run,
 };
 
 use self::toy::*;

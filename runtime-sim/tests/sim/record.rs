@@ -5,8 +5,8 @@ fn events() -> Options {
     Options { trace: TraceMode::Events, ..Options::default() }
 }
 
-fn kind_of(record: &Record, id: u32) -> &What {
-    &record.trace_events[id as usize].what
+fn kind_of(record: &Record, id: u32) -> &EventDetails {
+    &record.trace_events[id as usize].details
 }
 
 #[test]
@@ -24,29 +24,43 @@ fn every_arrival_and_completion_links_to_its_cause() {
             assert!(cause.at <= event.at);
             cause
         });
-        match (&event.what, cause) {
-            (What::Received { from, message: None }, Some(cause)) => {
+        match (&event.details, cause) {
+            (EventDetails::Received { from, message: None }, Some(cause)) => {
                 arrivals += 1;
                 assert_eq!(cause.node, *from);
-                assert!(matches!(&cause.what, What::Sent { to, .. } if *to == event.node), "{cause:?}");
+                assert!(
+                    matches!(&cause.details, EventDetails::Sent { to, .. } if *to == event.node),
+                    "{cause:?}"
+                );
             }
-            (What::DiskEnded { op, .. }, Some(cause)) => {
+            (EventDetails::DiskCompleted { op, .. }, Some(cause)) => {
                 completions += 1;
                 assert_eq!(cause.node, event.node);
-                assert!(matches!(&cause.what, What::DiskBegun { op: begun, .. } if begun == op), "{cause:?}");
+                assert!(
+                    matches!(&cause.details, EventDetails::DiskStarted { op: begun, .. } if begun == op),
+                    "{cause:?}"
+                );
             }
-            (What::Sent { .. } | What::DiskBegun { .. } | What::Replied { .. }, Some(cause)) => {
+            (
+                EventDetails::Sent { .. } | EventDetails::DiskStarted { .. } | EventDetails::Replied { .. },
+                Some(cause),
+            ) => {
                 effects += 1;
                 assert_eq!((cause.node, cause.at), (event.node, event.at));
             }
-            (What::Received { message: None, .. } | What::DiskEnded { .. } | What::Sent { .. }, None) => {
+            (
+                EventDetails::Received { message: None, .. }
+                | EventDetails::DiskCompleted { .. }
+                | EventDetails::Sent { .. },
+                None,
+            ) => {
                 panic!("{event:?} has no cause")
             }
             _ => {}
         }
-        if let What::Replied { called: Some(called), call, .. } = &event.what {
+        if let EventDetails::Replied { called: Some(called), call, .. } = &event.details {
             assert!(
-                matches!(kind_of(&record, *called), What::Called { call: called_id, .. } if called_id == call)
+                matches!(kind_of(&record, *called), EventDetails::Called { call: called_id, .. } if called_id == call)
             );
         }
         let line = &outcome.trace[event.line.clone()];
@@ -70,7 +84,7 @@ fn condition_lasts_from_injection_to_healing() {
         world.restart("b");
         world.sleep(Span::from_ms(100)).await;
         world.heal_all();
-        world.broken("test", "nothing is wrong");
+        world.trace_violation("test", "nothing is wrong");
         execute(&world, "b", Command::WakeIn(Span::from_ms(1))).await;
     });
     let record = outcome.record.expect("event recording is on");
@@ -80,13 +94,12 @@ fn condition_lasts_from_injection_to_healing() {
             (record.nodes[usize::from(c.node)].as_str(), c.part, c.text.as_str(), span)
         })
         .collect();
-    assert!(conditions.contains(&("b", Part::Process, "down", 100)), "{conditions:?}");
-    assert!(conditions.contains(&("a", Part::Cut, "cut off from b", 200)), "{conditions:?}");
+    assert!(conditions.contains(&("b", FaultTarget::Process, "down", 100)), "{conditions:?}");
+    assert!(conditions.contains(&("a", FaultTarget::Cut, "cut off from b", 200)), "{conditions:?}");
     assert!(
-        record
-            .trace_events
-            .iter()
-            .any(|event| matches!(&event.what, What::Broken { checker, .. } if checker == "test"))
+        record.trace_events.iter().any(
+            |event| matches!(&event.details, EventDetails::Violation { checker, .. } if checker == "test")
+        )
     );
     assert!(
         outcome.trace.contains("world    ! invariant violated: test: nothing is wrong\n"),

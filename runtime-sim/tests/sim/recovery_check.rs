@@ -34,7 +34,7 @@ impl Machine for Counter {
 }
 
 fn crash_toy(world: &World, power: bool, seed: u64) -> RecoveryCheck<Toy> {
-    let crash = Crash { power, again: None };
+    let crash = Crash { power, during_recovery: None };
     world.recovery_check("a", crash, &mut Rng::new(seed), |_| Toy::default())
 }
 
@@ -100,7 +100,12 @@ fn recovery_can_be_interrupted_by_a_second_crash() {
         let halt_reason = |after: Option<u64>, power| {
             let crash = Crash {
                 power,
-                again: after.map(|after| Again { after, changing: false, power, unreadable: None }),
+                during_recovery: after.map(|after| SecondCrash {
+                    after,
+                    counts_from_first_change: false,
+                    power,
+                    unreadable: None,
+                }),
             };
             world.recovery_check("a", crash, &mut Rng::new(1), |_| Counter::default()).halted
         };

@@ -101,7 +101,7 @@ impl Machine for Toy {
                 }
             }
             Input::Call { call, request } => self.command(now, call, request, effects),
-            Input::Proven { .. } => {}
+            Input::PeerAuthenticated { .. } => {}
             Input::PeerLost { peer } => self.log.push(match peer {
                 Peer::Dial(address) => format!("lost {address}"),
                 Peer::Conn(_) => "lost caller".into(),

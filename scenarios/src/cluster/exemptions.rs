@@ -42,7 +42,7 @@ impl Cluster {
     /// Returns whether an injected error that matches `predicate` ever failed a node's disk operation.
     #[track_caller]
     pub(crate) fn had_io_error(&self, node: &str, predicate: impl Fn(&IoError) -> bool) -> bool {
-        self.exempts("I/O error", self.world.any_failed(node, predicate))
+        self.exempts("I/O error", self.world.has_io_error(node, predicate))
     }
 
     /// Returns whether a node may have lost `async` data in a power cut at or after `since`.

@@ -1,6 +1,6 @@
 //! Lists the calls that users made before a violation was found, with their results.
 
-use runtime_sim::record::{Record, TraceEvent, TraceEventId, What};
+use runtime_sim::record::{EventDetails, Record, TraceEvent, TraceEventId};
 
 use super::event_text::describe_event;
 use super::focus::Focus;
@@ -14,12 +14,12 @@ const DATA_CALLS: [&str; 3] = ["Read ", "Write ", "Release "];
 
 /// Returns the last calls and results of the client whose response revealed the violation.
 pub fn recent_calls(record: &Record, subjects: &Subjects, focus: &Focus) -> Vec<(TraceEventId, String)> {
-    let Some(TraceEvent { what: What::Broken { .. }, cause: Some(cause), .. }) =
+    let Some(TraceEvent { details: EventDetails::Violation { .. }, cause: Some(cause), .. }) =
         record.trace_events.get(focus.event as usize)
     else {
         return Vec::new();
     };
-    let TraceEvent { node: Some(node), what: What::Replied { .. }, .. } =
+    let TraceEvent { node: Some(node), details: EventDetails::Replied { .. }, .. } =
         &record.trace_events[*cause as usize]
     else {
         return Vec::new();
@@ -32,8 +32,8 @@ pub fn recent_calls(record: &Record, subjects: &Subjects, focus: &Focus) -> Vec<
     let name = &record.nodes[usize::from(*node)];
     let earlier_events = record.trace_events.iter().enumerate().take(focus.event as usize).rev();
     let mut calls: Vec<_> = earlier_events
-        .filter_map(|(id, trace_event)| match trace_event.what {
-            What::Replied { called: Some(called), response: Some(_), .. }
+        .filter_map(|(id, trace_event)| match trace_event.details {
+            EventDetails::Replied { called: Some(called), response: Some(_), .. }
                 if trace_event.node == Some(*node) =>
             {
                 let call = describe_event(record, subjects, &record.trace_events[called as usize]);

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runtime_sim::record::{Part, TraceEventId, What};
+use runtime_sim::record::{EventDetails, FaultTarget, TraceEventId};
 use serde::Serialize;
 
 use super::Run;
@@ -126,7 +126,7 @@ pub struct Chunk {
 fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
     let trace_events = &run.record.trace_events;
     let mut is_included: Vec<bool> =
-        trace_events.iter().map(|event| !matches!(event.what, What::Woken { .. })).collect();
+        trace_events.iter().map(|event| !matches!(event.details, EventDetails::Woken { .. })).collect();
     for trace_event in trace_events {
         if let Some(cause) = trace_event.cause {
             is_included[cause as usize] = true;
@@ -137,9 +137,10 @@ fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
     let first_near = (run.focus.event as usize).saturating_sub(EVENTS_MAX);
     for (at, trace_event) in trace_events.iter().enumerate().take(first_near) {
         let about = run.subjects.about[at];
-        is_included[at] &= matches!(trace_event.what, What::World { .. } | What::Broken { .. })
-            || run.focus.chunk.is_some() && about.chunk == run.focus.chunk
-            || run.focus.file.is_some() && about.files.contains(&run.focus.file);
+        is_included[at] &=
+            matches!(trace_event.details, EventDetails::World { .. } | EventDetails::Violation { .. })
+                || run.focus.chunk.is_some() && about.chunk == run.focus.chunk
+                || run.focus.file.is_some() && about.files.contains(&run.focus.file);
     }
     let mut count = 0_u32;
     let new_ids = is_included.iter().map(|is_included| {
@@ -161,10 +162,10 @@ impl Data {
         let (events, templates) = events(run, &is_included, &new_ids);
         let conditions = run.record.conditions.iter().map(|condition| {
             let part = match condition.part {
-                Part::Process => "process".to_owned(),
-                Part::Cut => "cut".to_owned(),
-                Part::Link => "link".to_owned(),
-                Part::Disk(volume) => format!("disk {volume}"),
+                FaultTarget::Process => "process".to_owned(),
+                FaultTarget::Cut => "cut".to_owned(),
+                FaultTarget::Link => "link".to_owned(),
+                FaultTarget::Disk(volume) => format!("disk {volume}"),
             };
             let cause = condition.cause.map_or(-1, |cause| i64::from(new_id(cause)));
             (condition.node, part, condition.text.clone(), condition.from.0, condition.until.0, cause)
@@ -196,10 +197,10 @@ fn violations_of(run: &Run, new_ids: &[u32]) -> Vec<ShownViolation> {
     let violations = run.report.violations.iter().map(|violation| {
         let invariant = invariant_of(&violation.checker);
         let at = trace_events.iter().position(
-            |event| matches!(&event.what, What::Broken { text, checker } if (text, checker) == (&violation.text, &violation.checker)),
+            |event| matches!(&event.details, EventDetails::Violation { text, checker } if (text, checker) == (&violation.text, &violation.checker)),
         );
         let (number, statement, when) = invariant.map_or_else(Default::default, |invariant| {
-            (invariant.number.to_string(), invariant.sentence, invariant.when)
+            (invariant.number.to_string(), invariant.statement, invariant.when)
         });
         let id = at.map_or(-1, |at| i64::from(new_ids[at]));
         ShownViolation { checker: violation.checker.clone(), text: violation.text.clone(), number, statement, when, id }
@@ -309,10 +310,10 @@ fn events(run: &Run, is_included: &[bool], new_ids: &[u32]) -> (Events, Vec<Stri
     let mut previous_time = 0;
     for (at, trace_event) in run.record.trace_events.iter().enumerate().filter(|(at, _)| is_included[*at]) {
         let new_id = new_ids[at];
-        let (kind, peer) = kind(&trace_event.what);
+        let (kind, peer) = kind(&trace_event.details);
         // A received message has the same text as its send event, so it is not repeated.
-        let repeats =
-            matches!(trace_event.what, What::Received { message: None, .. }) && trace_event.cause.is_some();
+        let repeats = matches!(trace_event.details, EventDetails::Received { message: None, .. })
+            && trace_event.cause.is_some();
         let text =
             if repeats { String::new() } else { describe_event(&run.record, &run.subjects, trace_event) };
         let (template, numbers) = split_numbers(&text);
@@ -332,7 +333,7 @@ fn events(run: &Run, is_included: &[bool], new_ids: &[u32]) -> (Events, Vec<Stri
             out.numbers.push('|');
         }
         out.numbers.push_str(&numbers);
-        if let What::Replied { called: Some(called), .. } = trace_event.what
+        if let EventDetails::Replied { called: Some(called), .. } = trace_event.details
             && is_included[called as usize]
         {
             out.calls.insert(new_id, new_ids[called as usize]);
@@ -350,19 +351,19 @@ fn digit(number: u16) -> char {
     char::from_u32(u32::from('0') + u32::from(number)).unwrap_or('0')
 }
 
-fn kind(what: &What) -> (u16, Option<u16>) {
-    match what {
-        What::Woken { .. } => (0, None),
-        What::Received { from, .. } => (1, *from),
-        What::DiskEnded { .. } => (2, None),
-        What::Called { .. } => (3, None),
-        What::PeerLost { other } => (4, *other),
-        What::Sent { to, .. } => (5, *to),
-        What::DiskBegun { .. } => (6, None),
-        What::Replied { .. } => (7, None),
-        What::Noted { .. } => (8, None),
-        What::World { .. } => (9, None),
-        What::Broken { .. } => (10, None),
+fn kind(details: &EventDetails) -> (u16, Option<u16>) {
+    match details {
+        EventDetails::Woken { .. } => (0, None),
+        EventDetails::Received { from, .. } => (1, *from),
+        EventDetails::DiskCompleted { .. } => (2, None),
+        EventDetails::Called { .. } => (3, None),
+        EventDetails::PeerLost { other } => (4, *other),
+        EventDetails::Sent { to, .. } => (5, *to),
+        EventDetails::DiskStarted { .. } => (6, None),
+        EventDetails::Replied { .. } => (7, None),
+        EventDetails::Logged { .. } => (8, None),
+        EventDetails::World { .. } => (9, None),
+        EventDetails::Violation { .. } => (10, None),
     }
 }
 

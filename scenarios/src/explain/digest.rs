@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use cairn_core::disk::DiskRequest;
 use cairn_core::message::{FromServer, Message, ToServer};
 use cairn_core::time::Time;
-use runtime_sim::record::{TraceEvent, What};
+use runtime_sim::record::{EventDetails, TraceEvent};
 
 use super::Run;
 use super::event_text::shorten;
@@ -57,10 +57,14 @@ impl Run {
             self.record.trace_events.iter().zip(&self.subjects.about).take(self.focus.event as usize);
         let related = events.filter(|(event, about)| {
             let is_on_named = event.node.is_some_and(|node| named[usize::from(node)]);
-            let is_related = match &event.what {
-                What::World { .. } => true,
+            let is_related = match &event.details {
+                EventDetails::World { .. } => true,
                 _ if chunk.is_none() && file.is_none() => is_on_named || !named.contains(&true),
-                What::DiskEnded { .. } | What::Noted { .. } if is_on_named && about.chunk.is_none() => true,
+                EventDetails::DiskCompleted { .. } | EventDetails::Logged { .. }
+                    if is_on_named && about.chunk.is_none() =>
+                {
+                    true
+                }
                 _ => chunk.is_some() && about.chunk == chunk || file.is_some() && about.files.contains(&file),
             };
             is_related && !event.line.is_empty() && !self.is_periodic(event)
@@ -69,13 +73,16 @@ impl Run {
     }
 
     fn is_periodic(&self, event: &TraceEvent) -> bool {
-        let cause = event.cause.map(|cause| &self.record.trace_events[cause as usize].what);
-        match (&event.what, cause) {
-            (What::Woken { .. }, _) => true,
-            (What::DiskEnded { result: Ok(_), .. }, Some(What::DiskBegun { request, .. })) => {
+        let cause = event.cause.map(|cause| &self.record.trace_events[cause as usize].details);
+        match (&event.details, cause) {
+            (EventDetails::Woken { .. }, _) => true,
+            (
+                EventDetails::DiskCompleted { result: Ok(_), .. },
+                Some(EventDetails::DiskStarted { request, .. }),
+            ) => {
                 matches!(**request, DiskRequest::Stamp(_) | DiskRequest::Space { .. } | DiskRequest::List(_))
             }
-            (What::Received { .. }, Some(What::Sent { message, .. })) => matches!(
+            (EventDetails::Received { .. }, Some(EventDetails::Sent { message, .. })) => matches!(
                 **message,
                 Message::FromServer(FromServer::Heartbeat { .. })
                     | Message::ToServer(ToServer::HeartbeatAck { .. })

@@ -3,32 +3,32 @@
 use cairn_core::client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core::id::{ChunkUuid, ServerId};
 use cairn_core::mount::QueueReport;
-use runtime_sim::peer_messages::shown;
-use runtime_sim::record::{Record, TraceEvent, What};
+use runtime_sim::peer_messages::describe_message;
+use runtime_sim::record::{EventDetails, Record, TraceEvent};
 
 use super::subject::Subjects;
 
 /// Formats an event. A received message has the same text as its send event.
 pub fn describe_event(record: &Record, subjects: &Subjects, trace_event: &TraceEvent) -> String {
-    let text = match &trace_event.what {
-        What::Woken { reason } => format!("wakes: {reason}"),
-        What::Received { message: Some(message), .. } => shown(message),
-        What::Received { message: None, .. } => {
-            match trace_event.cause.map(|c| &record.trace_events[c as usize].what) {
-                Some(What::Sent { message, .. }) => shown(message),
+    let text = match &trace_event.details {
+        EventDetails::Woken { reason } => format!("wakes: {reason}"),
+        EventDetails::Received { message: Some(message), .. } => describe_message(message),
+        EventDetails::Received { message: None, .. } => {
+            match trace_event.cause.map(|c| &record.trace_events[c as usize].details) {
+                Some(EventDetails::Sent { message, .. }) => describe_message(message),
                 _ => String::new(),
             }
         }
-        What::DiskEnded { result, .. } => runtime_sim::disk_result(result),
-        What::Called { request: Some(request), .. } => describe_call(request),
-        What::Called { request: None, call } => format!("{call}"),
-        What::PeerLost { .. } => "connection lost".into(),
-        What::Sent { message, .. } => shown(message),
-        What::DiskBegun { request, .. } => request.to_string(),
-        What::Replied { response: Some(response), .. } => describe_result(response),
-        What::Replied { response: None, call, .. } => format!("{call}"),
-        What::Noted { text } | What::World { text } => text.clone(),
-        What::Broken { checker, text } => format!("{checker}: {text}"),
+        EventDetails::DiskCompleted { result, .. } => runtime_sim::disk_result(result),
+        EventDetails::Called { request: Some(request), .. } => describe_call(request),
+        EventDetails::Called { request: None, call } => format!("{call}"),
+        EventDetails::PeerLost { .. } => "connection lost".into(),
+        EventDetails::Sent { message, .. } => describe_message(message),
+        EventDetails::DiskStarted { request, .. } => request.to_string(),
+        EventDetails::Replied { response: Some(response), .. } => describe_result(response),
+        EventDetails::Replied { response: None, call, .. } => format!("{call}"),
+        EventDetails::Logged { text } | EventDetails::World { text } => text.clone(),
+        EventDetails::Violation { checker, text } => format!("{checker}: {text}"),
     };
     shorten(&text, |server| {
         subjects.servers.get(&server).map(|node| record.nodes[usize::from(*node)].as_str())

@@ -2,7 +2,7 @@
 //! because they explain the rest.
 
 use cairn_core::id::ChunkId;
-use runtime_sim::record::{Record, TraceEvent, What};
+use runtime_sim::record::{EventDetails, Record, TraceEvent};
 
 use super::subject::{FileNumber, Subjects};
 
@@ -79,10 +79,12 @@ impl Filter {
         let matching: Vec<_> = (record.trace_events.iter().zip(&subjects.about))
             .filter(|(trace_event, about)| {
                 self.in_time(trace_event)
-                    && (matches!(trace_event.what, What::World { .. } | What::Broken { .. })
-                        || self.chunk.is_none_or(|chunk| about.chunk == Some(chunk))
-                            && file.is_none_or(|file: FileNumber| about.files.contains(&Some(file)))
-                            && nodes.iter().all(|node| concerns(trace_event, *node)))
+                    && (matches!(
+                        trace_event.details,
+                        EventDetails::World { .. } | EventDetails::Violation { .. }
+                    ) || self.chunk.is_none_or(|chunk| about.chunk == Some(chunk))
+                        && file.is_none_or(|file: FileNumber| about.files.contains(&Some(file)))
+                        && nodes.iter().all(|node| concerns(trace_event, *node)))
             })
             .map(|(trace_event, _)| &trace[trace_event.line.clone()])
             .collect();
@@ -97,10 +99,10 @@ impl Filter {
 
 /// Returns whether an event happened on `node` or has it as its peer.
 fn concerns(trace_event: &TraceEvent, node: u16) -> bool {
-    let other = match &trace_event.what {
-        What::Received { from, .. } => *from,
-        What::Sent { to, .. } => *to,
-        What::PeerLost { other } => *other,
+    let other = match &trace_event.details {
+        EventDetails::Received { from, .. } => *from,
+        EventDetails::Sent { to, .. } => *to,
+        EventDetails::PeerLost { other } => *other,
         _ => None,
     };
     trace_event.node == Some(node) || other == Some(node)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cairn_core::id::ChunkId;
 use cairn_core::message::{AppendMessage, FromServer, Message, ReadMessage, ToServer};
-use runtime_sim::record::{Record, TraceEventId, What};
+use runtime_sim::record::{EventDetails, Record, TraceEventId};
 
 use super::subject::{FileNumber, Subjects, chunks_in};
 use super::timeline::ChunkTimeline;
@@ -25,8 +25,8 @@ impl Focus {
     /// Focuses on the first violation or, if the run passed, on the chunk with the most unusual events.
     pub fn of(record: &Record, subjects: &Subjects, timeline: &ChunkTimeline) -> Focus {
         let violation =
-            record.trace_events.iter().enumerate().find_map(|(id, trace_event)| match &trace_event.what {
-                What::Broken { text, checker } => Some((id as TraceEventId, text, checker)),
+            record.trace_events.iter().enumerate().find_map(|(id, trace_event)| match &trace_event.details {
+                EventDetails::Violation { text, checker } => Some((id as TraceEventId, text, checker)),
                 _ => None,
             });
         let anomaly_scores = anomaly_scores(record, subjects);
@@ -62,9 +62,9 @@ fn anomaly_scores(record: &Record, subjects: &Subjects) -> BTreeMap<ChunkId, u32
     let mut scores: BTreeMap<ChunkId, u32> = BTreeMap::new();
     for (trace_event, about) in record.trace_events.iter().zip(&subjects.about) {
         let Some(chunk) = about.chunk else { continue };
-        let weight = match &trace_event.what {
-            What::Sent { message, .. } => weight(message),
-            What::DiskEnded { result: Err(_), .. } | What::World { .. } => 3,
+        let weight = match &trace_event.details {
+            EventDetails::Sent { message, .. } => weight(message),
+            EventDetails::DiskCompleted { result: Err(_), .. } | EventDetails::World { .. } => 3,
             _ => 0,
         };
         *scores.entry(chunk).or_default() += weight;

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::time::Time;
 use runtime_sim::TraceMode;
-use runtime_sim::record::{Record, TraceEvent, TraceEventId, What};
+use runtime_sim::record::{EventDetails, Record, TraceEvent, TraceEventId};
 
 use crate::cluster::lock;
 use crate::defects::Defect;
@@ -64,26 +64,26 @@ impl Run {
 
 /// Records a panic as a violation, caused by the input that was being handled.
 fn record_panic(report: &Report, record: &mut Record) {
-    let is_input = |what: &What| {
+    let is_input = |details: &EventDetails| {
         matches!(
-            what,
-            What::Woken { .. }
-                | What::Received { .. }
-                | What::DiskEnded { .. }
-                | What::Called { .. }
-                | What::PeerLost { .. }
+            details,
+            EventDetails::Woken { .. }
+                | EventDetails::Received { .. }
+                | EventDetails::DiskCompleted { .. }
+                | EventDetails::Called { .. }
+                | EventDetails::PeerLost { .. }
         )
     };
     for violation in report.violations.iter().filter(|violation| violation.checker == "panic") {
-        let cause = record.trace_events.iter().rposition(|trace_event| is_input(&trace_event.what));
+        let cause = record.trace_events.iter().rposition(|trace_event| is_input(&trace_event.details));
         let at = record.trace_events.last().map_or(Time::ZERO, |trace_event| trace_event.at);
         let (checker, text) = (violation.checker.clone(), violation.text.clone());
-        let what = What::Broken { checker, text };
+        let details = EventDetails::Violation { checker, text };
         record.trace_events.push(TraceEvent {
             at,
             node: None,
             cause: cause.map(|at| at as TraceEventId),
-            what,
+            details,
             line: 0..0,
         });
     }
@@ -94,9 +94,9 @@ fn record_panic(report: &Report, record: &mut Record) {
 fn attribute_violations_to_responses(record: &mut Record) {
     let mut last_response = None;
     for id in 0..record.trace_events.len() {
-        match &record.trace_events[id].what {
-            What::Replied { response: Some(_), .. } => last_response = Some(id as TraceEventId),
-            What::Broken { .. } => {
+        match &record.trace_events[id].details {
+            EventDetails::Replied { response: Some(_), .. } => last_response = Some(id as TraceEventId),
+            EventDetails::Violation { .. } => {
                 let cause = &mut record.trace_events[id].cause;
                 *cause = cause.or(last_response);
             }

@@ -10,7 +10,7 @@ use cairn_core::message::{
     AppendMessage, FromServer, Grant, MasterReply, Message, ReadMessage, ReplicaState, ToServer, Vote,
 };
 use cairn_core::time::{Span, Time};
-use runtime_sim::record::{NodeNumber, Record, TraceEvent, TraceEventId, What};
+use runtime_sim::record::{EventDetails, NodeNumber, Record, TraceEvent, TraceEventId};
 use serde::Serialize;
 
 use super::calls::recent_calls;
@@ -41,7 +41,7 @@ pub enum Tone {
     /// Probably the bug.
     Odd,
     /// The invariant violation.
-    Broken,
+    Violation,
 }
 
 /// One step of the narrative.
@@ -70,10 +70,10 @@ pub fn narrate(record: &Record, subjects: &Subjects, timeline: &ChunkTimeline, f
         if let Some(chunk) = focus.chunk {
             narrator.narrate(id, trace_event, chunk);
         }
-        if let What::Broken { text, checker } = &trace_event.what {
+        if let EventDetails::Violation { text, checker } = &trace_event.details {
             narrator.flush();
             let text = format!("The checker “{checker}” reports a violation: {text}");
-            narrator.push(id, Tone::Broken, text);
+            narrator.push(id, Tone::Violation, text);
             narrator.attach_replica_states(focus.chunk);
         }
     }
@@ -231,25 +231,25 @@ impl<'a> Narrator<'a> {
 
     fn narrate(&mut self, id: TraceEventId, trace_event: &TraceEvent, chunk: ChunkId) {
         let about = self.subjects.about[id as usize];
-        match &trace_event.what {
+        match &trace_event.details {
             // With several masters, show each change of leader.
-            What::Noted { text } if text.contains("serving cluster-") && self.masters() > 1 => {
+            EventDetails::Logged { text } if text.contains("serving cluster-") && self.masters() > 1 => {
                 let name = self.name(trace_event.node).to_owned();
                 self.step(id, Tone::Plain, format!("{name} becomes the leader."));
             }
-            What::World { .. } if about.chunk.is_some_and(|other| other != chunk) => {}
-            What::World { text } => self.on_fault(id, text, about.chunk == Some(chunk)),
+            EventDetails::World { .. } if about.chunk.is_some_and(|other| other != chunk) => {}
+            EventDetails::World { text } => self.on_fault(id, text, about.chunk == Some(chunk)),
             _ if about.chunk != Some(chunk) => {}
-            What::Sent { to, message } => self.on_sent(id, trace_event.node, *to, message, chunk),
-            What::Received { .. } => {
-                if let Some(What::Sent { message, .. }) =
-                    trace_event.cause.map(|cause| &self.record.trace_events[cause as usize].what)
+            EventDetails::Sent { to, message } => self.on_sent(id, trace_event.node, *to, message, chunk),
+            EventDetails::Received { .. } => {
+                if let Some(EventDetails::Sent { message, .. }) =
+                    trace_event.cause.map(|cause| &self.record.trace_events[cause as usize].details)
                 {
                     self.on_received(id, trace_event, message);
                 }
             }
             // Removing a file that does not exist is not a failure.
-            What::DiskEnded { result: Err(error), .. } if *error != DiskError::NotFound => {
+            EventDetails::DiskCompleted { result: Err(error), .. } if *error != DiskError::NotFound => {
                 let cause = trace_event.cause.map(|cause| &self.record.trace_events[cause as usize]);
                 let operation =
                     cause.map_or_else(String::new, |cause| describe_event(self.record, self.subjects, cause));
@@ -262,7 +262,7 @@ impl<'a> Narrator<'a> {
                     ".",
                 );
             }
-            What::Noted { .. } => {
+            EventDetails::Logged { .. } => {
                 let text = describe_event(self.record, self.subjects, trace_event);
                 if text.starts_with("Alarm") || text.starts_with("Warn") {
                     let name = self.name(trace_event.node).to_owned();

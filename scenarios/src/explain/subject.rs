@@ -7,7 +7,7 @@ use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::disk::DiskRequest;
 use cairn_core::id::{ChunkId, ChunkUuid, HandleId, RequestId, ServerId, UploadId};
 use cairn_core::message::{FromServer, MasterReply, MasterRequest, Message, ReadMessage, ToServer};
-use runtime_sim::record::{NodeNumber, Record, TraceEvent, TraceEventId, What};
+use runtime_sim::record::{EventDetails, NodeNumber, Record, TraceEvent, TraceEventId};
 
 /// An index into [`Subjects::files`].
 pub type FileNumber = u32;
@@ -59,8 +59,8 @@ impl Subjects {
             let id = id as TraceEventId;
             let about = walk.about(id, trace_event);
             walk.subjects.about.push(about);
-            if let (What::Received { .. } | What::DiskEnded { .. }, Some(cause)) =
-                (&trace_event.what, trace_event.cause)
+            if let (EventDetails::Received { .. } | EventDetails::DiskCompleted { .. }, Some(cause)) =
+                (&trace_event.details, trace_event.cause)
             {
                 walk.subjects.outcome[cause as usize] = Some(id);
             }
@@ -125,22 +125,24 @@ impl Walk {
     }
 
     fn about(&mut self, id: TraceEventId, trace_event: &TraceEvent) -> About {
-        match &trace_event.what {
-            What::Woken { .. } | What::PeerLost { .. } => About::default(),
-            What::Received { message: None, .. } | What::DiskEnded { .. } => self.of_cause(trace_event),
-            What::Received { from, message: Some(message) } => {
+        match &trace_event.details {
+            EventDetails::Woken { .. } | EventDetails::PeerLost { .. } => About::default(),
+            EventDetails::Received { message: None, .. } | EventDetails::DiskCompleted { .. } => {
+                self.of_cause(trace_event)
+            }
+            EventDetails::Received { from, message: Some(message) } => {
                 self.message(id, *from, trace_event.node, message)
             }
-            What::Sent { to, message } => self.message(id, trace_event.node, *to, message),
-            What::DiskBegun { request, .. } => match chunk_of_disk(request) {
+            EventDetails::Sent { to, message } => self.message(id, trace_event.node, *to, message),
+            EventDetails::DiskStarted { request, .. } => match chunk_of_disk(request) {
                 Some(chunk) => self.about_chunk(chunk),
                 None => self.of_cause(trace_event),
             },
-            What::Called { request, .. } => match (request, trace_event.node) {
+            EventDetails::Called { request, .. } => match (request, trace_event.node) {
                 (Some(request), Some(node)) => self.call(node, request),
                 _ => About::default(),
             },
-            What::Replied { called, response, .. } => {
+            EventDetails::Replied { called, response, .. } => {
                 let about = called.map_or_else(About::default, |call| self.subjects.about[call as usize]);
                 let opened = match response.as_deref() {
                     Some(Ok(
@@ -153,14 +155,14 @@ impl Walk {
                 }
                 about
             }
-            What::Noted { text } => match chunks_in(text).first() {
+            EventDetails::Logged { text } => match chunks_in(text).first() {
                 Some(chunk) => self.about_chunk(*chunk),
                 None => self.of_cause(trace_event),
             },
-            What::World { text } => {
+            EventDetails::World { text } => {
                 chunks_in(text).first().map_or_else(About::default, |chunk| self.about_chunk(*chunk))
             }
-            What::Broken { text, .. } => {
+            EventDetails::Violation { text, .. } => {
                 let mut about = chunks_in(text).first().map_or_else(About::default, |c| self.about_chunk(*c));
                 about.files[0] = self.subjects.file_in(text).or(about.files[0]);
                 about

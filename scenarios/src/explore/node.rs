@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use cairn_core::chunkserver::{Chunkserver, ChunkserverSetup};
 use cairn_core::config::{ChunkserverConfig, MasterConfig};
-use cairn_core::consensus::Alone;
+use cairn_core::consensus::SingleMaster;
 use cairn_core::disk::DiskRequest;
 use cairn_core::id::{Address, BootId, OpId, Peer, ProcessId};
 use cairn_core::machine::{Effect, Effects, Input, Machine as _};
@@ -53,7 +53,7 @@ impl MachineFactory {
             seed: 1,
             wall,
             adopt: false,
-            group: Box::new(Alone::default()),
+            group: Box::new(SingleMaster::default()),
             address: Address::new("master"),
             joins: false,
             masters: Vec::new(),

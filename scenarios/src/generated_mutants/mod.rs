@@ -20,7 +20,7 @@ use crate::defects::copy::{mutate_sources, workspace};
 use crate::defects::inject::{Change, MutatedSource};
 
 /// Tests and formatting code are not mutated.
-const EXCLUDED_PATHS: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs", "model_tests.rs"];
+const EXCLUDED_PATHS: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs"];
 
 /// Maximum number of rounds of removing mutants that do not compile.
 const ROUNDS: usize = 12;

@@ -158,7 +158,7 @@ impl Hosts {
                 .catalog()
                 .stat_file(&root(), target.file)
                 .ok()
-                .filter(|_| master.is_ready() || master.standing().leader != 0)?;
+                .filter(|_| master.is_ready() || master.raft_status().leader != 0)?;
             Some((status.length, status.modified_at()))
         };
         let master_attributes: Option<Vec<_>> =

@@ -37,7 +37,7 @@ use crate::nemesis::Fault;
 use crate::plan::{Injection, Plan};
 use crate::profile::Profile;
 use crate::violation::Violations;
-use crate::workload::perform::{Answer, master};
+use crate::workload::perform::{RequestResult, master};
 
 const NAME: &str = "hosts";
 const MOUNTED: &str = "/mounted";
@@ -182,7 +182,10 @@ pub async fn check(hosts: &mut Option<Hosts>, violations: &Violations) {
 
 /// Converts a response into a result for the model. Returns `None` for an error that says nothing about the
 /// file.
-fn to_call_result<T>(response: &Answer<T>, convert: impl FnOnce(&T) -> CallResult) -> Option<CallResult> {
+fn to_call_result<T>(
+    response: &RequestResult<T>,
+    convert: impl FnOnce(&T) -> CallResult,
+) -> Option<CallResult> {
     use MasterError::{AlreadyExists, InvalidArgument, IsADirectory, NotADirectory, NotEmpty, NotFound};
     match response {
         Ok(response) => Some(convert(response)),
@@ -366,7 +369,7 @@ impl Hosts {
     }
 
     /// Reads the files of a directory, and returns the directories in it.
-    async fn read_directory(&mut self, directory: Node) -> Result<Answer<Vec<Node>>, String> {
+    async fn read_directory(&mut self, directory: Node) -> Result<RequestResult<Vec<Node>>, String> {
         let entries = match self.list(0, directory).await? {
             Ok(entries) => entries,
             Err(error) => return Ok(Err(error)),

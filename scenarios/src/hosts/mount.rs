@@ -12,13 +12,15 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::master::levels;
 use cairn_core::message::{FileKind, FileStatus, Identity, MasterReply, MasterRequest, StorageOptions};
 use cairn_core::mount::write_path::Settings;
-use cairn_core::mount::{Known, Listing, Naming, Nodes, Prefetcher, Route, Step, split_numbered};
+use cairn_core::mount::{
+    Addressing, Listing, Nodes, Prefetcher, Route, SeenAttributes, Step, split_numbered,
+};
 use cairn_core::time::{Span, UnixNs};
 use runtime_sim::{ClientHandle, World};
 
 use super::pages::Pages;
 use crate::cluster::Cluster;
-use crate::workload::perform::{Answer, master};
+use crate::workload::perform::{RequestResult, master};
 use crate::write_path::SimWrites;
 
 /// How long an unlinked file is retained if it is open on this host, and if it may be open elsewhere.
@@ -35,7 +37,7 @@ pub(super) struct Name {
 pub(super) struct Mount {
     world: World,
     client: ClientHandle,
-    naming: Naming,
+    naming: Addressing,
     /// The wall-clock time at which the client's clock started.
     at_zero: UnixNs,
     /// The client has been given that time.
@@ -52,8 +54,8 @@ pub(super) struct Mount {
     pages: BTreeMap<u64, Pages>,
 }
 
-fn known(status: &FileStatus) -> Known {
-    Known::of(status, (0, 0))
+fn known(status: &FileStatus) -> SeenAttributes {
+    SeenAttributes::of(status, (0, 0))
 }
 
 /// Returns the masters' feature level, or the lowest one that a run uses if they do not respond.
@@ -76,7 +78,7 @@ impl Mount {
         root: &FileStatus,
     ) -> Mount {
         let world = cluster.world.clone();
-        let naming = Naming { root: root.node, by_number: true };
+        let naming = Addressing { root: root.node, by_number: true };
         let nodes = Nodes::new(&root.path, known(root));
         // The model must know when data leaves the buffer, so only calls flush it. Delegations may be enabled later.
         let timeout = Span::from_ms(cluster.shape.client.operation_deadline_ms);
@@ -121,21 +123,26 @@ impl Mount {
         if self.is_upgraded { time } else { time.to_ms().into() }
     }
 
-    async fn status(&self, request: MasterRequest) -> Answer<FileStatus> {
+    async fn status(&self, request: MasterRequest) -> RequestResult<FileStatus> {
         match master(&self.client, request).await? {
             MasterReply::Status(status) => Ok(status),
             other => unexpected(other),
         }
     }
 
-    fn child(&self, entry: Name) -> Answer<String> {
+    fn child(&self, entry: Name) -> RequestResult<String> {
         let path = self.naming.child(&self.nodes, entry.directory, entry.name);
         path.ok_or_else(|| ClientError::Master(MasterError::NotFound(entry.name.into())))
     }
 
     /// Returns the attributes to give the kernel for a file, after invalidating the cached pages that
     /// contradict them.
-    fn attributes_for_kernel(&mut self, number: u64, fetched: Known, is_strict: bool) -> Known {
+    fn attributes_for_kernel(
+        &mut self,
+        number: u64,
+        fetched: SeenAttributes,
+        is_strict: bool,
+    ) -> SeenAttributes {
         let known = self.with_written(number, fetched);
         let pages = self.pages.entry(number).or_default();
         let is_open = self.nodes.handles(number) > 0;
@@ -170,7 +177,7 @@ impl Mount {
         status
     }
 
-    pub(super) async fn find(&mut self, entry: Name) -> Answer<FileStatus> {
+    pub(super) async fn find(&mut self, entry: Name) -> RequestResult<FileStatus> {
         match self.status(MasterRequest::Stat { path: self.child(entry)? }).await {
             Ok(status) => Ok(self.on_found(entry, status)),
             Err(error) => {
@@ -182,7 +189,12 @@ impl Mount {
         }
     }
 
-    pub(super) async fn make(&mut self, entry: Name, mode: u16, is_directory: bool) -> Answer<FileStatus> {
+    pub(super) async fn make(
+        &mut self,
+        entry: Name,
+        mode: u16,
+        is_directory: bool,
+    ) -> RequestResult<FileStatus> {
         let path = self.child(entry)?;
         if is_directory && split_numbered(&path).is_none() {
             master(&self.client, MasterRequest::Mkdir { path, parents: false, mode }).await?;
@@ -203,14 +215,14 @@ impl Mount {
         Some(if self.is_open(entry) { OPEN_LOCALLY_RETENTION_MS } else { OPEN_REMOTELY_RETENTION_MS })
     }
 
-    pub(super) async fn unlink(&mut self, entry: Name, directory: bool) -> Answer<()> {
+    pub(super) async fn unlink(&mut self, entry: Name, directory: bool) -> RequestResult<()> {
         let keep_ms = if directory { Some(0) } else { self.keep_ms(entry) };
         master(&self.client, MasterRequest::Unlink { path: self.child(entry)?, directory, keep_ms }).await?;
         self.nodes.unlinked(entry.directory, entry.name);
         Ok(())
     }
 
-    pub(super) async fn rename(&mut self, old: Name, new: Name) -> Answer<()> {
+    pub(super) async fn rename(&mut self, old: Name, new: Name) -> RequestResult<()> {
         let from = self.child(old)?;
         let to = self.child(new)?;
         let keep_ms = self.keep_ms(new);
@@ -221,7 +233,7 @@ impl Mount {
         Ok(())
     }
 
-    pub(super) async fn exchange(&mut self, one: Name, other: Name) -> Answer<()> {
+    pub(super) async fn exchange(&mut self, one: Name, other: Name) -> RequestResult<()> {
         let (first, second) = (self.child(one)?, self.child(other)?);
         master(&self.client, MasterRequest::Exchange { first, second }).await?;
         if one != other {
@@ -235,13 +247,13 @@ impl Mount {
     }
 
     /// Makes the request with which `open` checks the kernel's cached names.
-    pub(super) async fn follow(&self, route: &Route) -> Answer<FileStatus> {
+    pub(super) async fn follow(&self, route: &Route) -> RequestResult<FileStatus> {
         let path = self.naming.route(&self.nodes, route).unwrap_or_default();
         self.status(MasterRequest::Stat { path }).await
     }
 
     /// Fetches a whole directory, in pages of `limit` names.
-    pub(super) async fn list(&mut self, number: u64, limit: u32) -> Answer<Vec<FileStatus>> {
+    pub(super) async fn list(&mut self, number: u64, limit: u32) -> RequestResult<Vec<FileStatus>> {
         let (mut listing, mut statuses) = (Listing::default(), Vec::new());
         loop {
             match listing.at(statuses.len() as u64) {
@@ -260,27 +272,31 @@ impl Mount {
     }
 
     /// Gives the kernel a directory entry that was fetched earlier. Returns the attributes that it receives.
-    pub(super) fn listed(&mut self, directory: u64, status: &FileStatus) -> Known {
+    pub(super) fn listed(&mut self, directory: u64, status: &FileStatus) -> SeenAttributes {
         let attributes = self.attributes_for_kernel(status.node.0, known(status), false);
-        self.nodes.met(status.node.0, directory, &status.path, known(status));
+        self.nodes.found_in_listing(status.node.0, directory, &status.path, known(status));
         attributes
     }
 
     /// Looks up a file that the kernel knows from a listing.
-    pub(super) async fn find_listed(&mut self, number: u64) -> Answer<FileStatus> {
+    pub(super) async fn find_listed(&mut self, number: u64) -> RequestResult<FileStatus> {
         let status = self.status(MasterRequest::StatFile { file: self.naming.file(number) }).await?;
-        self.nodes.met(number, number, "", known(&status));
+        self.nodes.found_in_listing(number, number, "", known(&status));
         Ok(status)
     }
 
     /// Implements `fstat` or, with `is_strict`, the revalidation on open and lock.
-    pub(super) async fn refresh_attributes(&mut self, number: u64, is_strict: bool) -> Answer<Known> {
+    pub(super) async fn refresh_attributes(
+        &mut self,
+        number: u64,
+        is_strict: bool,
+    ) -> RequestResult<SeenAttributes> {
         let status = self.status(MasterRequest::StatFile { file: self.naming.file(number) }).await?;
         let fetched = self.nodes.seen(number, known(&status));
         Ok(self.attributes_for_kernel(number, fetched, is_strict))
     }
 
-    pub(super) async fn touch(&mut self, number: u64, at: UnixNs) -> Answer<()> {
+    pub(super) async fn touch(&mut self, number: u64, at: UnixNs) -> RequestResult<()> {
         let file = self.naming.file(number);
         let mode = None;
         let owner = None;

@@ -21,7 +21,7 @@ use super::model::{Call, CallResult, TOP, Tag, Write};
 use super::mount::{Mount, Name};
 use super::quotas::is_over_quota;
 use super::{Hosts, to_call_result};
-use crate::workload::perform::Answer;
+use crate::workload::perform::RequestResult;
 
 /// Only a few names, so that hosts collide.
 pub(super) const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -283,7 +283,7 @@ impl Hosts {
         host: usize,
         node: Node,
         call: Call,
-        outcome: Answer<()>,
+        outcome: RequestResult<()>,
     ) -> Result<bool, String> {
         let tag = node.tag;
         let is_on_host =

@@ -157,7 +157,7 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
 async fn abandoned_master_serves(cluster: &Cluster) -> bool {
     let is_elected = |name: &String| {
         cluster.is_abandoned(name)
-            && cluster.inspect_master(name, |master| master.standing().leads) == Some(true)
+            && cluster.inspect_master(name, |master| master.raft_status().leads) == Some(true)
     };
     let Some(leader) = cluster.masters().into_iter().find(is_elected) else { return false };
     let is_leader = |master: &MasterStatus| master.leads && *master.address.0 == *leader;

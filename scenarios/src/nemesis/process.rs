@@ -20,7 +20,7 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
             }
             cluster.world.crash_at_operation(&node, *operation, *naming, *power);
         }
-        Fault::Stop { .. } => cluster.world.tell(&node, MasterCall::Shutdown),
+        Fault::Stop { .. } => cluster.world.call_without_reply(&node, MasterCall::Shutdown),
         Fault::Pause { .. } => {
             cluster.world.pause(&node);
             return on_end(move |cluster| cluster.end_short_pause(&node));

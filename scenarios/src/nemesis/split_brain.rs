@@ -17,7 +17,7 @@ use crate::violation::Violations;
 use crate::workload::checker::logs;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{Answer, PAGE, list, master, perform};
+use crate::workload::perform::{PAGE, RequestResult, list, master, perform};
 use crate::workload::posix;
 
 /// The checkers that judge what the majority stores and returns. The others follow a single log across all
@@ -140,7 +140,7 @@ impl Cluster {
         client: &ClientHandle,
         count: usize,
         hidden: &[String],
-    ) -> (Vec<String>, Answer<()>) {
+    ) -> (Vec<String>, RequestResult<()>) {
         let mut started = Vec::new();
         for name in (self.shape.masters..).take(count).map(master_name) {
             self.world.start_joining_master(&name, self.shape.master.clone());

@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn small_plans_use_every_feature_and_no_feature_always() {
-        let feature_sets: Vec<_> = (0..500).map(|seed| Plan::draw(seed, Profile::Short).features()).collect();
+        let feature_sets: Vec<_> = (0..500).map(|seed| Plan::draw(seed, Profile::Small).features()).collect();
         for (feature, name) in Feature::EACH {
             let count = feature_sets.iter().filter(|features| features.contains(&feature)).count();
             assert!((1..feature_sets.len()).contains(&count), "{name} is in {count} plans");

@@ -36,7 +36,7 @@ use crate::profile::{Profile, suit_old_disks};
 use crate::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
 use crate::workload::content::Content;
-use crate::workload::generate::{Habits, Lengths, Step, home, steps_with};
+use crate::workload::generate::{Lengths, Step, WorkloadParams, home, steps_with};
 use crate::workload::operation::{Operation, Storage};
 use crate::workload::posix::generate::Focus;
 use crate::workload::shared::{self, Sharing};
@@ -184,11 +184,11 @@ fn draw_shape(seed: u64, choices: &Choices) -> Shape {
 
 /// Generates the users of home directories, of the shared directory and of append logs. Also returns the
 /// habits for further users.
-fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, Habits) {
+fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, WorkloadParams) {
     let stream = |name: &str| Rng::stream(seed, name);
     let scaled = |operations: u32| operations * choices.length_percent() as u32 / 100;
     let mut rng = stream("habits");
-    let habits = Habits {
+    let workload_params = WorkloadParams {
         operations: scaled(80 + rng.below(40) as u32),
         pause_ms: 100 + rng.below(350),
         file_bytes: file_bytes(shape, (256 << 10) + rng.below(768 << 10) as u32),
@@ -198,17 +198,19 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, H
     };
     let lengths = if choices.is_bulky { Lengths::OftenLarge } else { Lengths::RarelyLarge };
     let mut users: Vec<Vec<Step>> = (0..shape.users)
-        .map(|user| steps_with(&mut stream(&format!("user{user}")), &habits, lengths, user, shape.users))
+        .map(|user| {
+            steps_with(&mut stream(&format!("user{user}")), &workload_params, lengths, user, shape.users)
+        })
         .collect();
     let mut rng = stream("sharing");
     let mut sharing = Sharing::draw(&mut rng, shape.master.chunk_bytes);
     sharing.operations = scaled(sharing.operations);
     users.extend((0..2 + rng.below(3) as usize).map(|sharer| {
         let rng = &mut stream(&format!("sharer{sharer}"));
-        shared::steps(rng, &sharing, &habits, shape.users + sharer)
+        shared::steps(rng, &sharing, &workload_params, shape.users + sharer)
     }));
     let writers = if choices.has(Feature::AppendLogs) { 1 + stream("logs").below(3) as usize } else { 0 };
-    let append_habits = Habits { operations: habits.operations / 2, ..habits };
+    let append_habits = WorkloadParams { operations: workload_params.operations / 2, ..workload_params };
     users.extend(
         (0..writers)
             .map(|writer| appending::steps(&mut stream(&format!("writer{writer}")), &append_habits, writer)),
@@ -223,7 +225,7 @@ impl Plan {
     /// The plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
         match profile {
-            Profile::Short => return small::draw(seed),
+            Profile::Small => return small::draw(seed),
             Profile::Regressions => return regressions::draw(seed),
             Profile::Space => return space::draw_scenario(seed),
             _ => {}
@@ -235,7 +237,7 @@ impl Plan {
         }
         let choices = Choices::draw(seed, profile);
         let mut shape = draw_shape(seed, &choices);
-        let (mut users, habits) = draw_users(seed, &choices, &shape);
+        let (mut users, workload_params) = draw_users(seed, &choices, &shape);
         let mut chaos_ms = match profile {
             // These cost little, and need time for delegations to expire or for disk copies to age.
             Profile::Hosts | Profile::OldDisks => CHAOS_MS,
@@ -266,14 +268,15 @@ impl Plan {
         if choices.has(Feature::PosixWorkload) {
             let mut rng = stream("desks");
             let operations = ((80 + rng.below(40)) * choices.length_percent() / 100) as u32;
-            let habits = Habits { operations, pause_ms: 50 + rng.below(250), ..habits.clone() };
-            posix::draw(seed, &[Focus::Everything; 2], &choices, &habits, &mut users);
+            let workload_params =
+                WorkloadParams { operations, pause_ms: 50 + rng.below(250), ..workload_params.clone() };
+            posix::draw(seed, &[Focus::Everything; 2], &choices, &workload_params, &mut users);
         }
         if choices.has(Feature::Quotas) {
             sharing::draw_quotas(&mut stream("quotas"), &mut users, chaos_ms);
         }
         if choices.has(Feature::Acls) {
-            sharing::draw_acls(&mut stream("acls"), &habits, &mut users, chaos_ms);
+            sharing::draw_acls(&mut stream("acls"), &workload_params, &mut users, chaos_ms);
         }
         let shares = users.iter().flatten().any(|step| shared::is_shared(&step.operation));
         if choices.has(Feature::Snapshots) && !shares {

@@ -4,7 +4,7 @@ use cairn_core::rng::Rng;
 
 use super::Feature;
 use super::weights::Choices;
-use crate::workload::generate::{Habits, Step};
+use crate::workload::generate::{Step, WorkloadParams};
 use crate::workload::operation::Operation;
 use crate::workload::posix::PosixOp;
 use crate::workload::posix::generate::{Focus, focused_steps};
@@ -14,12 +14,13 @@ pub(super) fn draw(
     seed: u64,
     focuses: &[Focus],
     choices: &Choices,
-    habits: &Habits,
+    workload_params: &WorkloadParams,
     users: &mut Vec<Vec<Step>>,
 ) {
     for (editor, focus) in focuses.iter().enumerate() {
         let rng = &mut Rng::stream(seed, &format!("editor{editor}"));
-        let mut steps = focused_steps(rng, habits, users.len(), choices.has(Feature::Quotas), *focus);
+        let mut steps =
+            focused_steps(rng, workload_params, users.len(), choices.has(Feature::Quotas), *focus);
         if choices.has(Feature::OrdinaryUsers) {
             for step in &mut steps {
                 if let Operation::PosixOp(posix_op) = &mut step.operation {

@@ -3,7 +3,7 @@
 use cairn_core::rng::Rng;
 
 use crate::workload::appending::is_log;
-use crate::workload::generate::{Habits, Step};
+use crate::workload::generate::{Step, WorkloadParams};
 use crate::workload::{access, quotas, shared};
 
 /// The directory of the append logs in runs with quotas.
@@ -26,8 +26,17 @@ pub(super) fn draw_quotas(rng: &mut Rng, users: &mut Vec<Vec<Step>>, chaos_ms: u
 }
 
 /// Adds the users of the access workload, who take turns.
-pub(super) fn draw_acls(rng: &mut Rng, habits: &Habits, users: &mut Vec<Vec<Step>>, chaos_ms: u64) {
+pub(super) fn draw_acls(
+    rng: &mut Rng,
+    workload_params: &WorkloadParams,
+    users: &mut Vec<Vec<Step>>,
+    chaos_ms: u64,
+) {
     let operations = 20 + chaos_ms / 300;
-    let habits = Habits { operations: operations as u32, pause_ms: chaos_ms / operations, ..habits.clone() };
-    users.push(access::generate::steps(rng, &habits));
+    let workload_params = WorkloadParams {
+        operations: operations as u32,
+        pause_ms: chaos_ms / operations,
+        ..workload_params.clone()
+    };
+    users.push(access::generate::steps(rng, &workload_params));
 }

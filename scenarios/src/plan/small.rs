@@ -16,7 +16,7 @@ use crate::nemesis::{Fault, Target};
 use crate::profile::{Profile, suit_old_disks};
 use crate::shape::{ServerShape, Shape};
 use crate::workload::appending;
-use crate::workload::generate::{Habits, Step, steps};
+use crate::workload::generate::{Step, WorkloadParams, steps};
 use crate::workload::posix::generate::Focus;
 use crate::workload::shared::{self, Sharing};
 
@@ -185,7 +185,7 @@ fn draw_faults(rng: &mut Rng, choices: &Choices, shape: &Shape) -> (Vec<Injectio
         injections = Profile::OldDisks.injections(rng, shape, window_ms);
         grace_ms = super::AFTER_OLD_DISKS_MS;
     } else {
-        injections = Profile::Short.injections(rng, shape, window_ms);
+        injections = Profile::Small.injections(rng, shape, window_ms);
         incidents::draw(rng, &choices.incidents, shape, &mut injections, window_ms);
         if shape.masters > 1 && may_replace_master && rng.chance(1, 4) {
             remove_master(rng, shape, &mut injections, window_ms);
@@ -218,7 +218,7 @@ fn remove_master(rng: &mut Rng, shape: &Shape, injections: &mut Vec<Injection>, 
 fn draw_users(seed: u64, choices: &Choices, shape: &Shape, chaos_ms: u64) -> Vec<Vec<Step>> {
     use Feature::*;
     let rng = &mut Rng::stream(seed, "users");
-    let habits = |operations: u64| Habits {
+    let workload_params = |operations: u64| WorkloadParams {
         operations: operations as u32,
         pause_ms: chaos_ms * 3 / 2 / operations.max(4),
         file_bytes: MAX_FILE_BYTES,
@@ -235,29 +235,32 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape, chaos_ms: u64) -> Vec
         (false, true) => 2,
         (false, false) => rng.between(6, 14),
     };
-    let mut users = vec![steps(rng, &habits(operations), 0, 1)];
+    let mut users = vec![steps(rng, &workload_params(operations), 0, 1)];
     if shares_names {
         let sharing =
             Sharing { pairs: 1, operations: 6, pause_ms: chaos_ms / 2, file_bytes: MAX_FILE_BYTES / 2 };
-        users.extend([1, 2].map(|user| shared::steps(rng, &sharing, &habits(6), user)));
+        users.extend([1, 2].map(|user| shared::steps(rng, &sharing, &workload_params(6), user)));
     }
     if choices.has(AppendLogs) || choices.has(Quotas) && !choices.has(PosixWorkload) {
-        users.extend((0..rng.between(1, 2) as usize).map(|writer| appending::steps(rng, &habits(3), writer)));
+        users.extend(
+            (0..rng.between(1, 2) as usize).map(|writer| appending::steps(rng, &workload_params(3), writer)),
+        );
         volume::shorten_records(rng, &mut users);
     }
     if reclaims_at_once(choices) {
         let focus =
             [Focus::Snapshots, Focus::Snapshots, Focus::Overwrites, Focus::Sharing][rng.below(4) as usize];
-        let habits = Habits { pause_ms: rng.between(10, 100), ..habits(rng.between(20, 40)) };
-        posix::draw(seed, &[focus], choices, &habits, &mut users);
+        let workload_params =
+            WorkloadParams { pause_ms: rng.between(10, 100), ..workload_params(rng.between(20, 40)) };
+        posix::draw(seed, &[focus], choices, &workload_params, &mut users);
     } else if choices.has(PosixWorkload) {
-        posix::draw(seed, &[Focus::Everything], choices, &habits(rng.between(10, 30)), &mut users);
+        posix::draw(seed, &[Focus::Everything], choices, &workload_params(rng.between(10, 30)), &mut users);
     }
     if choices.has(Quotas) {
         sharing::draw_quotas(rng, &mut users, chaos_ms);
     }
     if choices.has(Acls) {
-        sharing::draw_acls(rng, &habits(0), &mut users, chaos_ms);
+        sharing::draw_acls(rng, &workload_params(0), &mut users, chaos_ms);
     }
     users
 }
@@ -284,7 +287,7 @@ pub(super) fn draw(seed: u64) -> Plan {
         }
     }
     let (ordinary_users, phases) = (choices.has(Feature::OrdinaryUsers), Some(choices.phases.clone()));
-    let profile = Profile::Short;
+    let profile = Profile::Small;
     let mut plan = Plan {
         seed,
         profile,

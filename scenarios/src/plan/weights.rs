@@ -74,7 +74,7 @@ const BULKY: Weights =
 fn column(profile: Profile) -> usize {
     match profile {
         // Small plans and regression plans bring their own features.
-        Profile::All | Profile::Short | Profile::Regressions => 0,
+        Profile::All | Profile::Small | Profile::Regressions => 0,
         Profile::Crashes
         | Profile::Power
         | Profile::Partitions

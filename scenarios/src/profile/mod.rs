@@ -52,7 +52,7 @@ pub enum Profile {
     Cold,
     /// Small plans: one or two features, and a few faults of any kind.
     #[serde(rename = "short")]
-    Short,
+    Small,
     /// Applications on mounts are the only users, with occasional faults.
     Hosts,
     /// One user fills small disks, beside the trash and the snapshots of others.
@@ -86,7 +86,7 @@ impl Profile {
         Profile::OldDisks,
         Profile::Slow,
         Profile::Cold,
-        Profile::Short,
+        Profile::Small,
         Profile::Hosts,
         Profile::Space,
         Profile::Regressions,
@@ -108,7 +108,7 @@ impl Profile {
             Profile::OldDisks => "old-disks",
             Profile::Slow => "slow",
             Profile::Cold => "cold",
-            Profile::Short => "small",
+            Profile::Small => "small",
             Profile::Hosts => "hosts",
             Profile::Space => "space",
             Profile::Regressions => "kept",
@@ -128,7 +128,7 @@ impl Profile {
             return sort_and_limit(slow::injections(draw, chaos_ms));
         }
         let mut kinds = self.kinds(rng);
-        if self == Profile::Short {
+        if self == Profile::Small {
             if shape.masters > 1 {
                 kinds = masters::kinds(rng);
                 rng.shuffle(&mut kinds);
@@ -270,7 +270,7 @@ impl Profile {
                 Kind::Drain,
             ],
             Profile::Masters => masters::kinds(rng),
-            Profile::Short => (0..rng.between(2, 5)).filter_map(|_| rng.pick(&Kind::EACH).copied()).collect(),
+            Profile::Small => (0..rng.between(2, 5)).filter_map(|_| rng.pick(&Kind::EACH).copied()).collect(),
             Profile::Cold => {
                 let mut kinds = vec![Kind::Wipe, Kind::Flip, Kind::Drain];
                 kinds.extend((0..4).filter_map(|_| rng.pick(&Kind::EACH).copied()));
@@ -337,7 +337,7 @@ impl FromStr for Profile {
         // Stored plans and older scripts use these names.
         let text = match text {
             "tired" => Profile::Slow.name(),
-            "short" => Profile::Short.name(),
+            "short" => Profile::Small.name(),
             other => other,
         };
         Profile::EACH.into_iter().find(|p| p.name() == text).ok_or_else(|| {

@@ -9,7 +9,7 @@ use crate::checker::progress::Progress;
 use crate::checker::{early_deletion, logs, open_files};
 use crate::user::Account;
 use crate::violation::Violations;
-use crate::workload::access::{self, execute::Team};
+use crate::workload::access::{self, execute::AccessWorkload};
 use crate::workload::appending::is_log;
 use crate::workload::checker::logs::Ledger;
 use crate::workload::generate::Step;
@@ -17,7 +17,7 @@ use crate::workload::linearizability::history::Recorder;
 use crate::workload::model::Model;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::perform;
-use crate::workload::posix::{self, PosixOp, execute::Editor};
+use crate::workload::posix::{self, PosixOp, execute::PosixUser};
 use crate::workload::shared;
 
 /// The observers and settings of one user.
@@ -37,7 +37,7 @@ pub(super) struct UserContext {
 }
 
 /// The models of a user's possible files: in the home directory, and in the POSIX and access workloads.
-pub(super) type Models = (Model, Editor, Team);
+pub(super) type Models = (Model, PosixUser, AccessWorkload);
 
 /// Runs one user's steps, and returns the models of the resulting files.
 pub(super) async fn user(
@@ -60,8 +60,8 @@ pub(super) async fn user(
     let client = &account.client;
     let caller = format!("user{user}@{}", client.name());
     let mut model = Model::default();
-    let mut editor = Editor::new(format!("/desk{user}"), storage, keeps_trash);
-    let mut team = Team::new(format!("/team{user}"));
+    let mut editor = PosixUser::new(format!("/desk{user}"), storage, keeps_trash);
+    let mut team = AccessWorkload::new(format!("/team{user}"));
     let mut figures = Figures::default();
     let sets_times = |step: &Step| matches!(step.operation, Operation::PosixOp(PosixOp::Touch { .. }));
     let has_precise_clock = steps.iter().any(sets_times);
@@ -87,16 +87,16 @@ pub(super) async fn user(
         }
         let shared = shared::is_shared(&step.operation);
         progress.on_start(user, step.operation.brief(), world.now());
-        let recorded_call = shared.then(|| recorder.ask(&caller, &step.operation, world.now()));
+        let recorded_call = shared.then(|| recorder.record_invocation(&caller, &step.operation, world.now()));
         let min_length = ledger.begin(&step.operation);
         let purged_before = purged.count();
         let outcome = match &step.operation {
-            Operation::PosixOp(posix_op) => editor.act(&account, posix_op).await,
-            Operation::Access(access_op) => team.act(&account, access_op).await,
+            Operation::PosixOp(posix_op) => editor.perform(&account, posix_op).await,
+            Operation::Access(access_op) => team.perform(&account, access_op).await,
             operation => perform(&account, operation).await,
         };
         progress.on_end(user);
-        violations.add_err(logs::NAME, ledger.learn(&step.operation, &outcome, min_length));
+        violations.add_err(logs::NAME, ledger.record_outcome(&step.operation, &outcome, min_length));
         match &outcome {
             Outcome::Refused(_) => figures.refused += 1,
             Outcome::Failed(_) => figures.failed += 1,
@@ -107,7 +107,7 @@ pub(super) async fn user(
             open_files::check(&step.operation, &outcome, &violations);
         }
         if let Some(recorded_call) = recorded_call {
-            recorder.answer(recorded_call, &outcome);
+            recorder.record_response(recorded_call, &outcome);
         }
         match outcome {
             Outcome::Broken(text) => violations.add(checker.unwrap_or("no-wrong-bytes"), text),
@@ -116,7 +116,7 @@ pub(super) async fn user(
             // A single user's model cannot know about concurrent changes by others.
             _ if shared || is_log(&step.operation) => {}
             outcome => {
-                violations.add_err("namespace", model.learn(&step.operation, &outcome));
+                violations.add_err("namespace", model.record_outcome(&step.operation, &outcome));
             }
         }
     }

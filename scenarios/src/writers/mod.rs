@@ -27,7 +27,7 @@ use crate::cluster::{Cluster, lock, root};
 use crate::nemesis::Fault;
 use crate::plan::Plan;
 use crate::violation::Violations;
-use crate::workload::perform::{Answer, master, status};
+use crate::workload::perform::{RequestResult, master, status};
 use crate::write_path::SimWrites;
 
 const NAME: &str = "writers";
@@ -64,7 +64,7 @@ fn path_of(index: usize) -> String {
     format!("{DIRECTORY}/{index}")
 }
 
-async fn set_quota(operator: &ClientHandle, bytes: Option<u64>) -> Answer<MasterReply> {
+async fn set_quota(operator: &ClientHandle, bytes: Option<u64>) -> RequestResult<MasterReply> {
     let limits = QuotaLimits { bytes, ..QuotaLimits::default() };
     master(operator, MasterRequest::SetQuota { path: DIRECTORY.into(), limits, merge: false }).await
 }
@@ -236,7 +236,7 @@ impl Host {
         true
     }
 
-    async fn read(&self, file: FileId) -> Answer<Vec<u8>> {
+    async fn read(&self, file: FileId) -> RequestResult<Vec<u8>> {
         let unexpected = || ClientError::Master(MasterError::Protocol("unexpected response".into()));
         let path = path_of(self.files.iter().position(|other| *other == file).unwrap_or_default());
         let ClientResponse::Opened { handle, length, .. } =

@@ -132,8 +132,8 @@ impl Program {
         let length = self
             .host
             .writes
-            .step(|path| path.sight(file.target.file, Default::default()))
-            .map_or(0, |sight| sight.stored.1);
+            .step(|path| path.open_file_view(file.target.file, Default::default()))
+            .map_or(0, |open_file_view| open_file_view.stored.1);
         let kind = match self.rng.below(10) {
             0 => WriteKind::Partial,
             1 => WriteKind::Durable,

@@ -17,7 +17,7 @@ fn default_heartbeat() -> Shape {
     shape
 }
 
-async fn append(fixture: &Fixture, handle: HandleId, number: u32) -> Answer<ClientResponse> {
+async fn append(fixture: &Fixture, handle: HandleId, number: u32) -> RequestResult<ClientResponse> {
     let record = content(number, RECORD_BYTES).bytes(0, RECORD_BYTES);
     fixture.cluster.clients[0].call(ClientRequest::Append { handle, record, expected: None }).await
 }

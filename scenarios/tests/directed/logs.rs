@@ -9,7 +9,12 @@ fn log_shape() -> Shape {
     shape
 }
 
-async fn append(fixture: &Fixture, handle: HandleId, number: u32, expected: Option<u64>) -> Answer<u64> {
+async fn append(
+    fixture: &Fixture,
+    handle: HandleId,
+    number: u32,
+    expected: Option<u64>,
+) -> RequestResult<u64> {
     let record = content(number, 256).bytes(0, 256);
     match fixture.cluster.clients[0].call(ClientRequest::Append { handle, record, expected }).await? {
         ClientResponse::Appended { offset } => Ok(offset),

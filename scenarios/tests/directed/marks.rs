@@ -337,7 +337,7 @@ fn wall_clock_change_does_not_expire_the_trash() {
         // Set the clock ten years ahead, and then back to the epoch.
         for at_zero in [2_100_000_000_000, 0] {
             let set = MasterCall::Clock(WallClock { at_zero: UnixMs(at_zero) });
-            fixture.world.tell(MASTER, set);
+            fixture.world.call_without_reply(MASTER, set);
             fixture.sleep_ms(10_000).await;
         }
         let restored = fixture.perform(&Operation::Restore { path: "/f".into() }).await;

@@ -15,7 +15,7 @@ fn run_for_each_seed(seeds: Range<u64>, scenario: impl AsyncFnOnce(Fixture, u64)
     }
 }
 
-pub(super) async fn mkdir(client: &ClientHandle, path: &str) -> Answer<MasterReply> {
+pub(super) async fn mkdir(client: &ClientHandle, path: &str) -> RequestResult<MasterReply> {
     master(client, MasterRequest::Mkdir { path: path.into(), parents: false, mode: 0o755 }).await
 }
 
@@ -174,7 +174,7 @@ fn master_whose_clock_was_stepped_as_a_follower_frees_the_trash_as_the_leader() 
         for follower in cluster.masters().into_iter().filter(|name| *name != leader) {
             let correct = world.wall_clock(&follower);
             for clock in [WallClock { at_zero: UnixMs(correct.at_zero.0 + 60_000) }, correct] {
-                world.tell(&follower, MasterCall::Clock(clock));
+                world.call_without_reply(&follower, MasterCall::Clock(clock));
                 fixture.sleep_ms(100).await;
             }
         }
@@ -197,7 +197,7 @@ fn clock_step_of_a_follower_does_not_expire_the_trash_when_it_takes_over() {
         let leader = cluster.leader();
         for follower in cluster.masters().into_iter().filter(|name| *name != leader) {
             let at_zero = UnixMs(world.wall_clock(&follower).at_zero.0 + 30 * 3_600_000);
-            world.tell(&follower, MasterCall::Clock(WallClock { at_zero }));
+            world.call_without_reply(&follower, MasterCall::Clock(WallClock { at_zero }));
         }
         fixture.sleep_ms(100).await;
         world.kill(&leader);
@@ -303,7 +303,7 @@ async fn try_put(fixture: &Fixture, replication: u8, quorum: u8) -> bool {
 
 /// Keeps writing for a minute, during which there must be no election.
 async fn expect_stable_leader(fixture: &Fixture, replication: u8, quorum: u8, is_stored: bool) {
-    let term = || fixture.cluster.master(|master| master.standing().term);
+    let term = || fixture.cluster.master(|master| master.raft_status().term);
     let before = term();
     let until = fixture.world.now() + Span::from_ms(60_000);
     while fixture.world.now() < until {

@@ -61,7 +61,7 @@ use scenarios::shape::{MembersShape, ServerShape, Shape};
 use scenarios::violation::Violations;
 use scenarios::workload::content::Content;
 use scenarios::workload::operation::{Operation, Outcome, Storage};
-use scenarios::workload::perform::{Answer, master, perform};
+use scenarios::workload::perform::{RequestResult, master, perform};
 
 use self::fixture::*;
 use self::isolated::*;

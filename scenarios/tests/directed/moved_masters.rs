@@ -10,7 +10,7 @@ fn start_copy(fixture: &Fixture, original: &str, number: usize) -> String {
     let (world, shape) = (&fixture.world, &fixture.cluster.shape);
     let name = master_name(shape.masters + number);
     let every_address: Vec<String> = (0..2 * shape.masters).map(master_name).collect();
-    world.start_master_knowing(&name, shape.master.clone(), &every_address);
+    world.start_master_with_peers(&name, shape.master.clone(), &every_address);
     restart_on_copy(fixture, original, &name);
     name
 }

@@ -42,7 +42,10 @@ impl Machine for ScriptedPeer {
                 }
                 self.received.push(message);
             }
-            Input::Wake | Input::DiskDone { .. } | Input::Proven { .. } | Input::PeerLost { .. } => {}
+            Input::Wake
+            | Input::DiskDone { .. }
+            | Input::PeerAuthenticated { .. }
+            | Input::PeerLost { .. } => {}
         }
     }
 

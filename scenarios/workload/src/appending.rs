@@ -11,9 +11,9 @@ use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
 
 use crate::checker::logs::{Ledger, records};
-use crate::generate::{Habits, Step};
+use crate::generate::{Step, WorkloadParams};
 use crate::operation::{Operation, Outcome, Storage};
-use crate::perform::{Answer, open, read_bytes, status, unexpected};
+use crate::perform::{RequestResult, open, read_bytes, status, unexpected};
 
 /// Attempts per conditional append. The last one is unconditional.
 const MAX_ATTEMPTS: u32 = 5;
@@ -27,9 +27,9 @@ pub fn is_log(operation: &Operation) -> bool {
 }
 
 /// Generates the steps of writer number `writer`. Record numbers are unique across writers.
-pub fn steps(rng: &mut Rng, habits: &Habits, writer: usize) -> Vec<Step> {
+pub fn steps(rng: &mut Rng, workload_params: &WorkloadParams, writer: usize) -> Vec<Step> {
     let files = 1 + rng.below(2);
-    let storage = rng.pick(&habits.storages).copied().unwrap_or_default();
+    let storage = rng.pick(&workload_params.storages).copied().unwrap_or_default();
     let max_length = storage.chunk_bytes.clamp(9, 100_000) as u32;
     let mut next = (writer as u32 + 1) << 20;
     let mut session = |rng: &mut Rng| {
@@ -51,8 +51,8 @@ pub fn steps(rng: &mut Rng, habits: &Habits, writer: usize) -> Vec<Step> {
             alone: rng.chance(1, 8),
         }
     };
-    (0..habits.operations)
-        .map(|_| Step { pause_ms: rng.below(habits.pause_ms + 1), operation: session(rng) })
+    (0..workload_params.operations)
+        .map(|_| Step { pause_ms: rng.below(workload_params.pause_ms + 1), operation: session(rng) })
         .collect()
 }
 
@@ -162,13 +162,13 @@ pub(crate) async fn join_all<T>(calls: impl Iterator<Item = impl Future<Output =
 }
 
 /// Returns a file's length from `stat`, and then its bytes.
-pub async fn read_log(client: &impl Caller, path: &str) -> Answer<(u64, Vec<u8>)> {
+pub async fn read_log(client: &impl Caller, path: &str) -> RequestResult<(u64, Vec<u8>)> {
     let stat = status(client, "Stat", MasterRequest::Stat { path: path.to_owned() }).await?;
     Ok((stat.length, read_bytes(client, path).await?))
 }
 
 /// Follows a file from its start for as long as the client lives, and records the progress in the ledger.
-pub async fn follow(client: &impl Caller, path: &str, ledger: &Ledger) -> Answer<()> {
+pub async fn follow(client: &impl Caller, path: &str, ledger: &Ledger) -> RequestResult<()> {
     let (handle, _) = open(client, path).await?;
     let mut offset = 0;
     let mut hasher = crc32fast::Hasher::new();

@@ -53,7 +53,7 @@ pub struct Contents {
 
 impl Contents {
     /// Returns the model of an empty file.
-    pub fn blank() -> Contents {
+    pub fn empty() -> Contents {
         Contents::of(Vec::new())
     }
 
@@ -71,28 +71,28 @@ impl Contents {
     }
 
     /// Records a requested change.
-    pub fn ask(&mut self, change: Change) {
+    pub fn add_pending(&mut self, change: Change) {
         self.pending.push(change);
     }
 
     /// Returns the number of pending changes.
-    pub fn asked(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
     /// Returns the maximum length of the file after all pending changes.
-    pub fn longest(&self) -> u64 {
+    pub fn max_length(&self) -> u64 {
         let longest = self.possible.iter().map(Vec::len).max().unwrap_or_default() as u64;
         self.pending.iter().fold(longest, |length, change| change.length_after(length))
     }
 
     /// Returns the minimum length of the file, ignoring pending changes.
-    pub fn shortest(&self) -> u64 {
+    pub fn min_length(&self) -> u64 {
         self.possible.iter().map(Vec::len).min().unwrap_or_default() as u64
     }
 
     /// Applies all pending changes, and returns their number.
-    pub fn done(&mut self) -> u64 {
+    pub fn apply_pending(&mut self) -> u64 {
         if !self.pending.is_empty() {
             self.previous = self.possible[0].clone();
         }
@@ -104,7 +104,7 @@ impl Contents {
 
     /// Records that any prefix of the pending changes may have been applied, each one atomically. Returns
     /// their number.
-    pub fn doubt(&mut self) -> u64 {
+    pub fn mark_outcome_unknown(&mut self) -> u64 {
         let mut next = self.possible.clone();
         for change in &self.pending {
             next.iter_mut().for_each(|content| change.apply(content));
@@ -116,13 +116,13 @@ impl Contents {
     /// Records that either all of the pending changes were applied, or none.
     pub fn mark_atomic_outcome_unknown(&mut self) {
         let previous = self.possible.clone();
-        self.done();
+        self.apply_pending();
         self.possible.extend(previous);
         self.finish_pending();
     }
 
     /// Discards the pending changes, which were never sent.
-    pub fn forget(&mut self) {
+    pub fn discard_pending(&mut self) {
         self.pending.clear();
     }
 
@@ -133,7 +133,7 @@ impl Contents {
     }
 
     /// Records that the last change appended `length` bytes at `offset`, which reveals the file's length.
-    pub fn added_at(&mut self, offset: u64, length: u64) -> Result<(), String> {
+    pub fn record_append_offset(&mut self, offset: u64, length: u64) -> Result<(), String> {
         let lengths: Vec<usize> = self.possible.iter().map(Vec::len).collect();
         self.possible.retain(|content| content.len() as u64 == offset + length);
         if self.possible.is_empty() {
@@ -145,7 +145,7 @@ impl Contents {
     }
 
     /// Checks the result of reading the whole file, which becomes the only possible content.
-    pub fn see(&mut self, bytes: &[u8]) -> Result<(), String> {
+    pub fn record_read(&mut self, bytes: &[u8]) -> Result<(), String> {
         let result = self.check(bytes);
         self.possible = vec![bytes.to_vec()];
         result
@@ -183,56 +183,56 @@ mod tests {
     /// Returns a file with `abcdef` and pending changes that make it `abXYef`, `abXYef\0\0Z`, `abXY` and
     /// `abXY!`.
     fn with_pending_changes() -> Contents {
-        let mut contents = Contents::blank();
-        contents.ask(Change::Add(Bytes::from_static(b"abcdef")));
-        assert_eq!(contents.done(), 1);
+        let mut contents = Contents::empty();
+        contents.add_pending(Change::Add(Bytes::from_static(b"abcdef")));
+        assert_eq!(contents.apply_pending(), 1);
         let changes =
             [write(2, b"XY"), write(8, b"Z"), Change::Length(4), Change::Add(Bytes::from_static(b"!"))];
-        changes.into_iter().for_each(|change| contents.ask(change));
+        changes.into_iter().for_each(|change| contents.add_pending(change));
         contents
     }
 
     #[test]
     fn acknowledged_changes_leave_one_possible_content() {
-        assert_eq!(with_pending_changes().longest(), 5);
+        assert_eq!(with_pending_changes().max_length(), 5);
         let mut contents = with_pending_changes();
-        assert_eq!(contents.done(), 4);
-        assert_eq!((contents.possible.len(), contents.asked()), (1, 0));
-        assert_eq!(contents.clone().see(b"abXY!"), Ok(()));
+        assert_eq!(contents.apply_pending(), 4);
+        assert_eq!((contents.possible.len(), contents.pending_count()), (1, 0));
+        assert_eq!(contents.clone().record_read(b"abXY!"), Ok(()));
         for wrong in [&b"abXY"[..], b"abXY!!", b"abcY!", b""] {
-            assert!(contents.clone().see(wrong).is_err(), "{wrong:?}");
+            assert!(contents.clone().record_read(wrong).is_err(), "{wrong:?}");
         }
-        let message = contents.see(b"abcY!").unwrap_err();
+        let message = contents.record_read(b"abcY!").unwrap_err();
         assert!(message.starts_with("it has 5 bytes, and from byte 2 on"), "{message}");
         let mut contents = with_pending_changes();
-        contents.forget();
-        assert_eq!(contents.see(b"abcdef"), Ok(()), "unsent changes never apply");
+        contents.discard_pending();
+        assert_eq!(contents.record_read(b"abcdef"), Ok(()), "unsent changes never apply");
     }
 
     #[test]
     fn unknown_outcome_allows_any_prefix_until_a_read() {
         let mut contents = with_pending_changes();
-        assert_eq!(contents.doubt(), 4);
+        assert_eq!(contents.mark_outcome_unknown(), 4);
         assert_eq!(contents.possible.len(), 5);
         for possible in [&b"abcdef"[..], b"abXYef", b"abXYef\0\0Z", b"abXY", b"abXY!"] {
             let mut contents = contents.clone();
-            assert_eq!(contents.see(possible), Ok(()), "{possible:?}");
-            assert_eq!(contents.see(possible), Ok(()), "{possible:?}");
-            assert!(contents.see(b"late").is_err(), "after {possible:?}");
+            assert_eq!(contents.record_read(possible), Ok(()), "{possible:?}");
+            assert_eq!(contents.record_read(possible), Ok(()), "{possible:?}");
+            assert!(contents.record_read(b"late").is_err(), "after {possible:?}");
         }
         for impossible in [&b"abXdef"[..], b"abcdef\0\0Z", b"abcd", b"abcdef!"] {
-            assert!(contents.clone().see(impossible).is_err(), "{impossible:?}");
+            assert!(contents.clone().record_read(impossible).is_err(), "{impossible:?}");
         }
     }
 
     #[test]
     fn append_offset_narrows_the_possible_contents() {
         let mut contents = with_pending_changes();
-        contents.doubt();
-        contents.ask(Change::Add(Bytes::from_static(b"++")));
-        contents.done();
-        assert!(contents.clone().added_at(7, 2).is_err());
-        contents.added_at(4, 2).unwrap();
-        assert_eq!(contents.see(b"abXY++"), Ok(()));
+        contents.mark_outcome_unknown();
+        contents.add_pending(Change::Add(Bytes::from_static(b"++")));
+        contents.apply_pending();
+        assert!(contents.clone().record_append_offset(7, 2).is_err());
+        contents.record_append_offset(4, 2).unwrap();
+        assert_eq!(contents.record_read(b"abXY++"), Ok(()));
     }
 }

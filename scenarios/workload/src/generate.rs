@@ -10,7 +10,7 @@ use crate::tree::{Node, Tree};
 
 /// The workload parameters of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Habits {
+pub struct WorkloadParams {
     /// Number of operations per user.
     pub operations: u32,
     /// Longest pause between two operations in milliseconds.
@@ -38,7 +38,7 @@ pub fn home(user: usize) -> String {
     format!("/user{user}")
 }
 
-/// The distribution of file lengths. Both kinds range from zero to [`Habits::file_bytes`].
+/// The distribution of file lengths. Both kinds range from zero to [`WorkloadParams::file_bytes`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lengths {
     /// About a third of the files exceed a quarter of the maximum.
@@ -49,15 +49,21 @@ pub enum Lengths {
 }
 
 /// Generates the steps of user number `user` out of `users`. Content numbers are unique across users.
-pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, users: usize) -> Vec<Step> {
-    steps_with(rng, habits, Lengths::OftenLarge, user, users)
+pub fn steps(rng: &mut Rng, workload_params: &WorkloadParams, user: usize, users: usize) -> Vec<Step> {
+    steps_with(rng, workload_params, Lengths::OftenLarge, user, users)
 }
 
 /// Like [`steps`], with a choice of file lengths.
-pub fn steps_with(rng: &mut Rng, habits: &Habits, lengths: Lengths, user: usize, users: usize) -> Vec<Step> {
+pub fn steps_with(
+    rng: &mut Rng,
+    workload_params: &WorkloadParams,
+    lengths: Lengths,
+    user: usize,
+    users: usize,
+) -> Vec<Step> {
     let mut generator = Generator {
         rng,
-        habits,
+        workload_params,
         lengths,
         user,
         users,
@@ -73,7 +79,7 @@ pub fn steps_with(rng: &mut Rng, habits: &Habits, lengths: Lengths, user: usize,
         // The generator's tree only guides its choices, and assumes that every operation succeeds.
         let _ = generator.expected_tree.apply(operation);
     }
-    for _ in 0..habits.operations {
+    for _ in 0..workload_params.operations {
         let operation = generator.operation();
         let _ = generator.expected_tree.apply(&operation);
         operations.push(operation);
@@ -81,13 +87,13 @@ pub fn steps_with(rng: &mut Rng, habits: &Habits, lengths: Lengths, user: usize,
     let pauses = &mut *generator.rng;
     operations
         .into_iter()
-        .map(|operation| Step { pause_ms: pauses.below(habits.pause_ms + 1), operation })
+        .map(|operation| Step { pause_ms: pauses.below(workload_params.pause_ms + 1), operation })
         .collect()
 }
 
 struct Generator<'a> {
     rng: &'a mut Rng,
-    habits: &'a Habits,
+    workload_params: &'a WorkloadParams,
     lengths: Lengths,
     user: usize,
     users: usize,
@@ -111,7 +117,7 @@ impl Generator<'_> {
             80..83 => Operation::Mkdir { path: self.directory(), parents: self.rng.chance(1, 2) },
             83..90 => self.rename(),
             90..96 => self.delete(),
-            _ if self.habits.restores => self.restore(),
+            _ if self.workload_params.restores => self.restore(),
             _ => Operation::List { path: home(self.user) },
         }
     }
@@ -131,7 +137,7 @@ impl Generator<'_> {
     }
 
     fn range(&mut self) -> Operation {
-        let offset = self.rng.below(u64::from(self.habits.file_bytes));
+        let offset = self.rng.below(u64::from(self.workload_params.file_bytes));
         let length = 1 + self.rng.below(100_000) as u32;
         let path = self.likely_file();
         let offset = match self.expected_tree.files().find(|(file, _)| *file == path) {
@@ -223,7 +229,7 @@ impl Generator<'_> {
         self.content_count += 1;
         let number = (self.user as u32 + 1) << 20 | self.content_count;
         // Use lengths of every scale, including empty files and block boundaries.
-        let max = u64::from(self.habits.file_bytes);
+        let max = u64::from(self.workload_params.file_bytes);
         let length = match (self.rng.below(12), self.lengths) {
             (0, _) => self.rng.below(9),
             (1, _) => 65_536 * (1 + self.rng.below(3)) + self.rng.below(3) - 1,
@@ -239,12 +245,12 @@ impl Generator<'_> {
     }
 
     fn piece(&mut self) -> u32 {
-        let piece = u64::from(self.habits.piece.max(1));
+        let piece = u64::from(self.workload_params.piece.max(1));
         if self.rng.chance(1, 4) { 1 + self.rng.below(piece) as u32 } else { piece as u32 }
     }
 
     fn storage(&mut self) -> Storage {
-        self.rng.pick(&self.habits.storages).copied().unwrap_or_default()
+        self.rng.pick(&self.workload_params.storages).copied().unwrap_or_default()
     }
 }
 
@@ -252,8 +258,8 @@ impl Generator<'_> {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn habits() -> Habits {
-        Habits {
+    pub(crate) fn workload_params() -> WorkloadParams {
+        WorkloadParams {
             operations: 200,
             pause_ms: 100,
             file_bytes: 1 << 20,
@@ -265,16 +271,16 @@ pub(crate) mod tests {
 
     #[test]
     fn same_random_stream_generates_same_steps() {
-        let draw = |seed| steps(&mut Rng::stream(seed, "user"), &habits(), 0, 3);
+        let draw = |seed| steps(&mut Rng::stream(seed, "user"), &workload_params(), 0, 3);
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
     }
 
     #[test]
     fn rarely_large_lengths_write_far_less_but_keep_the_largest_files() {
-        let habits = Habits { operations: 2_000, ..habits() };
+        let workload_params = WorkloadParams { operations: 2_000, ..workload_params() };
         let draw = |lengths| {
-            let steps = steps_with(&mut Rng::stream(1, "user"), &habits, lengths, 0, 1);
+            let steps = steps_with(&mut Rng::stream(1, "user"), &workload_params, lengths, 0, 1);
             let length = |step: Step| match step.operation {
                 Operation::Put { content, .. } => Some(content.length),
                 _ => None,
@@ -283,7 +289,7 @@ pub(crate) mod tests {
         };
         let (often, rarely) = (draw(Lengths::OftenLarge), draw(Lengths::RarelyLarge));
         assert!(rarely.iter().sum::<u64>() * 2 < often.iter().sum::<u64>());
-        assert!(rarely.iter().any(|length| *length > u64::from(habits.file_bytes) * 3 / 4));
+        assert!(rarely.iter().any(|length| *length > u64::from(workload_params.file_bytes) * 3 / 4));
     }
 
     #[test]
@@ -292,7 +298,7 @@ pub(crate) mod tests {
         let mut refused = 0;
         for user in 0..3 {
             let mut tree = Tree::default();
-            for step in steps(&mut Rng::stream(5, &format!("user{user}")), &habits(), user, 3) {
+            for step in steps(&mut Rng::stream(5, &format!("user{user}")), &workload_params(), user, 3) {
                 if let Operation::Put { content, .. } | Operation::Abandon { content, .. } = &step.operation {
                     numbers.push(content.number);
                 }

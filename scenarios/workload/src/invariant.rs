@@ -8,7 +8,7 @@ const TABLE: &str = include_str!("../../../docs/internals/testing/invariants.md"
 pub struct Invariant {
     pub number: u32,
     /// What must hold.
-    pub sentence: String,
+    pub statement: String,
     /// When it must hold.
     pub when: String,
     checked_by: &'static str,
@@ -18,15 +18,15 @@ pub struct Invariant {
 pub fn invariants() -> impl Iterator<Item = Invariant> {
     TABLE.lines().filter_map(|line| {
         let cells: Vec<&'static str> = line.split('|').map(str::trim).collect();
-        let [_, number, sentence, when, checked_by, ..] = cells[..] else { return None };
-        let (number, sentence) = (number.parse().ok()?, sentence.replace('`', ""));
-        Some(Invariant { number, sentence, when: when.to_owned(), checked_by })
+        let [_, number, statement, when, checked_by, ..] = cells[..] else { return None };
+        let (number, statement) = (number.parse().ok()?, statement.replace('`', ""));
+        Some(Invariant { number, statement, when: when.to_owned(), checked_by })
     })
 }
 
 /// Returns the invariant that `checker` checks, or `None` if it is not in the table, as for a state machine's
 /// own assertions.
-pub fn watched_by(checker: &str) -> Option<Invariant> {
+pub fn invariant_of_checker(checker: &str) -> Option<Invariant> {
     invariants().find(|invariant| checkers(invariant.checked_by).any(|name| name == checker))
 }
 
@@ -79,8 +79,8 @@ mod tests {
             ("linearizability", 18),
             ("progress", 23),
         ] {
-            assert_eq!(watched_by(checker).map(|i| i.number), Some(number), "{checker}");
+            assert_eq!(invariant_of_checker(checker).map(|i| i.number), Some(number), "{checker}");
         }
-        assert_eq!(watched_by("panic"), None);
+        assert_eq!(invariant_of_checker("panic"), None);
     }
 }

@@ -50,7 +50,7 @@ impl Model {
     }
 
     /// Records the outcome of an operation. Fails if it is impossible in every state.
-    pub fn learn(&mut self, operation: &Operation, outcome: &Outcome) -> Result<(), String> {
+    pub fn record_outcome(&mut self, operation: &Operation, outcome: &Outcome) -> Result<(), String> {
         match outcome {
             Outcome::Broken(violation) => return Err(violation.clone()),
             Outcome::Failed(_) => return Ok(()),
@@ -291,23 +291,23 @@ mod tests {
     #[test]
     fn an_acknowledged_file_may_not_be_missing() {
         let mut model = Model::default();
-        model.learn(&put("/f", 1), &stored(1)).unwrap();
+        model.record_outcome(&put("/f", 1), &stored(1)).unwrap();
         let missing = Outcome::Refused(MasterError::NotFound("/f".into()));
-        assert!(model.clone().learn(&get("/f"), &missing).is_err());
-        assert!(model.clone().learn(&get("/f"), &read(2)).is_err());
-        model.learn(&get("/f"), &read(1)).unwrap();
+        assert!(model.clone().record_outcome(&get("/f"), &missing).is_err());
+        assert!(model.clone().record_outcome(&get("/f"), &read(2)).is_err());
+        model.record_outcome(&get("/f"), &read(1)).unwrap();
         assert_eq!(model.certain_files().len(), 1);
     }
 
     #[test]
     fn change_with_unknown_outcome_may_apply_late_but_not_revert() {
         let mut model = Model::default();
-        model.learn(&put("/f", 1), &stored(1)).unwrap();
-        model.learn(&put("/f", 2), &timeout()).unwrap();
+        model.record_outcome(&put("/f", 1), &stored(1)).unwrap();
+        model.record_outcome(&put("/f", 2), &timeout()).unwrap();
         assert!(model.certain_files().is_empty());
-        model.learn(&get("/f"), &read(1)).unwrap();
-        model.learn(&get("/f"), &read(2)).unwrap();
-        assert!(model.clone().learn(&get("/f"), &read(1)).is_err());
+        model.record_outcome(&get("/f"), &read(1)).unwrap();
+        model.record_outcome(&get("/f"), &read(2)).unwrap();
+        assert!(model.clone().record_outcome(&get("/f"), &read(1)).is_err());
         assert!(!model.is_at_pending_limit());
     }
 
@@ -316,18 +316,18 @@ mod tests {
         let mut model = Model::default();
         let rename =
             |from: &str, to: &str| Operation::Rename { from: from.into(), to: to.into(), replace: false };
-        model.learn(&put("/f", 1), &stored(1)).unwrap();
-        model.learn(&rename("/f", "/g"), &Outcome::Done).unwrap();
-        model.learn(&put("/f", 2), &stored(2)).unwrap();
-        assert!(model.learn(&get("/f"), &read(1)).is_err());
+        model.record_outcome(&put("/f", 1), &stored(1)).unwrap();
+        model.record_outcome(&rename("/f", "/g"), &Outcome::Done).unwrap();
+        model.record_outcome(&put("/f", 2), &stored(2)).unwrap();
+        assert!(model.record_outcome(&get("/f"), &read(1)).is_err());
     }
 
     #[test]
     fn final_tree_must_match_a_possible_state() {
         let file = |number| Node::File(Content { number, length: 100 });
         let mut model = Model::default();
-        model.learn(&put("/f", 1), &stored(1)).unwrap();
-        model.learn(&put("/g", 2), &timeout()).unwrap();
+        model.record_outcome(&put("/f", 1), &stored(1)).unwrap();
+        model.record_outcome(&put("/g", 2), &timeout()).unwrap();
         model.clone().settle(&[("/f".into(), file(1))]).unwrap();
         model.clone().settle(&[("/f".into(), file(1)), ("/g".into(), file(2))]).unwrap();
         assert!(model.clone().settle(&[("/g".into(), file(2))]).is_err());
@@ -338,12 +338,12 @@ mod tests {
     fn discarded_pending_change_must_not_apply() {
         let file = |number| Node::File(Content { number, length: 100 });
         let mut model = Model::default();
-        model.learn(&put("/f", 1), &stored(1)).unwrap();
-        model.learn(&put("/f", 2), &timeout()).unwrap();
+        model.record_outcome(&put("/f", 1), &stored(1)).unwrap();
+        model.record_outcome(&put("/f", 2), &timeout()).unwrap();
         model.settle(&[("/f".into(), file(1))]).unwrap();
-        model.clone().learn(&get("/f"), &read(2)).unwrap();
+        model.clone().record_outcome(&get("/f"), &read(2)).unwrap();
         model.discard_pending();
-        assert!(model.clone().learn(&get("/f"), &read(2)).is_err());
+        assert!(model.clone().record_outcome(&get("/f"), &read(2)).is_err());
         assert_eq!(model.certain_files().len(), 1);
     }
 }

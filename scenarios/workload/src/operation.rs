@@ -132,10 +132,10 @@ pub enum Operation {
     Restore {
         path: String,
     },
-    /// An operation of the POSIX workload, which only an [`Editor`](crate::posix::execute::Editor) can perform.
+    /// An operation of the POSIX workload, which only an [`PosixUser`](crate::posix::execute::Editor) can perform.
     #[serde(rename = "deed")]
     PosixOp(PosixOp),
-    /// An operation of the access workload, which only a [`Team`](crate::access::execute::Team) can perform.
+    /// An operation of the access workload, which only a [`AccessWorkload`](crate::access::execute::Team) can perform.
     Access(AccessOp),
     /// Replaces the limits of a directory, as root. The directory is created if it is missing.
     SetQuota {

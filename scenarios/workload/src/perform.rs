@@ -33,21 +33,21 @@ const MAX_ATTEMPTS: u32 = 3;
 const TRASH_PAGE: u32 = 1_000;
 
 /// The result of a client call.
-pub type Answer<T> = Result<T, ClientError>;
+pub type RequestResult<T> = Result<T, ClientError>;
 
 /// A client whose calls are made as another user.
-pub struct Acting<'a, C> {
+pub struct ClientAsUser<'a, C> {
     pub client: &'a C,
     pub identity: Identity,
 }
 
-impl<'a, C> Acting<'a, C> {
+impl<'a, C> ClientAsUser<'a, C> {
     pub(crate) fn root(client: &'a C) -> Self {
-        Acting { client, identity: Identity { user: "root".into(), groups: vec!["root".into()] } }
+        ClientAsUser { client, identity: Identity { user: "root".into(), groups: vec!["root".into()] } }
     }
 }
 
-impl<C: Caller> Caller for Acting<'_, C> {
+impl<C: Caller> Caller for ClientAsUser<'_, C> {
     async fn call(&self, request: ClientRequest) -> ClientResult {
         self.client
             .call(ClientRequest::As { identity: self.identity.clone(), request: Box::new(request) })
@@ -141,7 +141,7 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
 }
 
 /// Lists a whole directory, in pages of `limit` entries.
-pub async fn list(client: &impl Caller, path: &str, limit: u32) -> Answer<Vec<(String, bool, u64)>> {
+pub async fn list(client: &impl Caller, path: &str, limit: u32) -> RequestResult<Vec<(String, bool, u64)>> {
     Ok(entries(client, path, limit)
         .await?
         .into_iter()
@@ -150,7 +150,7 @@ pub async fn list(client: &impl Caller, path: &str, limit: u32) -> Answer<Vec<(S
 }
 
 /// Like `list`, with all attributes.
-pub(crate) async fn entries(client: &impl Caller, path: &str, limit: u32) -> Answer<Vec<FileStatus>> {
+pub(crate) async fn entries(client: &impl Caller, path: &str, limit: u32) -> RequestResult<Vec<FileStatus>> {
     let mut all: Vec<FileStatus> = Vec::new();
     loop {
         let after = all.last().map(|status| status.path.clone());
@@ -168,7 +168,7 @@ pub(crate) async fn entries(client: &impl Caller, path: &str, limit: u32) -> Ans
 }
 
 /// Lists all trash entries that the client may see.
-pub async fn trash(client: &impl Caller) -> Answer<Vec<TrashEntry>> {
+pub async fn trash(client: &impl Caller) -> RequestResult<Vec<TrashEntry>> {
     let mut all: Vec<TrashEntry> = Vec::new();
     loop {
         let after = all.last().map(|entry| entry.id);
@@ -186,7 +186,7 @@ pub async fn trash(client: &impl Caller) -> Answer<Vec<TrashEntry>> {
 }
 
 /// Sends a request to the master through the client.
-pub async fn master(client: &impl Caller, request: MasterRequest) -> Answer<MasterReply> {
+pub async fn master(client: &impl Caller, request: MasterRequest) -> RequestResult<MasterReply> {
     match client.call(ClientRequest::Master(request)).await? {
         ClientResponse::Master(reply) => Ok(reply),
         other => Err(unexpected("a master request", &other)),
@@ -194,7 +194,7 @@ pub async fn master(client: &impl Caller, request: MasterRequest) -> Answer<Mast
 }
 
 /// Like `master`, for a request that returns attributes. `what` names it in errors.
-pub async fn status(client: &impl Caller, what: &str, request: MasterRequest) -> Answer<FileStatus> {
+pub async fn status(client: &impl Caller, what: &str, request: MasterRequest) -> RequestResult<FileStatus> {
     match master(client, request).await? {
         MasterReply::Status(status) => Ok(status),
         other => Err(unexpected(what, &other)),
@@ -202,7 +202,7 @@ pub async fn status(client: &impl Caller, what: &str, request: MasterRequest) ->
 }
 
 /// Returns whether the masters accept everything that this release can ask.
-pub async fn has_latest_level(client: &impl Caller) -> Answer<bool> {
+pub async fn has_latest_level(client: &impl Caller) -> RequestResult<bool> {
     match master(client, MasterRequest::FeatureLevel).await? {
         MasterReply::FeatureLevel { level } => Ok(level >= levels::LATEST),
         other => Err(unexpected("FeatureLevel", &other)),
@@ -213,7 +213,7 @@ pub(crate) fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> ClientErr
     ClientError::Master(MasterError::Protocol(format!("unexpected response to {what}: {answer:?}")))
 }
 
-fn outcome_of_change(result: Answer<MasterReply>) -> Outcome {
+fn outcome_of_change(result: RequestResult<MasterReply>) -> Outcome {
     result.map_or_else(failed_change, |_| Outcome::Done)
 }
 

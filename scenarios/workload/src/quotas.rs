@@ -8,7 +8,7 @@ use cairn_core::rng::Rng;
 
 use crate::generate::Step;
 use crate::operation::{Operation, Outcome};
-use crate::perform::{Acting, Caller, failed_change, master};
+use crate::perform::{Caller, ClientAsUser, failed_change, master};
 
 /// Generates `count` changes of the limits of these directories, spread over `for_ms`.
 pub fn steps(rng: &mut Rng, directories: &[&str], count: u64, for_ms: u64) -> Vec<Step> {
@@ -35,7 +35,7 @@ pub(crate) async fn set(
         MasterRequest::Mkdir { path: path.to_owned(), parents: true, mode: 0o777 },
         MasterRequest::SetQuota { path: path.to_owned(), limits, merge: false },
     ] {
-        if let Err(error) = master(&Acting::root(client), request).await {
+        if let Err(error) = master(&ClientAsUser::root(client), request).await {
             // The models of the other workloads do not depend on limits, so nothing is in doubt for them.
             return match failed_change(error.clone()) {
                 broken @ Outcome::Broken(_) => broken,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use cairn_core::rng::Rng;
 
 use crate::content::Content;
-use crate::generate::{Habits, Step};
+use crate::generate::{Step, WorkloadParams};
 use crate::operation::{Operation, Storage};
 
 /// The shared directory. It exists before the first step and is never deleted.
@@ -66,13 +66,13 @@ pub fn names<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {
 }
 
 /// Returns the reads that check the final state, after all changes have ended.
-pub fn looks(names: &[String]) -> Vec<Operation> {
-    let mut looks = vec![Operation::List { path: ROOT.to_owned() }];
+pub fn final_reads(names: &[String]) -> Vec<Operation> {
+    let mut final_reads = vec![Operation::List { path: ROOT.to_owned() }];
     for path in names {
-        looks.push(Operation::Get { path: path.clone() });
-        looks.push(Operation::Stat { path: path.clone() });
+        final_reads.push(Operation::Get { path: path.clone() });
+        final_reads.push(Operation::Stat { path: path.clone() });
     }
-    looks
+    final_reads
 }
 
 fn name(pair: u64, side: u64) -> String {
@@ -80,8 +80,8 @@ fn name(pair: u64, side: u64) -> String {
 }
 
 /// Generates the steps of user number `user`. Content numbers are unique across users.
-pub fn steps(rng: &mut Rng, sharing: &Sharing, habits: &Habits, user: usize) -> Vec<Step> {
-    let mut generator = Generator { rng, sharing, habits, user, content_count: 0 };
+pub fn steps(rng: &mut Rng, sharing: &Sharing, workload_params: &WorkloadParams, user: usize) -> Vec<Step> {
+    let mut generator = Generator { rng, sharing, workload_params, user, content_count: 0 };
     (0..sharing.operations)
         .map(|_| {
             let pause_ms = if generator.rng.chance(2, 3) {
@@ -97,7 +97,7 @@ pub fn steps(rng: &mut Rng, sharing: &Sharing, habits: &Habits, user: usize) -> 
 struct Generator<'a> {
     rng: &'a mut Rng,
     sharing: &'a Sharing,
-    habits: &'a Habits,
+    workload_params: &'a WorkloadParams,
     user: usize,
     content_count: u32,
 }
@@ -127,12 +127,12 @@ impl Generator<'_> {
     }
 
     fn put(&mut self, path: &str, replace: bool) -> Operation {
-        Operation::put(path, self.content(), replace, self.habits.piece.max(1), self.storage())
+        Operation::put(path, self.content(), replace, self.workload_params.piece.max(1), self.storage())
     }
 
     fn abandon(&mut self, path: String) -> Operation {
         let politely = self.rng.chance(1, 2);
-        let piece = self.habits.piece.max(1);
+        let piece = self.workload_params.piece.max(1);
         Operation::Abandon { path, content: self.content(), piece, storage: self.storage(), politely }
     }
 
@@ -147,14 +147,14 @@ impl Generator<'_> {
     }
 
     fn storage(&mut self) -> Storage {
-        self.rng.pick(&self.habits.storages).copied().unwrap_or_default()
+        self.rng.pick(&self.workload_params.storages).copied().unwrap_or_default()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generate::tests::habits;
+    use crate::generate::tests::workload_params;
 
     #[test]
     fn users_share_names_but_write_distinct_contents() {
@@ -162,7 +162,8 @@ mod tests {
         let mut written = BTreeSet::new();
         let mut named = Vec::new();
         for user in 0..2 {
-            let steps = steps(&mut Rng::stream(3, &format!("shared{user}")), &sharing, &habits(), user);
+            let steps =
+                steps(&mut Rng::stream(3, &format!("shared{user}")), &sharing, &workload_params(), user);
             assert_eq!(steps.len(), 200);
             named.push(names(steps.iter()));
             for step in steps {

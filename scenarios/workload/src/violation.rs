@@ -8,7 +8,7 @@ use std::task::{Poll, Waker};
 
 use serde::{Deserialize, Serialize};
 
-use crate::invariant::{Invariant, watched_by};
+use crate::invariant::{Invariant, invariant_of_checker};
 use crate::printable::printable;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,9 +22,9 @@ pub struct Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = printable(&self.text);
-        match watched_by(&self.checker) {
-            Some(Invariant { number, sentence, .. }) => {
-                write!(f, "invariant {number}, {}: {sentence}\n  {text}", self.checker)
+        match invariant_of_checker(&self.checker) {
+            Some(Invariant { number, statement, .. }) => {
+                write!(f, "invariant {number}, {}: {statement}\n  {text}", self.checker)
             }
             // For example, a state machine's own assertion.
             None => write!(f, "{}: {text}", self.checker),

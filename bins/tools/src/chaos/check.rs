@@ -221,7 +221,7 @@ pub(super) async fn delete_home(client: &Cluster, user: &mut User, violations: &
     if let Outcome::Failed(error) | Outcome::Unknown(error) = &outcome {
         violations.add("progress", format!("{operation:?} failed with no fault active: {error}"));
     }
-    if let Err(text) = user.model.learn(&operation, &outcome) {
+    if let Err(text) = user.model.record_outcome(&operation, &outcome) {
         violations.add("namespace", text);
     }
 }

@@ -34,7 +34,7 @@ use cairn_common::exit::{Exit, usage};
 use cairn_common::output::Output;
 use cairn_core::rng::Rng;
 use tokio::signal::unix::{SignalKind, signal};
-use workload::generate::Habits;
+use workload::generate::WorkloadParams;
 use workload::violation::Violations;
 
 use self::cluster::{ChaosCluster, StorageSetup};
@@ -172,7 +172,7 @@ async fn run_cluster(
     let mut chaos = ChaosRun {
         args,
         round_config,
-        habits: workloads::users::habits(args.seed, args.chunkservers, restores),
+        workload_params: workloads::users::workload_params(args.seed, args.chunkservers, restores),
         injector: Injector::new(args.seed, small_disk.as_deref(), &disks, copies),
         fill_workload: if args.fill_up {
             Some(FillWorkload::new(cluster.access(), args.seed).await?)
@@ -253,7 +253,7 @@ fn mount_master_disks(
 struct ChaosRun<'a> {
     args: &'a ChaosArgs,
     round_config: RoundConfig,
-    habits: Habits,
+    workload_params: WorkloadParams,
     injector: Injector,
     /// The workload of `--fill-up`, which replaces all others.
     fill_workload: Option<FillWorkload>,
@@ -308,8 +308,8 @@ impl ChaosRun<'_> {
         let seed = self.args.seed;
         let injections = self.round_config.draw(&mut Rng::stream(seed, &format!("round {round}")));
         self.log.announce(&format!("round {round}"))?;
-        let (habits, violations) = (&self.habits, &self.violations);
-        let round = Round { access: cluster.access(), seed, number: round, habits, violations };
+        let (workload_params, violations) = (&self.workload_params, &self.violations);
+        let round = Round { access: cluster.access(), seed, number: round, workload_params, violations };
         let mounts = match &self.mount_parent {
             Some(parent) => Some(MountWorkload::start(&round, parent).await?),
             None => None,

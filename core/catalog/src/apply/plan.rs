@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use crate::acls::SetAcl;
 use crate::changes::NewAttributes;
-use crate::command::{Change, ChunkGoal};
+use crate::command::{Change, TargetChange};
 use crate::delegations::Steps;
 use crate::files::ages::ColdAge;
 use crate::files::chunks::OpenChunk;
@@ -21,8 +21,8 @@ use crate::mounts::{Link, MakeNode};
 use crate::principals::{NewKey, StoredInvitation};
 use crate::snapshots::{SnapshotRestore, TemporarySnapshotArgs};
 use crate::xattrs::SetXattr;
-use crate::{Place, Rules, Seat, Upload, changes};
-use cairn_core_types::access::Sum;
+use crate::{MasterEntry, Rules, ServerLocation, Upload, changes};
+use cairn_core_types::access::Sha256Digest;
 use cairn_core_types::id::{ChunkId, ClusterId, FileId, ServerId, TrashId, UploadId};
 use cairn_core_types::message::{
     Hold, Identity, Keeping, Lock, MasterReply, Period, QuotaLimits, Schedule, StorageOptions,
@@ -58,9 +58,9 @@ pub(crate) enum Plan<'a> {
     ReleaseTail(FileId),
     Raise(Rules),
     Lead(u64),
-    SetMaster(u64, Seat),
+    SetMaster(u64, MasterEntry),
     RemoveMaster(u64),
-    Invite(Sum, StoredInvitation),
+    Invite(Sha256Digest, StoredInvitation),
     Join(NewKey),
     Revoke(&'a str),
     Seal {
@@ -76,7 +76,7 @@ pub(crate) enum Plan<'a> {
     },
     Drain(ServerId, bool),
     EnableRangeTokens,
-    SetServer(ServerId, Place),
+    SetServer(ServerId, ServerLocation),
     ForgetServer(ServerId),
     BeginPack(&'a Identity, StorageOptions),
     EndPack(FileId),
@@ -99,13 +99,13 @@ pub(crate) enum Plan<'a> {
     DropSnapshot(u16),
     FreeSnapshotChunks(&'a [ChunkId], u64),
     Schedule(FileId, Schedule),
-    SetTargets(&'a [FileId], &'a [ChunkGoal]),
+    SetTargets(&'a [FileId], &'a [TargetChange]),
     ScheduledSnapshot(FileId, String, Period),
     RenameSnapshot(u16, &'a str),
     RestoreSnapshot(SnapshotRestore<'a>),
     DeleteWithSnapshots(changes::Discard<'a>, Vec<u16>),
     TemporarySnapshot(FileId, TemporarySnapshotArgs<'a>),
-    LowerTargets(&'a [ChunkGoal], u64),
+    LowerTargets(&'a [TargetChange], u64),
     SetMemoryOnly(bool),
     Recount(u32),
     CountEarlyDeletion {

@@ -17,7 +17,7 @@ use crate::mounts::MakeNodeArgs;
 use crate::principals::{InviteArgs, JoinArgs};
 use crate::snapshots::{RestoreArgs, TemporarySnapshotArgs};
 use crate::xattrs::SetXattr;
-use crate::{Catalog, Place, Rules, Seat};
+use crate::{Catalog, MasterEntry, Rules, ServerLocation};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ClusterId, ExclusiveWriter};
 use cairn_core_types::levels;
@@ -40,9 +40,9 @@ impl Catalog {
             Change::Adopt {} => Ok(Plan::AcceptBackup(None)),
             Change::Accept { drawn } => Ok(Plan::AcceptBackup(Some(*drawn))),
             Change::SkipChunkIds { drawn } => Ok(Plan::SkipChunkIds(*drawn)),
-            Change::Tell {} => Ok(Plan::Reply(MasterReply::Done)),
+            Change::RecordTime {} => Ok(Plan::Reply(MasterReply::Done)),
             Change::Reject { response } => crate::dedup::read(response).map(Plan::Reply),
-            Change::Windows {} => Ok(Plan::EnableRangeTokens),
+            Change::EnableRangeTokens {} => Ok(Plan::EnableRangeTokens),
             Change::Lead { term } => Ok(Plan::Lead(*term)),
             &Change::Publish { ref identity, ref from, ref to, replaces, ref notes, undelete_ms } => {
                 self.prepare_publish(identity, PublishArgs { from, to, replaces, notes, undelete_ms })
@@ -73,10 +73,10 @@ impl Catalog {
                     expected.as_ref(),
                 )
             }
-            Change::SeatMaster { master, address, role } => {
-                Ok(Plan::SetMaster(*master, Seat { address: address.clone(), role: *role }))
+            Change::SetMaster { master, address, role } => {
+                Ok(Plan::SetMaster(*master, MasterEntry { address: address.clone(), role: *role }))
             }
-            Change::UnseatMaster { master } => {
+            Change::RemoveMaster { master } => {
                 self.check_voter_remains(*master).map(|()| Plan::RemoveMaster(*master))
             }
             Change::Invite { identity, hash, role, name, groups, valid_ms } => self.prepare_invite(
@@ -167,7 +167,7 @@ impl Catalog {
             },
             Change::DropReplicas { .. } => Ok(Plan::Reply(MasterReply::Done)),
             Change::SetServer { server, address, rack } => {
-                Ok(Plan::SetServer(*server, Place { address: address.clone(), rack: rack.clone() }))
+                Ok(Plan::SetServer(*server, ServerLocation { address: address.clone(), rack: rack.clone() }))
             }
             Change::ForgetServer { server } => Ok(Plan::ForgetServer(*server)),
             Change::Drain { identity, server, draining } => self.prepare_drain(identity, *server, *draining),
@@ -199,10 +199,10 @@ impl Catalog {
                 let before = if *at_once { self.next_chunk() } else { ChunkId(0) };
                 self.prepare_set_cold(identity, path, *replicas, ColdAge { after_ms: *after_ms, before })
             }
-            Change::BeginGroup { data, parity } => self.prepare_begin_stripe(data, *parity),
-            Change::SealGroup { group, crcs } => self.prepare_seal_stripe(*group, crcs),
-            Change::EndGroup { group } => self.prepare_end_stripe(*group),
-            Change::DissolveGroup { group } => Ok(Plan::DissolveStripe(*group)),
+            Change::BeginStripe { data, parity } => self.prepare_begin_stripe(data, *parity),
+            Change::SealStripe { group, crcs } => self.prepare_seal_stripe(*group, crcs),
+            Change::EndStripe { group } => self.prepare_end_stripe(*group),
+            Change::DissolveStripe { group } => Ok(Plan::DissolveStripe(*group)),
             Change::Snapshot { identity, path, name, by_schedule } => {
                 self.prepare_snapshot(identity, path, name, *by_schedule)
             }
@@ -210,8 +210,8 @@ impl Catalog {
             Change::KeepSnapshots { identity, path, schedule } => {
                 self.prepare_schedule(identity, path, *schedule)
             }
-            Change::FreeKept { chunks, since } => Ok(Plan::FreeSnapshotChunks(chunks, *since)),
-            Change::SetGoals { files, chunks } => Ok(Plan::SetTargets(files, chunks)),
+            Change::FreeSnapshotChunks { chunks, since } => Ok(Plan::FreeSnapshotChunks(chunks, *since)),
+            Change::SetTargets { files, chunks } => Ok(Plan::SetTargets(files, chunks)),
             Change::ScheduledSnapshot { directory, period } => self.prepare_scheduled(*directory, *period),
             Change::RenameSnapshot { identity, path, from, to } => {
                 self.prepare_rename_snapshot(identity, path, from, to)
@@ -233,8 +233,8 @@ impl Catalog {
                     copy,
                 })
             }
-            Change::LowerGoals { chunks, since } => Ok(Plan::LowerTargets(chunks, *since)),
-            Change::SetMemoryOnly { is_so } => Ok(Plan::SetMemoryOnly(*is_so)),
+            Change::LowerTargets { chunks, since } => Ok(Plan::LowerTargets(chunks, *since)),
+            Change::SetMemoryOnly { is_memory_only } => Ok(Plan::SetMemoryOnly(*is_memory_only)),
             &Change::Changes {
                 ref identity,
                 client,

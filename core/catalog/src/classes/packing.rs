@@ -130,7 +130,7 @@ impl Catalog {
     }
 
     /// The chunk of a pack that holds the bytes of an edit, and their offset in it.
-    pub fn place_in_pack(&self, pack: FileId, edit: &Edit) -> Option<(ChunkId, u32)> {
+    pub fn location_in_pack(&self, pack: FileId, edit: &Edit) -> Option<(ChunkId, u32)> {
         let extent = self.extent_of(pack, edit.piece()?).ok()?;
         Some((extent.chunk, extent.offset))
     }

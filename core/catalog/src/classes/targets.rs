@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::packing::{Requirement, SharedDemand};
 use super::{max_keeping, options_under_class, target_if_in_snapshot};
-use crate::command::ChunkGoal;
+use crate::command::TargetChange;
 use crate::files::chunks::{Chunk, Owner};
 use crate::files::file::{Extent, File};
 use crate::names::node::{Kind, Node};
@@ -44,7 +44,7 @@ pub struct ChunkTarget {
     pub id: ChunkId,
     pub chunk: Chunk,
     /// What the chunk's files require. For a partially referenced chunk, what this file alone requires.
-    pub asked: Keeping,
+    pub required: Keeping,
     /// The target that can be set without scanning all files or snapshots, which may need the current one.
     pub goal: Keeping,
 }
@@ -89,7 +89,7 @@ impl Catalog {
     }
 
     /// Whether a snapshot may contain `chunk`. If so, only
-    /// [`Change::LowerGoals`](crate::command::Change::LowerGoals) can lower its target.
+    /// [`Change::LowerTargets`](crate::command::Change::LowerGoals) can lower its target.
     pub fn may_be_in_snapshot(&self, chunk: ChunkId) -> bool {
         self.has_level(levels::SNAPSHOT_MANAGEMENT) && !self.is_after_snapshots(chunk)
     }
@@ -102,17 +102,17 @@ impl Catalog {
         let mut demands = Demands::new();
         let target_of = |id: ChunkId| {
             let chunk = self.chunk(id)?;
-            let asked = if chunk.in_parts {
+            let required = if chunk.is_partially_referenced {
                 wanted.of(id, &chunk)
             } else {
                 self.replication_target_of(id, &chunk, now, &mut demands)
             };
-            let goal = match chunk.in_parts {
-                true => max_keeping(asked, chunk.keeping()),
-                false if self.may_be_in_snapshot(id) => target_if_in_snapshot(asked, chunk.keeping()),
-                false => asked,
+            let goal = match chunk.is_partially_referenced {
+                true => max_keeping(required, chunk.keeping()),
+                false if self.may_be_in_snapshot(id) => target_if_in_snapshot(required, chunk.keeping()),
+                false => required,
             };
-            Some(ChunkTarget { id, chunk, asked, goal })
+            Some(ChunkTarget { id, chunk, required, goal })
         };
         chunks.into_iter().filter_map(target_of).collect()
     }
@@ -163,14 +163,14 @@ impl Catalog {
         id: FileId,
         now: UnixMs,
         shared: &mut BTreeMap<ChunkId, SharedDemand>,
-        mut on_lowerable: impl FnMut(ChunkGoal),
+        mut on_lowerable: impl FnMut(TargetChange),
     ) -> (bool, usize) {
         let node = self.namespace.node(id);
         let Some(file) = node.as_ref().and_then(Node::file) else { return (true, 1) };
         let Some(wanted) = self.effective_class_of(id, file) else {
             // The file's chunks must not lose redundancy while it can be restored.
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
-                if let Some(chunk) = self.chunk(extent.chunk).filter(|chunk| chunk.in_parts) {
+                if let Some(chunk) = self.chunk(extent.chunk).filter(|chunk| chunk.is_partially_referenced) {
                     shared.entry(extent.chunk).or_default().hold(chunk.keeping());
                 }
             }
@@ -179,14 +179,14 @@ impl Catalog {
         let mut matches =
             self.options_for(id, file, wanted) == file.options && self.raised_tail(id, wanted).is_none();
         let key = self.class_key(id, wanted);
-        for ChunkTarget { id, chunk, asked, goal } in self.chunk_targets(id, file, wanted, now) {
+        for ChunkTarget { id, chunk, required, goal } in self.chunk_targets(id, file, wanted, now) {
             matches &= goal == chunk.keeping();
-            if chunk.in_parts {
+            if chunk.is_partially_referenced {
                 let demand = shared.entry(id).or_default();
-                demand.add_file(Requirement { keeping: asked, key });
+                demand.add_file(Requirement { keeping: required, key });
                 demand.is_stale |= chunk.open().is_some();
-            } else if asked != goal {
-                on_lowerable(ChunkGoal { chunk: id, refs: chunk.refs, keeping: asked });
+            } else if required != goal {
+                on_lowerable(TargetChange { chunk: id, refs: chunk.refs, keeping: required });
             }
         }
         (matches, 1 + file.extents as usize)
@@ -219,11 +219,11 @@ impl Catalog {
         })
     }
 
-    /// Applies [`Change::SetGoals`](crate::command::Change::SetGoals).
+    /// Applies [`Change::SetTargets`](crate::command::Change::SetGoals).
     pub(crate) fn commit_set_targets(
         &mut self,
         files: &[FileId],
-        chunks: &[ChunkGoal],
+        chunks: &[TargetChange],
         events: &mut Vec<Event>,
     ) {
         let mut changed = BTreeSet::new();
@@ -270,19 +270,25 @@ impl Catalog {
 
     /// Lowers the target of a partially referenced chunk, unless its references have changed since the scan.
     /// Returns whether the target changed.
-    fn lower_shared(&mut self, ChunkGoal { chunk: id, refs, keeping }: &ChunkGoal) -> bool {
-        let is_same = |chunk: Chunk| chunk.in_parts && chunk.open().is_none() && chunk.refs == *refs;
+    fn lower_shared(&mut self, TargetChange { chunk: id, refs, keeping }: &TargetChange) -> bool {
+        let is_same =
+            |chunk: Chunk| chunk.is_partially_referenced && chunk.open().is_none() && chunk.refs == *refs;
         self.chunk(*id).is_some_and(is_same) && self.chunks.set_class_and_target(*id, *keeping)
     }
 
-    /// Applies [`Change::LowerGoals`](crate::command::Change::LowerGoals).
-    pub(crate) fn commit_lower_targets(&mut self, chunks: &[ChunkGoal], since: u64, events: &mut Vec<Event>) {
+    /// Applies [`Change::LowerTargets`](crate::command::Change::LowerGoals).
+    pub(crate) fn commit_lower_targets(
+        &mut self,
+        chunks: &[TargetChange],
+        since: u64,
+        events: &mut Vec<Event>,
+    ) {
         if self.has_snapshot_after(since) {
             return;
         }
         let mut demands = Demands::new();
         let lowered = chunks.iter().filter(|goal| match self.chunk(goal.chunk) {
-            Some(chunk) if !chunk.in_parts => {
+            Some(chunk) if !chunk.is_partially_referenced => {
                 let keeping = self.replication_target_of(goal.chunk, &chunk, self.latest, &mut demands);
                 self.chunks.set_class_and_target(goal.chunk, keeping)
             }

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::expand::changes;
 use super::{
-    ChunkGoal, Command, CommandError, Limit, MAX_DELETED, MAX_DROPS, MAX_EDITS, MAX_FREED, MAX_PURGED,
-    MAX_SOURCES, MAX_TARGET_CHANGES, MAX_WRITER_SEQUENCES, ReplicaDrop, Role, Touch,
+    Command, CommandError, Limit, MAX_DELETED, MAX_DROPS, MAX_EDITS, MAX_FREED, MAX_PURGED, MAX_SOURCES,
+    MAX_TARGET_CHANGES, MAX_WRITER_SEQUENCES, ReplicaDrop, Role, TargetChange, Touch,
 };
 use cairn_core_types::access;
 use cairn_core_types::access::acl::Acl;
@@ -252,7 +252,7 @@ changes! {
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records only the time. At startup, the master uses it to compute how long no master was running.
     #[serde(rename = "Tell")]
-    22 = Tell {} => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
+    22 = RecordTime {} => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records a chunkserver's address and rack, so that a starting master knows which servers to expect.
     23 = SetServer {
         server: ServerId,
@@ -364,7 +364,7 @@ changes! {
     /// Adds a master to the Raft group, or changes its address or role. The first such record turns a single
     /// master into a Raft group.
     #[serde(rename = "SeatMaster")]
-    33 = SeatMaster {
+    33 = SetMaster {
         /// The master's id: chosen at random when its directory was empty, and never reused.
         master: u64,
         /// The address at which the other masters reach it.
@@ -373,7 +373,7 @@ changes! {
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Removes a master from the Raft group.
     #[serde(rename = "UnseatMaster")]
-    34 = UnseatMaster {
+    34 = RemoveMaster {
         master: u64,
     } => { level: FIRST, user: None, paths: ["", ""], limits: [], touches: [] }
     /// See [`cairn_core_types::message::MasterRequest::Publish`].
@@ -398,7 +398,7 @@ changes! {
     36 = Invite {
         identity: Identity,
         /// SHA-256 of the secret.
-        hash: access::Sum,
+        hash: access::Sha256Digest,
         /// The role that the invitation grants.
         role: access::Role,
         /// The name of a user.
@@ -417,9 +417,9 @@ changes! {
     /// valid requests are logged.
     37 = Join {
         /// SHA-256 of the secret.
-        hash: access::Sum,
+        hash: access::Sha256Digest,
         /// SHA-256 of the joiner's public key.
-        key: access::Sum,
+        key: access::Sha256Digest,
         /// The joiner's id, if it is a chunkserver.
         server: Option<ServerId>,
         /// Set for root's invitation, which is stored in the master's directory: the time at which it
@@ -557,7 +557,7 @@ changes! {
     } => { level: MOUNTS, user: Some(identity), paths: [path, ""], limits: [Limit::Text(name)], touches: [] }
     /// Frees chunks that no file references and no snapshot needs.
     #[serde(rename = "FreeKept")]
-    48 = FreeKept {
+    48 = FreeSnapshotChunks {
         /// At most [`MAX_FREED`](super::MAX_FREED).
         chunks: Vec<ChunkId>,
         /// A chunk is freed only if nothing has referenced it since this log index.
@@ -661,11 +661,11 @@ changes! {
     }
     /// Applies the storage classes of files that a background scan found to be stored differently.
     #[serde(rename = "SetGoals")]
-    55 = SetGoals {
+    55 = SetTargets {
         /// At most [`MAX_TARGET_CHANGES`](super::MAX_TARGET_CHANGES).
         files: Vec<FileId>,
         /// Shared chunks that have better replicas than any of their files needs. The same limit applies.
-        chunks: Vec<ChunkGoal>,
+        chunks: Vec<TargetChange>,
     } => {
         level: MOUNTS,
         user: None,
@@ -679,7 +679,7 @@ changes! {
     }
     /// Allocates chunk ids for the parity of a new stripe. The first id identifies the stripe.
     #[serde(rename = "BeginGroup")]
-    56 = BeginGroup {
+    56 = BeginStripe {
         /// The data chunks. Naming a chunk of another stripe includes all encoded chunks of that stripe.
         data: Vec<ChunkId>,
         /// The number of parity chunks.
@@ -697,14 +697,14 @@ changes! {
     /// Records that the parity is written and verified. From now on each data chunk has a replication target
     /// of one. Stripes that contained the chunks before end.
     #[serde(rename = "SealGroup")]
-    57 = SealGroup {
+    57 = SealStripe {
         group: ChunkId,
         /// CRC32 of each parity chunk.
         crcs: Vec<u32>,
     } => { level: ERASURE_CODING, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Removes a stripe that was never sealed, or on which no chunk depends any more.
     #[serde(rename = "EndGroup")]
-    58 = EndGroup {
+    58 = EndStripe {
         group: ChunkId,
     } => { level: ERASURE_CODING, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records that an operator accepted this log as a restored backup, although chunkservers followed a
@@ -798,9 +798,9 @@ changes! {
     /// Lowers chunks to the replication target that their files need. The chunks predate a snapshot, but a
     /// scan found them in none.
     #[serde(rename = "LowerGoals")]
-    69 = LowerGoals {
+    69 = LowerTargets {
         /// At most [`MAX_TARGET_CHANGES`](super::MAX_TARGET_CHANGES).
-        chunks: Vec<ChunkGoal>,
+        chunks: Vec<TargetChange>,
         /// The change applies only if no snapshot was created after this log index.
         since: u64,
     } => {
@@ -814,12 +814,12 @@ changes! {
     /// server to find out.
     70 = SetMemoryOnly {
         #[serde(rename = "is_so")]
-        is_so: bool,
+        is_memory_only: bool,
     } => { level: CLUSTER_HEALTH, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Records that all chunkservers support tokens for byte ranges. Servers that do not are rejected from
     /// now on.
     #[serde(rename = "Windows")]
-    75 = Windows {} => { level: RANGE_TOKENS, user: None, paths: ["", ""], limits: [], touches: [] }
+    75 = EnableRangeTokens {} => { level: RANGE_TOKENS, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Like [`Change::SetClass`], for the class `cold`.
     76 = SetCold {
         identity: Identity,
@@ -841,7 +841,7 @@ changes! {
     /// Converts a stripe's chunks back to replication. The stripe protects them until they are fully
     /// replicated.
     #[serde(rename = "DissolveGroup")]
-    77 = DissolveGroup {
+    77 = DissolveStripe {
         group: ChunkId,
     } => { level: ERASURE_CODING, user: None, paths: ["", ""], limits: [], touches: [] }
     /// Skips the chunk ids that a master allocated after it was started with `--accept-backup` by mistake.

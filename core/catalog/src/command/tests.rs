@@ -37,7 +37,7 @@ fn examples() -> Vec<Change> {
         reason: DropReason::Excess,
     };
     let keeping = Keeping { class: StorageClass::Scratch, replicas: 2 };
-    let goal = ChunkGoal { chunk: ChunkId(9), refs: 10, keeping };
+    let goal = TargetChange { chunk: ChunkId(9), refs: 10, keeping };
     vec![
         Change::Format { cluster: ClusterId(7) },
         Change::Start {},
@@ -68,7 +68,7 @@ fn examples() -> Vec<Change> {
         Change::SetModified { identity: staff(), path: "/f".into(), modified: UnixMs(7) },
         Change::PurgeTrash { identity: staff(), entries: vec![TrashId(9)] },
         Change::StepClock { forward: true, by_ms: 8 },
-        Change::Tell {},
+        Change::RecordTime {},
         Change::SetServer { server: ServerId(3), address: Address::new("a:1"), rack: "r".into() },
         Change::ForgetServer { server: ServerId(3) },
         Change::Concat {
@@ -98,8 +98,8 @@ fn examples() -> Vec<Change> {
         Change::ReleaseTail { identity: staff(), file: FileId(8), term: ExclusiveWriter(9) },
         Change::Raise { level: 2, clients: 6 },
         Change::Lead { term: 9 },
-        Change::SeatMaster { master: 5, address: Address::new("a:1"), role: Role::Votes },
-        Change::UnseatMaster { master: 5 },
+        Change::SetMaster { master: 5, address: Address::new("a:1"), role: Role::Votes },
+        Change::RemoveMaster { master: 5 },
         Change::Publish {
             identity: staff(),
             from: "/a".into(),
@@ -110,15 +110,15 @@ fn examples() -> Vec<Change> {
         },
         Change::Invite {
             identity: staff(),
-            hash: access::Sum([0x11; 32]),
+            hash: access::Sha256Digest([0x11; 32]),
             role: access::Role::Server,
             name: "n".into(),
             groups: vec!["g".into()],
             valid_ms: 9,
         },
         Change::Join {
-            hash: access::Sum([0x11; 32]),
-            key: access::Sum([0x22; 32]),
+            hash: access::Sha256Digest([0x11; 32]),
+            key: access::Sha256Digest([0x22; 32]),
             server: Some(ServerId(3)),
             root_until: Some(UnixMs(8)),
         },
@@ -167,7 +167,7 @@ fn examples() -> Vec<Change> {
         },
         Change::Snapshot { identity: staff(), path: "/d".into(), name: "n".into(), by_schedule: true },
         Change::DropSnapshot { identity: staff(), path: "/d".into(), name: "n".into() },
-        Change::FreeKept { chunks: vec![ChunkId(8)], since: 9 },
+        Change::FreeSnapshotChunks { chunks: vec![ChunkId(8)], since: 9 },
         Change::Link { identity: staff(), file: FileId(8), to: "/b".into() },
         Change::SetLock {
             identity: staff(),
@@ -223,10 +223,10 @@ fn examples() -> Vec<Change> {
             path: "/d".into(),
             keeping: Some(Keeping { class: StorageClass::Hot, replicas: 4 }),
         },
-        Change::SetGoals { files: vec![FileId(8)], chunks: vec![goal] },
-        Change::BeginGroup { data: vec![ChunkId(7), ChunkId(8)], parity: 2 },
-        Change::SealGroup { group: ChunkId(9), crcs: vec![10, 11] },
-        Change::EndGroup { group: ChunkId(9) },
+        Change::SetTargets { files: vec![FileId(8)], chunks: vec![goal] },
+        Change::BeginStripe { data: vec![ChunkId(7), ChunkId(8)], parity: 2 },
+        Change::SealStripe { group: ChunkId(9), crcs: vec![10, 11] },
+        Change::EndStripe { group: ChunkId(9) },
         Change::Accept { drawn: 9 },
         Change::SetXattr {
             identity: user(),
@@ -255,11 +255,11 @@ fn examples() -> Vec<Change> {
             pack: FileId(8),
             copy: "/c".into(),
         },
-        Change::LowerGoals { chunks: vec![goal], since: 11 },
-        Change::SetMemoryOnly { is_so: true },
-        Change::Windows {},
+        Change::LowerTargets { chunks: vec![goal], since: 11 },
+        Change::SetMemoryOnly { is_memory_only: true },
+        Change::EnableRangeTokens {},
         Change::SetCold { identity: staff(), path: "/d".into(), replicas: 3, after_ms: 9, at_once: true },
-        Change::DissolveGroup { group: ChunkId(9) },
+        Change::DissolveStripe { group: ChunkId(9) },
         Change::SkipChunkIds { drawn: 9 },
         Change::Recount { nodes: 9 },
         Change::SetQuota {

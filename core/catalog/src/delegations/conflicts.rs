@@ -122,7 +122,7 @@ impl ConflictCheck<'_> {
     }
 
     fn read(&mut self, request: &MasterRequest) {
-        match request.rules().tells {
+        match request.rules().read_subject {
             Subject::Nothing => {}
             Subject::Path(path) => self.path(path),
             Subject::Target(path) => self.path_following_links(path),
@@ -158,7 +158,7 @@ impl Catalog {
 
     /// Returns the permission error of a change, if no holder's steps could alter it. This keeps an
     /// unauthorized caller from triggering a recall.
-    pub fn denied_anyway(&self, change: &Change) -> Option<MasterError> {
+    pub fn denial_regardless_of_recall(&self, change: &Change) -> Option<MasterError> {
         let is_outside =
             |path: &str| path.starts_with('/') && self.holder_above(self.deepest_at(path).0).is_none();
         self.check(change)

@@ -150,7 +150,7 @@ impl ChunkTable {
             version,
             refs,
             goal,
-            in_parts: flags & PARTIALLY_REFERENCED != 0,
+            is_partially_referenced: flags & PARTIALLY_REFERENCED != 0,
             class,
             group,
             referenced_end: if flags & OPEN != 0 { take(row) } else { None },
@@ -164,7 +164,7 @@ impl ChunkTable {
             }
             self.stripes.bytes.count(chunk, u64::saturating_add);
         }
-        if chunk.in_parts {
+        if chunk.is_partially_referenced {
             self.snapshot_only.changes += 1;
             self.dead_bytes -= self.chunk(id).map_or(0, |before| before.dead_bytes());
             self.dead_bytes += chunk.dead_bytes();
@@ -174,7 +174,7 @@ impl ChunkTable {
             Owner::File(file) => (0, file.0),
         };
         let open_flag = if chunk.open().is_some() { OPEN } else { 0 };
-        let partial_flag = if chunk.in_parts { PARTIALLY_REFERENCED } else { 0 };
+        let partial_flag = if chunk.is_partially_referenced { PARTIALLY_REFERENCED } else { 0 };
         let class_flag = match chunk.class {
             StorageClass::Standard => 0,
             StorageClass::Hot => HOT,
@@ -258,7 +258,7 @@ impl ChunkTable {
         open: OpenChunk,
         Keeping { class, replicas: goal }: Keeping,
         owner: Owner,
-        in_parts: bool,
+        is_partially_referenced: bool,
     ) -> ChunkId {
         let id = self.allocate_ids(1);
 
@@ -269,9 +269,9 @@ impl ChunkTable {
             state: ChunkState::Open(open),
             owner,
             version: ChunkVersion(1),
-            refs: u64::from(!in_parts),
+            refs: u64::from(!is_partially_referenced),
             goal,
-            in_parts,
+            is_partially_referenced,
             class: class.before_encoding(),
             group: None,
             referenced_end: None,
@@ -312,7 +312,7 @@ impl ChunkTable {
         if chunk.keeping() == target {
             return false;
         }
-        let extra_references = if chunk.in_parts { 0 } else { chunk.refs.saturating_sub(1) };
+        let extra_references = if chunk.is_partially_referenced { 0 } else { chunk.refs.saturating_sub(1) };
         self.upload_bytes -= chunk.upload_bytes();
         self.shared_bytes -= chunk.bytes() * extra_references;
         self.scratch -= chunk.scratch();
@@ -334,7 +334,7 @@ impl ChunkTable {
         chunk.state = ChunkState::Sealed { length, crc };
         self.upload_bytes += chunk.upload_bytes();
         self.scratch += chunk.scratch();
-        if chunk.in_parts {
+        if chunk.is_partially_referenced {
             // The pack refers to the whole chunk.
             chunk.refs += length;
         }
@@ -354,7 +354,7 @@ impl ChunkTable {
 
     /// Converts a sealed chunk to a partially referenced one, which counts bytes instead of references.
     pub(crate) fn make_partially_referenced(&mut self, id: ChunkId) {
-        let Some(mut chunk) = self.chunk(id).filter(|chunk| !chunk.in_parts) else { return };
+        let Some(mut chunk) = self.chunk(id).filter(|chunk| !chunk.is_partially_referenced) else { return };
         let ChunkState::Sealed { length, .. } = chunk.state else { return };
         self.shared_bytes -= chunk.bytes() * chunk.refs.saturating_sub(1);
         let sharers = (id, FileId(0))..=(id, FileId(u64::MAX));
@@ -362,7 +362,7 @@ impl ChunkTable {
         for key in sharers {
             self.sharers.remove(&key);
         }
-        (chunk.in_parts, chunk.refs) = (true, chunk.refs * length);
+        (chunk.is_partially_referenced, chunk.refs) = (true, chunk.refs * length);
         self.put(id, &chunk);
     }
 
@@ -380,7 +380,7 @@ impl ChunkTable {
     pub(crate) fn share_if_present(&mut self, id: ChunkId, file: FileId, length: u32) {
         if let Some(mut chunk) = self.chunk(id) {
             let was_snapshot_only = self.clear_snapshot_only(id, &chunk);
-            if chunk.in_parts {
+            if chunk.is_partially_referenced {
                 chunk.refs += u64::from(length);
                 return self.put(id, &chunk);
             }
@@ -399,7 +399,7 @@ impl ChunkTable {
     /// was removed.
     pub(crate) fn release(&mut self, id: ChunkId, referrer: Owner, length: u32) -> bool {
         let Some(mut chunk) = self.chunk(id) else { return false };
-        if chunk.in_parts {
+        if chunk.is_partially_referenced {
             chunk.refs = chunk.refs.saturating_sub(length.into());
             self.put(id, &chunk);
             // A chunk that a pack is still appending to stays until it is sealed.
@@ -499,7 +499,7 @@ impl ChunkTable {
     pub(crate) fn check_counters(&self) -> Result<(), String> {
         let mut sums = [0; 5];
         for (_, chunk) in self.after(None) {
-            let sharers = if chunk.in_parts { 0 } else { chunk.refs.saturating_sub(1) };
+            let sharers = if chunk.is_partially_referenced { 0 } else { chunk.refs.saturating_sub(1) };
             let is_open = chunk.open().is_some();
             let terms = [
                 chunk.upload_bytes(),

@@ -58,7 +58,7 @@ impl Catalog {
 
     /// Reconstructs the response to a request that was executed as consecutive single deletes. The first file
     /// has the trash entry `first`. The others follow it in order, as far as their records reached the log.
-    pub fn deleted_one_by_one(
+    pub fn reply_for_single_deletes(
         &self,
         identity: &Identity,
         files: &[FileToDelete],

@@ -190,7 +190,7 @@ impl Catalog {
 
     /// Returns the node of a file that `identity` may edit now.
     pub(crate) fn editable_node(&self, identity: &Identity, id: FileId) -> Result<Node, MasterError> {
-        let missing = || MasterError::NotFound(self.name_for(identity, id));
+        let missing = || MasterError::NotFound(self.visible_name_of(identity, id));
         let in_trash = self.check_ancestors(identity, id)? && !self.is_unlinked(id);
         if in_trash || self.packs.contains(&id) {
             return Err(missing());
@@ -198,12 +198,12 @@ impl Catalog {
         let node = self.namespace.node(id).ok_or_else(missing)?;
         self.check_writable(identity, id, &node)?;
         if let Some(term) = self.tails.exclusive_writer(id) {
-            return Err(MasterError::Taken { path: self.name_for(identity, id), term: term.0 });
+            return Err(MasterError::Taken { path: self.visible_name_of(identity, id), term: term.0 });
         }
         if self.tails.chunk(id).is_some() {
             return Err(MasterError::Busy(format!(
                 "another client is appending to {}",
-                self.name_for(identity, id)
+                self.visible_name_of(identity, id)
             )));
         }
         Ok(node)
@@ -227,7 +227,7 @@ impl Catalog {
         {
             return Err(MasterError::InvalidArgument(format!(
                 "{} has {} replicas, but the new data has only {}",
-                self.name_for(plan.identity, id),
+                self.visible_name_of(plan.identity, id),
                 file.options.replication,
                 pack.options.replication
             )));
@@ -296,7 +296,7 @@ impl Catalog {
             Edit::Write { offset, .. } | Edit::Hole { offset, .. } if *offset > length => {
                 return Err(MasterError::InvalidArgument(format!(
                     "{} ends at {length}, before the write offset {offset}",
-                    self.name_for(plan.identity, id)
+                    self.visible_name_of(plan.identity, id)
                 )));
             }
             Edit::Write { offset, piece, .. } => {
@@ -323,7 +323,7 @@ impl Catalog {
                 Splice { from: length, to: length, new: Vec::new(), crc: None }
             }
             Edit::Guard { .. } => {
-                let path = format!("a lock of {}", self.name_for(plan.identity, id));
+                let path = format!("a lock of {}", self.visible_name_of(plan.identity, id));
                 return Err(MasterError::Taken { path, term: 0 });
             }
             Edit::Make { .. }
@@ -389,7 +389,7 @@ impl Catalog {
         }
         // Released mounts look for "parts; at most".
         let detail =
-            format!("{} would consist of {extents} parts; at most {max}", self.name_for(identity, id));
+            format!("{} would consist of {extents} parts; at most {max}", self.visible_name_of(identity, id));
         Err(MasterError::invalid(Reason::TooManyExtents, detail))
     }
 

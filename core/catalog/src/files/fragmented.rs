@@ -40,10 +40,11 @@ struct ExtentRun {
 impl Catalog {
     /// Returns the next runs to defragment, starting at `from`, and the position at which to continue. Files
     /// that were modified within `idle_ms` count as still in use. No extent can exceed `chunk_bytes`.
-    pub fn scattered(
+    pub fn fragmented_runs(
         &self,
         from: Option<PartPlace>,
-        (now, idle_ms): (UnixMs, u64),
+        now: UnixMs,
+        idle_ms: u64,
         chunk_bytes: u64,
     ) -> (Vec<LivePart>, Option<PartPlace>) {
         let mut candidates = Vec::new();

@@ -25,7 +25,7 @@ impl Catalog {
     ) -> (Vec<(FileId, ChunkId)>, Option<FileId>) {
         let readable_length = |id: ChunkId| match self.chunk(id) {
             // For any other chunk, the table names the file.
-            Some(chunk) if !chunk.in_parts => u64::MAX,
+            Some(chunk) if !chunk.is_partially_referenced => u64::MAX,
             Some(chunk) if !has_replica(id, &chunk) => 0,
             Some(Chunk { state: ChunkState::Sealed { length, .. }, .. }) => length,
             _ => u64::MAX,

@@ -13,7 +13,7 @@ impl Catalog {
     /// Starts the high-water mark of a tail that was just granted, if it belongs to a pack.
     pub(super) fn track_referenced_end(&mut self, id: ChunkId) {
         if self.rules.level >= levels::DURABILITY
-            && let Some(chunk) = self.chunk(id).filter(|chunk| chunk.in_parts)
+            && let Some(chunk) = self.chunk(id).filter(|chunk| chunk.is_partially_referenced)
         {
             self.chunks.put(id, &Chunk { referenced_end: Some(0), ..chunk });
         }
@@ -36,7 +36,7 @@ impl Catalog {
 
     /// Returns the pack, live or ended, whose open chunk this is.
     pub fn pack_of_tail(&self, id: ChunkId) -> Option<FileId> {
-        match self.chunk(id).filter(|chunk| chunk.in_parts && chunk.open().is_some())?.owner {
+        match self.chunk(id).filter(|chunk| chunk.is_partially_referenced && chunk.open().is_some())?.owner {
             Owner::File(pack) => Some(pack),
             Owner::Upload(_) => None,
         }

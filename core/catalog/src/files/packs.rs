@@ -150,7 +150,7 @@ impl Catalog {
     /// Whether `file` is or was a pack whose last chunk is still open.
     pub(crate) fn is_unsealed_pack(&self, file: FileId) -> bool {
         let tail = self.tails.chunk(file).and_then(|chunk| self.chunks.chunk(chunk));
-        tail.is_some_and(|chunk| chunk.in_parts)
+        tail.is_some_and(|chunk| chunk.is_partially_referenced)
     }
 
     /// Adds a nameless file to the trash as an entry that cannot be restored.

@@ -63,7 +63,7 @@ impl Catalog {
         self.chunks.snapshot_only.bytes
     }
 
-    /// Applies [`Change::FreeKept`](crate::command::Change::FreeKept). A garbage collection pass that began at record `since` found `chunks` in
+    /// Applies [`Change::FreeSnapshotChunks`](crate::command::Change::FreeKept). A garbage collection pass that began at record `since` found `chunks` in
     /// no snapshot.
     pub(crate) fn commit_free_snapshot_only(
         &mut self,

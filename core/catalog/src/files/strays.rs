@@ -59,7 +59,7 @@ impl Catalog {
     pub(crate) fn disown_released(&mut self, chunk: ChunkId, events: &mut Vec<Event>) {
         self.record_release(chunk);
         // A newer snapshot makes the chunk snapshot-only, but can need it only if it belongs to a pack.
-        let is_unneeded = self.chunk(chunk).is_some_and(|entry| !entry.in_parts);
+        let is_unneeded = self.chunk(chunk).is_some_and(|entry| !entry.is_partially_referenced);
         if is_unneeded && self.rules.level >= levels::BACKUP_RECOVERY && self.predates_accepted_backup(chunk)
         {
             self.commit_free_snapshot_only(&[chunk], self.applied, events);

@@ -152,7 +152,7 @@ pub(super) fn unowned_shard(sealed: SealedChunk, group: (ChunkId, ShardRole)) ->
         version: sealed.version,
         refs: 0,
         goal: 1,
-        in_parts: false,
+        is_partially_referenced: false,
         class: StorageClass::Cold,
         group: Some(group),
         referenced_end: None,

@@ -166,14 +166,14 @@ impl Catalog {
         file: FileId,
         term: ExclusiveWriter,
     ) -> Result<StorageOptions, MasterError> {
-        let missing = || MasterError::NotFound(self.name_for(identity, file));
+        let missing = || MasterError::NotFound(self.visible_name_of(identity, file));
         let node = self.namespace.node(file).filter(|_| !self.is_discarded(file)).ok_or_else(missing)?;
         let options = self.writable_file(identity, file, &node)?.options;
         let tail = self.tails.files.get(&file).copied().unwrap_or_default();
         let is_locked_out =
             if term == ExclusiveWriter::NONE { tail.is_taken } else { !tail.is_taken || tail.term != term };
         if is_locked_out {
-            return Err(MasterError::Taken { path: self.name_for(identity, file), term: tail.term.0 });
+            return Err(MasterError::Taken { path: self.visible_name_of(identity, file), term: tail.term.0 });
         }
         Ok(options)
     }
@@ -184,7 +184,7 @@ impl Catalog {
         file: FileId,
         node: &'a Node,
     ) -> Result<&'a File, MasterError> {
-        let regular = node.regular_file(|| self.name_for(identity, file))?;
+        let regular = node.regular_file(|| self.visible_name_of(identity, file))?;
         self.require_access_by_id(identity, file, node, WRITE)?;
         Ok(regular)
     }
@@ -205,7 +205,8 @@ impl Catalog {
     pub fn tail_end(
         &self,
         identity: &Identity,
-        (chunk, version): (ChunkId, ChunkVersion),
+        chunk: ChunkId,
+        version: ChunkVersion,
         writer: WriterId,
     ) -> Option<MasterReply> {
         let ended = self.tails.ended.get(&(chunk, version))?;
@@ -263,7 +264,7 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         self.check_ancestors_for_record(identity, file)?;
         let (class, options) =
-            self.granted_to(file, self.appendable_ignoring_ancestors(identity, file, term)?);
+            self.grant_options_of(file, self.appendable_ignoring_ancestors(identity, file, term)?);
         let StorageOptions { replication, quorum, chunk_bytes, durability } = options;
         if let Some(chunk) = self.tails.chunk(file) {
             return self.tail_reply(file, chunk).map(Plan::Reply);

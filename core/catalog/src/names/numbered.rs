@@ -42,7 +42,7 @@ impl Catalog {
         let path = format!("{directory_path}{rest}");
         operation(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
             // Ids can be guessed, and the caller may not be allowed to see the names above the directory.
-            let visible_name = self.name_for(identity, id);
+            let visible_name = self.visible_name_of(identity, id);
             if !directory_path.is_empty()
                 && visible_name != directory_path
                 && let Some(text) = text_of(&mut error)

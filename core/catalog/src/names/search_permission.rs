@@ -133,12 +133,12 @@ impl Catalog {
             return Ok(());
         }
         let allowed = self.namespace.require(identity, node, needs, "");
-        allowed.map_err(|_| permission::missing_bits_error(&self.name_for(identity, id), needs))
+        allowed.map_err(|_| permission::missing_bits_error(&self.visible_name_of(identity, id), needs))
     }
 
     /// Returns the name of a file for use in messages to `identity`. That is its path if the caller could
     /// list every directory on it and, for a deleted file, see the trash entry. Otherwise it is the id.
-    pub fn name_for(&self, identity: &Identity, id: FileId) -> String {
+    pub fn visible_name_of(&self, identity: &Identity, id: FileId) -> String {
         let name = self.namespace.locating_link(id);
         let (mut top, mut next) = (name, self.namespace.node(name).map(|node| node.parent));
         let mut is_shown = true;

@@ -274,7 +274,7 @@ impl Catalog {
     }
 
     fn quota_name(&self, identity: &Identity, directory: FileId) -> String {
-        if directory == ROOT { "/".into() } else { self.name_for(identity, directory) }
+        if directory == ROOT { "/".into() } else { self.visible_name_of(identity, directory) }
     }
 
     fn check_snapshot_quota(&self, identity: &Identity, top: FileId) -> Result<(), MasterError> {

@@ -7,7 +7,7 @@ use core::hash::{Hash, Hasher};
 
 use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Visited};
 use crate::Catalog;
-use crate::command::ChunkGoal;
+use crate::command::TargetChange;
 use cairn_core_types::id::ChunkId;
 
 /// A resumable search of all snapshots for given chunks.
@@ -22,7 +22,7 @@ pub struct Holders {
     /// Pending extents, each with the index of the next snapshot to check.
     lookups: Vec<(ExtentLocation, usize)>,
     /// The chunks not found in any snapshot so far, with the targets that their files require.
-    pub free: BTreeMap<ChunkId, ChunkGoal>,
+    pub free: BTreeMap<ChunkId, TargetChange>,
     /// The chunks found in a snapshot.
     pub held: BTreeSet<ChunkId>,
 }
@@ -34,7 +34,7 @@ impl Hash for Holders {
 }
 
 impl Holders {
-    pub fn new(catalog: &Catalog, chunks: BTreeMap<ChunkId, ChunkGoal>) -> Holders {
+    pub fn new(catalog: &Catalog, chunks: BTreeMap<ChunkId, TargetChange>) -> Holders {
         Holders {
             since: catalog.applied(),
             dropped: catalog.snapshots.dropped,

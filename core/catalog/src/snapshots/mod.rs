@@ -250,7 +250,7 @@ impl Catalog {
         }
         let is_below = |snapshot: &&Snapshot| self.is_below(snapshot.directory, id);
         let Some(snapshot) = self.snapshots.all.values().find(is_below) else { return Ok(()) };
-        let directory_name = self.name_for(identity, snapshot.directory);
+        let directory_name = self.visible_name_of(identity, snapshot.directory);
         let detail = format!("cannot delete {path} while {directory_name} has snapshots");
         Err(MasterError::invalid(Reason::HasSnapshots, detail))
     }
@@ -409,7 +409,7 @@ impl Catalog {
         for (number, Snapshot { directory, .. }) in below {
             if !self.namespace.owns(identity, &self.namespace.existing_node(*directory)) {
                 return Err(MasterError::denied(
-                    self.name_for(identity, *directory),
+                    self.visible_name_of(identity, *directory),
                     Denial::DeleteSnapshots,
                 ));
             }

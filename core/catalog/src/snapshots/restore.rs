@@ -258,7 +258,7 @@ impl Catalog {
                     let obstacle = if has_snapshot { "snapshot" } else { "quota" };
                     return Err(MasterError::InvalidArgument(format!(
                         "{} would be deleted, but it or a directory below it has a {obstacle}; move it away first",
-                        self.name_for(identity, obsolete)
+                        self.visible_name_of(identity, obsolete)
                     )));
                 }
                 plan.discards.push((obsolete, path_below()));

@@ -73,7 +73,7 @@ fn pack_chunks_without_files_become_strays() {
     fixture.ok(delete("ann", "/f", false));
     fixture.empty_trash();
     let chunks = vec![used, sealed, open];
-    fixture.ok(Change::FreeKept { chunks, since: fixture.catalog.applied() });
+    fixture.ok(Change::FreeSnapshotChunks { chunks, since: fixture.catalog.applied() });
     assert_disowned(&fixture, sealed);
     assert_disowned(&fixture, open);
     assert!(fixture.catalog.has_allocated(used) && fixture.catalog.chunk(used).is_none());

@@ -164,7 +164,7 @@ impl Fixture {
     /// Applies the record that the class scan logs for `paths`, and returns its events.
     pub(super) fn scan(&mut self, paths: &[&str]) -> Vec<Event> {
         let files = paths.iter().map(|path| self.id_of(path)).collect();
-        self.events(Change::SetGoals { files, chunks: Vec::new() })
+        self.events(Change::SetTargets { files, chunks: Vec::new() })
     }
 
     pub(super) fn target_of(&self, chunk: ChunkId) -> Keeping {

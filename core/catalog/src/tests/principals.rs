@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use cairn_core_types::access::{Proof, Role, Sum};
+use cairn_core_types::access::{Proof, Role, Sha256Digest};
 
 fn invite(secret: u8, role: Role, name: &str) -> Change {
     invite_into(secret, role, name, Vec::new())
@@ -11,13 +11,13 @@ fn invite(secret: u8, role: Role, name: &str) -> Change {
 
 fn invite_into(secret: u8, role: Role, name: &str, groups: Vec<String>) -> Change {
     let (identity, name) = (caller("root"), name.into());
-    Change::Invite { identity, hash: Sum([secret; 32]), role, name, groups, valid_ms: DAY }
+    Change::Invite { identity, hash: Sha256Digest([secret; 32]), role, name, groups, valid_ms: DAY }
 }
 
 fn join(secret: u8, key: u8, server: Option<u64>) -> Change {
     Change::Join {
-        hash: Sum([secret; 32]),
-        key: Sum([key; 32]),
+        hash: Sha256Digest([secret; 32]),
+        key: Sha256Digest([key; 32]),
         server: server.map(ServerId),
         root_until: None,
     }
@@ -50,7 +50,7 @@ fn user_invitation_is_single_use_and_server_invitation_lasts_until_expiry() {
     assert_eq!(servers.each_ref().map(|proof| &*proof.name), ["server-5", "server-6"]);
 
     fixture.now += DAY;
-    fixture.ok(Change::Tell {});
+    fixture.ok(Change::RecordTime {});
     assert!(fixture.refused(join(2, 7, Some(7))).contains("no invitation"));
     assert!(fixture.catalog.proven(&ann).is_some() && fixture.catalog.proven(&servers[0]).is_some());
     fixture.ok(invite(3, Role::User, "bob"));
@@ -95,7 +95,7 @@ fn invalid_invitations_and_revocations_are_rejected() {
     fixture.refused(invite(1, Role::Server, "ann"));
     for valid_ms in [0, 31 * DAY] {
         let (identity, groups) = (caller("root"), Vec::new());
-        let (hash, role, name) = (Sum([1; 32]), Role::User, "ann".into());
+        let (hash, role, name) = (Sha256Digest([1; 32]), Role::User, "ann".into());
         fixture.refused(Change::Invite { identity, hash, role, name, groups, valid_ms });
     }
     assert!(fixture.refused(revoke("ann")).contains("ann"));
@@ -132,7 +132,7 @@ fn change() -> impl Strategy<Value = Change> {
         (0_u8..6, 0_u8..4, 1_u64..4).prop_map(|(secret, key, n)| join(secret, key, Some(n))),
         name().prop_map(revoke),
         (1_u64..4).prop_map(|n| revoke(&format!("server-{n}"))),
-        Just(Change::Tell {}),
+        Just(Change::RecordTime {}),
     ]
 }
 

@@ -159,7 +159,7 @@ proptest! {
                 11 => snapshot("root", "/", "s"),
                 12 => restore_snapshot("root", "/", "s", &index.to_string()),
                 _ if index > upgrade_at => Change::Recount { nodes: number % 3 },
-                _ => Change::Tell {},
+                _ => Change::RecordTime {},
             };
             fixture.apply(change);
             fixture.check_totals();

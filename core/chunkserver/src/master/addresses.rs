@@ -92,13 +92,13 @@ impl MasterAddresses {
         if list.learn(masters) {
             reached!("session.told_of_masters");
         }
-        let has_changed = list.told() != self.written;
+        let has_changed = list.learned() != self.written;
         if !has_changed || self.writing.is_some() || cx.now < self.next_write {
             return;
         }
         self.next_write = cx.now + MIN_WRITE_INTERVAL;
         self.number += 1;
-        self.written = list.told().to_vec();
+        self.written = list.learned().to_vec();
         self.remaining_volumes = (0..cx.setup.volumes).filter(|index| volumes[*index].is_ready()).collect();
         self.write_masters(cx);
     }

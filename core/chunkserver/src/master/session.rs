@@ -269,7 +269,7 @@ impl Session {
         }
         self.next_probe = cx.now + PROBE_INTERVAL;
         let leader = self.master_peer();
-        let others: Vec<Peer> = self.masters.told().iter().cloned().map(Peer::Dial).collect();
+        let others: Vec<Peer> = self.masters.learned().iter().cloned().map(Peer::Dial).collect();
         for peer in others.into_iter().filter(|peer| Some(peer) != leader.as_ref()) {
             // A master closes the connection of a probe. If the last one is still open, further probes would only queue up on it.
             close_master(cx, guard, peer.clone());

@@ -179,14 +179,14 @@ impl Server {
             machine.replicas().take(16).map(|r| (r.chunk, r.version, r.state, r.staged, r.ready)).collect()
         };
         while let Some(input) = self.inputs.pop_front() {
-            let summary = self.machine.glance();
+            let summary = self.machine.state_summary();
             let before = views(&self.machine);
             for effect in effects_of(&mut self.machine, self.now, input) {
                 self.perform(effect);
             }
             assert!(self.events.len() < 50_000, "the server does not become idle");
             assert!(
-                self.machine.glance() != summary || views(&self.machine) == before,
+                self.machine.state_summary() != summary || views(&self.machine) == before,
                 "a change was not counted"
             );
             self.machine.check_invariants();

@@ -338,7 +338,7 @@ impl World {
             name: "ann".into(),
             joined: 1,
         };
-        self.queue.push_back((node, Input::Proven { peer: Peer::Conn(client_conn(node)), by }));
+        self.queue.push_back((node, Input::PeerAuthenticated { peer: Peer::Conn(client_conn(node)), by }));
     }
 
     /// Returns the connection that `from` opened, as seen by `to`.

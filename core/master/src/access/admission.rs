@@ -13,16 +13,12 @@ use super::Access;
 use crate::caller::{Caller, RequestKey};
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Catalog, ROOT_USER, as_root};
-use cairn_core_types::access::{Proof, Role, Secret, Sum, impersonating_client_id};
-use cairn_core_types::error::MasterError;
+use cairn_core_types::access::{Proof, Role, Secret, Sha256Digest, impersonating_client_id};
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::{Address, ClientId, Peer, ServerId};
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest};
 use cairn_core_types::requests::AllowedCallers;
 use cairn_core_types::time::{Time, UnixMs};
-
-/// The `needs` text of the error that a secure cluster returns to unauthenticated clients.
-const NEEDS_CERTIFICATE: &str = "a client certificate, because the cluster is secure; ask its administrator for \
-    an invitation, then run `cairn join`";
 
 /// Derives the id under which a client's requests are deduplicated from its own id and its owner. Knowing
 /// another user's client id is therefore not enough to plant or read that client's responses.
@@ -38,10 +34,6 @@ fn scoped_client_id(client: ClientId, owner: &[&[u8]]) -> ClientId {
 
 fn refused<T>(text: String) -> Result<T, MasterError> {
     Err(MasterError::NotAdmitted(text))
-}
-
-fn denied<T>(what: &str, needs: &str) -> Result<T, MasterError> {
-    Err(MasterError::PermissionDenied { path: what.into(), needs: needs.into() })
 }
 
 fn revoked(name: &str) -> String {
@@ -114,7 +106,7 @@ impl Access {
         let Some(proof) = self.principal(&caller.peer) else {
             self.on_unauthenticated_peer(Role::User, &caller.identity.user, at);
             return match body {
-                _ if self.is_closed() => denied("this cluster", NEEDS_CERTIFICATE),
+                _ if self.is_closed() => Err(MasterError::denied("this cluster", Denial::NoCertificate)),
                 _ if body.rules().caller == AllowedCallers::Members => refused(
                     "only a principal that has joined can manage principals: run `cairn join` first"
                         .to_string(),
@@ -124,7 +116,7 @@ impl Access {
         };
         let identity = self.identify(catalog, proof, core::mem::take(&mut caller.identity), body)?;
         if self.is_closed() && body.rules().caller == AllowedCallers::Root && identity.user != ROOT_USER {
-            return denied("every file's chunks", "root, since paths of all users are told");
+            return Err(MasterError::denied("every file's chunks", Denial::ListAllPaths));
         }
         let own_id = scoped_client_id(client, &[proof.name.as_bytes()]);
         caller.key.client = own_id;
@@ -239,10 +231,10 @@ impl Access {
         args: JoinArgs<'_>,
     ) -> ControlFlow<Result<MasterReply, MasterError>, Change> {
         let JoinArgs { secret, key_hash, public_key, server } = args;
-        let hash = Sum(Sha256::digest(secret.0).into());
-        let key = Sum(key_hash);
+        let hash = Sha256Digest(Sha256::digest(secret.0).into());
+        let key = Sha256Digest(key_hash);
         let root_invitation =
-            self.root_invitation.filter(|(known, _)| Catalog::is_same_hash(&Sum(*known), &hash));
+            self.root_invitation.filter(|(known, _)| Catalog::is_same_hash(&Sha256Digest(*known), &hash));
         let root_until = root_invitation.map(|(_, until)| until);
         let matches_key_hash = public_key.is_empty() || Sha256::digest(public_key)[..] == key.0;
         if !matches_key_hash {

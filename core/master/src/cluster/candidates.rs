@@ -111,7 +111,9 @@ impl Cluster {
     /// Returns whether an open chunk has fewer members than its target, and another server could hold a replica
     /// now. Only sealed chunks are repaired, so the chunk must then be sealed.
     pub(crate) fn could_widen(&self, cx: &Context, chunk: ChunkId) -> bool {
-        let Some(entry) = cx.catalog.chunk(chunk).filter(|entry| entry.lacks_members()) else { return false };
+        let Some(entry) = cx.catalog.chunk(chunk).filter(|entry| entry.is_granted_below_target()) else {
+            return false;
+        };
         let Some(open) = entry.open() else { return false };
         let has_room = |(id, server): &(ServerId, &Server)| {
             self.remains_in_cluster(*id)

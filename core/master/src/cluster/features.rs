@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::raft::RaftNode;
 use crate::servers::Registration;
-use cairn_core_catalog::Place;
+use cairn_core_catalog::ServerLocation;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::levels;
 
@@ -20,9 +20,9 @@ impl Cluster {
             && self.absent(cx).next().is_none()
             && self.servers.iter().next().is_some()
             && self.servers.iter().all(|(_, server)| server.checks_byte_ranges)
-            && !raft.proposes(|change| *change == Change::Windows {})
+            && !raft.proposes(|change| *change == Change::EnableRangeTokens {})
         {
-            out.propose(Change::Windows {});
+            out.propose(Change::EnableRangeTokens {});
         }
     }
 
@@ -31,7 +31,7 @@ impl Cluster {
     pub(crate) fn update_memory_durability(&mut self, cx: &Context) {
         let has_disk = self.servers.iter().any(|(_, server)| server.has_disk());
         let is_replaced =
-            |entry: &Place| self.servers.iter().any(|(_, known)| known.address == entry.address);
+            |entry: &ServerLocation| self.servers.iter().any(|(_, known)| known.address == entry.address);
         let is_memory_only = !has_disk
             && self.servers.iter().next().is_some()
             && (cx.catalog.is_memory_only() || self.absent(cx).all(|(_, entry)| is_replaced(entry)));
@@ -49,7 +49,7 @@ impl Cluster {
             && !cx.log.is_full()
             && !raft.proposes(|change| matches!(change, Change::SetMemoryOnly { .. }))
         {
-            out.propose(Change::SetMemoryOnly { is_so: is_memory_only });
+            out.propose(Change::SetMemoryOnly { is_memory_only });
         }
     }
 }
@@ -62,7 +62,7 @@ pub(crate) fn lacks_token_ranges(
     registration: &Registration,
 ) -> Option<alloc::string::String> {
     let has_range_tokens =
-        cx.catalog.has_range_tokens() || raft.proposes(|change| *change == Change::Windows {});
+        cx.catalog.has_range_tokens() || raft.proposes(|change| *change == Change::EnableRangeTokens {});
     let reason = "files of different users share chunks in this cluster, and a chunkserver of this \
             release would let them read each other's data: upgrade it";
     (has_range_tokens && !registration.checks_byte_ranges).then(|| reason.into())

@@ -16,7 +16,7 @@ use crate::context::outbox::Outbox;
 use crate::context::{Context, Phase, RECONNECT_TIMEOUT};
 use crate::locations::{Locations, Replica, StorageTarget};
 use crate::servers::Servers;
-use cairn_core_catalog::Place;
+use cairn_core_catalog::ServerLocation;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{Address, ChunkId, ChunkVersion, ServerId};
@@ -78,7 +78,10 @@ impl Cluster {
     }
 
     /// Returns the cluster's chunkservers that have not registered since the master started.
-    pub(super) fn absent<'a>(&'a self, cx: &'a Context) -> impl Iterator<Item = (ServerId, &'a Place)> {
+    pub(super) fn absent<'a>(
+        &'a self,
+        cx: &'a Context,
+    ) -> impl Iterator<Item = (ServerId, &'a ServerLocation)> {
         cx.catalog.places().filter(|(server, _)| self.servers.by_id(*server).is_none())
     }
 

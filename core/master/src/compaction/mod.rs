@@ -281,8 +281,9 @@ fn packed_shards(cx: &Context, stripe_id: ChunkId, uses: &Uses) -> (Vec<ChunkId>
         false => 100,
     };
     let dead = data.iter().map(percent).sum::<u64>() / data.len().max(1) as u64;
-    let is_packed =
-        |id: &ChunkId| cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_encoded() && chunk.in_parts);
+    let is_packed = |id: &ChunkId| {
+        cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_encoded() && chunk.is_partially_referenced)
+    };
     (data.into_iter().filter(is_packed).collect(), dead as u8)
 }
 

@@ -14,7 +14,7 @@ use crate::context::outbox::Outbox;
 use crate::requests::Clients;
 use crate::stripes::Stripes;
 use cairn_core_catalog::Chunk;
-use cairn_core_catalog::command::{Change, ChunkGoal, MAX_TARGET_CHANGES};
+use cairn_core_catalog::command::{Change, MAX_TARGET_CHANGES, TargetChange};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::invariant;
 use cairn_core_types::message::{Edit, Keeping, StorageClass};
@@ -110,7 +110,7 @@ impl Compaction {
                 _ if self.targets.0.is_empty() => continue,
                 _ => None,
             };
-            let Some((chunk, offset)) = cx.catalog.place_in_pack(pack, edit) else { continue };
+            let Some((chunk, offset)) = cx.catalog.location_in_pack(pack, edit) else { continue };
             if let Some((_, source)) = moved {
                 scan.on_moved_from(source);
                 // Data before the first edit that this leader sees may be of any class.
@@ -187,14 +187,14 @@ impl Compaction {
                 *proposals += 1;
                 *next = cx.now + PROPOSAL_INTERVAL;
                 let keeping = Keeping { class: StorageClass::Cold, replicas: chunk.goal };
-                goals.push(ChunkGoal { chunk: *id, refs: chunk.refs, keeping });
+                goals.push(TargetChange { chunk: *id, refs: chunk.refs, keeping });
             }
             true
         });
         env.stripes.reserve(targets.shards_in_progress().collect());
         self.targets = targets;
         if !goals.is_empty() {
-            env.out.propose(Change::SetGoals { files: Vec::new(), chunks: goals });
+            env.out.propose(Change::SetTargets { files: Vec::new(), chunks: goals });
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::raft::{RaftNode, View};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::message::MasterRequest;
-use cairn_core_types::requests::Early;
+use cairn_core_types::requests::BeforeLogConfirmed;
 use cairn_core_types::time::Time;
 
 impl LogAuthorityVotes {
@@ -109,7 +109,7 @@ impl LogAuthorityVotes {
         let masters = raft.masters_status(self.view(cx));
         let voters = masters.iter().filter(|master| master.votes);
         let silent = voters.clone().filter(|master| !master.live).count();
-        let is_electing = raft.consensus.standing().leader == 0 && silent * 2 < voters.count();
+        let is_electing = raft.consensus.raft_status().leader == 0 && silent * 2 < voters.count();
         is_electing.then(|| MasterError::Unavailable(raft.why_no_leader(self.view(cx))))
     }
 
@@ -122,10 +122,10 @@ impl LogAuthorityVotes {
     /// Returns whether a request may be served before a chunkserver has confirmed this log.
     pub(crate) fn is_served_early(&self, cx: &Context, body: &MasterRequest) -> bool {
         match body.rules().early {
-            Early::No => false,
-            Early::Yes => true,
-            Early::UnlessOutdated => self.outdated().is_none(),
-            Early::WithoutServers => self.awaits_first_server(cx),
+            BeforeLogConfirmed::No => false,
+            BeforeLogConfirmed::Yes => true,
+            BeforeLogConfirmed::UnlessOutdated => self.outdated().is_none(),
+            BeforeLogConfirmed::WithoutServers => self.awaits_first_server(cx),
         }
     }
 }

@@ -493,7 +493,7 @@ impl Oplog {
         let mut batch = match has_commit_index {
             true => {
                 self.written_commit_index = self.commit_index;
-                BatchWriter::deciding(end, durable_end, first, self.commit_index)
+                BatchWriter::with_commit_index(end, durable_end, first, self.commit_index)
             }
             false => BatchWriter::new(end, durable_end, first),
         };

@@ -144,12 +144,12 @@ impl Master {
                 self.run(effects, |master, out| master.leader.deletion.on_trash_reclaimed(&master.cx, out))
             }
             Change::Recount { .. } => self.step_recount(),
-            Change::SetGoals { .. } => self.leader.class_scan.on_ordered(),
-            Change::BeginGroup { data, .. } => self.with_stripes(effects, |stripes, env| {
+            Change::SetTargets { .. } => self.leader.class_scan.on_ordered(),
+            Change::BeginStripe { data, .. } => self.with_stripes(effects, |stripes, env| {
                 stripes.on_stripe_begun(env, &data, applied.reply.is_ok())
             }),
-            Change::SealGroup { group, .. } => self.leader.stripes.on_sealed(group),
-            Change::EndGroup { group } | Change::DissolveGroup { group } => {
+            Change::SealStripe { group, .. } => self.leader.stripes.on_sealed(group),
+            Change::EndStripe { group } | Change::DissolveStripe { group } => {
                 self.leader.stripes.on_ended(group)
             }
             Change::StepClock { .. } => self.cx.wall.on_clock_stepped(),

@@ -79,7 +79,7 @@ impl Machine for Master {
             Input::Call { request: MasterCall::InviteRoot { hash, until }, .. } => {
                 self.cx.access.invite_root(hash, until);
             }
-            Input::Proven { peer, by } => self.cx.access.on_authenticated(peer, by),
+            Input::PeerAuthenticated { peer, by } => self.cx.access.on_authenticated(peer, by),
             Input::PeerLost { peer } => self.on_peer_lost(&peer, effects),
         }
         self.reindex_replicas();
@@ -271,7 +271,7 @@ impl Master {
                 )
             });
             if self.cx.wall.must_log_time(now, &self.cx.catalog) && self.raft.backlog() == 0 {
-                self.propose(Change::Tell {});
+                self.propose(Change::RecordTime {});
             }
         }
     }

@@ -59,9 +59,10 @@ impl Master {
                 if self.leader.space.is_cluster_full() || self.cluster.is_space_needed() {
                     return Ok(MasterReply::Parts { parts: Vec::new(), next: None });
                 }
-                let (parts, next) = self.cx.catalog.scattered(
+                let (parts, next) = self.cx.catalog.fragmented_runs(
                     from,
-                    (self.cx.wall.at(now), rest_ms),
+                    self.cx.wall.at(now),
+                    rest_ms,
                     self.cx.config.chunk_bytes,
                 );
                 Ok(MasterReply::Parts { parts, next })

@@ -350,7 +350,7 @@ impl Master {
         let holders = self.cx.catalog.conflicting_holders(Some(caller.key.client), &change);
         if !holders.is_empty() {
             // While changes are in flight, the caller may be about to gain the permission.
-            if let Some(error) = self.cx.catalog.denied_anyway(&change)
+            if let Some(error) = self.cx.catalog.denial_regardless_of_recall(&change)
                 && self.raft.backlog() == 0
             {
                 return self.reject(caller, error, effects);
@@ -367,7 +367,7 @@ impl Master {
         let checked = (self.cx.catalog.check_new_names(&change).and(checked))
             .and_then(|()| self.cluster.check_drain_target(&self.cx, &change))
             .and_then(|()| self.cx.catalog.check_mount_change(&change))
-            .and_then(|()| self.cx.catalog.check_reach(&change));
+            .and_then(|()| self.cx.catalog.check_path_lengths(&change));
         if let Err(error) = checked {
             return self.reject(caller, error, effects);
         }

@@ -11,15 +11,15 @@ use crate::raft::{RaftNode, View};
 use crate::{Master, MasterEffects, read_record};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
-use cairn_core_types::consensus::{Entry, Standing};
+use cairn_core_types::consensus::{Entry, RaftStatus};
 use cairn_core_types::id::Peer;
 use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 
 impl Master {
     /// Returns the Raft term and leader as far as this master knows.
-    pub fn standing(&self) -> Standing {
-        self.raft.consensus.standing()
+    pub fn raft_status(&self) -> RaftStatus {
+        self.raft.consensus.raft_status()
     }
 
     /// Runs a step of the Raft group that produces no actions.
@@ -181,8 +181,8 @@ impl Master {
         }
         let change = Change::Lead { term: entry.term };
         self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change, time: None });
-        let standing = self.raft.consensus.standing();
-        if standing.leads && standing.term == entry.term {
+        let raft_status = self.raft.consensus.raft_status();
+        if raft_status.leads && raft_status.term == entry.term {
             // All records of earlier leaders have been applied.
             reached!("group.leads");
             self.become_serving_leader();
@@ -210,7 +210,7 @@ impl Master {
 
     /// Takes over as the leader.
     fn become_serving_leader(&mut self) {
-        self.raft.leader_term = Some(self.raft.consensus.standing().term);
+        self.raft.leader_term = Some(self.raft.consensus.raft_status().term);
         self.with_raft(RaftNode::on_elected);
         if let Some(step) = self.cx.wall.compare_clock(self.cx.now, &self.cx.catalog) {
             self.propose(step);

@@ -21,7 +21,7 @@ use crate::stripes::ShardResponse;
 use crate::tails::LengthReport;
 use crate::{Master, MasterEffects, drain};
 use cairn_core_catalog::command::Change;
-use cairn_core_catalog::{Chunk, Owner, Place};
+use cairn_core_catalog::{Chunk, Owner, ServerLocation};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId};
 use cairn_core_types::machine::Level;
@@ -275,9 +275,10 @@ impl Master {
                 self.run(effects, |master, out| {
                     master.leader.tails.query_lengths_on(&master.cx, &master.cluster, server, out)
                 });
-                let place = Place { address: registration.address.clone(), rack: registration.rack.clone() };
+                let place =
+                    ServerLocation { address: registration.address.clone(), rack: registration.rack.clone() };
                 if self.cx.catalog.place(server) != Some(&place) {
-                    let Place { address, rack } = place;
+                    let ServerLocation { address, rack } = place;
                     self.propose(Change::SetServer { server, address, rack });
                 }
             }

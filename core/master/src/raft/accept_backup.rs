@@ -76,13 +76,14 @@ impl RaftNode {
         for entry in &self.restored {
             match membership_change(entry.op, &entry.payload) {
                 // The others may not have committed a new voter, and then need only the smaller majority.
-                Some(MembershipChange::Seated { master, votes: true })
+                Some(MembershipChange::RoleAssigned { master, votes: true })
                     if entry.index <= self.recovered_commit_index =>
                 {
                     voters.insert(master);
                 }
                 Some(
-                    MembershipChange::Seated { master, votes: false } | MembershipChange::Gone { master },
+                    MembershipChange::RoleAssigned { master, votes: false }
+                    | MembershipChange::Gone { master },
                 ) => {
                     voters.remove(&master);
                 }
@@ -96,7 +97,7 @@ impl RaftNode {
     /// All of them count, because they may have become voters after this log ended.
     fn others_can_elect_leader(&self, now: Time, voters: usize) -> bool {
         let recent = self.startup.peer_statuses.recent(now);
-        recent.filter(|(_, _, status)| !status.lacks && status.parted.is_none()).count() * 2 > voters
+        recent.filter(|(_, _, status)| !status.lacks && status.diverged_from.is_none()).count() * 2 > voters
     }
 
     /// Responds to a master of the Raft group that this master left with `--accept-backup`.

@@ -26,8 +26,8 @@ pub(super) struct Age {
 impl RaftNode {
     /// Takes the leader's commit position from a status message.
     pub(super) fn compare_with_leader(&mut self, now: Time, from: u64, status: &PeerStatus) {
-        let standing = self.consensus.standing();
-        let leads = status.serves && from == standing.leader && status.term == standing.term;
+        let raft_status = self.consensus.raft_status();
+        let leads = status.serves && from == raft_status.leader && status.term == raft_status.term;
         // Keep the earlier target, or a lagging follower would never reach one.
         if leads
             && self.age.catch_up_target.is_none_or(|(requested_at, _)| now >= requested_at + CATCH_UP_TIMEOUT)
@@ -57,7 +57,7 @@ impl RaftNode {
     /// Returns whether this master can serve stale reads: it is not the leader, and its catalog is a past
     /// state of the cluster.
     pub(crate) fn can_serve_stale_reads(&self, view: View<'_>) -> bool {
-        let has_diverged = self.consensus.standing().parted.is_some();
+        let has_diverged = self.consensus.raft_status().diverged_from.is_some();
         self.membership.runs_raft && self.leader_term.is_none() && !has_diverged && !view.log.is_recovering()
     }
 }

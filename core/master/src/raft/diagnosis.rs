@@ -36,7 +36,7 @@ fn join_names(names: &[String]) -> String {
 impl RaftNode {
     /// Returns a message that names the leader, or explains why there is none.
     pub(crate) fn leader_name(&self, view: View<'_>) -> String {
-        match view.catalog.masters().get(&self.consensus.standing().leader) {
+        match view.catalog.masters().get(&self.consensus.raft_status().leader) {
             Some(seat) => cairn_core_types::error::redirect(&seat.address),
             None => self.why_no_leader(view),
         }
@@ -81,7 +81,7 @@ impl RaftNode {
         if let Some(reason) = self.why_superseded(view) {
             return reason;
         }
-        if let Some(DivergedLeader { same, .. }) = self.consensus.standing().parted {
+        if let Some(DivergedLeader { same, .. }) = self.consensus.raft_status().diverged_from {
             return format!(
                 "after record {same} this master's log differs from the other masters', and both were \
             committed: {SPLIT_BRAIN_REMEDY}"
@@ -101,7 +101,7 @@ impl RaftNode {
             );
         }
         // A follower that merely lags catches up once the master with the whole log is elected.
-        let own_end = self.consensus.standing().end;
+        let own_end = self.consensus.raft_status().end;
         let can_catch_up =
             live * 2 > voters && self.live_voters(view).any(|(_, other)| !other.lacks && other.end > own_end);
         if !can_catch_up && let Some(known) = self.newest_known(view) {
@@ -126,7 +126,7 @@ impl RaftNode {
         let (servers, server_reports) = self.server_reports(view);
         let missing = (startup_report_quorum(servers as usize) as u32).saturating_sub(server_reports);
         if missing == 0
-            || self.consensus.standing().vouched
+            || self.consensus.raft_status().is_state_current
             || voters > 1 && (live == voters || silent.is_empty())
         {
             return "the masters are electing a leader".to_string();

@@ -51,7 +51,7 @@ impl RaftNode {
     /// Tells a leader with a full or slow disk if this master could be elected without it. In a partial
     /// partition, the leader does not see all voters that this master reaches.
     pub(super) fn offer_to_lead(&mut self, view: View<'_>, out: &mut Actions) {
-        let leader = self.consensus.standing().leader;
+        let leader = self.consensus.raft_status().leader;
         let is_slow = self.callers.is_quick(view.now, leader) == Some(false);
         let is_unfit = |(master, status): (u64, &PeerStatus)| master == leader && (status.full || is_slow);
         let voters = 1 + self.voters_with_space(view).filter(|(master, _)| *master != leader).count();
@@ -70,7 +70,7 @@ impl RaftNode {
         if let Some(oldest) = self.pending_writes.front() {
             self.callers.disk.on_write(view.now, view.now.since(oldest.since));
         }
-        if self.consensus.standing().leads && self.callers.disk.is_slow(view.now) {
+        if self.consensus.raft_status().leads && self.callers.disk.is_slow(view.now) {
             self.compare_oldest_write(view);
         }
     }
@@ -109,11 +109,13 @@ impl RaftNode {
     /// Returns whether this master keeps restarted masters from electing a leader: they vote only for the newest
     /// log, but its disk cannot record a candidacy.
     pub(super) fn blocks_election(&self, view: View<'_>) -> bool {
-        let standing = self.consensus.standing();
+        let raft_status = self.consensus.raft_status();
         self.pending_writes.front().is_some_and(|oldest| view.now >= oldest.since + HUNG_WRITE_TIMEOUT)
-            && !standing.leads
+            && !raft_status.leads
             && !self.follows(view.now)
-            && self.live_voters(view).any(|(_, status)| !status.vouched && status.end < standing.end)
+            && self
+                .live_voters(view)
+                .any(|(_, status)| !status.is_state_current && status.end < raft_status.end)
     }
 
     /// Records which followers have completed this leader's oldest write in flight.
@@ -140,7 +142,7 @@ impl RaftNode {
     /// Returns whether this master should not campaign: its disk is slow, and another voter has a fast disk
     /// with free space and a log that is at least as recent.
     pub(super) fn should_not_campaign(&self, view: View<'_>) -> bool {
-        let end = self.consensus.standing().end;
+        let end = self.consensus.raft_status().end;
         let is_better = |(master, status): (u64, &PeerStatus)| {
             status.end >= end && self.callers.is_quick(view.now, master) == Some(true)
         };

@@ -7,7 +7,7 @@ use super::members::Contact;
 use super::messages::{Envelope, PeerMessage, Sender};
 use super::transfer::{CheckpointId, PieceId};
 use super::{RaftNode, View};
-use cairn_core_catalog::{Catalog, Counts, Seat};
+use cairn_core_catalog::{Catalog, Counts, MasterEntry};
 use cairn_core_types::id::{Address, ClusterId, Peer};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::Message;
@@ -220,7 +220,7 @@ impl RaftNode {
                 self.split_brain_state.merge_served(view.now, fitness.served_ms);
             }
             PeerMessage::Electable => self.callers.disk.on_electable(view.now),
-            PeerMessage::Signs(key) if from == self.consensus.standing().leader => {
+            PeerMessage::Signs(key) if from == self.consensus.raft_status().leader => {
                 self.leaders_key = Some(key)
             }
             _ => {}
@@ -240,7 +240,7 @@ impl RaftNode {
     pub(super) fn dismiss(&mut self, view: View<'_>, sender: Sender<'_>, out: &mut Actions) {
         let Sender { id: master, address, level } = sender;
         let is_member = view.catalog.masters().contains_key(&master);
-        let has_its_address = |seat: &Seat| seat.address == *address;
+        let has_its_address = |seat: &MasterEntry| seat.address == *address;
         let is_old_disk = level >= levels::CLUSTER_HEALTH
             && !is_member
             && view.catalog.masters().values().any(has_its_address);

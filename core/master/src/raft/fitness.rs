@@ -195,7 +195,7 @@ impl RaftNode {
     /// Transfers leadership if another master would be the better leader.
     pub(super) fn transfer_if_unfit(&mut self, view: View<'_>, out: &mut Actions) {
         self.measure_disk(view);
-        if !self.consensus.standing().leads {
+        if !self.consensus.raft_status().leads {
             self.callers.outperformed_since = None;
             return;
         }

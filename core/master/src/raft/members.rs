@@ -13,7 +13,7 @@ use super::{Membership, RaftNode, View};
 use crate::caller::Caller;
 use crate::caller::RequestKey;
 use cairn_core_catalog::command::{Change, Role};
-use cairn_core_catalog::{Catalog, Rules, Seat};
+use cairn_core_catalog::{Catalog, MasterEntry, Rules};
 use cairn_core_types::consensus::Ballot;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::Address;
@@ -89,7 +89,7 @@ impl RaftNode {
             let Membership { me, address, .. } = &self.membership;
             let master = *me;
             let address = address.clone();
-            self.propose(view, Change::SeatMaster { master, address, role: Role::Votes });
+            self.propose(view, Change::SetMaster { master, address, role: Role::Votes });
         }
     }
 
@@ -132,7 +132,7 @@ impl RaftNode {
         let masters = view.catalog.masters();
         if let Some(Invite { responder: Some((master, address)), role, .. }) = self.membership.invites.first()
         {
-            return Some(Change::SeatMaster { master: *master, address: address.clone(), role: *role });
+            return Some(Change::SetMaster { master: *master, address: address.clone(), role: *role });
         }
         let membership_entry_at =
             |lost: &u64, address: &Address| masters.get(lost).filter(|seat| seat.address == *address);
@@ -141,11 +141,11 @@ impl RaftNode {
             && let Some(seat) = membership_entry_at(lost, address)
         {
             if masters.contains_key(master) {
-                return Some(Change::UnseatMaster { master: *lost });
+                return Some(Change::RemoveMaster { master: *lost });
             }
             reached!("group.successor_seated");
             let role = if seat.role == Role::Learns { Role::Learns } else { Role::Joins };
-            return Some(Change::SeatMaster { master: *master, address: address.clone(), role });
+            return Some(Change::SetMaster { master: *master, address: address.clone(), role });
         }
         let newest = view.catalog.applied();
         let progress = self.consensus.progress();
@@ -162,10 +162,10 @@ impl RaftNode {
         // missing than the group tolerates.
         let mut others = masters.iter().filter(|(other, _)| **other != master);
         if let Some((lost, _)) = others.find(|(_, seat)| seat.address == address) {
-            return Some(Change::UnseatMaster { master: *lost });
+            return Some(Change::RemoveMaster { master: *lost });
         }
         reached!("group.gets_a_vote");
-        Some(Change::SeatMaster { master, address, role: Role::Votes })
+        Some(Change::SetMaster { master, address, role: Role::Votes })
     }
 
     /// Follows each membership change with one that changes nothing. After a restart, a master knows that all
@@ -178,7 +178,7 @@ impl RaftNode {
         }
         self.membership.logged_members = masters.clone();
         let (master, seat) = masters.get_key_value(&self.membership.me)?;
-        Some(Change::SeatMaster { master: *master, address: seat.address.clone(), role: seat.role })
+        Some(Change::SetMaster { master: *master, address: seat.address.clone(), role: seat.role })
     }
 
     /// Raises the feature level once all masters support it. Until then, a release can run alongside the
@@ -236,7 +236,7 @@ impl RaftNode {
 
     /// Returns whether this master follows a leader that it has heard from recently.
     pub(crate) fn follows(&self, now: Time) -> bool {
-        let leader = self.consensus.standing().leader;
+        let leader = self.consensus.raft_status().leader;
         self.membership.runs_raft
             && self.leader_term.is_none()
             && leader != 0
@@ -246,7 +246,7 @@ impl RaftNode {
     /// Returns the addresses of the masters that have not been heard from recently.
     pub(super) fn silent_masters<'a>(&'a self, view: View<'a>) -> impl Iterator<Item = &'a Address> {
         let at = self.membership.next_raft_tick;
-        let silent = move |(master, _): &(&u64, &Seat)| !self.is_recently_heard(at, **master);
+        let silent = move |(master, _): &(&u64, &MasterEntry)| !self.is_recently_heard(at, **master);
         view.catalog.masters().iter().filter(silent).map(|(_, seat)| &seat.address)
     }
 
@@ -322,7 +322,7 @@ impl RaftNode {
             (Err(error), _) => Err(error),
             // A retry finds the master already removed.
             (Ok(()), None) => Ok(MasterReply::Done),
-            (Ok(()), Some(master)) => match view.catalog.check(&Change::UnseatMaster { master }) {
+            (Ok(()), Some(master)) => match view.catalog.check(&Change::RemoveMaster { master }) {
                 Err(error) => Err(error),
                 Ok(()) if master == self.membership.me && self.must_stay_leader(view) => {
                     Err(MasterError::Unavailable(
@@ -335,7 +335,7 @@ impl RaftNode {
                     Err(MasterError::Unavailable("leadership is being transferred to another master".into()))
                 }
                 Ok(()) => {
-                    self.propose_for(view.at, Change::UnseatMaster { master }, Some(caller.key), None);
+                    self.propose_for(view.at, Change::RemoveMaster { master }, Some(caller.key), None);
                     return None;
                 }
             },
@@ -357,7 +357,7 @@ impl RaftNode {
             return Vec::from([own]);
         }
         let progress = self.consensus.progress();
-        let leader = self.consensus.standing().leader;
+        let leader = self.consensus.raft_status().leader;
         let is_full = |master: u64| match master == self.membership.me {
             true => view.log.is_full(),
             false => self
@@ -387,7 +387,7 @@ impl RaftNode {
 }
 
 impl Invite {
-    fn matches_membership_entry(&self, seat: &Seat) -> bool {
+    fn matches_membership_entry(&self, seat: &MasterEntry) -> bool {
         let has_same_address = self.responder.as_ref().is_some_and(|(_, address)| seat.address == *address);
         has_same_address && (seat.role != Role::Learns || self.role == Role::Learns)
     }

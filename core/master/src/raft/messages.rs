@@ -180,21 +180,21 @@ mod tests {
         let clocks = any::<(Option<u64>, Option<u64>)>();
         (any::<(u64, (u64, u64), Option<u64>, u32, u32, u64)>(), decided, flags, clocks).prop_map(
             |((term, end, adopted, servers, server_reports, ahead), decided, flags, (asks, answers))| {
-                let [vouched, lacks, serves, full, has_gone_ahead, has_leader] = flags;
+                let [is_state_current, lacks, serves, full, has_gone_ahead, has_leader] = flags;
                 let adopted = adopted.map(UnixMs);
                 PeerStatus {
                     term,
                     end,
                     decided,
                     adopted,
-                    vouched,
+                    is_state_current,
                     lacks,
                     servers,
                     server_reports,
                     serves,
                     full,
                     has_leader,
-                    parted: has_leader.then_some((ahead, term)),
+                    diverged_from: has_leader.then_some((ahead, term)),
                     ahead,
                     has_gone_ahead,
                     asks: asks.map(Time),

@@ -47,7 +47,7 @@ use self::vote_file::{Vote, VoteFile};
 use super::log::oplog::Oplog;
 use crate::caller::RequestKey;
 use cairn_core_catalog::command::{Change, Command};
-use cairn_core_catalog::{Catalog, Seat};
+use cairn_core_catalog::{Catalog, MasterEntry};
 use cairn_core_types::access::SigningKey;
 use cairn_core_types::config::MasterConfig;
 use cairn_core_types::consensus::{Ballot, Consensus, Entry, RaftMessage, Start, Work};
@@ -162,7 +162,7 @@ pub(super) struct Membership {
     /// For each master that lost its data, the id and address of the master that replaced it.
     successors: BTreeMap<u64, (u64, Address)>,
     /// The membership when the last no-op membership change was proposed.
-    logged_members: BTreeMap<u64, Seat>,
+    logged_members: BTreeMap<u64, MasterEntry>,
     /// The master stops earlier if it is no longer the leader.
     shutdown_deadline: Option<Time>,
     /// With `--accept-backup`: how long to wait for the other masters to report that they are serving.
@@ -218,7 +218,7 @@ struct PendingWrite {
     /// The work is durable once this many records and this many votes have been written.
     records: u64,
     votes: u64,
-    promises: Vec<RaftMessage>,
+    messages_after_sync: Vec<RaftMessage>,
     /// The followers that wrote these records before the leader, and when the leader noticed that.
     overtaken_by: BTreeMap<u64, Time>,
 }
@@ -272,7 +272,7 @@ impl RaftNode {
     pub(super) fn propose_command(&mut self, command: Command, request_key: Option<RequestKey>) {
         self.propose_deferred();
         let is_membership_change =
-            matches!(command.change, Change::SeatMaster { .. } | Change::UnseatMaster { .. });
+            matches!(command.change, Change::SetMaster { .. } | Change::RemoveMaster { .. });
         let rejected =
             if self.deferred.is_empty() { self.try_propose(command, request_key) } else { Some(command) };
         match (rejected, request_key) {
@@ -288,7 +288,7 @@ impl RaftNode {
     /// Proposes the deferred commands in order and before any new one, as if the log had only been slow.
     fn propose_deferred(&mut self) {
         // They are valid only in the term in which they were deferred.
-        if self.deferred.is_empty() || self.leader_term != Some(self.consensus.standing().term) {
+        if self.deferred.is_empty() || self.leader_term != Some(self.consensus.raft_status().term) {
             return;
         }
         while let Some(command) = self.deferred.pop_front() {
@@ -306,7 +306,7 @@ impl RaftNode {
         }
         let (op, payload) = command.encode();
         let Some(index) = self.consensus.propose(op, payload.into()) else { return Some(command) };
-        let term = self.consensus.standing().term;
+        let term = self.consensus.raft_status().term;
         self.proposals.push_back((index, term, Proposal { command, request_key, one_by_one: None }));
         None
     }
@@ -323,7 +323,7 @@ impl RaftNode {
     pub(super) fn wake_up(&mut self, now: Time) {
         let was_frozen =
             self.membership.runs_raft && now >= self.membership.next_raft_tick + FREEZE_THRESHOLD;
-        if was_frozen && self.consensus.standing().leads {
+        if was_frozen && self.consensus.raft_status().leads {
             reached!("group.leader_slept");
             // Enough ticks for Raft's quorum check to notice that no follower has responded.
             (0..QUORUM_CHECK_TICKS).for_each(|_| self.consensus.tick());
@@ -387,7 +387,7 @@ impl RaftNode {
             self.track_addresses(view.catalog.applied(), &entry);
             out.push(Action::Log(to_log(entry)));
         }
-        let Work { number, promises, lacking, .. } = work;
+        let Work { number, messages_after_sync, lacking, .. } = work;
         let votes = self.votes.taken;
         let since = view.now;
         let overtaken_by = BTreeMap::new();
@@ -396,7 +396,7 @@ impl RaftNode {
             since,
             records: taken,
             votes,
-            promises,
+            messages_after_sync,
             overtaken_by,
         });
         lacking.into_iter().for_each(|master| self.offer_checkpoint(view, master, out));
@@ -418,7 +418,7 @@ impl RaftNode {
         {
             self.callers.disk.on_write(view.now, view.now.since(done.since));
             self.consensus.done(done.number);
-            self.send_raft_messages(view, done.promises, out);
+            self.send_raft_messages(view, done.messages_after_sync, out);
             any = true;
         }
         any
@@ -444,15 +444,15 @@ impl RaftNode {
     /// Steps down if this master is no longer the leader. Returns `false` if it has lost acknowledged records
     /// and must be rebuilt.
     pub(super) fn check_leadership(&mut self, view: View<'_>, out: &mut Actions) -> bool {
-        let standing = self.consensus.standing();
-        if standing.forgot {
+        let raft_status = self.consensus.raft_status();
+        if raft_status.has_lost_acked_entry {
             reached!("group.forgot");
             self.leave(out);
             let reason = "the end of the operation log is damaged: committed records are missing";
             out.push(Action::AwaitCopy(reason.into()));
             return false;
         }
-        let is_deposed = self.leader_term.is_some_and(|term| !standing.leads || standing.term != term);
+        let is_deposed = self.leader_term.is_some_and(|term| !raft_status.leads || raft_status.term != term);
         if is_deposed {
             reached!("group.steps_down");
             out.note(Level::Info, format!("{} from now on", self.leader_name(view)));

@@ -36,11 +36,11 @@ impl RaftNode {
         let has_sender_stayed = self.is_at_logged_address(view, from, address);
         if has_sender_stayed && self.is_at_logged_address(view, self.membership.me, &self.membership.address)
         {
-            return self.consensus.hear(body);
+            return self.consensus.on_message_received(body);
         }
         // Without all voters unanimity is out of reach, so a leader that depends on it must lose its quorum.
         let are_all_present = self.live_voter_count(view) == view.catalog.voters();
-        if are_all_present || has_sender_stayed && !self.consensus.standing().leads {
+        if are_all_present || has_sender_stayed && !self.consensus.raft_status().leads {
             self.consensus.receive_if_unanimous(body);
         } else {
             self.consensus.receive_unverified(body);
@@ -76,7 +76,7 @@ impl RaftNode {
         let address = address.clone();
         let role = seat.role;
         if self.leader_term.is_some() {
-            self.propose(view, Change::SeatMaster { master, address, role });
+            self.propose(view, Change::SetMaster { master, address, role });
         }
     }
 

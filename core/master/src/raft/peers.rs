@@ -27,7 +27,7 @@ pub(super) struct PeerStatus {
     /// When its log was last accepted with `--accept-backup`.
     pub(super) adopted: Option<UnixMs>,
     /// Whether its state has been confirmed since it started, so that it may vote freely.
-    pub(super) vouched: bool,
+    pub(super) is_state_current: bool,
     /// Whether another master, or most chunkservers, know of a committed record that it lacks.
     pub(super) lacks: bool,
     /// The number of chunkservers in its catalog, and how many of them have reported their last known leader
@@ -41,7 +41,7 @@ pub(super) struct PeerStatus {
     /// Whether it is the leader or is in contact with one.
     pub(super) has_leader: bool,
     /// The id and term of a leader that lacks a record which this master knows to be committed.
-    pub(super) parted: Option<(u64, u64)>,
+    pub(super) diverged_from: Option<(u64, u64)>,
     /// By how much it advances the term in a startup quorum check, and whether it has done so in the current
     /// one.
     pub(super) ahead: u64,
@@ -136,7 +136,7 @@ mod tests {
         let received = |end, answers| PeerStatus {
             term: 1,
             end: (1, end),
-            vouched: true,
+            is_state_current: true,
             ahead: 1,
             answers,
             ..PeerStatus::default()

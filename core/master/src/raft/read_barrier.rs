@@ -55,7 +55,7 @@ impl RaftNode {
         self.barrier.is_request_in_flight &= confirmed < self.barrier.latest_round;
         let starts_round = !self.barrier.is_request_in_flight
             && !self.barrier.held_responses.is_empty()
-            && self.consensus.standing().leads;
+            && self.consensus.raft_status().leads;
         if starts_round {
             self.barrier.is_request_in_flight = true;
             self.barrier.latest_round += 1;

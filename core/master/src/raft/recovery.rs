@@ -127,7 +127,7 @@ impl RaftNode {
     pub(crate) fn start_raft(&mut self, view: View<'_>, out: &mut Actions) {
         // A master that is the only member needs no confirmation, because no other master can know more.
         let me = self.membership.me;
-        let is_other = |membership_change: MembershipChange| matches!(membership_change, MembershipChange::Seated { master, .. } if master != me);
+        let is_other = |membership_change: MembershipChange| matches!(membership_change, MembershipChange::RoleAssigned { master, .. } if master != me);
         let adds_other_master =
             |entry: &Entry| membership_change(entry.op, &entry.payload).is_some_and(is_other);
         let is_alone = view.catalog.masters().keys().all(|master| *master == me)
@@ -146,7 +146,7 @@ impl RaftNode {
             applied: (view.catalog.applied(), view.catalog.term().max(1)),
             entries,
             decided: self.recovered_commit_index,
-            vouched: is_alone,
+            is_state_current: is_alone,
         });
         self.pending_writes.clear();
         self.barrier = ReadBarrier::default();

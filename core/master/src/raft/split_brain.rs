@@ -104,7 +104,7 @@ impl SplitBrain {
 impl RaftNode {
     /// Returns whether this master, or the leader that it follows, is serving clients.
     pub(crate) fn is_served(&self, view: View<'_>) -> bool {
-        let leader = self.consensus.standing().leader;
+        let leader = self.consensus.raft_status().leader;
         let leads = |(master, _, status): (u64, &Address, &PeerStatus)| master == leader && status.serves;
         self.serves(view) || self.follows(view.now) && self.startup.peer_statuses.recent(view.now).any(leads)
     }
@@ -304,9 +304,9 @@ impl RaftNode {
 
     /// Describes how the two histories differ, and what the operator can do.
     fn describe_split_brain(&self, view: View<'_>, address: &Address, their_position: LogPosition) -> String {
-        let (parted, when) = view.catalog.acceptance_point().unwrap_or_default();
-        let own = view.catalog.applied().saturating_sub(parted);
-        let others = their_position.index.saturating_sub(parted);
+        let (diverged_from, when) = view.catalog.acceptance_point().unwrap_or_default();
+        let own = view.catalog.applied().saturating_sub(diverged_from);
+        let others = their_position.index.saturating_sub(diverged_from);
         format!(
             "split brain: this master was started with --accept-backup ({when}), but the other masters \
             serve the cluster, as reported by {address}: this one has {own} changes since then that they \

@@ -136,7 +136,8 @@ impl RaftNode {
 
     /// Returns the index of the last record in the log, committed or not.
     pub(super) fn log_end(&self, view: View<'_>) -> u64 {
-        let end = if self.membership.runs_raft { self.consensus.standing().end.1 } else { view.log.last() };
+        let end =
+            if self.membership.runs_raft { self.consensus.raft_status().end.1 } else { view.log.last() };
         end.max(view.catalog.applied())
     }
 
@@ -236,13 +237,14 @@ impl RaftNode {
         // In a Raft group, only objections from its own members count.
         let counts =
             |master: u64| !view.catalog.has_masters() || view.catalog.masters().contains_key(&master);
-        let own = (self.membership.me, self.consensus.standing().term);
+        let own = (self.membership.me, self.consensus.raft_status().term);
         let mut others = self.startup.peer_statuses.recent(view.now).filter(|(master, ..)| counts(*master));
         others.find_map(|(_, address, status)| {
             // A position cannot distinguish two records with the same index, so also check for a reported
             // conflict.
-            let lacks =
-                |position: &LogPosition| status.parted == Some(own) || !self.log_has_passed(view, *position);
+            let lacks = |position: &LogPosition| {
+                status.diverged_from == Some(own) || !self.log_has_passed(view, *position)
+            };
             status.decided.filter(lacks).map(|position| (address, position))
         })
     }
@@ -250,31 +252,33 @@ impl RaftNode {
     /// Returns whether another master also lacks committed records, so that the logs have diverged.
     pub(super) fn is_divergence_mutual(&self, now: Time) -> bool {
         let mut others = self.startup.peer_statuses.recent(now);
-        others.any(|(_, _, status)| status.lacks || status.parted.is_some())
+        others.any(|(_, _, status)| status.lacks || status.diverged_from.is_some())
     }
 
     pub(super) fn own_status(&self, view: View<'_>) -> PeerStatus {
-        let standing = self.consensus.standing();
+        let raft_status = self.consensus.raft_status();
         let (servers, server_reports) = self.server_reports(view);
         PeerStatus {
-            term: standing.term,
+            term: raft_status.term,
             // Without a last term, masters of every release count this one as stopped, so they need the
             // chunkservers as witnesses. They still respect its commit position.
-            end: if self.blocks_election(view) { (0, standing.end.1) } else { standing.end },
+            end: if self.blocks_election(view) { (0, raft_status.end.1) } else { raft_status.end },
             decided: if self.membership.runs_raft {
                 view.catalog.position()
             } else {
                 self.committed_position(view)
             },
             adopted: view.catalog.adopted(),
-            vouched: standing.vouched,
+            is_state_current: raft_status.is_state_current,
             lacks: self.lacks_committed(view) || self.split_brain_objection(view).is_some(),
             servers,
             server_reports,
             serves: self.is_served(view),
             full: view.log.is_full() || self.votes.have_no_space(),
-            has_leader: standing.leads || self.follows(view.now),
-            parted: standing.parted.map(|parted| (parted.leader, parted.term)),
+            has_leader: raft_status.leads || self.follows(view.now),
+            diverged_from: raft_status
+                .diverged_from
+                .map(|diverged_from| (diverged_from.leader, diverged_from.term)),
             ahead: self.startup.ahead,
             has_gone_ahead: self.startup.has_gone_ahead,
             asks: None,
@@ -287,10 +291,10 @@ impl RaftNode {
         if !self.membership.runs_raft && self.membership.accept_deadline.is_none() {
             return;
         }
-        let standing = self.consensus.standing();
-        let is_leaderless = !standing.leads && !self.follows(view.now);
+        let raft_status = self.consensus.raft_status();
+        let is_leaderless = !raft_status.leads && !self.follows(view.now);
         if view.now >= self.startup.next_status_at {
-            let is_soon = is_leaderless || !standing.vouched;
+            let is_soon = is_leaderless || !raft_status.is_state_current;
             self.startup.next_status_at =
                 view.now + if is_soon { ELECTION_STATUS_INTERVAL } else { STATUS_INTERVAL };
             self.send_status(view, is_leaderless, out);
@@ -301,12 +305,12 @@ impl RaftNode {
         if !self.membership.runs_raft {
             return;
         }
-        if !standing.leads {
-            self.startup.was_confirmed = standing.vouched;
+        if !raft_status.leads {
+            self.startup.was_confirmed = raft_status.is_state_current;
         }
         self.transfer_if_disk_full(view);
         self.transfer_if_unfit(view, out);
-        let unvouched = !standing.vouched;
+        let unvouched = !raft_status.is_state_current;
         let others_have_room = || self.voters_with_space(view).next().is_some();
         let has_room = (!view.log.is_full() || !others_have_room()) && !self.should_not_campaign(view);
         if !unvouched {
@@ -336,9 +340,9 @@ impl RaftNode {
             }
             return;
         }
-        let is_new = |(_, status): (u64, &PeerStatus)| !status.vouched;
+        let is_new = |(_, status): (u64, &PeerStatus)| !status.is_state_current;
         if (unvouched || self.live_voters(view).any(is_new)) && self.has_own_startup_quorum(view) {
-            self.go_ahead(view);
+            self.advance_term(view);
         }
         if unvouched {
             self.trust_newest(view, has_room, trusted_leaders);
@@ -371,24 +375,24 @@ impl RaftNode {
     /// Allows only the masters with the newest log among those present to campaign and to get this master's
     /// vote.
     fn trust_newest(&mut self, view: View<'_>, has_room: bool, trusted_leaders: Vec<u64>) {
-        let own = self.consensus.standing().end;
+        let own = self.consensus.raft_status().end;
         let newest = self.live_voters(view).map(|(_, status)| status.end).fold(own, Ord::max);
         let is_newest = |end: (u64, u64)| end >= newest;
-        let votes_for = self.live_voters(view).filter(|(_, status)| {
+        let allowed_candidates = self.live_voters(view).filter(|(_, status)| {
             is_newest(status.end)
                 && !status.lacks
                 && self.has_startup_quorum(view, status.servers, status.server_reports)
         });
         let has_startup_quorum = self.has_own_startup_quorum(view);
-        let mut votes_for: Vec<u64> = votes_for.map(|(master, _)| master).collect();
+        let mut allowed_candidates: Vec<u64> = allowed_candidates.map(|(master, _)| master).collect();
         if has_startup_quorum {
-            votes_for.extend(self.old_masters(view));
+            allowed_candidates.extend(self.old_masters(view));
         }
         let may_lead = is_newest(own) && !self.lacks_committed(view) && has_startup_quorum;
         // Among masters with the same log, the one with the highest id campaigns first.
-        let is_first = votes_for.iter().all(|other| *other < self.membership.me);
+        let is_first = allowed_candidates.iter().all(|other| *other < self.membership.me);
         let may_campaign = may_lead && has_room;
-        self.consensus.trust(Trust { stands: may_campaign, votes_for, trusted_leaders });
+        self.consensus.trust(Trust { stands: may_campaign, allowed_candidates, trusted_leaders });
         if may_campaign && is_first && !self.startup.has_campaigned && self.pending_writes.is_empty() {
             reached!("group.roll_called");
             self.startup.has_campaigned = true;
@@ -397,23 +401,23 @@ impl RaftNode {
     }
 
     /// Advances to a term in which no master has voted, because a disk may have lost a vote.
-    fn go_ahead(&mut self, view: View<'_>) {
+    fn advance_term(&mut self, view: View<'_>) {
         if core::mem::replace(&mut self.startup.has_gone_ahead, true) {
             return;
         }
         let others = || self.live_voters(view).map(|(_, status)| status);
         let advanced_term = others().filter(|status| status.has_gone_ahead).map(|status| status.term).max();
-        let newest = others().map(|status| status.term).fold(self.consensus.standing().term, Ord::max);
+        let newest = others().map(|status| status.term).fold(self.consensus.raft_status().term, Ord::max);
         let ahead = others().map(|status| status.ahead).fold(self.startup.ahead, Ord::max);
         // All masters use the term that the first one advanced to.
         let term =
             advanced_term.filter(|term| *term == newest).unwrap_or_else(|| newest.saturating_add(ahead));
-        self.consensus.go_ahead(term);
+        self.consensus.advance_term(term);
     }
 
     /// Transfers leadership if this leader's disk is full and a majority of the voters has space.
     fn transfer_if_disk_full(&mut self, view: View<'_>) {
-        if !self.consensus.standing().leads || !view.log.is_full() {
+        if !self.consensus.raft_status().leads || !view.log.is_full() {
             self.startup.full_since = None;
             return;
         }

@@ -191,7 +191,7 @@ impl RaftNode {
     pub(super) fn on_transfer_done(&mut self, from: u64, index: u64) {
         if self.transfer.sending.get(&from).is_some_and(|sending| sending.index == index) {
             self.transfer.sending.remove(&from);
-            self.consensus.supplied(from, true);
+            self.consensus.on_checkpoint_sent(from, true);
         }
     }
 
@@ -215,7 +215,7 @@ impl RaftNode {
         };
         // Never replace records that are known to be committed with a log that lacks them.
         let lacks = |(master, _, status): (u64, &Address, &PeerStatus)| master == from && status.lacks;
-        let has_diverged = self.consensus.standing().parted.is_some()
+        let has_diverged = self.consensus.raft_status().diverged_from.is_some()
             || self.startup.peer_statuses.recent(view.now).any(lacks);
         if self.transfer.incoming.as_ref().is_some_and(is_transfer_active)
             || self.leader_term.is_some()
@@ -390,7 +390,7 @@ impl RaftNode {
             }
         }
         let silent = self.transfer.sending.extract_if(.., |_, sending| view.now >= sending.until);
-        silent.map(|(master, _)| master).for_each(|master| self.consensus.supplied(master, false));
+        silent.map(|(master, _)| master).for_each(|master| self.consensus.on_checkpoint_sent(master, false));
         // Repeat the offer before the first piece and after the last: a receiver that crashed or failed to
         // store the checkpoint does not report it.
         let is_due =

@@ -2,7 +2,7 @@
 
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Catalog, resolve_options};
-use cairn_core_types::access::Sum;
+use cairn_core_types::access::Sha256Digest;
 use cairn_core_types::config::MasterConfig;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, Keeping, MasterRequest, StorageClass, StorageOptions};
@@ -89,7 +89,7 @@ pub(crate) fn to_change(
         }
         MasterRequest::Drain { server, draining } => Change::Drain { identity, server, draining },
         MasterRequest::Invite { hash, role, name, groups, valid_ms } => {
-            Change::Invite { identity, hash: Sum(hash), role, name, groups, valid_ms }
+            Change::Invite { identity, hash: Sha256Digest(hash), role, name, groups, valid_ms }
         }
         MasterRequest::Revoke { name } => Change::Revoke { identity, name },
         MasterRequest::BeginPack { options } => {

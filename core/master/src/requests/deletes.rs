@@ -142,7 +142,7 @@ pub(super) fn outcome_from_first_record(
     outcome: Outcome,
 ) -> Outcome {
     match outcome {
-        Ok(MasterReply::Trashed(first)) => Ok(cx.catalog.deleted_one_by_one(identity, files, first)),
+        Ok(MasterReply::Trashed(first)) => Ok(cx.catalog.reply_for_single_deletes(identity, files, first)),
         outcome => outcome,
     }
 }

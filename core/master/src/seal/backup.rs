@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::context::outbox::Outbox;
 use cairn_core_catalog::{Chunk, Owner};
 use cairn_core_types::config::ms;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{Identity, MasterReply, ReplicaReport, ReplicaState};
@@ -53,8 +53,7 @@ pub(crate) fn finish_restore(
     identity: &Identity,
     out: &mut Outbox,
 ) -> Result<MasterReply, MasterError> {
-    let denied =
-        |_| MasterError::PermissionDenied { path: "finishing a restore".into(), needs: "root".into() };
+    let denied = |_| MasterError::denied("finishing a restore", Denial::Root);
     cx.catalog.require_root(identity).map_err(denied)?;
     if !core::mem::replace(&mut cluster.is_restore_finished, true) {
         let user = &identity.user;
@@ -96,7 +95,7 @@ pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) ->
     }
     let Some(entry) = cx.catalog.chunk(chunk) else { return false };
     // Extents prove that the chunk had data, even if it is now on a server that this log does not know.
-    let has_extents = entry.in_parts && entry.refs > 0;
+    let has_extents = entry.is_partially_referenced && entry.refs > 0;
     let is_unconfirmed = may_have_data(cx, chunk, &entry) && !cluster.is_restore_finished;
     has_extents
         || is_unconfirmed
@@ -106,7 +105,7 @@ pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) ->
 /// Returns whether the chunk table cannot tell if an open chunk has acknowledged data. It counts neither the
 /// records of an append log nor the extents of snapshots.
 fn may_have_data(cx: &Context, chunk: ChunkId, entry: &Chunk) -> bool {
-    match entry.in_parts {
+    match entry.is_partially_referenced {
         true => entry.refs == 0 && cx.catalog.may_be_in_snapshot(chunk),
         false => matches!(entry.owner, Owner::File(_)),
     }

@@ -136,7 +136,7 @@ impl Seals {
         {
             return env.out.respond(&caller, Err(error));
         }
-        if let Some(end) = catalog.tail_end(&caller.identity, (chunk, version), writer) {
+        if let Some(end) = catalog.tail_end(&caller.identity, chunk, version, writer) {
             return env.out.respond(&caller, Ok(end));
         }
         if let Err(error) = permission {

@@ -138,7 +138,7 @@ impl Seals {
             match continuation {
                 Continuation::ReplyWithLength => out.respond(&caller, Ok(MasterReply::Sealed(sealed))),
                 Continuation::ReplyWithTailEnd(writer) => {
-                    let end = cx.catalog.tail_end(&caller.identity, (chunk, task.version), writer);
+                    let end = cx.catalog.tail_end(&caller.identity, chunk, task.version, writer);
                     out.respond(&caller, end.ok_or(MasterError::ChunkNotOpen(chunk)));
                 }
                 Continuation::Resume { body, first_ignored_tail } => {

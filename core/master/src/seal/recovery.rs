@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::context::Context;
 use cairn_core_catalog::Owner;
 use cairn_core_types::config::ms;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{Identity, LogRecovery, Member, StuckTail, TailReplica};
@@ -40,8 +40,8 @@ impl Seals {
             }
             let entry = cx.catalog.chunk(chunk)?;
             let Owner::File(file) = entry.owner else { return None };
-            let name = (!entry.in_parts && !cx.catalog.is_discarded(file))
-                .then(|| cx.catalog.name_for(identity, file));
+            let name = (!entry.is_partially_referenced && !cx.catalog.is_discarded(file))
+                .then(|| cx.catalog.visible_name_of(identity, file));
             Some(StuckTail { chunk, path: name.filter(|name| *name != file.to_string()) })
         };
         self.chunks().filter_map(describe).take(MAX_LISTED).collect()
@@ -64,8 +64,7 @@ impl Seals {
         args: RecoverLogArgs<'_>,
     ) -> Result<LogRecovery, MasterError> {
         let cx = env.cx;
-        let denied =
-            |_| MasterError::PermissionDenied { path: "recovering a log".into(), needs: "root".into() };
+        let denied = |_| MasterError::denied("recovering a log", Denial::Root);
         cx.catalog.require_root(identity).map_err(denied)?;
         let Some(chunk) = find_tail(cx, identity, args.path, args.chunk)? else {
             return Ok(LogRecovery::default());

@@ -194,7 +194,9 @@ impl SpaceReclaimer {
             || storage.raft.proposes(|change| {
                 matches!(
                     change,
-                    Change::PurgeTrash { .. } | Change::DropSnapshot { .. } | Change::FreeKept { .. }
+                    Change::PurgeTrash { .. }
+                        | Change::DropSnapshot { .. }
+                        | Change::FreeSnapshotChunks { .. }
                 )
             })
     }

@@ -188,7 +188,7 @@ impl Report<'_> {
         let leads = self.raft.leader_term.is_some();
         let raft = [
             (Gauge, "cairn_master_leads", "Whether this master is the leader.", u64::from(leads)),
-            (Gauge, "cairn_master_term", "The current Raft term.", self.raft.consensus.standing().term),
+            (Gauge, "cairn_master_term", "The current Raft term.", self.raft.consensus.raft_status().term),
             (Gauge, "cairn_master_masters", "Masters in the cluster.", masters.len() as u64),
             (Gauge, "cairn_master_silent_masters", "Masters that this one cannot reach.", silent),
         ];

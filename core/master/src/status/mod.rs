@@ -77,7 +77,7 @@ impl Report<'_> {
     /// Returns the open tails that have fewer members than their replication target, with that target.
     fn under_replicated_tails(&self) -> impl Iterator<Item = (ChunkId, u8)> {
         self.cx.catalog.tails_after(FileId(0)).filter_map(|(_, tail)| {
-            let entry = self.cx.catalog.chunk(tail).filter(|entry| entry.lacks_members())?;
+            let entry = self.cx.catalog.chunk(tail).filter(|entry| entry.is_granted_below_target())?;
             Some((tail, entry.replicas()))
         })
     }

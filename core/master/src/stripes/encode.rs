@@ -43,7 +43,7 @@ enum Phase {
 /// A stripe that is being encoded.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Encoding {
-    /// Known once `BeginGroup` is applied.
+    /// Known once `BeginStripe` is applied.
     stripe_id: ChunkId,
     code: Code,
     /// The data shards, followed by the parity shards from [`Phase::ComputingParity`] on.
@@ -70,7 +70,7 @@ impl Encoding {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Encoder {
     pub(super) encoding: BTreeMap<ChunkId, Encoding>,
-    /// Stripes for which an `EndGroup` or `DissolveGroup` record is proposed but not yet applied.
+    /// Stripes for which an `EndStripe` or `DissolveStripe` record is proposed but not yet applied.
     pub(super) ending: BTreeSet<ChunkId>,
     /// Chunks of dissolved stripes that have their replicas, and have not been offered to a new stripe yet.
     pub(super) awaiting_reencode: BTreeSet<ChunkId>,
@@ -174,10 +174,10 @@ impl Stripes {
             deadline: cx.now,
         };
         self.encoder.encoding.insert(ids[0], encoding);
-        env.out.propose(Change::BeginGroup { data: ids, parity: code.parity });
+        env.out.propose(Change::BeginStripe { data: ids, parity: code.parity });
     }
 
-    /// Continues after [`Change::BeginGroup`] was applied or rejected.
+    /// Continues after [`Change::BeginStripe`] was applied or rejected.
     pub(crate) fn on_stripe_begun(&mut self, env: &mut StripeEnv<'_>, data: &[ChunkId], is_begun: bool) {
         let cx = env.cx;
         let Some(first_chunk) = data.first().copied() else {
@@ -432,7 +432,7 @@ fn order_parity_verification(env: &mut StripeEnv<'_>, encoding: &mut Encoding) -
     )
 }
 
-/// Proposes `SealGroup`. That record also ends the stripes that this one replaces. The new stripe must
+/// Proposes `SealStripe`. That record also ends the stripes that this one replaces. The new stripe must
 /// therefore be complete, and live chunks that it does not take over must have all their replicas.
 fn seal_stripe(env: &mut StripeEnv<'_>, encoding: &mut Encoding) -> Result<(), String> {
     if encoding.shards.len() != encoding.code.width() {
@@ -462,6 +462,6 @@ fn seal_stripe(env: &mut StripeEnv<'_>, encoding: &mut Encoding) -> Result<(), S
     reached!("groups.sealed");
     encoding.phase = Phase::Sealing;
     let crcs = encoding.shards[encoding.data().len()..].iter().map(|shard| shard.sealed.crc).collect();
-    env.out.propose(Change::SealGroup { group: encoding.stripe_id, crcs });
+    env.out.propose(Change::SealStripe { group: encoding.stripe_id, crcs });
     Ok(())
 }

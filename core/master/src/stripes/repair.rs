@@ -161,14 +161,14 @@ impl Stripes {
                 Level::Info,
                 alloc::format!("dissolving stripe {stripe_id}: its chunks return to replication"),
             );
-            out.propose(Change::DissolveGroup { group: stripe_id });
+            out.propose(Change::DissolveStripe { group: stripe_id });
         }
     }
 
     /// Proposes to end a stripe on which no chunk depends.
     pub(super) fn end_stripe(&mut self, cx: &Context, stripe_id: ChunkId, out: &mut Outbox) {
         if !cx.log.is_full() && self.encoder.ending.insert(stripe_id) {
-            out.propose(Change::EndGroup { group: stripe_id });
+            out.propose(Change::EndStripe { group: stripe_id });
         }
     }
 }

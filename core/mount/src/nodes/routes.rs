@@ -164,12 +164,12 @@ impl Nodes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Known, ROOT};
+    use super::super::{ROOT, SeenAttributes};
     use super::*;
     use cairn_core_types::message::FileStatus;
 
-    fn known(directory: bool, names: u32) -> Known {
-        Known::of(&FileStatus { directory, names, ..FileStatus::default() }, (0, 0))
+    fn known(directory: bool, names: u32) -> SeenAttributes {
+        SeenAttributes::of(&FileStatus { directory, names, ..FileStatus::default() }, (0, 0))
     }
 
     /// `/run/latest/model`, with the inode numbers 2, 3 and 4.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::routes::FormerName;
-use super::{Cached, Known, Node, Nodes};
+use super::{Cached, Node, Nodes, SeenAttributes};
 use cairn_core_types::time::{Span, Time};
 
 /// An inode table in the form in which a successor receives it.
@@ -22,7 +22,7 @@ pub struct SavedNodes {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct SavedNode {
     number: u64,
-    known: Known,
+    known: SeenAttributes,
     lookups: u64,
     open: u32,
     cached: Cached,
@@ -85,7 +85,7 @@ impl Nodes {
 
     /// Adds an inode that only a crashed predecessor knew. Its lookup count is unknown, so the next `forget`
     /// removes it, and it is adopted again if the kernel still uses it.
-    pub(super) fn adopt(&mut self, number: u64, seen: Known) {
+    pub(super) fn adopt(&mut self, number: u64, seen: SeenAttributes) {
         if self.lacks(number) {
             self.nodes.insert(number, Node { lookups: 1, ..Node::new(seen, true) });
         }

@@ -57,7 +57,7 @@ impl DataSet {
 
     fn is_hit(&mut self, file: u64) -> bool {
         let version = (FileId(file), self.data.len() as u64);
-        self.prefetcher.read(self.now, &user("ann"), version, (0, usize::MAX)).is_some()
+        self.prefetcher.read(self.now, &user("ann"), version, 0..u64::MAX).is_some()
     }
 
     fn read(&mut self, file: u64) {
@@ -77,7 +77,7 @@ impl DataSet {
             self.reads += selected.plan.extents.len() as u64;
             self.fetched_bytes += selected.plan.length;
             let fetched = selected.files.iter().map(|file| (file.content, self.data.clone())).collect();
-            self.prefetcher.finish(self.now, (directory, user("ann")), Ok(fetched));
+            self.prefetcher.finish(self.now, directory, user("ann"), Ok(fetched));
         }
         if !self.is_hit(file) {
             self.misses += 1;
@@ -128,13 +128,13 @@ fn random_access_to_a_large_data_set_wastes_little() {
 fn only_the_same_version_is_served_and_only_to_the_same_user() {
     let (mut cache, now, file) = (Prefetcher::default(), Time::ZERO, FileId(5));
     let fetched = vec![(file, Bytes::from_static(b"abcde")), (FileId(6), Bytes::from_static(b"x"))];
-    cache.finish(now, (1, user("ann")), Ok(fetched));
-    assert_eq!(cache.read(now, &user("bob"), (file, 5), (0, 9)), None);
-    assert_eq!(cache.read(now, &user("ann"), (file, 6), (0, 9)), None);
-    assert_eq!(cache.read(now, &user("ann"), (file, 5), (1, 2)).unwrap(), "bc");
-    assert_eq!(cache.read(now, &user("ann"), (file, 5), (3, 9)).unwrap(), "de");
-    assert_eq!(cache.read(now, &user("ann"), (file, 5), (0, 9)), None);
-    assert_eq!(cache.read(now + TTL, &user("ann"), (FileId(6), 1), (0, 1)), None);
+    cache.finish(now, 1, user("ann"), Ok(fetched));
+    assert_eq!(cache.read(now, &user("bob"), (file, 5), 0..9), None);
+    assert_eq!(cache.read(now, &user("ann"), (file, 6), 0..9), None);
+    assert_eq!(cache.read(now, &user("ann"), (file, 5), 1..3).unwrap(), "bc");
+    assert_eq!(cache.read(now, &user("ann"), (file, 5), 3..12).unwrap(), "de");
+    assert_eq!(cache.read(now, &user("ann"), (file, 5), 0..9), None);
+    assert_eq!(cache.read(now + TTL, &user("ann"), (FileId(6), 1), 0..1), None);
     assert_eq!((cache.unread_bytes, cache.files.len()), (0, 0));
 }
 
@@ -147,7 +147,7 @@ fn old_master_is_asked_once_a_minute() {
         if cache.on_miss(now, miss) != Prefetch::Nothing {
             assert_eq!(cache.on_miss(now, miss), Prefetch::Wait);
             requests += 1;
-            cache.finish(now, (1, user("ann")), unexpected());
+            cache.finish(now, 1, user("ann"), unexpected());
         }
     }
     assert_eq!(requests, 2);

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 
 use super::WritePath;
-use crate::Known;
+use crate::SeenAttributes;
 use cairn_core_client::FileEdit;
 use cairn_core_client::delegation::describe_attributes;
 use cairn_core_types::access::acl::SET_ID;
@@ -59,7 +59,7 @@ impl AttributeChanges {
 
     /// Returns whether the changes can be deferred: the master cannot reject them for the file's creator, and
     /// the delay prolongs no user's access.
-    fn may_be_deferred(&self, known: &Known, is_root: bool) -> bool {
+    fn may_be_deferred(&self, known: &SeenAttributes, is_root: bool) -> bool {
         let mode = self.mode.unwrap_or(known.mode);
         let group_bits_equal_other_bits = (known.mode >> 3 ^ known.mode) & 7 == 0;
         known.mode & !mode == 0
@@ -69,6 +69,17 @@ impl AttributeChanges {
                 is_root && (group_bits_equal_other_bits && !known.has_acl || *id == known.owner.1)
             })
     }
+}
+
+/// A program's call that sets attributes.
+#[derive(Debug)]
+pub struct AttributeCall {
+    /// The identity of the program.
+    pub caller: Identity,
+    /// The new attributes.
+    pub changes: AttributeChanges,
+    /// The time of the call, which becomes the file's change time.
+    pub time: UnixNs,
 }
 
 /// The deferred attributes of a file that its creator still has open.
@@ -154,18 +165,12 @@ impl WritePath {
         self.inodes.get(&file).is_some_and(|inode| inode.attributes.is_pending())
     }
 
-    /// Defers changes that `caller` makes at the time `changed` to a file with the attributes `known`. Returns false if they must be sent now.
-    pub fn defer(
-        &mut self,
-        file: FileId,
-        caller: &Identity,
-        known: &Known,
-        new: AttributeChanges,
-        changed: UnixNs,
-    ) -> bool {
+    /// Defers changes to a file with the attributes `known`. Returns false if they must be sent now.
+    pub fn defer(&mut self, file: FileId, known: &SeenAttributes, call: AttributeCall) -> bool {
+        let AttributeCall { caller, changes: new, time } = call;
         let deferred = self.update(file, |path, inode| {
             let attributes = &mut inode.attributes;
-            attributes.is_allowed &= *attributes.creator == *caller
+            attributes.is_allowed &= *attributes.creator == caller
                 && new != AttributeChanges::default()
                 && new.may_be_deferred(known, caller.user == "root");
             if attributes.is_allowed {
@@ -176,7 +181,7 @@ impl WritePath {
                     group: new.group.or(old.group),
                     modified: new.modified.or(old.modified),
                 };
-                attributes.times = Some((attributes.times.map_or(path.now, |(since, _)| since), changed));
+                attributes.times = Some((attributes.times.map_or(path.now, |(since, _)| since), time));
                 attributes.barrier = inode.accepted_bytes;
             }
             attributes.is_allowed
@@ -185,7 +190,7 @@ impl WritePath {
     }
 
     /// Applies a file's deferred changes to its attributes.
-    pub fn show_deferred(&self, file: FileId, known: &mut Known) {
+    pub fn show_deferred(&self, file: FileId, known: &mut SeenAttributes) {
         let attributes = self.inodes.get(&file).map(|inode| &inode.attributes);
         let Some(DeferredAttributes { changes, times: Some((_, changed)), .. }) = attributes else { return };
         let AttributeChanges { mode, owner, group, modified } = changes;

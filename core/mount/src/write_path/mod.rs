@@ -22,7 +22,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub use self::admission::RoomEpoch;
-pub use self::attributes::AttributeChanges;
+pub use self::attributes::{AttributeCall, AttributeChanges};
 use self::flush::InFlight;
 use self::inode::{Descriptor, DescriptorState, Inode};
 pub use self::interface::{FileCall, Output, Reply, Resize, Settings, Stored, Target, Write, WriteKind};
@@ -213,7 +213,7 @@ impl WritePath {
     }
 
     /// Records a content id and length that the master has reported, and returns the file's state with its buffered writes.
-    pub fn sight(&mut self, file: FileId, version: ContentVersion) -> Option<OpenFileView> {
+    pub fn open_file_view(&mut self, file: FileId, version: ContentVersion) -> Option<OpenFileView> {
         let inode = self.inodes.get_mut(&file)?;
         inode.observe(version);
         let held = (!inode.buffer.is_empty()).then(|| (inode.modified, inode.buffer.end(inode.stored.1)));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::inode::stale_error;
 use super::*;
-use crate::{Known, Owner};
+use crate::{Owner, SeenAttributes};
 use cairn_core_client::{BatchOutcome, ClientResponse, FileEdit};
 use cairn_core_types::error::{MasterError, QuotaResource, QuotaViolation};
 use cairn_core_types::levels;
@@ -350,13 +350,8 @@ fn attributes_that_are_rejected_in_the_background_are_a_loss() {
     let (mut mount, file) = Fixture::dirty();
     let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
     mount.path.begin_deferral(FILE, Identity::default());
-    assert!(mount.path.defer(
-        FILE,
-        &Identity::default(),
-        &Known::of(&status(FILE), (0, 0)),
-        changes,
-        UnixNs::EPOCH
-    ));
+    let call = AttributeCall { caller: Identity::default(), changes, time: UnixNs::EPOCH };
+    assert!(mount.path.defer(FILE, &SeenAttributes::of(&status(FILE), (0, 0)), call));
     mount.wait(1_000);
     let denied = MasterError::PermissionDenied { path: "/f".into(), needs: "to be the owner".into() };
     mount.apply(4, Some(4), Some(denied.clone()));
@@ -393,7 +388,7 @@ fn unanswered_append_does_not_hide_what_another_host_may_have_appended() {
     mount.call(file, FileCall::Sync);
     mount.wait(2 * TIMEOUT_MS);
     assert!(mount.path.read(file, 0, 4).is_ok());
-    mount.path.sight(FILE, (FILE, 4));
+    mount.path.open_file_view(FILE, (FILE, 4));
     assert!(mount.path.read(file, 0, 4).is_err());
 }
 

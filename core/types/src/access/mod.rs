@@ -65,7 +65,7 @@ pub struct Access {
 
 /// A SHA-256 digest, displayed in hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Sum(pub [u8; 32]);
+pub struct Sha256Digest(pub [u8; 32]);
 
 impl Access {
     /// Returns the identity that a master with these settings presents.
@@ -89,19 +89,19 @@ impl fmt::Debug for Secret {
     }
 }
 
-impl fmt::Display for Sum {
+impl fmt::Display for Sha256Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl fmt::Debug for Sum {
+impl fmt::Debug for Sha256Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl Serialize for Sum {
+impl Serialize for Sha256Digest {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match serializer.is_human_readable() {
             true => serializer.collect_str(self),
@@ -111,9 +111,9 @@ impl Serialize for Sum {
 }
 
 /// Only the binary form is deserialized, from log records.
-impl<'de> Deserialize<'de> for Sum {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Sum, D::Error> {
-        <[u8; 32]>::deserialize(deserializer).map(Sum)
+impl<'de> Deserialize<'de> for Sha256Digest {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Sha256Digest, D::Error> {
+        <[u8; 32]>::deserialize(deserializer).map(Sha256Digest)
     }
 }
 

@@ -13,7 +13,7 @@ fn write_log(batches: &[Vec<Vec<u8>>]) -> (Vec<u8>, Vec<u64>) {
         // The scanner accepts both kinds of batch header in any order.
         let mut batch = match at % 2 {
             0 => BatchWriter::new(end, end, index),
-            _ => BatchWriter::deciding(end, end, index, index - 1),
+            _ => BatchWriter::with_commit_index(end, end, index, index - 1),
         };
         for record in records {
             index = batch.push(1, record) + 1;

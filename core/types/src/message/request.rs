@@ -27,7 +27,9 @@ use crate::access::{Role, Secret};
 use crate::id::{
     Address, ChunkId, ChunkVersion, ExclusiveWriter, FileId, ServerId, TrashId, UploadId, WriterId,
 };
-use crate::requests::{AllowedCallers, CHANGE, Early, READ, REPEATABLE, Rules, Source, Stale, Subject};
+use crate::requests::{
+    AllowedCallers, BeforeLogConfirmed, CHANGE, READ, REPEATABLE, Rules, Source, Stale, Subject,
+};
 use crate::time::{UnixMs, UnixNs};
 
 requests! { $
@@ -57,7 +59,7 @@ requests! { $
     } => {
         rpc: List(ListRequest) -> ListReply, list_reply { Entries },
         line: ("List path={path:?} after={after:?} limit={limit}"),
-        rules: Rules { stale: Stale::Yes, tells: Subject::Path(path), ..READ },
+        rules: Rules { stale: Stale::Yes, read_subject: Subject::Path(path), ..READ },
         paths: [path],
     }
     /// Returns the attributes of a file or directory. → [`MasterReply::Status`]
@@ -67,7 +69,7 @@ requests! { $
     } => {
         rpc: Stat(StatRequest) -> StatReply, stat_reply { Status },
         line: ("Stat path={path:?}"),
-        rules: Rules { stale: Stale::Yes, tells: Subject::Path(path), ..READ },
+        rules: Rules { stale: Stale::Yes, read_subject: Subject::Path(path), ..READ },
         paths: [path],
     }
     /// Changes permission bits (owner only). → [`MasterReply::Done`]
@@ -290,7 +292,7 @@ requests! { $
     } => {
         rpc: GetChunkLocation(GetChunkLocationRequest) -> GetChunkLocationReply, get_chunk_location_reply { Located },
         line: ("Locate path={path:?} at={offset} len={length}"),
-        rules: Rules { stale: Stale::WithoutLeader, tells: Subject::Target(path), ..READ },
+        rules: Rules { stale: Stale::WithoutLeader, read_subject: Subject::Target(path), ..READ },
         paths: [path],
     }
     /// Like `Locate`, but by id, so that it also finds a file that was moved, replaced or put in the trash. →
@@ -305,7 +307,7 @@ requests! { $
     } => {
         rpc: LocateFile(LocateFileRequest) -> LocateFileReply, locate_file_reply { Located },
         line: ("LocateFile id={} at={offset} len={length}", file.0),
-        rules: Rules { stale: Stale::WithoutLeader, tells: Subject::File(*file), ..READ },
+        rules: Rules { stale: Stale::WithoutLeader, read_subject: Subject::File(*file), ..READ },
         paths: [],
     }
     /// Creates an empty file unless the file already exists. → [`MasterReply::Status`]
@@ -409,7 +411,7 @@ requests! { $
     ClusterStatus => {
         rpc: GetClusterStatus(GetClusterStatusRequest) -> GetClusterStatusReply, get_cluster_status_reply { Cluster },
         line: ("ClusterStatus"),
-        rules: Rules { early: Early::Yes, ..READ },
+        rules: Rules { early: BeforeLogConfirmed::Yes, ..READ },
         paths: [],
     }
     /// Lists one page of unhealthy chunks, followed by the files that are missing data of a shared chunk. →
@@ -422,7 +424,7 @@ requests! { $
     } => {
         rpc: Fsck(FsckRequest) -> FsckReply, fsck_reply { Findings },
         line: ("Fsck after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
-        rules: Rules { caller: AllowedCallers::Root, early: Early::Yes, ..READ },
+        rules: Rules { caller: AllowedCallers::Root, early: BeforeLogConfirmed::Yes, ..READ },
         paths: [],
     }
     /// Lists one page of replicas that the log does not know, because they were written after the backup from
@@ -435,7 +437,7 @@ requests! { $
     } => {
         rpc: ListStrays(ListStraysRequest) -> ListStraysReply, list_strays_reply { Strays },
         line: ("ListStrays after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
-        rules: Rules { caller: AllowedCallers::Root, early: Early::Yes, ..READ },
+        rules: Rules { caller: AllowedCallers::Root, early: BeforeLogConfirmed::Yes, ..READ },
         paths: [],
     }
     /// Atomically renames a finished file and sets its object metadata, which Cairn does not interpret. If
@@ -465,7 +467,7 @@ requests! { $
     } => {
         rpc: AddMaster(AddMasterRequest) -> AddMasterReply, add_master_reply { Done },
         line: ("AddMaster {address} votes={votes}"),
-        rules: Rules { early: Early::WithoutServers, ..REPEATABLE },
+        rules: Rules { early: BeforeLogConfirmed::WithoutServers, ..REPEATABLE },
         paths: [],
     }
     /// Removes a master from the cluster (root only). → [`MasterReply::Done`]
@@ -475,7 +477,7 @@ requests! { $
     } => {
         rpc: RemoveMaster(RemoveMasterRequest) -> RemoveMasterReply, remove_master_reply { Done },
         line: ("RemoveMaster {address}"),
-        rules: Rules { early: Early::WithoutServers, ..REPEATABLE },
+        rules: Rules { early: BeforeLogConfirmed::WithoutServers, ..REPEATABLE },
         paths: [],
     }
     /// Creates an invitation (root only). A user's invitation can be used once; one for chunkservers or
@@ -494,7 +496,7 @@ requests! { $
     } => {
         rpc: Invite(InviteRequest) -> InviteReply, invite_reply { Done },
         line: ("Invite {role} {name:?}"),
-        rules: Rules { caller: AllowedCallers::Members, early: Early::UnlessOutdated, ..CHANGE },
+        rules: Rules { caller: AllowedCallers::Members, early: BeforeLogConfirmed::UnlessOutdated, ..CHANGE },
         paths: [],
     }
     /// Redeems an invitation and registers the caller's key. Unauthenticated peers may send this. →
@@ -511,7 +513,7 @@ requests! { $
     } => {
         rpc: Join(JoinRequest) -> JoinReply, join_reply { Joined },
         line: ("Join server={}", server.map_or(0, |server| server.0)),
-        rules: Rules { early: Early::UnlessOutdated, ..REPEATABLE },
+        rules: Rules { early: BeforeLogConfirmed::UnlessOutdated, ..REPEATABLE },
         paths: [],
     }
     /// Revokes a principal and all its keys, effective from its next request (root only). →
@@ -535,7 +537,7 @@ requests! { $
     } => {
         rpc: ListMembers(ListMembersRequest) -> ListMembersReply, list_members_reply { Members },
         line: ("ListMembers after={after:?} limit={limit}"),
-        rules: Rules { early: Early::UnlessOutdated, stale: Stale::Yes, ..READ },
+        rules: Rules { early: BeforeLogConfirmed::UnlessOutdated, stale: Stale::Yes, ..READ },
         paths: [],
     }
     /// Returns the addresses of the masters. → [`MasterReply::Masters`]
@@ -589,7 +591,7 @@ requests! { $
     } => {
         rpc: CheckCreate(CheckCreateRequest) -> CheckCreateReply, check_create_reply { Done, Classes },
         line: ("CheckCreate path={path:?} replace={replace}"),
-        rules: Rules { tells: Subject::Path(path), ..READ },
+        rules: Rules { read_subject: Subject::Path(path), ..READ },
         paths: [path],
     }
     /// Lists one page of the live extents in mostly dead chunks, for compaction (root only). →
@@ -634,7 +636,7 @@ requests! { $
     } => {
         rpc: StatFile(StatFileRequest) -> StatFileReply, stat_file_reply { Status },
         line: ("StatFile id={}", file.0),
-        rules: Rules { stale: Stale::Yes, tells: Subject::File(*file), ..READ },
+        rules: Rules { stale: Stale::Yes, read_subject: Subject::File(*file), ..READ },
         paths: [],
     }
     /// Creates an empty file at a path that must not exist. → [`MasterReply::Status`]
@@ -743,7 +745,7 @@ requests! { $
     } => {
         rpc: Xattrs(XattrsRequest) -> XattrsReply, xattrs_reply { Xattrs },
         line: ("Xattrs id={}", file.0),
-        rules: Rules { stale: Stale::Yes, tells: Subject::File(*file), ..READ },
+        rules: Rules { stale: Stale::Yes, read_subject: Subject::File(*file), ..READ },
         paths: [],
     }
     /// Sets the storage class of a file or directory tree. → [`MasterReply::Done`]
@@ -919,7 +921,7 @@ requests! { $
             "DiffSnapshots path={path:?} from={from:?} to={to:?} after={}",
             after.map_or(0, |place| place.line)
         ),
-        rules: if to.is_none() { Rules { tells: Subject::Tree(path), ..READ } } else { READ },
+        rules: if to.is_none() { Rules { read_subject: Subject::Tree(path), ..READ } } else { READ },
         paths: [path],
     }
     /// Like [`MasterRequest::Delete`], but also permanently deletes all snapshots of and below the directory,
@@ -965,7 +967,7 @@ requests! { $
     } => {
         rpc: CheckClass(CheckClassRequest) -> CheckClassReply, check_class_reply { ClassProgress },
         line: ("CheckClass path={path:?} after={}", after.map_or(0, |file| file.0)),
-        rules: Rules { tells: Subject::Tree(path), ..READ },
+        rules: Rules { read_subject: Subject::Tree(path), ..READ },
         paths: [path],
     }
     /// Like `SetClass` with [`StorageClass::Cold`], but overrides the cluster's age threshold. →
@@ -1025,7 +1027,7 @@ requests! { $
     } => {
         rpc: GetUsage(GetUsageRequest) -> GetUsageReply, get_usage_reply { Usage },
         line: ("Usage path={path:?}"),
-        rules: Rules { tells: Subject::Tree(path), ..READ },
+        rules: Rules { read_subject: Subject::Tree(path), ..READ },
         paths: [path],
     }
     /// Sets or removes the quota of a directory (root only). → [`MasterReply::Done`]

@@ -40,7 +40,7 @@ impl File {
     }
 
     async fn make_hole(&self, offset: u64, length: u64, may_extend: bool) -> Result<()> {
-        self.cluster.require_safety_level("hole punching").await?;
+        self.cluster.require_level_7("hole punching").await?;
         // Flush first, so that earlier writes do not fill the hole again.
         let _guard = self.flush_and_lock().await?;
         let (_, stored_length) = self.fetch_version().await?;

@@ -28,7 +28,7 @@ use super::cluster::{INVITATION_TTL, now, reconcile};
 use super::records::{self, Records};
 use super::start;
 
-const LIMIT: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 const ANY_PORT: &str = "127.0.0.1:0";
 
 #[derive(Default)]
@@ -141,10 +141,10 @@ impl Rig {
     async fn form(&mut self, masters: usize) {
         // The masters' ports are not known yet, so the first passes wait for a port on which nothing responds.
         let silent = TcpListener::bind(ANY_PORT).await.unwrap();
-        let nowhere = [silent.local_addr().unwrap().to_string()];
+        let silent_masters = [silent.local_addr().unwrap().to_string()];
         let passes = async {
             loop {
-                reconcile(&self.records, &nowhere, now()).await.unwrap_err();
+                reconcile(&self.records, &silent_masters, now()).await.unwrap_err();
             }
         };
         let _ = tokio::select! { connected = silent.accept() => connected, () = passes => unreachable!() };
@@ -184,13 +184,13 @@ impl Rig {
         let options =
             ChunkserverOptions { data: vec![data], listen, http_listen, masters, ..Default::default() };
         let server = ChunkserverDaemon::start(options).await.unwrap();
-        assert!(tokio::time::timeout(LIMIT, server.ready()).await.unwrap());
+        assert!(tokio::time::timeout(TIMEOUT, server.ready()).await.unwrap());
         server
     }
 }
 
 async fn until<T>(mut step: impl AsyncFnMut() -> anyhow::Result<T>) -> T {
-    let end = tokio::time::Instant::now() + LIMIT;
+    let end = tokio::time::Instant::now() + TIMEOUT;
     loop {
         match step().await {
             Ok(value) => return value,
@@ -242,10 +242,10 @@ async fn lost_secrets_and_disks_never_start_a_second_cluster() {
     let mut foreign = rig.records.authority().await.unwrap();
     foreign.set(records::AUTHORITY, Authority::create().unwrap().to_bytes());
     rig.records.api.put(&mut foreign).await.unwrap();
-    let own = || Authority::load(&rig.disk("master-0").join(CA_FILE)).unwrap();
-    let before = own();
+    let local_authority = || Authority::load(&rig.disk("master-0").join(CA_FILE)).unwrap();
+    let before = local_authority();
     assert!(!creates_cluster("master-0").await);
-    assert_eq!(own(), before);
+    assert_eq!(local_authority(), before);
 
     rig.delete("c-authority");
     rig.delete("c-root");

@@ -200,8 +200,8 @@ async fn conflicting_and_invalid_calls_get_the_codes_of_the_specification() {
         calls.fails("NodeStageVolume", &node.staging(&volume("a", context), capability), code, text).await;
     }
 
-    let alone = capability(access::SINGLE_NODE_SINGLE_WRITER, MountVolume::default());
-    let staged = node.staging(&volume("a", &[("path", "/static")]), alone);
+    let single_writer = capability(access::SINGLE_NODE_SINGLE_WRITER, MountVolume::default());
+    let staged = node.staging(&volume("a", &[("path", "/static")]), single_writer);
     let first = node.publication(&staged, "first");
     calls.fails("NodePublishVolume", &first, Code::FailedPrecondition, "not staged").await;
     assert!(node.mounts().is_empty() && !fs::exists(node.path("first")).unwrap());

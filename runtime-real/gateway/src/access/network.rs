@@ -48,7 +48,7 @@ pub(crate) struct Source {
 }
 
 /// Returns the members of a comma-separated header, last first.
-fn members<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
+fn header_values_reversed<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
     let lines = headers.get_all(name).into_iter().rev();
     lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
@@ -59,16 +59,17 @@ impl Source {
         let is_proxy = |address| proxies.iter().any(|proxy| proxy.contains(address));
         // Each proxy appends the address of its peer, so only the end of the list is trustworthy.
         let mut address = peer;
-        let mut earlier = members(headers, "x-forwarded-for");
+        let mut hops = header_values_reversed(headers, "x-forwarded-for");
         while is_proxy(address)
-            && let Some(member) = earlier.next()
+            && let Some(member) = hops.next()
         {
             let text = String::from_utf8_lossy(member);
             let parsed = text.parse().or_else(|_| text.parse::<SocketAddr>().map(|socket| socket.ip()));
             address =
                 parsed.map_err(|_| s3_error!(InvalidRequest, "X-Forwarded-For must list IP addresses"))?;
         }
-        let scheme = if is_proxy(peer) { members(headers, "x-forwarded-proto").next() } else { None };
+        let scheme =
+            if is_proxy(peer) { header_values_reversed(headers, "x-forwarded-proto").next() } else { None };
         let uses_tls = match scheme {
             Some(scheme) => scheme.eq_ignore_ascii_case(b"https"),
             None => head.extensions.get::<OverTls>().is_some(),

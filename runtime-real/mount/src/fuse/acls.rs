@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::sync::Mutex;
 
 use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest, account};
-use cairn_core_mount::Known;
+use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::write_path::AttributeChanges;
 use cairn_core_types::access::acl::xattr::{self, ACCESS_NAME, DEFAULT_NAME};
 use cairn_core_types::access::acl::{Acl, Qualifier};
@@ -37,7 +37,7 @@ impl AclKind {
         if self == AclKind::Access { ACCESS_NAME } else { DEFAULT_NAME }
     }
 
-    fn exists_on(self, known: &Known) -> bool {
+    fn exists_on(self, known: &SeenAttributes) -> bool {
         if self == AclKind::Access { known.has_acl } else { known.has_default_acl }
     }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest, UnixMs};
 use cairn_core_mount::write_path::{AttributeChanges, FileCall};
-use cairn_core_mount::{Known, ROOT};
+use cairn_core_mount::{ROOT, SeenAttributes};
 use cairn_core_types::access::acl::{self, SET_ID};
 use cairn_core_types::time::NOW;
 use cairn_core_types::time::UnixNs;
@@ -19,7 +19,7 @@ use crate::files::is_missing;
 use crate::{locked, process};
 
 /// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
-fn without_set_id(context: &RequestContext, known: &Known) -> Option<u16> {
+fn without_set_id(context: &RequestContext, known: &SeenAttributes) -> Option<u16> {
     let is_in_group = || {
         context.uid() == Some(0)
             || context.gid() == Some(known.owner.1)
@@ -30,9 +30,9 @@ fn without_set_id(context: &RequestContext, known: &Known) -> Option<u16> {
 
 impl FileSystem {
     /// Records a status from the master. Returns the latest known attributes.
-    pub(super) async fn record_status(&self, number: u64, status: &FileStatus) -> Known {
+    pub(super) async fn record_status(&self, number: u64, status: &FileStatus) -> SeenAttributes {
         self.acls.record(status, true);
-        let seen = Known::of(status, self.owners.of(status).await);
+        let seen = SeenAttributes::of(status, self.owners.of(status).await);
         locked(&self.nodes).seen(number, seen)
     }
 
@@ -42,7 +42,7 @@ impl FileSystem {
         context: &RequestContext,
         number: INodeNo,
         handle: Option<FileHandle>,
-    ) -> Result<Known> {
+    ) -> Result<SeenAttributes> {
         // Use the opener's identity: a descriptor can be passed to a user who could not have opened the file.
         let open = handle.and_then(|handle| self.files.at(handle.0));
         let cluster = match open.or_else(|| self.files.find(number.0, |_| true)) {
@@ -144,7 +144,12 @@ impl FileSystem {
 
     /// The cluster stores no access times, and files show their modification time instead. One that a program
     /// has set, or has asked to leave alone, is kept while the kernel caches the inode.
-    pub(super) fn keep_access_time(&self, number: INodeNo, changes: &SetAttr, before: Option<Known>) {
+    pub(super) fn keep_access_time(
+        &self,
+        number: INodeNo,
+        changes: &SetAttr,
+        before: Option<SeenAttributes>,
+    ) {
         let mut access_times = locked(&self.access_times);
         let accessed = match (changes.atime, before) {
             (Some(TimeOrNow::Now), _) if changes.mtime == changes.atime => None,
@@ -195,7 +200,7 @@ impl FileSystem {
         context: &RequestContext,
         number: INodeNo,
         requested: &AttributeChanges,
-    ) -> Option<Known> {
+    ) -> Option<SeenAttributes> {
         if !self.writes.state().may_defer(self.file(number)) {
             return None;
         }
@@ -208,12 +213,21 @@ impl FileSystem {
         number: INodeNo,
         caller: &Cluster,
         requested: &AttributeChanges,
-    ) -> Option<Known> {
+    ) -> Option<SeenAttributes> {
         let file = self.file(number);
         let known = self.known(number.0)?;
         let now = caller.now();
-        let is_deferred =
-            self.writes.step(|path| path.defer(file, &caller.identity(), &known, requested.clone(), now));
+        let is_deferred = self.writes.step(|path| {
+            path.defer(
+                file,
+                &known,
+                cairn_core_mount::write_path::AttributeCall {
+                    caller: caller.identity(),
+                    changes: requested.clone(),
+                    time: now,
+                },
+            )
+        });
         if is_deferred { self.known(number.0) } else { None }
     }
 
@@ -249,7 +263,7 @@ impl FileSystem {
         number: INodeNo,
         requested: AttributeChanges,
         is_touch: bool,
-    ) -> Result<Known> {
+    ) -> Result<SeenAttributes> {
         if self.may_revoke_access(number, &requested) {
             self.hold_open_files(context, number).await?;
         }

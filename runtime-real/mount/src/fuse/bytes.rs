@@ -57,7 +57,7 @@ impl FileSystem {
         let reading = async move { files.read(&handle, thread, offset, size).await };
         let (bytes, is_provisional) = self.on_file(context, Box::pin(reading)).await.map_err(io_errno)?;
         if is_provisional {
-            self.cached(number, |cached| cached.spoil());
+            self.cached(number, |cached| cached.mark_pages_invalid());
         }
         Ok(ReadResponse::new(bytes))
     }
@@ -93,7 +93,7 @@ impl FileSystem {
         let written = self.submit_write(context, target, write, &data).await;
         if written != Ok(Reply::Done) {
             // The kernel has already copied the data into its pages.
-            self.cached(number, |cached| cached.spoil());
+            self.cached(number, |cached| cached.mark_pages_invalid());
         }
         let length = match written.map_err(io_errno)? {
             Reply::ShortWrite(length) => length as u32,

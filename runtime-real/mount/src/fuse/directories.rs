@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use cairn_client::{FileStatus, MasterReply, MasterRequest};
-use cairn_core_mount::{Known, Listing, ROOT, Step};
+use cairn_core_mount::{Listing, ROOT, SeenAttributes, Step};
 use cairn_core_types::name;
 use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
@@ -56,7 +56,7 @@ pub(super) struct Listed<'a> {
     pub(super) offset: u64,
     pub(super) name: &'a OsStr,
     pub(super) number: u64,
-    pub(super) known: Known,
+    pub(super) known: SeenAttributes,
     /// Whether it may be out of date.
     pub(super) is_old: bool,
 }
@@ -207,7 +207,7 @@ impl FileSystem {
                         };
                         let entry_number = status.node.0;
                         self.acls.record(status, false);
-                        let seen = Known::of(status, self.owners.of(status).await);
+                        let seen = SeenAttributes::of(status, self.owners.of(status).await);
                         let known = if is_plus {
                             self.refresh_cache(entry_number, seen, Occasion::Stat).await
                         } else {
@@ -226,7 +226,7 @@ impl FileSystem {
                             return Ok(());
                         }
                         match (is_plus, is_old) {
-                            (true, true) => self.names().met(entry_number, number.0, name, seen),
+                            (true, true) => self.names().found_in_listing(entry_number, number.0, name, seen),
                             (true, false) => drop(self.names().found(entry_number, number.0, name, seen)),
                             (false, _) => {}
                         }

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, FileId, MasterError};
-use cairn_core_mount::Known;
+use cairn_core_mount::SeenAttributes;
 use cairn_core_types::message::FileKind;
 use fuser::asynchronous::EntryResponse;
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
@@ -46,7 +46,7 @@ pub(super) fn is_in_snapshot(file: FileId) -> bool {
     file.of_present() != file
 }
 
-pub(super) fn file_type(known: &Known) -> FileType {
+pub(super) fn file_type(known: &SeenAttributes) -> FileType {
     match known.kind {
         _ if known.directory => FileType::Directory,
         FileKind::Regular => FileType::RegularFile,
@@ -70,16 +70,18 @@ pub(super) fn kind_of(file_type: FileType) -> Option<FileKind> {
     }
 }
 
-fn attributes(number: u64, known: &Known, accessed: Option<SystemTime>) -> FileAttr {
+fn attributes(number: u64, known: &SeenAttributes, accessed: Option<SystemTime>) -> FileAttr {
     let modified = SystemTime::from(known.modified);
     FileAttr {
         ino: INodeNo(number),
         size: known.length,
         blocks: match known {
-            Known { directory: true, .. } => 0,
+            SeenAttributes { directory: true, .. } => 0,
             // Holes that an earlier release made are not counted, and `cp` and `tar` only look for holes if
             // blocks are missing.
-            Known { is_sparse: true, holes: 0, .. } => (known.length / BLOCK_BYTES).saturating_sub(1).max(1),
+            SeenAttributes { is_sparse: true, holes: 0, .. } => {
+                (known.length / BLOCK_BYTES).saturating_sub(1).max(1)
+            }
             _ => known.length.saturating_sub(known.holes).div_ceil(BLOCK_BYTES),
         },
         atime: accessed.unwrap_or(modified),
@@ -109,13 +111,13 @@ pub(super) fn major_minor(device: u32) -> (u32, u32) {
 }
 
 impl FileSystem {
-    pub(super) fn file_attr(&self, number: u64, known: &Known) -> FileAttr {
+    pub(super) fn file_attr(&self, number: u64, known: &SeenAttributes) -> FileAttr {
         attributes(number, known, locked(&self.access_times).get(&number).copied())
     }
 
     /// Builds the reply to a lookup. An entry that may be outdated gets a TTL of zero, so the kernel
     /// revalidates it before use.
-    pub(super) fn entry(&self, number: u64, known: &Known, is_old: bool) -> EntryResponse {
+    pub(super) fn entry(&self, number: u64, known: &SeenAttributes, is_old: bool) -> EntryResponse {
         let entry_ttl = if is_old { Duration::ZERO } else { self.timeouts.entries };
         // A file in a snapshot shows an `st_ino` that differs from its inode number, and only `getattr` can
         // report that.

@@ -1,7 +1,7 @@
 //! Lookups of `.` and `..`. The kernel sends them when `open_by_handle_at` names an inode that it no longer caches.
 
 use cairn_client::{FileStatus, MasterRequest};
-use cairn_core_mount::{Known, ROOT};
+use cairn_core_mount::{ROOT, SeenAttributes};
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
@@ -60,7 +60,7 @@ impl FileSystem {
 
     async fn found_by_number(&self, number: u64, status: &FileStatus) -> EntryResponse {
         self.acls.record(status, true);
-        let seen = Known::of(status, self.owners.of(status).await);
+        let seen = SeenAttributes::of(status, self.owners.of(status).await);
         locked(&self.nodes).found_without_name(number, seen);
         let known =
             self.refresh_cache(number, self.record_status(number, status).await, Occasion::Stat).await;

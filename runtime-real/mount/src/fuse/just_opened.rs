@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cairn_core_mount::Known;
+use cairn_core_mount::SeenAttributes;
 use fuser::{FileAttr, INodeNo};
 
 use super::FileSystem;
@@ -27,13 +27,13 @@ struct Open {
     since: Instant,
     changes: u64,
     /// What the open reported; `None` until it has succeeded.
-    known: Option<Known>,
+    known: Option<SeenAttributes>,
     is_read: bool,
 }
 
 impl JustOpened {
     /// Records the result of the open that began at `since`.
-    pub(super) fn opened(&self, number: u64, since: Instant, known: Known) {
+    pub(super) fn opened(&self, number: u64, since: Instant, known: SeenAttributes) {
         self.update(number, |open| open.known = open.known.or((open.since == since).then_some(known)));
     }
 

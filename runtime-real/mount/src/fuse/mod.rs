@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use cairn_client::{FileId, FileStatus, current_identity};
-use cairn_core_mount::{Known, Nodes};
+use cairn_core_mount::{Nodes, SeenAttributes};
 use cairn_core_types::time::Span;
 use fuser::{INodeNo, Notifier};
 
@@ -106,7 +106,7 @@ impl FileSystem {
         extra_groups: Vec<String>,
     ) -> FileSystem {
         let owners = Owners::new(extra_groups);
-        let known = Known::of(root, owners.of(root).await);
+        let known = SeenAttributes::of(root, owners.of(root).await);
         let served_users = match masters.cluster.identity() {
             _ if options.everybody => ServedUsers::AllUsers,
             identity if identity == current_identity() => ServedUsers::Account(identity.groups),

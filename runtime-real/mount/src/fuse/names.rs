@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use cairn_client::{
     ClientError, Cluster, FileId, FileStatus, MasterError, MasterReply, MasterRequest, TrashId,
 };
-use cairn_core_mount::Known;
+use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::write_path::FileCall;
 use cairn_core_types::message::{CreationMode, FileKind};
 use cairn_core_types::name;
@@ -88,7 +88,7 @@ impl FileSystem {
         status: &FileStatus,
     ) -> EntryResponse {
         self.acls.record(status, true);
-        let seen = Known::of(status, self.owners.of(status).await);
+        let seen = SeenAttributes::of(status, self.owners.of(status).await);
         let known = self.names().found(status.node.0, parent.0, name, seen);
         let known = self.refresh_cache(status.node.0, known, Occasion::Stat).await;
         self.entry(status.node.0, &known, self.is_length_provisional(status.node.0, &known))

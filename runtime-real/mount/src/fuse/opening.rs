@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_client::{FileStatus, MasterRequest};
-use cairn_core_mount::Known;
+use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::write_path::{FileCall, Reply, RoomEpoch};
 use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
@@ -164,7 +164,7 @@ impl FileSystem {
         let status = created.map_err(|error| self.errno_for(context, &error, &[self.file(parent)]))?;
         self.stale.clear(context.pid());
         let number = status.node.0;
-        let known = Known::of(&status, self.owners.of(&status).await);
+        let known = SeenAttributes::of(&status, self.owners.of(&status).await);
         let handle = self.handle_for(context, &status, epoch, open_mode_of(flags)).await?;
         self.keep_creators_access(context, &status, handle.id).await?;
         self.acls.record(&status, true);
@@ -266,7 +266,7 @@ impl FileSystem {
         if self.files.is_stale(&handle) {
             // The rescue directory needs the file's name.
             self.rescuer.save_losses().await;
-            self.cached(number, |cached| cached.spoil());
+            self.cached(number, |cached| cached.mark_pages_invalid());
         }
         self.known(number);
         locked(&self.nodes).closed(number);

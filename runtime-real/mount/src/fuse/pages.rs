@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cairn_client::FileId;
-use cairn_core_mount::{Cached, Known};
+use cairn_core_mount::{Cached, SeenAttributes};
 use fuser::{INodeNo, Notifier};
 
 use super::FileSystem;
@@ -71,11 +71,11 @@ impl Pages {
 
 impl FileSystem {
     /// Returns a file's attributes including local writes. No later read ends before that length.
-    pub(super) fn with_written(&self, number: u64, seen: Known) -> Known {
+    pub(super) fn with_written(&self, number: u64, seen: SeenAttributes) -> SeenAttributes {
         let file = FileId(number);
         let may_be_mapped = seen.holes > 0 && self.files.may_be_mapped(number);
         let (mut nodes, mut writes) = (locked(&self.nodes), self.writes.state());
-        let mut known = nodes.with_written(number, seen, |version| writes.sight(file, version));
+        let mut known = nodes.with_written(number, seen, |version| writes.open_file_view(file, version));
         writes.show_deferred(file, &mut known);
         // The count of holes predates local writes, and `tar` skips the contents of a file without blocks.
         if known.version() != seen.version() || writes.is_dirty(file) || may_be_mapped {
@@ -85,13 +85,13 @@ impl FileSystem {
     }
 
     /// Like `with_written`, starting from the cached attributes.
-    pub(super) fn known(&self, number: u64) -> Option<Known> {
+    pub(super) fn known(&self, number: u64) -> Option<SeenAttributes> {
         let known = locked(&self.nodes).known(number)?;
         Some(self.with_written(number, known))
     }
 
     /// Returns the cached attributes if they were just reported and the kernel ignored them.
-    pub(super) fn ignored(&self, number: u64) -> Option<Known> {
+    pub(super) fn ignored(&self, number: u64) -> Option<SeenAttributes> {
         let dropped = locked(&self.pages.dropped).remove(&number)?;
         (dropped.elapsed() < IGNORED_REPLY_TTL).then(|| locked(&self.nodes).known(number))?
     }
@@ -104,13 +104,18 @@ impl FileSystem {
     ///
     /// This waits for locked pages, so it must not be called for requests during which the kernel holds some:
     /// reads, writes through the page cache, and size changes.
-    pub(super) async fn refresh_cache(&self, number: u64, seen: Known, occasion: Occasion) -> Known {
+    pub(super) async fn refresh_cache(
+        &self,
+        number: u64,
+        seen: SeenAttributes,
+        occasion: Occasion,
+    ) -> SeenAttributes {
         self.sync_page_cache(number, seen, occasion, true).await
     }
 
     /// Returns whether a length includes unsent appends. Another client may append first, and the length
     /// would then end inside its record.
-    pub(super) fn is_length_provisional(&self, number: u64, reported: &Known) -> bool {
+    pub(super) fn is_length_provisional(&self, number: u64, reported: &SeenAttributes) -> bool {
         let stored = locked(&self.nodes).known(number);
         stored.is_some_and(|stored| stored.length != reported.length) && self.is_appended_to(number)
     }
@@ -120,8 +125,14 @@ impl FileSystem {
     }
 
     /// `may_send` is set if a read is about to follow, which would flush the appends anyway.
-    async fn sync_page_cache(&self, number: u64, seen: Known, occasion: Occasion, may_send: bool) -> Known {
-        let outdated = |known: &Known| {
+    async fn sync_page_cache(
+        &self,
+        number: u64,
+        seen: SeenAttributes,
+        occasion: Occasion,
+        may_send: bool,
+    ) -> SeenAttributes {
+        let outdated = |known: &SeenAttributes| {
             let mut nodes = locked(&self.nodes);
             let handles = nodes.handles(number);
             let cached = nodes.cached(number).filter(|_| !known.directory)?;
@@ -177,8 +188,10 @@ impl FileSystem {
         let Some(handle) = self.files.find(number, |handle| handle.open_mode.reads) else { return };
         // The kernel already knows about local positioned writes.
         let is_unchanged = || {
-            let sight = self.writes.state().sight(FileId(number), Default::default());
-            sight.is_some_and(|sight| (may_send || sight.held.is_none()) && sight.stored.0 == content)
+            let open_file_view = self.writes.state().open_file_view(FileId(number), Default::default());
+            open_file_view.is_some_and(|open_file_view| {
+                (may_send || open_file_view.held.is_none()) && open_file_view.stored.0 == content
+            })
         };
         if !is_unchanged() {
             return;

@@ -1,7 +1,7 @@
 //! Permission checks. They happen when a file is opened, and an open file keeps its access.
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest};
-use cairn_core_mount::Known;
+use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::write_path::AttributeChanges;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo};
@@ -34,7 +34,9 @@ impl FileSystem {
 
     /// Returns whether these changes could take a permission away from a program that has a file open.
     pub(super) fn may_revoke_access(&self, number: INodeNo, requested: &AttributeChanges) -> bool {
-        let Some(Known { mode, owner, .. }) = locked(&self.nodes).known(number.0) else { return false };
+        let Some(SeenAttributes { mode, owner, .. }) = locked(&self.nodes).known(number.0) else {
+            return false;
+        };
         let removed = mode & !requested.mode.unwrap_or(mode);
         let changes_owner = [(&requested.owner, owner.0), (&requested.group, owner.1)]
             .iter()

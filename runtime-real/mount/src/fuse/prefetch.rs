@@ -50,7 +50,7 @@ impl Prefetching {
             read_batch(&cluster, selected).await
         };
         let fetched = fetching.await.inspect_err(|error| tracing::debug!("cannot prefetch: {error}"));
-        locked(&self.prefetcher).finish(self.now(), (directory, cluster.identity()), fetched);
+        locked(&self.prefetcher).finish(self.now(), directory, cluster.identity(), fetched);
         self.finished.notify_waiters();
         drop(cluster);
         if !self.is_expiring.swap(true, Ordering::Relaxed) {
@@ -91,7 +91,7 @@ impl FileSystem {
             return None;
         }
         self.known(number)?;
-        let stored = self.writes.state().sight(FileId(number), Default::default())?.stored;
+        let stored = self.writes.state().open_file_view(FileId(number), Default::default())?.stored;
         handle.file.reader.observe(stored);
         Some(stored).filter(|(_, length)| Prefetcher::is_small(*length))
     }
@@ -101,7 +101,12 @@ impl FileSystem {
         let version = self.small_version(handle)?;
         let identity = handle.file.cluster.identity();
         let now = self.prefetching.now();
-        let prefetched = locked(&self.prefetching.prefetcher).read(now, &identity, version, (offset, size));
+        let prefetched = locked(&self.prefetching.prefetcher).read(
+            now,
+            &identity,
+            version,
+            offset..offset.saturating_add(size as u64),
+        );
         prefetched.or_else(|| handle.file.reader.recall(offset, size))
     }
 

@@ -311,7 +311,8 @@ impl Requirement {
         }
         let requirements = by_chunk.into_iter().filter_map(|(id, (mut requirement, parts, bytes))| {
             let chunk = catalog.chunk(id)?;
-            requirement.only_live_files = chunk.refs == if chunk.in_parts { bytes } else { parts };
+            requirement.only_live_files =
+                chunk.refs == if chunk.is_partially_referenced { bytes } else { parts };
             requirement.is_encoded = chunk.is_encoded();
             Some((id, requirement))
         });

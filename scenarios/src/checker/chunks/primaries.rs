@@ -80,7 +80,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && let server = lock(&state).servers.of(name)
             && server.assumed_lease_end.replace(until) != Some(until)
         {
-            let assumed_end = cluster_handle.world.clock_shows(name, until).unwrap_or(now);
+            let assumed_end = cluster_handle.world.true_time_at_reading(name, until).unwrap_or(now);
             let granted_end = server.granted_lease_end;
             if assumed_end > now.max(granted_end) {
                 let text = format!(

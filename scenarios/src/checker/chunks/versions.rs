@@ -64,7 +64,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let (mut applied, mut term) = (0, Term::default());
     let mut was_ready = false;
     cluster.world.observe_master(move |_, master: &Master| {
-        let ready = master.is_ready() && master.standing().leads && term_of(master) >= term;
+        let ready = master.is_ready() && master.raft_status().leads && term_of(master) >= term;
         // A recovering or deposed master has applied less. Once a master serves, it must have applied
         // everything that was ever applied.
         if ready {

@@ -169,7 +169,7 @@ impl SpaceModel {
                         length: part.chunk.length,
                         replicas: entry.goal.into(),
                         has_unnamed_users: false,
-                        is_compactable: entry.in_parts,
+                        is_compactable: entry.is_partially_referenced,
                         is_encoded: entry.is_encoded(),
                         files: Vec::new(),
                         classes: Vec::new(),
@@ -181,7 +181,7 @@ impl SpaceModel {
                             usage.files.push(bytes);
                             usage.classes.push(catalog.class_of(status.node));
                             *references.entry(chunk).or_default() +=
-                                if entry.in_parts { part.length } else { 1 };
+                                if entry.is_partially_referenced { part.length } else { 1 };
                         }
                         Some(snapshot) => usage.snapshots.entry(snapshot).or_default().push(bytes),
                     }

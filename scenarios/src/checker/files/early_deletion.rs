@@ -82,8 +82,10 @@ fn garbage_in(catalog: &Catalog, in_snapshots: &LiveRanges, chunk: ChunkId, leng
         return if catalog.has_allocated(chunk) { length } else { 0 };
     };
     let dead = length.saturating_sub(entry.refs + in_snapshots.bytes(chunk));
-    let is_compactable =
-        entry.in_parts && entry.open().is_none() && entry.group.is_none() && dead * 5 >= length;
+    let is_compactable = entry.is_partially_referenced
+        && entry.open().is_none()
+        && entry.group.is_none()
+        && dead * 5 >= length;
     if is_compactable { dead } else { 0 }
 }
 

@@ -19,7 +19,7 @@ use crate::violation::Violations;
 use crate::workload::access::model::{Acl, READ, Rights, SEARCH, STICKY, WRITE};
 use crate::workload::content::Content;
 use crate::workload::operation::Operation;
-use crate::workload::perform::{Acting, Answer, master, perform, status, trash};
+use crate::workload::perform::{ClientAsUser, RequestResult, master, perform, status, trash};
 use crate::workload::posix::execute::held::{begin_lease, hold_files};
 
 const NAME: &str = "forbidden";
@@ -75,15 +75,15 @@ fn identity(user: &str) -> Identity {
     Identity { user: user.into(), groups: vec![user.into(), GROUP.into()] }
 }
 
-fn acting<'a, C>(client: &'a C, user: &str) -> Acting<'a, C> {
-    Acting { client, identity: identity(user) }
+fn acting<'a, C>(client: &'a C, user: &str) -> ClientAsUser<'a, C> {
+    ClientAsUser { client, identity: identity(user) }
 }
 
 pub(crate) async fn check(cluster: &Cluster, violations: &Violations) {
     let mut rng = cluster.world.rng(NAME);
     let guest_rights = GuestRights::draw(&mut rng);
     let attempts = async {
-        Answer::Ok(
+        RequestResult::Ok(
             [try_all(cluster, &guest_rights).await?, indirect::try_all(cluster, &mut rng).await?].concat(),
         )
     };
@@ -95,13 +95,13 @@ pub(crate) async fn check(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-async fn put(cluster: &Cluster, client: &impl Caller, path: &str) -> Answer<FileStatus> {
+async fn put(cluster: &Cluster, client: &impl Caller, path: &str) -> RequestResult<FileStatus> {
     let content = Content { number: 8, length: 100 };
     perform(client, &Operation::put(path, content, false, 100, cluster.shape.storage())).await;
     status(client, "Stat", MasterRequest::Stat { path: path.into() }).await
 }
 
-async fn set_rights(root: &impl Caller, path: &str, rights: &Rights) -> Answer<FileStatus> {
+async fn set_rights(root: &impl Caller, path: &str, rights: &Rights) -> RequestResult<FileStatus> {
     master(root, MasterRequest::Chown { path: path.into(), owner: None, group: Some(rights.group.clone()) })
         .await?;
     master(root, MasterRequest::Chmod { path: path.into(), mode: rights.special }).await?;
@@ -113,7 +113,7 @@ async fn set_rights(root: &impl Caller, path: &str, rights: &Rights) -> Answer<F
 }
 
 /// Returns the forbidden requests that were not denied.
-async fn try_all(cluster: &Cluster, guest_rights: &GuestRights) -> Answer<Vec<String>> {
+async fn try_all(cluster: &Cluster, guest_rights: &GuestRights) -> RequestResult<Vec<String>> {
     use MasterRequest as R;
     let root = &cluster.clients[0];
     let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));

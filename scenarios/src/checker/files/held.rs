@@ -7,7 +7,7 @@ use cairn_core::time::Span;
 
 use crate::cluster::{Cluster, root};
 use crate::violation::Violations;
-use crate::workload::perform::{Answer, master, status};
+use crate::workload::perform::{RequestResult, master, status};
 use crate::workload::posix::execute::held::{Released, begin_lease, hold_files};
 
 const NAME: &str = "held";
@@ -41,7 +41,7 @@ fn is_freed(cluster: &Cluster, file: FileId) -> bool {
 
 /// Holds a deleted file until garbage collection has reached it, which the workload's short holds rarely do.
 /// Then releases the file and returns it.
-async fn hold_through_collection(cluster: &Cluster, violations: &Violations) -> Answer<FileId> {
+async fn hold_through_collection(cluster: &Cluster, violations: &Violations) -> RequestResult<FileId> {
     let client = &cluster.clients[0];
     let make_node = |path: &str| MasterRequest::MakeNode {
         path: path.to_owned(),

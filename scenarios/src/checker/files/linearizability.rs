@@ -3,10 +3,10 @@
 use crate::cluster::Cluster;
 use crate::violation::Violations;
 use crate::workload::linearizability::history::Recorder;
-use crate::workload::linearizability::objects::{HistoryVerdict, judge};
+use crate::workload::linearizability::objects::{HistoryVerdict, check_history};
 use crate::workload::linearizability::search::MAX_SEARCH_STEPS;
 use crate::workload::perform::perform;
-use crate::workload::shared::{ROOT, looks};
+use crate::workload::shared::{ROOT, final_reads};
 
 const NAME: &str = "linearizability";
 
@@ -17,10 +17,10 @@ const FINAL_READER: &str = "judge";
 pub async fn read_all(cluster: &Cluster, names: &[String], recorder: &Recorder) {
     // Without a history, no user accessed shared names, so the directory does not exist.
     let Some(client) = cluster.clients.first().filter(|_| !recorder.history().is_empty()) else { return };
-    for operation in looks(names) {
-        let call = recorder.ask(FINAL_READER, &operation, cluster.world.now());
+    for operation in final_reads(names) {
+        let call = recorder.record_invocation(FINAL_READER, &operation, cluster.world.now());
         let outcome = perform(client, &operation).await;
-        recorder.answer(call, &outcome);
+        recorder.record_response(call, &outcome);
     }
 }
 
@@ -32,7 +32,7 @@ pub async fn check(
     violations: &Violations,
 ) -> HistoryVerdict {
     read_all(cluster, names, recorder).await;
-    let verdict = judge(&recorder.history(), ROOT, MAX_SEARCH_STEPS);
+    let verdict = check_history(&recorder.history(), ROOT, MAX_SEARCH_STEPS);
     for text in &verdict.contradictions {
         violations.add(NAME, text);
     }

@@ -84,7 +84,7 @@ pub async fn check(cluster: &Cluster, ledger: &Ledger, violations: &Violations) 
     let mut records = 0;
     for path in ledger.paths() {
         let result = match read_log(client, &path).await {
-            Ok((_, bytes)) => ledger.judge(&path, &bytes),
+            Ok((_, bytes)) => ledger.check_file(&path, &bytes),
             // No writer may have got as far as creating the file.
             Err(_) if ledger.is_blank(&path) => Ok(0),
             Err(error) => Err(format!("{path} can't be read: {error}")),

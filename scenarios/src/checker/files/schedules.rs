@@ -35,7 +35,7 @@ pub(crate) fn set_clocks(cluster: &Cluster, ahead_hours: i64) {
     for name in cluster.masters() {
         let UnixMs(correct) = cluster.world.wall_clock(&name).at_zero;
         let at_zero = UnixMs(correct.saturating_add_signed(ahead_hours * HOUR_MS as i64));
-        cluster.world.tell(&name, MasterCall::Clock(WallClock { at_zero }));
+        cluster.world.call_without_reply(&name, MasterCall::Clock(WallClock { at_zero }));
     }
 }
 

@@ -20,7 +20,7 @@ use runtime_sim::ClientHandle;
 
 use crate::cluster::Cluster;
 use crate::violation::Violations;
-use crate::workload::perform::{Answer, has_latest_level, master, read_bytes_by_id, status};
+use crate::workload::perform::{RequestResult, has_latest_level, master, read_bytes_by_id, status};
 use crate::write_path::SimWrites;
 
 const NAME: &str = "shared-file";
@@ -91,7 +91,7 @@ pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
 }
 
 /// Returns `None` if the masters are still at an older feature level.
-async fn create(root: &ClientHandle) -> Answer<Option<FileId>> {
+async fn create(root: &ClientHandle) -> RequestResult<Option<FileId>> {
     let (path, options) = (PATHS[0].to_owned(), StorageOptions::default());
     let file =
         status(root, "CreateFile", MasterRequest::CreateFile { path: path.clone(), mode: 0o664, options })
@@ -108,7 +108,7 @@ async fn create(root: &ClientHandle) -> Answer<Option<FileId>> {
     Ok(has_latest_level(root).await?.then_some(file.node))
 }
 
-async fn read(client: &ClientHandle, file: FileId) -> Answer<Vec<u64>> {
+async fn read(client: &ClientHandle, file: FileId) -> RequestResult<Vec<u64>> {
     let content = status(client, "StatFile", MasterRequest::StatFile { file }).await?.id;
     Ok(read_bytes_by_id(client, content)
         .await?
@@ -154,7 +154,7 @@ impl User {
         mount: &Arc<SimWrites>,
         target: Target,
         rng: &mut Rng,
-    ) -> Answer<()> {
+    ) -> RequestResult<()> {
         let Target { file, handle, .. } = target;
         let file_status = status(&self.client, "StatFile", MasterRequest::StatFile { file }).await?;
         mount.step(|path| path.open(handle, &file_status, path.room_epoch(), self.identity.clone(), true));

@@ -17,7 +17,7 @@ use crate::violation::Violations;
 use crate::workload::linearizability::history::Recorder;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{master, perform};
-use crate::workload::shared::looks;
+use crate::workload::shared::final_reads;
 
 const NAME: &str = "snapshots";
 
@@ -50,13 +50,13 @@ pub fn start_snapshots(
         let client = cluster.clients[number % cluster.clients.len()].clone();
         let recorder = recorder.clone();
         let snapshots_handle = snapshots.clone();
-        let reads = looks(names);
+        let reads = final_reads(names);
         tasks.push(cluster.world.spawn(async move {
             world.sleep(at).await;
             let name = format!("{number}");
             // Everything read from the snapshot reflects a time after this point.
             let calls: Vec<_> =
-                reads.iter().map(|read| recorder.ask("snapshot", read, world.now())).collect();
+                reads.iter().map(|read| recorder.record_invocation("snapshot", read, world.now())).collect();
             let request = MasterRequest::CreateSnapshot { path: "/".into(), name: name.clone() };
             if master(&client, request).await.is_err() {
                 return;
@@ -64,7 +64,7 @@ pub fn start_snapshots(
             let mut results = Vec::new();
             for (read, calls) in reads.into_iter().zip(calls) {
                 let outcome = perform(&client, &in_snapshot(&read, &name)).await;
-                recorder.answer(calls, &outcome);
+                recorder.record_response(calls, &outcome);
                 results.push((read, outcome));
             }
             lock(&snapshots_handle.0).push((name, results));

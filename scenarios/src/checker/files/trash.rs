@@ -11,7 +11,7 @@ use runtime_sim::ClientHandle;
 
 use crate::cluster::Cluster;
 use crate::violation::Violations;
-use crate::workload::checker::namespace::short;
+use crate::workload::checker::namespace::truncated_debug;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{master, perform, trash};
@@ -60,7 +60,7 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
         let correct = world.wall_clock(&leader);
         let wrong = WallClock { at_zero: UnixMs(correct.at_zero.0 + TEN_YEARS_MS) };
         for clock in [wrong, correct] {
-            world.tell(&leader, MasterCall::Clock(clock));
+            world.call_without_reply(&leader, MasterCall::Clock(clock));
             world.sleep(WRONG_CLOCK_DURATION).await;
         }
     }
@@ -70,7 +70,7 @@ pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trash
         return None;
     }
     if restored != Outcome::Done {
-        violations.add(NAME, format!("{RESTORED} can't be restored: {}", short(&restored)));
+        violations.add(NAME, format!("{RESTORED} can't be restored: {}", truncated_debug(&restored)));
         return None;
     }
     let listed = own_entries(client, violations).await?;
@@ -100,7 +100,7 @@ pub async fn check(
     }
     let outcome = perform(client, &Operation::Get { path: RESTORED.to_owned() }).await;
     if !matches!(outcome, Outcome::Read { content: Some(CONTENT), .. }) {
-        violations.add(NAME, format!("{RESTORED} was restored, and is now {}", short(&outcome)));
+        violations.add(NAME, format!("{RESTORED} was restored, and is now {}", truncated_debug(&outcome)));
     }
     let Some(listed) = own_entries(client, violations).await else { return };
     // If the file was deleted while a clock was ahead, a restart has corrected the clock since, and the entry
@@ -146,7 +146,7 @@ async fn expect_success(client: &ClientHandle, operation: &Operation, violations
     match perform(client, operation).await {
         Outcome::Done | Outcome::Stored { .. } => Some(()),
         other => {
-            violations.add(NAME, format!("{} returned {}", operation.brief(), short(&other)));
+            violations.add(NAME, format!("{} returned {}", operation.brief(), truncated_debug(&other)));
             None
         }
     }

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use cairn_consensus::{Promise, promise};
+use cairn_consensus::{DurabilityClaim, promise};
 use cairn_core::master::peer_messages::Envelope;
 use cairn_core::master::{Master, checkpoint};
 use cairn_core::message::Message;
@@ -39,11 +39,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let Some(promise) = envelope.agreement().and_then(|body| promise(body)) else { return };
         let (term, is_missing) = match promise {
             // A master that has moved to a later term is no longer bound by its vote in this one.
-            Promise::Vote { term, vote } => {
+            DurabilityClaim::Vote { term, vote } => {
                 let covers_vote = |stored: (u64, u64)| stored == (term, vote) || stored.0 > term;
                 (term, !durable_vote(&world_handle, name).is_some_and(covers_vote))
             }
-            Promise::Records { term, index } => {
+            DurabilityClaim::Records { term, index } => {
                 acknowledgements += 1;
                 (
                     term,
@@ -64,7 +64,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
-        let (term, (id, promised)) = (master.standing().term, *lock(&promised).of(name));
+        let (term, (id, promised)) = (master.raft_status().term, *lock(&promised).of(name));
         // A master has no term before it has read its log, and one with a rolled-back disk cannot know its
         // later terms.
         if term > 0

@@ -51,7 +51,7 @@ fn is_only_fault(cluster: &Cluster, leader: &str) -> bool {
         node == leader && [FULL, HANGS].contains(&condition.as_str()) || !nodes.contains(node)
     };
     is_disk_unusable
-        && cluster.world.troubles().iter().all(is_expected)
+        && cluster.world.active_faults().iter().all(is_expected)
         && others_have_quorum(cluster, leader)
 }
 

@@ -82,6 +82,9 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             None => Err("the master is down".to_owned()),
         };
         violations.add_err(NAME, result);
+        if let Some(result) = cluster.inspect_master(&name, |master| master.catalog().check_invariants()) {
+            violations.add_err(NAME, result);
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use cairn_core::disk::DiskRequest;
 use cairn_core::master::Master;
 use cairn_core::rng::Rng;
-use runtime_sim::{Again, Crash};
+use runtime_sim::{Crash, SecondCrash};
 
 use crate::cluster::Cluster;
 use crate::masters::is_master;
@@ -43,7 +43,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             (false, false) => return,
         };
         // What a starting master has read need not be durable yet.
-        let has_started = master.is_ready() || master.standing().term > 0 && master.standing().leader != 0;
+        let has_started =
+            master.is_ready() || master.raft_status().term > 0 && master.raft_status().leader != 0;
         if has_started && master.applied_index() > 0 && rng.chance(1, one_in * (1 + checks)) {
             checks += 1;
             violations.add_err(NAME, check(&cluster_handle, name, master, &mut rng));
@@ -53,17 +54,17 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Result<(), String> {
     let world = &cluster.world;
-    let second_crash = rng.chance(1, 4).then(|| Again {
+    let second_crash = rng.chance(1, 4).then(|| SecondCrash {
         after: rng.below(20),
-        changing: false,
+        counts_from_first_change: false,
         power: true,
         unreadable: None,
     });
-    let crash = Crash { power: rng.chance(3, 4), again: second_crash };
+    let crash = Crash { power: rng.chance(3, 4), during_recovery: second_crash };
     let factory = world.master_factory(cluster.shape.master.clone(), false, Vec::new());
     let recovered = world.recovery_check(name, crash.clone(), rng, factory);
     let (applied, restarted) = (master.applied_index(), &recovered.machine);
-    let last_index = restarted.applied_index().max(restarted.standing().end.1);
+    let last_index = restarted.applied_index().max(restarted.raft_status().end.1);
     let problem = match &recovered.halted {
         Some(reason) => format!("halt: {reason}"),
         None if last_index < applied => {

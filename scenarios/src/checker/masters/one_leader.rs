@@ -18,16 +18,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
     let mut leaders: BTreeMap<Term, String> = BTreeMap::new();
     cluster.world.observe(move |_, name, master: &Master| {
-        let standing = master.standing();
+        let raft_status = master.raft_status();
         // A single master needs no votes.
-        if !standing.leads || standing.term == 0 {
+        if !raft_status.leads || raft_status.term == 0 {
             return;
         }
         let leader = leaders.entry(term_of(master)).or_insert_with(|| name.to_owned());
         if leader != name {
             violations.add(
                 NAME,
-                format!("{name} is the leader of term {}, but {leader} already was", standing.term),
+                format!("{name} is the leader of term {}, but {leader} already was", raft_status.term),
             );
         }
     });

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use cairn_consensus::{Promise, promise};
+use cairn_consensus::{DurabilityClaim, promise};
 use cairn_core::error::MasterError;
 use cairn_core::id::{Peer, RequestId};
 use cairn_core::master::Master;
@@ -59,7 +59,7 @@ fn voters(master: &Master) -> impl Iterator<Item = u64> {
 }
 
 /// Returns the sender of a Raft message, and what it promises.
-fn raft_message(message: &Message) -> Option<(&Bytes, u64, Option<Promise>)> {
+fn raft_message(message: &Message) -> Option<(&Bytes, u64, Option<DurabilityClaim>)> {
     let Message::Masters(bytes) = message else { return None };
     let envelope = Envelope::read(bytes)?;
     Some((bytes, envelope.sender(), promise(envelope.agreement()?)))
@@ -73,11 +73,11 @@ impl Node {
     }
 
     fn check_leader(&mut self, cluster: &Cluster, name: &str, master: &Master) -> Result<(), String> {
-        let (standing, applied) = (master.standing(), master.applied_index());
-        let (term, own_id) = (standing.term, standing.leader);
+        let (raft_status, applied) = (master.raft_status(), master.applied_index());
+        let (term, own_id) = (raft_status.term, raft_status.leader);
         let Some((_, checked)) = self.last_led.filter(|(led_term, _)| *led_term == term) else {
             // Earlier leaders may have committed all but the record with which this term begins.
-            self.last_led = Some((term, standing.end.1.saturating_sub(1).max(applied)));
+            self.last_led = Some((term, raft_status.end.1.saturating_sub(1).max(applied)));
             let is_elected = self.has_majority(master, |id| id == own_id || self.votes.contains(&(term, id)));
             if !is_elected {
                 return Err(format!("{name} leads term {term} without a majority of the votes"));
@@ -108,8 +108,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let state: Arc<Mutex<State>> = Arc::default();
     // The first election precedes this checker.
     for name in cluster.masters() {
-        let standing = cluster.inspect_master(&name, Master::standing).filter(|standing| standing.leads);
-        lock(&state).nodes.of(&name).last_led = standing.map(|standing| (standing.term, standing.end.1));
+        let raft_status =
+            cluster.inspect_master(&name, Master::raft_status).filter(|raft_status| raft_status.leads);
+        lock(&state).nodes.of(&name).last_led =
+            raft_status.map(|raft_status| (raft_status.term, raft_status.end.1));
     }
     let (state_handle, world) = (state.clone(), cluster.world.clone());
     cluster.world.observe_arrivals(move |to, _, peer, message| {
@@ -121,8 +123,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 last_received.get(ids.of(to)).inspect(|at| keep_latest(&mut node.confirmed, sender, **at));
             }
             match promise {
-                Some(Promise::Vote { term, .. }) => _ = node.votes.insert((term, sender)),
-                Some(Promise::Records { term, index }) => {
+                Some(DurabilityClaim::Vote { term, .. }) => _ = node.votes.insert((term, sender)),
+                Some(DurabilityClaim::Records { term, index }) => {
                     let latest = node.acknowledged.entry(sender).or_default();
                     *latest = (term, index).max(*latest);
                 }
@@ -158,8 +160,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let Some(arrived) = node.reads.get(&(to.clone(), *request)) else { return };
         let has_confirmed = |id| node.confirmed.get(&id) >= Some(arrived);
         let is_confirmed = |master: &Master| {
-            let standing = master.standing();
-            standing.term == 0 || node.has_majority(master, |id| id == standing.leader || has_confirmed(id))
+            let raft_status = master.raft_status();
+            raft_status.term == 0
+                || node.has_majority(master, |id| id == raft_status.leader || has_confirmed(id))
         };
         if cluster_handle.inspect_master(from, is_confirmed) == Some(false) {
             violations_handle.add(
@@ -173,10 +176,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
-        let (mut state, standing) = (lock(&state), master.standing());
+        let (mut state, raft_status) = (lock(&state), master.raft_status());
         let node = state.nodes.of(name);
         // A master that runs alone has no term.
-        if standing.leads && standing.term > 0 {
+        if raft_status.leads && raft_status.term > 0 {
             violations.add_err(NAME, node.check_leader(&cluster_handle, name, master));
         }
         node.voters.clear();

@@ -20,7 +20,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let mut was_serving: PerNode<bool> = PerNode::default();
     let mut latest = Term::default();
     cluster.world.observe(move |_, name, master: &Master| {
-        let is_serving = master.is_ready() && master.standing().leads;
+        let is_serving = master.is_ready() && master.raft_status().leads;
         if std::mem::replace(was_serving.of(name), is_serving) || !is_serving {
             return;
         }
@@ -29,7 +29,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let is_current = term >= latest;
         latest = term.max(latest);
         // As the leader, it will commit the records that it has but has not committed yet.
-        let applied = master.applied_index().max(master.standing().end.1);
+        let applied = master.applied_index().max(master.raft_status().end.1);
         let last = committed_log.last();
         if applied < last && is_current && committed_log.is_history_of(master.catalog()) {
             violations.add(

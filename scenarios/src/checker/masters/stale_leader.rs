@@ -35,7 +35,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let state: Arc<Mutex<State>> = Arc::default();
     let state_handle = state.clone();
     cluster.world.observe(move |_, _, master: &Master| {
-        if master.is_ready() && master.standing().leads {
+        if master.is_ready() && master.raft_status().leads {
             let state = &mut *lock(&state_handle);
             state.serving_term = term_of(master).max(state.serving_term);
         }

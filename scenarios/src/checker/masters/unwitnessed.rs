@@ -45,14 +45,14 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
     let forked = unwitnessed.0.clone();
     let mut leads: PerNode<bool> = PerNode::default();
     cluster.world.observe(move |_, name, master: &Master| {
-        let standing = master.standing();
+        let raft_status = master.raft_status();
         // A master that is still reading its log reports itself as the leader of term 0.
-        let is_elected = standing.leads && standing.term > 0;
+        let is_elected = raft_status.leads && raft_status.term > 0;
         if std::mem::replace(leads.of(name), is_elected) || !is_elected {
             return;
         }
         // The last record is the empty one with which a leader begins its term.
-        let inherited = standing.end.1.saturating_sub(1);
+        let inherited = raft_status.end.1.saturating_sub(1);
         // The startup quorum check passes if at least half of the chunkservers that report first raise no objection.
         let positions = lock(&positions);
         let needed = if positions.len() < 4 { 1 } else { 2 };

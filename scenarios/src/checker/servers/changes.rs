@@ -24,9 +24,10 @@ impl ServerChanges {
         let changes = ServerChanges(Arc::downgrade(&observers));
         let mut last: PerNode<StateSummary> = PerNode::default();
         world.observe_chunkserver(move |now, node, machine| {
-            let (summary, last) = (machine.glance(), last.of(node));
+            let (summary, last) = (machine.state_summary(), last.of(node));
             if summary != *last {
                 *last = summary;
+                machine.check_invariants();
                 lock(&observers).iter_mut().for_each(|watch| watch(now, node, machine));
             }
         });

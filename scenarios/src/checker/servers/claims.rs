@@ -66,7 +66,7 @@ fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
     cluster.changes.observe(move |_, name, server| {
         let is_sync =
             |error: &IoError| matches!(error.request, DiskRequest::Sync(_) | DiskRequest::SyncAll { .. });
-        if !cluster_handle.world.any_failed(name, is_sync) {
+        if !cluster_handle.world.has_io_error(name, is_sync) {
             return;
         }
         let Some(cluster_id) = cluster_handle.last_grant().map(|grant| grant.cluster) else { return };
@@ -82,7 +82,7 @@ fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
             let path = chunk_path(cluster_id, chunk);
             let is_lost = cluster_handle
                 .world
-                .any_failed(name, |error| is_sync(error) && [&*path, ""].contains(&error.path()))
+                .has_io_error(name, |error| is_sync(error) && [&*path, ""].contains(&error.path()))
                 && durable_bytes(&cluster_handle, name, chunk, &path, 0..length)
                     .is_none_or(|bytes| crc32fast::hash(&bytes) != replica.crc);
             let is_other_damage =

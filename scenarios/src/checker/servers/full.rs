@@ -15,7 +15,7 @@ use runtime_sim::DiskFaults;
 use crate::checker::{classes, health, trash};
 use crate::cluster::{Cluster, server_name};
 use crate::violation::Violations;
-use crate::workload::checker::namespace::short;
+use crate::workload::checker::namespace::truncated_debug;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{master, perform};
@@ -115,7 +115,7 @@ async fn fill(cluster: &Cluster, free_chunks: &FreeChunks) -> Result<(), String>
     for number in retained.iter().copied().chain([FILES]) {
         let outcome = perform(client, &Operation::Get { path: path(number) }).await;
         if !matches!(outcome, Outcome::Read { content: Some(read), .. } if read == content(cluster, number)) {
-            return Err(format!("{} was stored, and is now {}", path(number), short(&outcome)));
+            return Err(format!("{} was stored, and is now {}", path(number), truncated_debug(&outcome)));
         }
     }
     delete_and_purge(cluster, &retained).await?;
@@ -130,7 +130,7 @@ async fn delete_and_purge(cluster: &Cluster, files: &[u32]) -> Result<(), String
         let path = path(*number);
         let deleted = perform(client, &Operation::Delete { path: path.clone(), recursive: false }).await;
         if deleted != Outcome::Done {
-            return Err(format!("{path} can't be deleted from full disks: {}", short(&deleted)));
+            return Err(format!("{path} can't be deleted from full disks: {}", truncated_debug(&deleted)));
         }
     }
     let entries = trash::entries_below(client, ROOT).await?.iter().map(|entry| entry.id).collect();
@@ -257,6 +257,6 @@ async fn put(cluster: &Cluster, number: u32) -> Result<(), String> {
     let put = Operation::put(&path(number), content(cluster, number), true, 65_536, storage);
     match perform(&cluster.clients[0], &put).await {
         Outcome::Stored { .. } => Ok(()),
-        refused => Err(short(&refused)),
+        refused => Err(truncated_debug(&refused)),
     }
 }

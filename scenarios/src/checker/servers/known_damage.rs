@@ -139,7 +139,7 @@ fn is_undone(cluster: &Cluster, node: &str, volume: u16, chunk: ChunkId) -> bool
 /// state machine shows it. A replica that startup could not read or write is not corrupt, unless it was before.
 fn damaged(machine: &Chunkserver, inherited: &BTreeSet<ReplicaKey>) -> impl Iterator<Item = ReplicaKey> {
     let is_corrupt = |replica: &ReplicaView| {
-        !replica.is_unread || inherited.contains(&(replica.volume_index, replica.chunk))
+        !replica.damage_is_transient || inherited.contains(&(replica.volume_index, replica.chunk))
     };
     let is_known_damaged = move |replica: &ReplicaView| {
         replica.state == ReplicaState::Damaged && !replica.is_moving && is_corrupt(replica)

@@ -15,7 +15,7 @@ use cairn_core::id::ChunkId;
 use cairn_core::message::{Medium, ReplicaState};
 use cairn_core::rng::Rng;
 use cairn_core::time::Time;
-use runtime_sim::{Again, Crash, Damage, DamageKind, RecoveryCheck};
+use runtime_sim::{Crash, Damage, DamageKind, RecoveryCheck, SecondCrash};
 
 use self::cues::{Server, watch_cues};
 use self::second_crash::{draw_second_crash, duplicated_chunk};
@@ -57,9 +57,14 @@ pub fn watch(cluster: &Cluster, frequency_factor: u64, known_damage: KnownDamage
             draw_second_crash(machine, power, of_interest, &mut rng)
         });
         let knowledge = CheckerKnowledge { server: state.servers.of(node), damage: &known_damage };
-        if let Err(text) =
-            check(&cluster_handle, node, machine, knowledge, Crash { power, again: second_crash }, &mut rng)
-        {
+        if let Err(text) = check(
+            &cluster_handle,
+            node,
+            machine,
+            knowledge,
+            Crash { power, during_recovery: second_crash },
+            &mut rng,
+        ) {
             violations.add(NAME, text);
         }
     });
@@ -97,7 +102,7 @@ fn check(
     {
         return Ok(());
     }
-    let Crash { power: first_is_power_loss, again: second_crash } = crash.clone();
+    let Crash { power: first_is_power_loss, during_recovery: second_crash } = crash.clone();
     let mut config = cluster.shape.chunkserver.clone();
     if rng.chance(1, 2) {
         // A journal rewrite can become due at any record.
@@ -107,7 +112,7 @@ fn check(
         world.recovery_check(node, crash, rng, |params| cluster.new_chunkserver(node, params, &config));
     let describe = |power| if power { "lost power" } else { "crashed" };
     let crash_text = match &second_crash {
-        Some(Again { power, unreadable: Some(path), .. }) => {
+        Some(SecondCrash { power, unreadable: Some(path), .. }) => {
             format!(
                 "{}, and then {} after a restart in which it cannot read {path},",
                 describe(first_is_power_loss),

@@ -10,7 +10,7 @@ use crate::checker::classes;
 use crate::cluster::Cluster;
 use crate::plan::{Phase, Plan};
 use crate::violation::Violations;
-use crate::workload::checker::namespace::short;
+use crate::workload::checker::namespace::truncated_debug;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::perform;
@@ -107,7 +107,7 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
                 "the disks of {slow_server} are {slow_factor} times slower than normal, and {path} took {} ms",
                 elapsed.as_ms()
             );
-            violations.add(NAME, format!("{text}: {}", short(&outcome)));
+            violations.add(NAME, format!("{text}: {}", truncated_debug(&outcome)));
         }
     }
     for (name, volume, faults) in saved_faults {

@@ -7,22 +7,22 @@ use cairn_core::id::FileId;
 use cairn_core::message::{FileStatus, Identity, Lock, LockKind, MasterRequest};
 use cairn_core::mount::write_path::{FileCall, Reply, Resize, Target, Write, WriteKind, WritePath};
 use cairn_core::mount::{
-    DelegationCall, Known, Miss, Owner, Prefetch, Prefetcher, QueueReport, locate_batch, read_batch,
+    DelegationCall, Miss, Owner, Prefetch, Prefetcher, QueueReport, SeenAttributes, locate_batch, read_batch,
 };
 use cairn_core::time::UnixNs;
 
-use super::{Answer, Mount, known, unexpected};
+use super::{Mount, RequestResult, known, unexpected};
 use crate::hosts::model;
 
 impl Mount {
-    pub(super) fn with_written(&mut self, number: u64, fetched: Known) -> Known {
+    pub(super) fn with_written(&mut self, number: u64, fetched: SeenAttributes) -> SeenAttributes {
         self.nodes.with_written(number, fetched, |version| {
-            self.writes.step(|path| path.sight(FileId(number), version))
+            self.writes.step(|path| path.open_file_view(FileId(number), version))
         })
     }
 
     /// Opens a file that was just looked up or created. Returns the attributes that the kernel receives.
-    pub(in crate::hosts) fn open(&mut self, handle: u64, status: &FileStatus) -> Known {
+    pub(in crate::hosts) fn open(&mut self, handle: u64, status: &FileStatus) -> SeenAttributes {
         self.writes.step(|path| path.open(handle, status, path.room_epoch(), self.identity.clone(), true));
         let number = status.node.0;
         let fetched = self.nodes.seen(status.node.0, known(status));
@@ -30,7 +30,7 @@ impl Mount {
         self.attributes_for_kernel(number, fetched, true)
     }
 
-    pub(in crate::hosts) async fn call(&self, target: Target, call: FileCall) -> Answer<Reply> {
+    pub(in crate::hosts) async fn call(&self, target: Target, call: FileCall) -> RequestResult<Reply> {
         match self.writes.call(target, call).await? {
             Reply::LockFailed(error) => Err(error),
             reply => Ok(reply),
@@ -59,7 +59,7 @@ impl Mount {
         &mut self,
         target: Target,
         write: &model::Write,
-    ) -> Answer<Reply> {
+    ) -> RequestResult<Reply> {
         let (offset, bytes, modified) = write;
         let write = Write { offset: *offset, modified: *modified, kind: WriteKind::Whole };
         self.call(target, FileCall::Write(write, Bytes::copy_from_slice(bytes))).await?;
@@ -82,10 +82,15 @@ impl Mount {
             path.acknowledge_loss(FileId(number));
             path.take_lost();
         });
-        self.nodes.cached(number).into_iter().for_each(|cached| cached.spoil());
+        self.nodes.cached(number).into_iter().for_each(|cached| cached.mark_pages_invalid());
     }
 
-    pub(in crate::hosts) async fn resize(&mut self, target: Target, length: u64, at: UnixNs) -> Answer<()> {
+    pub(in crate::hosts) async fn resize(
+        &mut self,
+        target: Target,
+        length: u64,
+        at: UnixNs,
+    ) -> RequestResult<()> {
         self.call(target, FileCall::Resize(Resize::To(length), at)).await?;
         self.nodes.cached(target.file.0).into_iter().for_each(|cached| cached.resized(length));
         let pages = self.pages.entry(target.file.0).or_default();
@@ -95,7 +100,7 @@ impl Mount {
     }
 
     /// Reads a whole file as a program would, up to the length that the kernel knows.
-    pub(in crate::hosts) async fn read(&mut self, target: Target) -> Answer<Vec<u8>> {
+    pub(in crate::hosts) async fn read(&mut self, target: Target) -> RequestResult<Vec<u8>> {
         let (file, number) = (target.file, target.file.0);
         let (offset, length) = self.pages.entry(number).or_default().missing();
         let (overlay, version) = self.writes.step(|path| path.read(target, offset, length))?;
@@ -107,7 +112,7 @@ impl Mount {
                 // The file's content has changed meanwhile.
                 Err(ClientError::Master(_) | ClientError::Stale(_)) => {
                     let status = self.status(MasterRequest::StatFile { file }).await?;
-                    self.writes.step(|path| path.sight(file, (status.id, status.length)));
+                    self.writes.step(|path| path.open_file_view(file, (status.id, status.length)));
                     self.read_stored(number, (status.id, status.length), offset, length as u32).await?
                 }
                 read => read?,
@@ -125,7 +130,8 @@ impl Mount {
     ) -> Option<Vec<u8>> {
         let reader = Identity::default();
         let mut now = self.world.clock(self.client.name());
-        if let Some(bytes) = self.prefetcher.read(now, &reader, version, range) {
+        let range = range.0..range.0.saturating_add(range.1 as u64);
+        if let Some(bytes) = self.prefetcher.read(now, &reader, version, range.clone()) {
             return Some(bytes.into());
         }
         let (directory, name) = self.nodes.place(number).filter(|_| Prefetcher::is_small(version.1))?;
@@ -139,7 +145,7 @@ impl Mount {
                 Err(error) => Err(error),
             };
             now = self.world.clock(self.client.name());
-            self.prefetcher.finish(now, (directory, reader.clone()), batch);
+            self.prefetcher.finish(now, directory, reader.clone(), batch);
         }
         let bytes = self.prefetcher.read(now, &reader, version, range);
         self.prefetcher.bypassed(now, version.0);
@@ -152,7 +158,7 @@ impl Mount {
         version: (FileId, u64),
         offset: u64,
         length: u32,
-    ) -> Answer<Vec<u8>> {
+    ) -> RequestResult<Vec<u8>> {
         if let Some(bytes) = self.read_prefetched(number, version, (offset, length as usize)).await {
             return Ok(bytes);
         }
@@ -170,7 +176,7 @@ impl Mount {
     }
 
     /// Releases a handle. An error means that its locks may still be held.
-    pub(in crate::hosts) async fn release(&mut self, target: Target) -> Answer<()> {
+    pub(in crate::hosts) async fn release(&mut self, target: Target) -> RequestResult<()> {
         let released = self.call(target, FileCall::Release).await;
         let number = target.file.0;
         if let Some(fetched) = self.nodes.known(number) {
@@ -182,7 +188,7 @@ impl Mount {
     }
 
     /// Acquires or releases an `flock`. Returns whether it succeeded without a conflict.
-    pub(in crate::hosts) async fn flock(&mut self, target: Target, acquires: bool) -> Answer<bool> {
+    pub(in crate::hosts) async fn flock(&mut self, target: Target, acquires: bool) -> RequestResult<bool> {
         let free = Owner { file: target.file, id: target.handle, whole: true }.free();
         let kind = if acquires { LockKind::Exclusive } else { LockKind::Free };
         Ok(self.call(target, FileCall::Lock(Lock { kind, ..free })).await? == Reply::Done)
@@ -192,7 +198,7 @@ impl Mount {
         self.writes.step(WritePath::renew_locks);
     }
 
-    pub(in crate::hosts) async fn delegations(&self, call: DelegationCall) -> Answer<ClientResponse> {
+    pub(in crate::hosts) async fn delegations(&self, call: DelegationCall) -> RequestResult<ClientResponse> {
         self.client.call(ClientRequest::Delegations(call)).await
     }
 

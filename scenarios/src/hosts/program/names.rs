@@ -5,7 +5,7 @@ use cairn_core::message::FileStatus;
 use super::{Handle, MAX_OPEN, MAX_TAGS, Node, ROOT_NODE};
 use crate::hosts::model::{Call, CallResult, TOP, Tag};
 use crate::hosts::{Hosts, to_call_result};
-use crate::workload::perform::Answer;
+use crate::workload::perform::RequestResult;
 
 impl Hosts {
     pub(super) fn random_entry(&mut self, host: usize) -> (Node, &'static str) {
@@ -106,7 +106,7 @@ impl Hosts {
         host: usize,
         directory: Node,
         name: &'static str,
-    ) -> Result<Answer<FileStatus>, String> {
+    ) -> Result<RequestResult<FileStatus>, String> {
         let lookup = self.hosts[host].mount.find(directory.entry(name)).await;
         self.record_call(
             host,
@@ -172,7 +172,7 @@ impl Hosts {
         &mut self,
         host: usize,
         directory: Node,
-    ) -> Result<Answer<Vec<FileStatus>>, String> {
+    ) -> Result<RequestResult<Vec<FileStatus>>, String> {
         // A late change could take effect between two pages, and so appear in only one.
         let limit = if self.oracle.is_certain() { 1 + self.rng.below(4) as u32 } else { 1_000 };
         let listed = self.hosts[host].mount.list(directory.number, limit).await;

@@ -12,7 +12,7 @@ use super::tree::{Paths, Tree};
 use super::{AccessOp, Action, Creation, Use, identity};
 use crate::operation::{Outcome, is_definite};
 use crate::perform::{
-    Acting, Answer, Caller, PAGE, entries, has_latest_level, master, open, status, unexpected,
+    Caller, ClientAsUser, PAGE, RequestResult, entries, has_latest_level, master, open, status, unexpected,
 };
 use crate::posix::execute::held::{begin_lease, hold_files};
 
@@ -22,7 +22,7 @@ const COMPARE_EVERY: u32 = 12;
 /// The users of the access workload, and the model of their tree. A change with an unknown outcome may still
 /// take effect later, so they then abandon the tree and start a new one.
 #[derive(Clone, Debug, Default)]
-pub struct Team {
+pub struct AccessWorkload {
     home: String,
     /// The number of abandoned trees.
     abandoned: u32,
@@ -49,10 +49,10 @@ fn is_denied(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::PermissionDenied { .. }))
 }
 
-impl Team {
+impl AccessWorkload {
     /// Creates a team whose directories have the prefix `home`.
-    pub fn new(home: String) -> Team {
-        Team { home, ..Team::default() }
+    pub fn new(home: String) -> AccessWorkload {
+        AccessWorkload { home, ..AccessWorkload::default() }
     }
 
     fn top(&self) -> String {
@@ -65,7 +65,7 @@ impl Team {
     }
 
     /// Performs an operation. A violation is returned as [`Outcome::Broken`].
-    pub async fn act(&mut self, client: &impl Caller, access_op: &AccessOp) -> Outcome {
+    pub async fn perform(&mut self, client: &impl Caller, access_op: &AccessOp) -> Outcome {
         self.operations += 1;
         let violation = |text| Outcome::Broken(format!("{text}; the operation was {access_op:?}"));
         match self.try_perform(client, access_op).await {
@@ -78,10 +78,10 @@ impl Team {
                 Outcome::Failed(error)
             }
             Err(CheckError::Error(error)) => {
-                *self = Team {
+                *self = AccessWorkload {
                     abandoned: self.abandoned + 1,
                     operations: self.operations,
-                    ..Team::new(self.home.clone())
+                    ..AccessWorkload::new(self.home.clone())
                 };
                 Outcome::Unknown(error)
             }
@@ -93,7 +93,7 @@ impl Team {
         client: &impl Caller,
         access_op: &AccessOp,
     ) -> Result<Outcome, CheckError> {
-        let root = &Acting::root(client);
+        let root = &ClientAsUser::root(client);
         let AccessOp { user, target, action } = access_op;
         if !self.is_created {
             if !has_latest_level(root).await? {
@@ -109,7 +109,7 @@ impl Team {
         };
         let name = format!("n{}", self.operations);
         let Some(paths) = tree.paths(action, *target, &name) else { return Ok(Outcome::Done) };
-        let user = &Acting { client, identity: identity(user) };
+        let user = &ClientAsUser { client, identity: identity(user) };
         let target = format!("{top}{}", paths.target);
         let new = format!("{top}{}", paths.new);
         let target_status = compare_node(root, tree, &top, &paths.target).await?;
@@ -149,7 +149,7 @@ impl Team {
     }
 
     /// Creates the directories. These requests are harmless if they take effect late.
-    async fn create_directories(&mut self, root: &impl Caller) -> Answer<()> {
+    async fn create_directories(&mut self, root: &impl Caller) -> RequestResult<()> {
         for path in [self.top(), self.staging()] {
             master(root, MasterRequest::Mkdir { path, parents: true, mode: 0o777 }).await?;
         }
@@ -160,7 +160,7 @@ impl Team {
         Ok(())
     }
 
-    async fn create(&self, user: &impl Caller, how: Creation, path: String, mode: u16) -> Answer<()> {
+    async fn create(&self, user: &impl Caller, how: Creation, path: String, mode: u16) -> RequestResult<()> {
         let options = StorageOptions::default();
         let replace = false;
         let request = match how {
@@ -227,11 +227,11 @@ impl Team {
     /// Returns the response to the hold.
     async fn hold<C: Caller>(
         &self,
-        user: &Acting<'_, C>,
+        user: &ClientAsUser<'_, C>,
         paths: &Paths,
         target_status: &FileStatus,
         is_writable: bool,
-    ) -> Result<Answer<()>, CheckError> {
+    ) -> Result<RequestResult<()>, CheckError> {
         let holder = begin_lease(user).await?;
         let path = format!("{}{}", self.top(), paths.target);
         if !hold_files(user, holder, Some(Hold { file: target_status.node, is_writable }), None)
@@ -244,7 +244,8 @@ impl Team {
                 needs: "a hold".into(),
             })));
         }
-        master(&Acting::root(user.client), MasterRequest::Chmod { path: path.clone(), mode: 0 }).await?;
+        master(&ClientAsUser::root(user.client), MasterRequest::Chmod { path: path.clone(), mode: 0 })
+            .await?;
         let read =
             || master(user, MasterRequest::LocateFile { file: target_status.id, offset: 0, length: 1 });
         let held = if is_writable {
@@ -269,7 +270,7 @@ impl Team {
     }
 
     /// Takes a snapshot, or restores the previous one. Only the one that the model knows is kept.
-    async fn use_snapshot(&mut self, root: &impl Caller, restores: bool, new: String) -> Answer<()> {
+    async fn use_snapshot(&mut self, root: &impl Caller, restores: bool, new: String) -> RequestResult<()> {
         let path = self.top();
         let obsolete = match self.snapshot.clone() {
             Some((name, snapshot_tree)) if restores => {
@@ -345,7 +346,12 @@ fn request_for(action: &Action, path: String, new: String, target_status: &FileS
     }
 }
 
-async fn try_use(user: &impl Caller, how: Use, path: String, target_status: &FileStatus) -> Answer<()> {
+async fn try_use(
+    user: &impl Caller,
+    how: Use,
+    path: String,
+    target_status: &FileStatus,
+) -> RequestResult<()> {
     let request = match how {
         Use::Stat => ClientRequest::Master(MasterRequest::Stat { path }),
         Use::List => ClientRequest::Master(MasterRequest::List { path, after: None, limit: 1 }),

@@ -4,10 +4,10 @@ use cairn_core::rng::Rng;
 
 use super::model::{Acl, SET_GROUP_ID, STICKY};
 use super::{AccessOp, Action, Creation, GROUPS, USERS, Use};
-use crate::generate::{Habits, Step};
+use crate::generate::{Step, WorkloadParams};
 use crate::operation::Operation;
 
-pub fn steps(rng: &mut Rng, habits: &Habits) -> Vec<Step> {
+pub fn steps(rng: &mut Rng, workload_params: &WorkloadParams) -> Vec<Step> {
     let step = |_| {
         let action = action(rng);
         // Only the owner and root may change rights, and the owner is not known yet.
@@ -17,9 +17,9 @@ pub fn steps(rng: &mut Rng, habits: &Habits) -> Vec<Step> {
         );
         let user = if changes_rights && rng.chance(1, 2) { "root" } else { user(rng) };
         let access_op = AccessOp { user: user.into(), target: rng.below(1_000) as u32, action };
-        Step { pause_ms: rng.below(habits.pause_ms + 1), operation: Operation::Access(access_op) }
+        Step { pause_ms: rng.below(workload_params.pause_ms + 1), operation: Operation::Access(access_op) }
     };
-    (0..habits.operations).map(step).collect()
+    (0..workload_params.operations).map(step).collect()
 }
 
 fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {

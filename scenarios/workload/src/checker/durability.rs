@@ -1,6 +1,6 @@
 //! Checks that every acknowledged file can be read and matches what was written, byte for byte (invariant 1).
 
-use super::namespace::short;
+use super::namespace::truncated_debug;
 use crate::model::Model;
 use crate::operation::{Operation, Outcome};
 use crate::perform::{Caller, perform};
@@ -25,7 +25,8 @@ pub async fn check(client: &impl Caller, model: &Model, violations: &Violations)
         match outcome {
             Outcome::Read { length, crc, .. }
                 if length == u64::from(content.length) && crc == content.crc() => {}
-            other => violations.add(NAME, format!("{path} must be {}: {}", content.brief(), short(&other))),
+            other => violations
+                .add(NAME, format!("{path} must be {}: {}", content.brief(), truncated_debug(&other))),
         }
     }
 }

@@ -87,7 +87,12 @@ impl Ledger {
     }
 
     /// Checks and records the outcome of an operation. `min_length` is the value that `begin` returned.
-    pub fn learn(&self, operation: &Operation, outcome: &Outcome, min_length: u64) -> Result<(), String> {
+    pub fn record_outcome(
+        &self,
+        operation: &Operation,
+        outcome: &Outcome,
+        min_length: u64,
+    ) -> Result<(), String> {
         match (operation, outcome) {
             (
                 Operation::Append { path, first, lengths, .. },
@@ -134,7 +139,7 @@ impl Ledger {
     }
 
     /// Checks a whole file after all users have finished, and returns its number of records.
-    pub fn judge(&self, path: &str, bytes: &[u8]) -> Result<u64, String> {
+    pub fn check_file(&self, path: &str, bytes: &[u8]) -> Result<u64, String> {
         let found = parse_records(path, bytes)?;
         self.with_log(path, |log| {
             let mut offsets_by_record = BTreeMap::new();
@@ -239,14 +244,16 @@ mod tests {
         let ledger = Ledger::default();
         let session = append(1, &[10, 20, 30]);
         let min_length = ledger.begin(&session);
-        ledger.learn(&session, &Outcome::Appended(vec![Some(0), Some(10), None]), min_length).unwrap();
+        ledger
+            .record_outcome(&session, &Outcome::Appended(vec![Some(0), Some(10), None]), min_length)
+            .unwrap();
         ledger
     }
 
     #[test]
     fn ordered_log_passes_with_or_without_unacknowledged_record() {
         for records in [&[(1, 10), (2, 20)][..], &[(1, 10), (2, 20), (3, 30)]] {
-            assert_eq!(ledger().judge(PATH, &file(records)), Ok(records.len() as u64));
+            assert_eq!(ledger().check_file(PATH, &file(records)), Ok(records.len() as u64));
         }
     }
 
@@ -260,11 +267,11 @@ mod tests {
             &[(1, 10), (2, 20), (4, 9)],
         ];
         for records in wrong {
-            assert!(ledger().judge(PATH, &file(records)).is_err(), "{records:?}");
+            assert!(ledger().check_file(PATH, &file(records)).is_err(), "{records:?}");
         }
         let mut torn = file(&[(1, 10), (2, 20), (3, 30)]);
         torn.pop();
-        assert!(ledger().judge(PATH, &torn).is_err());
+        assert!(ledger().check_file(PATH, &torn).is_err());
     }
 
     #[test]
@@ -274,9 +281,13 @@ mod tests {
             let exclusive = append(4, &[10, 10]);
             let min_length = ledger.begin(&exclusive);
             ledger
-                .learn(&exclusive, &Outcome::AppendedExclusively(30, vec![Some(30), Some(70)]), min_length)
+                .record_outcome(
+                    &exclusive,
+                    &Outcome::AppendedExclusively(30, vec![Some(30), Some(70)]),
+                    min_length,
+                )
                 .unwrap();
-            ledger.judge(PATH, &file(records))
+            ledger.check_file(PATH, &file(records))
         };
         assert!(
             check_log(&[(1, 10), (2, 20), (4, 10), (3, 30), (5, 10)])
@@ -291,11 +302,11 @@ mod tests {
         let read = Operation::ReadLog { path: PATH.to_owned() };
         let min_length = ledger.begin(&read);
         let short = Outcome::Log { stat: 10, bytes: file(&[(1, 10)]) };
-        assert!(ledger.learn(&read, &short, min_length).is_err(), "30 bytes were acknowledged");
+        assert!(ledger.record_outcome(&read, &short, min_length).is_err(), "30 bytes were acknowledged");
         let all = Outcome::Log { stat: 30, bytes: whole.clone() };
-        assert_eq!(ledger.learn(&read, &all, min_length), Ok(()));
-        assert_eq!(ledger.judge(PATH, &whole), Ok(2));
+        assert_eq!(ledger.record_outcome(&read, &all, min_length), Ok(()));
+        assert_eq!(ledger.check_file(PATH, &whole), Ok(2));
         ledger.record_read(PATH, 10, 7);
-        assert!(ledger.judge(PATH, &whole).is_err());
+        assert!(ledger.check_file(PATH, &whole).is_err());
     }
 }

@@ -67,12 +67,12 @@ async fn identify(client: &impl Caller, path: &str, length: u64) -> Result<Conte
         Outcome::Read { length: read, content: None, .. } if read == length => {
             Ok(Content { number: 0, length: length as u32 })
         }
-        other => Err(format!("{path}: {}", short(&other))),
+        other => Err(format!("{path}: {}", truncated_debug(&other))),
     }
 }
 
 /// Formats an outcome, truncated for a violation message.
-pub fn short(outcome: &Outcome) -> String {
+pub fn truncated_debug(outcome: &Outcome) -> String {
     let mut text = format!("{outcome:?}");
     text.truncate(text.floor_char_boundary(400));
     text

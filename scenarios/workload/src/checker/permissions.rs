@@ -9,7 +9,7 @@ use cairn_core::id::TrashId;
 use cairn_core::message::{Identity, MasterReply, MasterRequest, Replaces, StorageOptions};
 use cairn_core::rng::Rng;
 
-use super::namespace::short;
+use super::namespace::truncated_debug;
 use crate::access::model::{Acl, READ, Rights, SEARCH, STICKY, WRITE};
 use crate::content::Content;
 use crate::operation::{Operation, Outcome, Storage};
@@ -194,7 +194,8 @@ pub fn unprivileged() -> Identity {
 pub async fn prepare<C: Caller>(
     root: &C,
     unprivileged: &C,
-    (rng, keeps_trash): (&mut Rng, bool),
+    rng: &mut Rng,
+    keeps_trash: bool,
     has_acls: bool,
     violations: &Violations,
 ) -> Option<PreparedCases> {
@@ -282,7 +283,7 @@ fn put(path: &str, replace: bool) -> Operation {
 fn expect_success(outcome: Outcome) -> Result<(), String> {
     match outcome {
         Outcome::Done | Outcome::Stored { .. } => Ok(()),
-        other => Err(short(&other)),
+        other => Err(truncated_debug(&other)),
     }
 }
 

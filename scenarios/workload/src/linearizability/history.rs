@@ -43,7 +43,7 @@ pub struct PendingCall(usize);
 impl Recorder {
     /// Records an invocation; call this before sending it. A call that never gets a response keeps an unknown
     /// outcome.
-    pub fn ask(&self, caller: &str, operation: &Operation, now: Time) -> PendingCall {
+    pub fn record_invocation(&self, caller: &str, operation: &Operation, now: Time) -> PendingCall {
         let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let invoked = history.next_timestamp();
         let outcome = Outcome::Unknown(cairn_core::error::ClientError::Timeout("never answered".into()));
@@ -53,7 +53,7 @@ impl Recorder {
     }
 
     /// Records the response; call this after it has arrived.
-    pub fn answer(&self, pending: PendingCall, outcome: &Outcome) {
+    pub fn record_response(&self, pending: PendingCall, outcome: &Outcome) {
         let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let timestamp = history.next_timestamp();
         let entry = &mut history.entries[pending.0];

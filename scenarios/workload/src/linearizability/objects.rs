@@ -32,7 +32,7 @@ pub struct HistoryVerdict {
 }
 
 /// Checks all calls below the directory `root`, which must exist throughout the history.
-pub fn judge(history: &[Entry<Call>], root: &str, max_steps: u64) -> HistoryVerdict {
+pub fn check_history(history: &[Entry<Call>], root: &str, max_steps: u64) -> HistoryVerdict {
     let spec = Names { root: root.to_owned() };
     let relevant: Vec<Entry<Call>> =
         history.iter().filter(|entry| is_relevant(entry, root)).cloned().collect();

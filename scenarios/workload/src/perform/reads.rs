@@ -6,14 +6,14 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{FileId, HandleId};
 use cairn_core::message::{FileStatus, MasterReply, MasterRequest};
 
-use super::{Answer, Caller, failed_without_effect, master, unexpected};
+use super::{Caller, RequestResult, failed_without_effect, master, unexpected};
 use crate::content::Content;
 use crate::operation::Outcome;
 
 /// Bytes per read call.
 const READ_BYTES: u32 = 256 * 1024;
 
-pub(crate) async fn open(client: &impl Caller, path: &str) -> Answer<(HandleId, u64)> {
+pub(crate) async fn open(client: &impl Caller, path: &str) -> RequestResult<(HandleId, u64)> {
     match client.call(ClientRequest::Open { path: path.to_owned() }).await? {
         ClientResponse::Opened { handle, length, .. } => Ok((handle, length)),
         other => Err(unexpected("Open", &other)),
@@ -25,14 +25,14 @@ pub(crate) async fn read(
     handle: HandleId,
     offset: u64,
     length: u32,
-) -> Answer<Vec<Bytes>> {
+) -> RequestResult<Vec<Bytes>> {
     match client.call(ClientRequest::Read { handle, offset, length }).await? {
         ClientResponse::Data(data) => Ok(data),
         other => Err(unexpected("Read", &other)),
     }
 }
 
-pub(super) async fn read_whole(client: &impl Caller, path: &str) -> Answer<Outcome> {
+pub(super) async fn read_whole(client: &impl Caller, path: &str) -> RequestResult<Outcome> {
     let (handle, length) = open(client, path).await?;
     let outcome = read_opened(client, handle, path, length).await;
     // A failed release only costs the client memory, and says nothing about the data.
@@ -41,13 +41,13 @@ pub(super) async fn read_whole(client: &impl Caller, path: &str) -> Answer<Outco
 }
 
 /// Reads a whole file without verifying it.
-pub async fn read_bytes(client: &impl Caller, path: &str) -> Answer<Vec<u8>> {
+pub async fn read_bytes(client: &impl Caller, path: &str) -> RequestResult<Vec<u8>> {
     let (handle, length) = open(client, path).await?;
     read_to_end(client, handle, length).await
 }
 
 /// Like `read_bytes`, for the file with this content id.
-pub async fn read_bytes_by_id(client: &impl Caller, file: FileId) -> Answer<Vec<u8>> {
+pub async fn read_bytes_by_id(client: &impl Caller, file: FileId) -> RequestResult<Vec<u8>> {
     match client.call(ClientRequest::OpenFile { file }).await? {
         ClientResponse::Opened { handle, length, .. } => read_to_end(client, handle, length).await,
         other => Err(unexpected("OpenFile", &other)),
@@ -55,7 +55,7 @@ pub async fn read_bytes_by_id(client: &impl Caller, file: FileId) -> Answer<Vec<
 }
 
 /// Reads an open file, and releases it.
-async fn read_to_end(client: &impl Caller, handle: HandleId, length: u64) -> Answer<Vec<u8>> {
+async fn read_to_end(client: &impl Caller, handle: HandleId, length: u64) -> RequestResult<Vec<u8>> {
     let mut bytes = Vec::with_capacity(length as usize);
     let mut result = Ok(());
     while result.is_ok() && (bytes.len() as u64) < length {
@@ -70,7 +70,12 @@ async fn read_to_end(client: &impl Caller, handle: HandleId, length: u64) -> Ans
     result.map(|()| bytes)
 }
 
-async fn read_opened(client: &impl Caller, handle: HandleId, path: &str, length: u64) -> Answer<Outcome> {
+async fn read_opened(
+    client: &impl Caller,
+    handle: HandleId,
+    path: &str,
+    length: u64,
+) -> RequestResult<Outcome> {
     let mut content = None;
     let mut hasher = crc32fast::Hasher::new();
     let mut at = 0;
@@ -114,7 +119,7 @@ async fn read_opened(client: &impl Caller, handle: HandleId, path: &str, length:
 }
 
 /// Classifies a read error. `NotFound` on an open file is a violation.
-fn classify_read_error(path: &str, error: ClientError) -> Answer<Outcome> {
+fn classify_read_error(path: &str, error: ClientError) -> RequestResult<Outcome> {
     match error {
         ClientError::Master(MasterError::NotFound(_)) => {
             Ok(Outcome::Broken(format!("{path} was open, but reading it failed with: {error}")))
@@ -128,7 +133,7 @@ pub(super) async fn read_range(
     path: &str,
     offset: u64,
     wanted: u32,
-) -> Answer<Outcome> {
+) -> RequestResult<Outcome> {
     let (handle, length) = open(client, path).await?;
     let result = read(client, handle, offset, wanted).await;
     // A failed release does not affect the result.

@@ -6,7 +6,7 @@ use cairn_core::client::{ClientRequest, ClientResponse, FileEdit};
 use cairn_core::id::HandleId;
 use cairn_core::message::{MasterReply, MasterRequest, Replaces};
 
-use super::{Answer, Caller, failed_change, failed_without_effect, master, status, unexpected};
+use super::{Caller, RequestResult, failed_change, failed_without_effect, master, status, unexpected};
 use crate::content::Content;
 use crate::operation::{Outcome, Storage};
 
@@ -25,7 +25,12 @@ pub(crate) struct NewFile<'a> {
     pub(crate) storage: Storage,
 }
 
-async fn create(client: &impl Caller, path: &str, replace: bool, storage: Storage) -> Answer<HandleId> {
+async fn create(
+    client: &impl Caller,
+    path: &str,
+    replace: bool,
+    storage: Storage,
+) -> RequestResult<HandleId> {
     let request =
         ClientRequest::Create { path: path.to_owned(), replace, mode: 0o644, options: storage.options() };
     match client.call(request).await? {
@@ -35,7 +40,13 @@ async fn create(client: &impl Caller, path: &str, replace: bool, storage: Storag
 }
 
 /// Writes the content's bytes up to `end`, in pieces.
-async fn write(client: &impl Caller, handle: HandleId, content: Content, end: u64, piece: u32) -> Answer<()> {
+async fn write(
+    client: &impl Caller,
+    handle: HandleId,
+    content: Content,
+    end: u64,
+    piece: u32,
+) -> RequestResult<()> {
     let mut at = 0;
     let piece = piece.max(1);
     // Mix the sizes, because clients buffer small writes and send large ones directly.
@@ -51,7 +62,11 @@ async fn write(client: &impl Caller, handle: HandleId, content: Content, end: u6
 }
 
 /// Aborts the upload if writing has failed.
-async fn abort_on_error<T>(client: &impl Caller, handle: HandleId, written: Answer<T>) -> Answer<T> {
+async fn abort_on_error<T>(
+    client: &impl Caller,
+    handle: HandleId,
+    written: RequestResult<T>,
+) -> RequestResult<T> {
     if written.is_err() {
         // The result of the abort does not affect the outcome.
         let _ = client.call(ClientRequest::Abort { handle }).await;
@@ -135,7 +150,12 @@ pub fn retains_compacted_chunks(number: u32) -> bool {
     number % 16 < 8
 }
 
-async fn edit_draft(client: &impl Caller, draft: &str, content: Content, storage: Storage) -> Answer<()> {
+async fn edit_draft(
+    client: &impl Caller,
+    draft: &str,
+    content: Content,
+    storage: Storage,
+) -> RequestResult<()> {
     let mkdir = MasterRequest::Mkdir { path: PARTS.to_owned(), parents: true, mode: 0o755 };
     master(client, mkdir).await?;
     let create =
@@ -174,7 +194,7 @@ async fn edit_draft(client: &impl Caller, draft: &str, content: Content, storage
 }
 
 /// Stores a temporary file that is not in the model.
-async fn put_bytes(client: &impl Caller, path: &str, data: Bytes, storage: Storage) -> Answer<()> {
+async fn put_bytes(client: &impl Caller, path: &str, data: Bytes, storage: Storage) -> RequestResult<()> {
     let handle = create(client, path, true, storage).await?;
     let written = client.call(ClientRequest::Write { handle, data }).await;
     abort_on_error(client, handle, written).await?;

@@ -40,7 +40,7 @@ const DEAD_PERCENT: u8 = 10;
 /// One user of the POSIX workload, with a private working directory. A namespace change with an unknown
 /// outcome may still take effect later, so the user then abandons the directory and starts a new one.
 #[derive(Clone, Debug, Default)]
-pub struct Editor {
+pub struct PosixUser {
     home: String,
     generation: u32,
     storage: Storage,
@@ -63,10 +63,10 @@ pub struct Editor {
     released: Vec<Released>,
 }
 
-impl Editor {
+impl PosixUser {
     /// Creates a user whose working directories have the prefix `home`, and whose files use `storage`.
-    pub fn new(home: String, storage: Storage, keeps_trash: bool) -> Editor {
-        Editor { home, storage, keeps_trash, ..Editor::default() }
+    pub fn new(home: String, storage: Storage, keeps_trash: bool) -> PosixUser {
+        PosixUser { home, storage, keeps_trash, ..PosixUser::default() }
     }
 
     fn working_directory(&self) -> String {
@@ -75,7 +75,7 @@ impl Editor {
 
     /// Performs an operation, adapted to the current state if necessary. A violation is returned as
     /// [`Outcome::Broken`].
-    pub async fn act(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Outcome {
+    pub async fn perform(&mut self, client: &impl Caller, posix_op: &PosixOp) -> Outcome {
         self.operation_count += 1;
         match self.try_perform(client, posix_op).await {
             Ok(outcome) => outcome,
@@ -134,7 +134,7 @@ impl Editor {
             None => read_bytes(client, &path).await,
         };
         let bytes = expect_exists(&path, read)?;
-        let result = self.state.contents_mut(name).map_or(Ok(()), |contents| contents.see(&bytes));
+        let result = self.state.contents_mut(name).map_or(Ok(()), |contents| contents.record_read(&bytes));
         result.or_else(|text| violation(&path, text))
     }
 

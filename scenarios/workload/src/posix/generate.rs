@@ -5,7 +5,7 @@ use cairn_core::rng::Rng;
 
 use super::{EditStep, EmptyNode, HELD_PREFIX, MISSING_PREFIX, PosixOp};
 use crate::content::Content;
-use crate::generate::{Habits, Step};
+use crate::generate::{Step, WorkloadParams};
 use crate::operation::Operation;
 
 /// In the escaped form of a name, this character and two hexadecimal digits stand for one byte.
@@ -25,27 +25,29 @@ pub enum Focus {
 }
 
 /// Generates the steps of user number `user`. Content numbers are unique across users.
-pub fn steps(rng: &mut Rng, habits: &Habits, user: usize, has_quotas: bool) -> Vec<Step> {
-    focused_steps(rng, habits, user, has_quotas, Focus::Everything)
+pub fn steps(rng: &mut Rng, workload_params: &WorkloadParams, user: usize, has_quotas: bool) -> Vec<Step> {
+    focused_steps(rng, workload_params, user, has_quotas, Focus::Everything)
 }
 
 pub fn focused_steps(
     rng: &mut Rng,
-    habits: &Habits,
+    workload_params: &WorkloadParams,
     user: usize,
     has_quotas: bool,
     focus: Focus,
 ) -> Vec<Step> {
     let mut generator = Generator {
         rng,
-        restores: habits.restores,
+        restores: workload_params.restores,
         has_quotas,
         last_content_number: (user as u32 + 1) << 20,
     };
-    let posix_ops: Vec<PosixOp> = (0..habits.operations).map(|_| generator.focused(focus)).collect();
+    let posix_ops: Vec<PosixOp> = (0..workload_params.operations).map(|_| generator.focused(focus)).collect();
     let rng = &mut *generator.rng;
-    let step =
-        |posix_op| Step { pause_ms: rng.below(habits.pause_ms + 1), operation: Operation::PosixOp(posix_op) };
+    let step = |posix_op| Step {
+        pause_ms: rng.below(workload_params.pause_ms + 1),
+        operation: Operation::PosixOp(posix_op),
+    };
     posix_ops.into_iter().map(step).collect()
 }
 

@@ -122,7 +122,7 @@ pub(crate) async fn setfacl(cluster: &Cluster, out: Output, args: SetfaclArgs) -
             return Err(usage(format!("{path}: only directories can have a default ACL")));
         }
         let old = status.acls();
-        let new = edit::apply(&edits, recalculate, (&old.access, old.default.as_ref()), status.directory);
+        let new = edit::apply(&edits, recalculate, &old.access, old.default.as_ref(), status.directory);
         let (access, default) = new.map_err(|error| usage(format!("{path}: {error}")))?;
         Ok(NodeAcls { access, default })
     };

@@ -60,7 +60,7 @@ impl Editors {
     /// Creates the round's directory and starts the users.
     pub(in crate::chaos) async fn start(round: &Round<'_>) -> Editors {
         let dir = format!("/edited{}", round.number);
-        let habits = round.habits;
+        let workload_params = round.workload_params;
         round.mkdir(&dir).await;
         let mut team = Team::new();
         for editor in 0..EDITORS {
@@ -68,11 +68,11 @@ impl Editors {
             let path_prefix = format!("{dir}/{editor}");
             let new_task = |worker| Editor {
                 worker,
-                file: EditedFile::new(format!("{path_prefix}-0"), &habits.storages, &mut rng),
+                file: EditedFile::new(format!("{path_prefix}-0"), &workload_params.storages, &mut rng),
                 finished: Vec::new(),
                 rng,
-                storages: habits.storages.clone(),
-                pause_ms: habits.pause_ms,
+                storages: workload_params.storages.clone(),
+                pause_ms: workload_params.pause_ms,
                 path_prefix,
                 last_content: editor as u32 + 1,
                 edits: EditStats::default(),
@@ -113,7 +113,7 @@ struct EditedFile {
 impl EditedFile {
     fn new(path: String, storages: &[Storage], rng: &mut Rng) -> EditedFile {
         let storage = rng.pick(storages).copied().unwrap_or_default();
-        EditedFile { path, contents: Contents::blank(), was_opened: false, storage, steps: 0 }
+        EditedFile { path, contents: Contents::empty(), was_opened: false, storage, steps: 0 }
     }
 }
 
@@ -167,11 +167,11 @@ impl Editor {
     }
 
     fn mark_unknown(&mut self) {
-        self.edits.unknown += self.file.contents.doubt();
+        self.edits.unknown += self.file.contents.mark_outcome_unknown();
     }
 
     fn mark_synced(&mut self) {
-        self.edits.synced += self.file.contents.done();
+        self.edits.synced += self.file.contents.apply_pending();
     }
 
     fn violation(&self, text: &str) {
@@ -215,7 +215,7 @@ impl Editor {
         }
         if self.rng.chance(1, 4) {
             // Dropping the handle discards unsent writes.
-            self.file.contents.forget();
+            self.file.contents.discard_pending();
             return false;
         }
         match file.close().await {
@@ -241,7 +241,7 @@ impl Editor {
     /// Performs one random operation. After an error, the outcome of the pending changes is unknown.
     async fn step(&mut self, client: &Cluster, file: &File) -> Result<(), ClientError> {
         self.file.steps += 1;
-        if self.file.contents.asked() >= MAX_UNSYNCED {
+        if self.file.contents.pending_count() >= MAX_UNSYNCED {
             file.sync().await?;
             self.mark_synced();
         }
@@ -271,33 +271,33 @@ impl Editor {
     /// Buffers a write at a random offset or at the end.
     async fn write(&mut self, file: &File) -> Result<(), ClientError> {
         let bytes = self.bytes();
-        let end = self.file.contents.longest().min(MAX_FILE_BYTES);
+        let end = self.file.contents.max_length().min(MAX_FILE_BYTES);
         if self.rng.chance(1, 5) && end < MAX_FILE_BYTES {
-            self.file.contents.ask(Change::Add(bytes.clone()));
+            self.file.contents.add_pending(Change::Add(bytes.clone()));
             return file.write_end(bytes).await;
         }
         // Occasionally write past the end.
         let overshoot = if self.rng.chance(1, 10) { 20_000 } else { 0 };
         let offset = self.rng.below(end + overshoot + 1);
-        self.file.contents.ask(Change::Write(offset, bytes.clone()));
+        self.file.contents.add_pending(Change::Write(offset, bytes.clone()));
         file.write_at(offset, bytes).await
     }
 
     async fn append(&mut self, file: &File) -> Result<(), ClientError> {
         let bytes = self.bytes();
         let length = bytes.len() as u64;
-        self.file.contents.ask(Change::Add(bytes.clone()));
+        self.file.contents.add_pending(Change::Add(bytes.clone()));
         let offset = file.append(bytes).await?;
         self.mark_synced();
-        if let Err(text) = self.file.contents.added_at(offset, length) {
+        if let Err(text) = self.file.contents.record_append_offset(offset, length) {
             self.violation(&text);
         }
         Ok(())
     }
 
     async fn resize(&mut self, file: &File) -> Result<(), ClientError> {
-        let length = self.rng.below(self.file.contents.longest().min(MAX_FILE_BYTES) * 3 / 2 + 1);
-        self.file.contents.ask(Change::Length(length));
+        let length = self.rng.below(self.file.contents.max_length().min(MAX_FILE_BYTES) * 3 / 2 + 1);
+        self.file.contents.add_pending(Change::Length(length));
         file.set_len(length).await?;
         self.mark_synced();
         Ok(())
@@ -305,7 +305,7 @@ impl Editor {
 
     /// Reads through the open handle, which first flushes its writes.
     async fn read(&mut self, file: &File) -> Result<(), ClientError> {
-        let max_length = self.file.contents.longest() as usize + 1;
+        let max_length = self.file.contents.max_length() as usize + 1;
         let bytes = file.read_at(0, max_length).await?;
         self.mark_synced();
         self.verify(&bytes);
@@ -323,7 +323,7 @@ impl Editor {
     }
 
     fn verify(&mut self, bytes: &[u8]) {
-        if let Err(text) = self.file.contents.see(bytes) {
+        if let Err(text) = self.file.contents.record_read(bytes) {
             self.violation(&text);
         }
     }
@@ -359,7 +359,7 @@ impl EditedFiles {
         for edited in &mut self.files {
             match client.read(&edited.path).await {
                 Ok(bytes) => {
-                    if let Err(text) = edited.contents.see(&bytes) {
+                    if let Err(text) = edited.contents.record_read(&bytes) {
                         violations.add(NAME, format!("{}: {text}", edited.path));
                     }
                     files.push((edited.path.clone(), bytes));

@@ -7,11 +7,11 @@ use cairn_core::time::Time;
 use runtime_real::client::Cluster;
 use workload::generate::Step;
 use workload::linearizability::history::Recorder;
-use workload::linearizability::objects::judge;
+use workload::linearizability::objects::check_history;
 use workload::linearizability::search::MAX_SEARCH_STEPS;
 use workload::operation::{Operation, Outcome};
 use workload::perform::perform;
-use workload::shared::{ROOT, Sharing, looks, names, steps};
+use workload::shared::{ROOT, Sharing, final_reads, names, steps};
 use workload::violation::Violations;
 
 use super::team::{Round, Team};
@@ -38,20 +38,20 @@ pub(in crate::chaos) struct SharedDirHistory {
 impl SharedDirHistory {
     async fn perform_and_record(&self, client: &Cluster, caller: &str, operation: &Operation) -> Outcome {
         let now = Time(self.started.elapsed().as_nanos() as u64);
-        let call = self.recorder.ask(caller, operation, now);
+        let call = self.recorder.record_invocation(caller, operation, now);
         let outcome = perform(client, operation).await;
-        self.recorder.answer(call, &outcome);
+        self.recorder.record_response(call, &outcome);
         outcome
     }
 
     /// Reads every name once more, checks the history for linearizability, and deletes the directory. Returns
     /// the number of calls linearized.
     pub(in crate::chaos) async fn verify(self, client: &Cluster, violations: &Violations) -> usize {
-        for read in looks(&self.names) {
+        for read in final_reads(&self.names) {
             self.perform_and_record(client, "judge", &read).await;
         }
         let judgement =
-            tokio::task::block_in_place(|| judge(&self.recorder.history(), ROOT, MAX_SEARCH_STEPS));
+            tokio::task::block_in_place(|| check_history(&self.recorder.history(), ROOT, MAX_SEARCH_STEPS));
         for text in &judgement.contradictions {
             violations.add("linearizability", text);
         }
@@ -70,12 +70,12 @@ impl SharedDirWorkload {
     pub(in crate::chaos) async fn start(round: &Round<'_>) -> SharedDirWorkload {
         round.mkdir(ROOT).await;
         let mut rng = round.rng(&format!("meeting {}", round.number));
-        let habits = round.habits;
-        let chunk_bytes = habits.storages.iter().map(|storage| storage.chunk_bytes).min();
+        let workload_params = round.workload_params;
+        let chunk_bytes = workload_params.storages.iter().map(|storage| storage.chunk_bytes).min();
         let sharing = Sharing::draw(&mut rng, chunk_bytes.unwrap_or(65_536));
         let first = (round.number + 1) * USERS;
         let plans: Vec<Vec<Step>> =
-            (0..USER_COUNT).map(|user| steps(&mut rng, &sharing, habits, first + user)).collect();
+            (0..USER_COUNT).map(|user| steps(&mut rng, &sharing, workload_params, first + user)).collect();
         let history = SharedDirHistory {
             recorder: Recorder::default(),
             names: names(plans.iter().flatten()),

@@ -7,7 +7,7 @@ use cairn_core::rng::Rng;
 use runtime_real::client::Cluster;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use workload::generate::Habits;
+use workload::generate::WorkloadParams;
 use workload::operation::{Operation, Outcome};
 use workload::perform::perform;
 use workload::violation::Violations;
@@ -23,7 +23,7 @@ pub(in crate::chaos) struct Round<'a> {
     pub(in crate::chaos) access: ClusterAccess,
     pub(in crate::chaos) seed: u64,
     pub(in crate::chaos) number: usize,
-    pub(in crate::chaos) habits: &'a Habits,
+    pub(in crate::chaos) workload_params: &'a WorkloadParams,
     pub(in crate::chaos) violations: &'a Violations,
 }
 

@@ -3,7 +3,7 @@
 
 use cairn_core::error::ClientError;
 use cairn_core::rng::Rng;
-use workload::generate::{Habits, Step, steps};
+use workload::generate::{Step, WorkloadParams, steps};
 use workload::model::Model;
 use workload::operation::{Operation, Outcome, Storage};
 use workload::violation::Violations;
@@ -61,7 +61,7 @@ pub(in crate::chaos) struct User {
 }
 
 /// Derives the workload parameters of a run from its seed.
-pub(in crate::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habits {
+pub(in crate::chaos) fn workload_params(seed: u64, servers: u16, restores: bool) -> WorkloadParams {
     let mut rng = Rng::stream(seed, "habits");
     let storages = (0..3)
         .map(|_| {
@@ -72,7 +72,7 @@ pub(in crate::chaos) fn habits(seed: u64, servers: u16, restores: bool) -> Habit
             Storage { replication, quorum, chunk_bytes, relaxed: rng.chance(1, 3) }
         })
         .collect();
-    Habits {
+    WorkloadParams {
         operations: 2_000,
         pause_ms: 50 + rng.below(250),
         file_bytes: (1 << 20) + rng.below(3 << 20) as u32,
@@ -91,7 +91,7 @@ impl FileWorkload {
         let mut team = Team::new();
         let (first, end) = (round.number * USERS, (round.number + 1) * USERS);
         for number in first..end {
-            let steps = steps(&mut round.rng(&format!("user{number}")), round.habits, number, end);
+            let steps = steps(&mut round.rng(&format!("user{number}")), round.workload_params, number, end);
             team.spawn_worker(round, |worker| run_user(worker, number, steps));
         }
         team
@@ -129,7 +129,7 @@ async fn run_user(mut worker: Worker, number: usize, steps: Vec<Step>) -> (User,
         let outcome =
             worker.attempt(&mut client, &operation).await.unwrap_or_else(|| interrupted_outcome(&operation));
         stats.count(&outcome);
-        if let Err(text) = user.model.learn(&operation, &outcome) {
+        if let Err(text) = user.model.record_outcome(&operation, &outcome) {
             let checker = if matches!(outcome, Outcome::Broken(_)) { "no-wrong-bytes" } else { "namespace" };
             worker.violations.add(checker, text);
         }

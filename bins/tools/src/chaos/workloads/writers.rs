@@ -75,7 +75,7 @@ impl Writers {
         let mut paths = BTreeSet::new();
         for writer in 0..WRITERS {
             let rng = &mut round.rng(&format!("writer{writer} of round {}", round.number));
-            let mut steps = steps(rng, round.habits, writer);
+            let mut steps = steps(rng, round.workload_params, writer);
             for path in steps.iter_mut().flat_map(|step| step.operation.paths_mut()) {
                 // Each round has its own files, so that no file grows for the whole run.
                 path.push_str(&format!("-{}", round.number));
@@ -140,7 +140,7 @@ async fn run_writer(mut worker: Worker, ledger: Ledger, steps: Vec<Step>) -> App
         if let Outcome::Broken(text) = &outcome {
             worker.violations.add("no-wrong-bytes", text);
         }
-        if let Err(text) = ledger.learn(&operation, &outcome, min_length) {
+        if let Err(text) = ledger.record_outcome(&operation, &outcome, min_length) {
             worker.violations.add(NAME, text);
         }
     }
@@ -167,7 +167,7 @@ impl Logs {
         for path in self.ledger.paths() {
             let result = match read_log(&client, &path).await {
                 Ok((_, bytes)) => {
-                    let result = tokio::task::block_in_place(|| self.ledger.judge(&path, &bytes));
+                    let result = tokio::task::block_in_place(|| self.ledger.check_file(&path, &bytes));
                     files.push((path, Bytes::from(bytes)));
                     result
                 }

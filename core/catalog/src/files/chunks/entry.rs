@@ -23,7 +23,7 @@ pub struct Chunk {
     /// The replication target, which applies unless the chunk is erasure-coded.
     pub goal: u8,
     /// Whether the chunk is partially referenced: extents may cover any range of it.
-    pub in_parts: bool,
+    pub is_partially_referenced: bool,
     /// The storage class, which determines where the replicas are placed.
     pub class: StorageClass,
     /// The stripe that the chunk is a shard of, and its role there.
@@ -78,7 +78,7 @@ impl Chunk {
     }
 
     /// Whether this is an open chunk that was granted to fewer servers than its replication target.
-    pub fn lacks_members(&self) -> bool {
+    pub fn is_granted_below_target(&self) -> bool {
         self.open().is_some_and(|open| open.members.len() < usize::from(self.replicas()))
     }
 
@@ -135,7 +135,7 @@ impl Chunk {
     /// Returns the disk space of the chunk's unreferenced bytes.
     pub(super) fn dead_bytes(&self) -> u64 {
         match &self.state {
-            ChunkState::Sealed { length, .. } if self.in_parts => {
+            ChunkState::Sealed { length, .. } if self.is_partially_referenced => {
                 length.saturating_sub(self.refs) * u64::from(self.goal)
             }
             _ => 0,

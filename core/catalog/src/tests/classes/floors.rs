@@ -43,7 +43,7 @@ impl TwoUsers {
         self.fixture.catalog = self.fixture.checkpointed();
         let files =
             core::iter::successors(Some(FileId(1)), |id| self.fixture.catalog.node_after(FileId(id.0 + 1)));
-        self.fixture.ok(Change::SetGoals { files: files.collect(), chunks: Vec::new() });
+        self.fixture.ok(Change::SetTargets { files: files.collect(), chunks: Vec::new() });
         let is_settled = self.fixture.catalog.matches_class(
             self.file,
             UnixMs(self.fixture.now),
@@ -214,7 +214,7 @@ fn replacing_a_file_does_not_pass_a_lower_class_to_another_users_data() {
         users.fixture.put(owner, "/ann/weak", 1, false);
         users.fixture.ok(set_class(owner, "/ann/weak", standard(1)));
         users.chunk = users.fixture.put("ann", "/ann/weak", 100, true)[0];
-        assert_eq!(users.target_after(Change::Tell {}), expected, "{owner}");
+        assert_eq!(users.target_after(Change::RecordTime {}), expected, "{owner}");
     }
 }
 
@@ -225,7 +225,7 @@ fn a_copy_in_a_lower_class_does_not_lower_the_chunks_that_it_shares() {
     users.fixture.ok(snapshot("ann", "/ann", "then"));
     assert_eq!(users.target_after(delete("ann", "/ann/f", false)), standard(3));
     users.fixture.empty_trash();
-    assert_eq!(users.target_after(Change::Tell {}), standard(3), "Ann's snapshot still has the chunk");
+    assert_eq!(users.target_after(Change::RecordTime {}), standard(3), "Ann's snapshot still has the chunk");
 }
 
 #[test]

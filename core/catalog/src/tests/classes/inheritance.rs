@@ -206,9 +206,9 @@ fn class_with_more_replicas_reaches_an_open_tail() {
     let log = fixture.status_of(create("ann", "/log", 0o644)).id;
     let tail = fixture.open_tail("ann", log);
     fixture.ok(set_class("ann", "/log", Some(standard(5))));
-    fixture.ok(Change::SetGoals { files: vec![log], chunks: Vec::new() });
+    fixture.ok(Change::SetTargets { files: vec![log], chunks: Vec::new() });
     assert_eq!(fixture.target_of(tail), standard(5));
-    assert!(fixture.catalog.chunk(tail).unwrap().lacks_members());
+    assert!(fixture.catalog.chunk(tail).unwrap().is_granted_below_target());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 
 use super::*;
-use crate::command::ChunkGoal;
+use crate::command::TargetChange;
 use cairn_core_types::message::FileToDelete;
 
 const fn cold(replicas: u8) -> Keeping {
@@ -70,8 +70,8 @@ fn a_class_overrides_the_options_of_new_files_and_grants() {
         let mut fixture = Fixture::with_directories(&["/d"]);
         fixture.ok(set_class("ann", "/d", Some(class)));
         assert_eq!(fixture.catalog.options_at("/d/missing/f", requested), stored);
-        assert_eq!(fixture.catalog.granted_at("/d/f", stored), (class.class, granted));
-        assert_eq!(fixture.catalog.granted_at("/f", requested), (StorageClass::Standard, requested));
+        assert_eq!(fixture.catalog.grant_options_at("/d/f", stored), (class.class, granted));
+        assert_eq!(fixture.catalog.grant_options_at("/f", requested), (StorageClass::Standard, requested));
     }
 }
 
@@ -145,13 +145,13 @@ fn a_chunk_from_before_a_snapshot_is_lowered_only_after_a_search_of_all_snapshot
     assert_eq!(fixture.scan(&["/f"]), []);
     assert_eq!(examine(&fixture, fixture.id_of("/f")), (true, 2, vec![standard(1)]));
 
-    let goal = |chunk| ChunkGoal { chunk, refs: 1, keeping: standard(1) };
+    let goal = |chunk| TargetChange { chunk, refs: 1, keeping: standard(1) };
     let mut search = Holders::new(&fixture.catalog, [held, chunk].map(|id| (id, goal(id))).into());
     assert!(!search.step(0));
     assert!((0..100).any(|_| search.step(1)));
     assert!(search.held.iter().eq([&held]) && search.free.keys().eq([&chunk]));
 
-    let lower = |since| Change::LowerGoals { chunks: vec![goal(chunk)], since };
+    let lower = |since| Change::LowerTargets { chunks: vec![goal(chunk)], since };
     assert_eq!(fixture.events(lower(taken - 1)), []);
     assert_eq!(fixture.events(lower(taken)), [retargeted(&[chunk])]);
     assert_eq!(fixture.target_of(chunk), standard(1));
@@ -163,8 +163,9 @@ fn a_shared_chunk_is_lowered_only_if_it_is_sealed_and_its_references_are_unchang
     let mut fixture = Fixture::with_directories(&["/d"]);
     let whole = fixture.one_chunk("/f", 10);
     let (_, chunk) = fixture.open_pack("ann");
-    let goals = |chunk, refs, keeping| vec![ChunkGoal { chunk, refs, keeping }];
-    let set = |chunk, refs, keeping| Change::SetGoals { files: vec![], chunks: goals(chunk, refs, keeping) };
+    let goals = |chunk, refs, keeping| vec![TargetChange { chunk, refs, keeping }];
+    let set =
+        |chunk, refs, keeping| Change::SetTargets { files: vec![], chunks: goals(chunk, refs, keeping) };
     assert_eq!(fixture.events(set(chunk, 0, standard(2))), []);
     fixture.seal_tail(chunk, 100);
     assert_eq!(fixture.events(set(chunk, 99, standard(2))), []);
@@ -176,7 +177,7 @@ fn a_shared_chunk_is_lowered_only_if_it_is_sealed_and_its_references_are_unchang
     assert_eq!(fixture.events(set(chunk, 100, cold(4))), []);
     assert_eq!(fixture.events(set(chunk, 100, cold(2))), [retargeted(&[chunk])]);
     let lower =
-        Change::LowerGoals { chunks: goals(chunk, 100, standard(1)), since: fixture.catalog.applied() };
+        Change::LowerTargets { chunks: goals(chunk, 100, standard(1)), since: fixture.catalog.applied() };
     assert_eq!(fixture.events(lower), [retargeted(&[chunk])]);
 }
 

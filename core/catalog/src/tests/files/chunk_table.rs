@@ -79,7 +79,7 @@ fn a_snapshot_only_chunk_is_freed_only_by_a_pass_that_began_after_its_release() 
     assert_eq!(fixture.catalog.space(), Space { snapshots: 300, ..Space::default() });
     assert_eq!(fixture.catalog.chunk_path(old).unwrap(), "only snapshots");
     fixture.ok(Change::DropSnapshot { identity: caller("ann"), path: "/d".into(), name: "s".into() });
-    let free = |since| Change::FreeKept { chunks: vec![old], since };
+    let free = |since| Change::FreeSnapshotChunks { chunks: vec![old], since };
     assert_eq!(fixture.events(free(released - 1)), []);
     assert_eq!(fixture.events(free(released)), [removed(&[old])]);
     assert_eq!(fixture.catalog.space(), Space::default());

@@ -38,7 +38,7 @@ impl Fixture {
     /// Returns the offset and length of each run, as of `idle_ms` after the last change.
     fn runs(&self, idle_ms: u64, required_idle_ms: u64) -> Vec<(u64, u32)> {
         let (runs, _) =
-            self.catalog.scattered(None, (UnixMs(self.now + idle_ms), required_idle_ms), CHUNK_BYTES);
+            self.catalog.fragmented_runs(None, UnixMs(self.now + idle_ms), required_idle_ms, CHUNK_BYTES);
         runs.iter().map(|run| (run.place.offset, run.length)).collect()
     }
 }
@@ -106,7 +106,7 @@ fn scan_returns_four_runs_at_a_time() {
     let mut fixture = Fixture::at_latest_level();
     let files: Vec<FileId> = (0..6).map(|n| fixture.fragment(&format!("/{n}"), &[10; 4])).collect();
     let page = |from| {
-        let (runs, next) = fixture.catalog.scattered(from, (UnixMs(fixture.now), 0), CHUNK_BYTES);
+        let (runs, next) = fixture.catalog.fragmented_runs(from, UnixMs(fixture.now), 0, CHUNK_BYTES);
         (runs.iter().map(|run| run.place.file).collect::<Vec<_>>(), next)
     };
     let next = Some(PartPlace { file: files[4], offset: 0 });
@@ -126,6 +126,6 @@ fn consecutive_small_extents_form_one_run_to_defragment() {
     }
     fixture.seal_tail(chunk, 120);
     fixture.ok(end_pack(pack));
-    let (found, _) = fixture.catalog.scattered(None, (UnixMs(fixture.now), 0), OPTIONS.chunk_bytes);
+    let (found, _) = fixture.catalog.fragmented_runs(None, UnixMs(fixture.now), 0, OPTIONS.chunk_bytes);
     assert_eq!(found.iter().map(|part| (part.place.offset, part.length)).collect::<Vec<_>>(), [(0, 60)]);
 }

@@ -60,7 +60,7 @@ fn a_piece_must_lie_within_one_chunk_of_its_pack() {
         (110, 0, None),
     ] {
         let append = Edit::Append { file: FileId(0), piece: piece(at, length) };
-        assert_eq!(fixture.catalog.place_in_pack(pack, &append), location, "{length} bytes at {at}");
+        assert_eq!(fixture.catalog.location_in_pack(pack, &append), location, "{length} bytes at {at}");
     }
 }
 

@@ -17,12 +17,12 @@ fn cold_files() -> (Fixture, [ChunkId; 3]) {
 /// Begins a stripe, and returns its parity chunks.
 fn begin_stripe(fixture: &mut Fixture, data: [ChunkId; 2]) -> [ChunkId; 2] {
     let stripe_id = fixture.catalog.next_chunk();
-    assert_eq!(fixture.events(Change::BeginGroup { data: data.to_vec(), parity: 2 }), []);
+    assert_eq!(fixture.events(Change::BeginStripe { data: data.to_vec(), parity: 2 }), []);
     [stripe_id, ChunkId(stripe_id.0 + 1)]
 }
 
 fn seal_stripe(group: ChunkId) -> Change {
-    Change::SealGroup { group, crcs: vec![11, 12] }
+    Change::SealStripe { group, crcs: vec![11, 12] }
 }
 
 fn stripe(fixture: &mut Fixture, data: [ChunkId; 2]) -> [ChunkId; 2] {
@@ -50,7 +50,7 @@ fn sealing_a_stripe_adds_its_parity_and_counts_the_saved_space() {
     let [p, q] = begin_stripe(&mut fixture, [a, b]);
     let next = fixture.catalog.next_chunk();
     assert_eq!([c, p, q, next].map(|id| fixture.catalog.is_pending_parity(id)), [false, true, true, false]);
-    assert_changed(&mut fixture, Change::SealGroup { group: p, crcs: vec![11] }, p);
+    assert_changed(&mut fixture, Change::SealStripe { group: p, crcs: vec![11] }, p);
     assert_eq!(fixture.events(seal_stripe(p)), [retargeted(&[a, b, p, q])]);
     assert_changed(&mut fixture, seal_stripe(p), p);
     fixture.ok(concat("ann", &["/c/a", "/c/c"], "/c/both", true));
@@ -72,7 +72,7 @@ fn sealing_a_stripe_adds_its_parity_and_counts_the_saved_space() {
 #[test]
 fn a_stripe_needs_distinct_sealed_data_chunks_on_disk() {
     let (mut fixture, [a, b, c]) = cold_files();
-    let begin = |data: [ChunkId; 2], parity| Change::BeginGroup { data: data.to_vec(), parity };
+    let begin = |data: [ChunkId; 2], parity| Change::BeginStripe { data: data.to_vec(), parity };
     fixture.refused_for("cannot form", begin([a, a], 2));
     fixture.refused_for("cannot form", begin([a, b], 0));
     let (_, open) = fixture.open_pack("ann");
@@ -94,7 +94,7 @@ fn parity_of_an_unsealed_stripe_is_removed_when_it_ends_or_a_master_starts() {
     for is_restart in [false, true] {
         let (mut fixture, [a, b, _]) = cold_files();
         let parity = begin_stripe(&mut fixture, [a, b]);
-        let change = if is_restart { Change::Start {} } else { Change::EndGroup { group: parity[0] } };
+        let change = if is_restart { Change::Start {} } else { Change::EndStripe { group: parity[0] } };
         assert_eq!(fixture.events(change), [removed(&parity)]);
         assert_no_stripes(&fixture.catalog);
     }
@@ -135,7 +135,7 @@ fn a_deleted_shard_stays_until_the_last_data_chunk_of_its_stripe_is_deleted() {
 fn a_stripe_remembers_when_its_first_shard_died() {
     let (mut fixture, data) = cold_files();
     let stripe_id = fixture.catalog.next_chunk();
-    fixture.ok(Change::BeginGroup { data: data.to_vec(), parity: 2 });
+    fixture.ok(Change::BeginStripe { data: data.to_vec(), parity: 2 });
     fixture.ok(seal_stripe(stripe_id));
     fixture.erase("/c/a");
     let first = UnixMs(fixture.now);
@@ -148,18 +148,18 @@ fn a_stripe_ends_only_after_its_live_shards_have_left() {
     let (mut fixture, [a, b, _]) = cold_files();
     let [p, q] = stripe(&mut fixture, [a, b]);
     fixture.erase("/c/a");
-    assert_changed(&mut fixture, Change::EndGroup { group: p }, b);
+    assert_changed(&mut fixture, Change::EndStripe { group: p }, b);
     let before = fixture.catalog.stripe_bytes();
-    assert_eq!(fixture.events(Change::DissolveGroup { group: p }), [retargeted(&[b])]);
+    assert_eq!(fixture.events(Change::DissolveStripe { group: p }), [retargeted(&[b])]);
     assert_eq!(fixture.catalog.stripe_bytes(), StripeBytes { encoded: 0, saved: 0, ..before });
     assert_eq!(fixture.catalog.chunk(b).unwrap().replicas(), 3);
     assert_eq!(
-        fixture.events(Change::EndGroup { group: p }),
+        fixture.events(Change::EndStripe { group: p }),
         [retargeted(&[b]), removed(&[a, p, q]), Event::StripeEnded(p)]
     );
     assert_no_stripes(&fixture.catalog);
-    assert_changed(&mut fixture, Change::EndGroup { group: p }, p);
-    assert_eq!(fixture.events(Change::DissolveGroup { group: p }), []);
+    assert_changed(&mut fixture, Change::EndStripe { group: p }, p);
+    assert_eq!(fixture.events(Change::DissolveStripe { group: p }), []);
 }
 
 #[test]

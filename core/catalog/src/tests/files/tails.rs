@@ -60,7 +60,7 @@ fn the_outcome_of_a_tail_is_retained_for_an_hour() {
         fixture.now = sealed_at + age - 1;
         fixture.ok(seal(chunk, 1, 10));
         let has =
-            |chunk| fixture.catalog.tail_end(&caller("ann"), (chunk, ChunkVersion(1)), MARK.writer).is_some();
+            |chunk| fixture.catalog.tail_end(&caller("ann"), chunk, ChunkVersion(1), MARK.writer).is_some();
         assert_eq!((has(first), has(chunk)), (is_retained, true), "{age}");
     }
 }
@@ -73,7 +73,7 @@ fn the_outcome_of_a_tail_has_the_writers_own_sequence_and_a_checksum_only_for_re
     let chunk = append_and_seal(&mut fixture, file, 30);
     let check = |fixture: &Fixture, user, writer, crc, mark| {
         let sealed = SealedChunk { chunk, version: ChunkVersion(2), length: 30, crc };
-        let end = fixture.catalog.tail_end(&caller(user), (chunk, ChunkVersion(1)), WriterId(writer));
+        let end = fixture.catalog.tail_end(&caller(user), chunk, ChunkVersion(1), WriterId(writer));
         assert_eq!(end, Some(MasterReply::TailEnd { sealed, offset: 10, mark }), "{user}");
     };
     check(&fixture, "ann", 5, 77, Some(MARK));
@@ -122,7 +122,7 @@ fn a_tail_on_several_servers_has_a_quorum_of_at_least_two() {
             Change::GrantTail { identity: caller("ann"), file, term: ExclusiveWriter::NONE, members };
         let MasterReply::Tail { grant, .. } = fixture.ok(change) else { panic!() };
         assert_eq!((grant.quorum, grant.replication), (quorum, 3));
-        assert_eq!(fixture.catalog.chunk(grant.chunk).unwrap().lacks_members(), servers < 3);
+        assert_eq!(fixture.catalog.chunk(grant.chunk).unwrap().is_granted_below_target(), servers < 3);
     }
 }
 

@@ -152,7 +152,7 @@ fn tail_checksum_is_hidden_from_a_write_only_appender() {
     fixture.ok(seal);
     fixture.ok(chmod("ann", "/log", 0o622));
     for (user, expected) in [("ann", 77), ("eve", 0)] {
-        match fixture.catalog.tail_end(&caller(user), (chunk, version), WriterId(1)) {
+        match fixture.catalog.tail_end(&caller(user), chunk, version, WriterId(1)) {
             Some(MasterReply::TailEnd { sealed, .. }) => {
                 assert_eq!((sealed.length, sealed.crc), (5, expected), "{user}");
             }

@@ -188,7 +188,7 @@ impl Fixture {
         let mut running = pass.take().unwrap_or_else(|| GcPass::new(&self.catalog));
         if running.step(&self.catalog, 2) {
             let (chunks, since) = (running.unneeded(&self.catalog), running.since);
-            self.ok(Change::FreeKept { chunks, since });
+            self.ok(Change::FreeSnapshotChunks { chunks, since });
         } else {
             *pass = Some(running);
         }

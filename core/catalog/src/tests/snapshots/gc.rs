@@ -196,7 +196,7 @@ fn move_of_a_freed_extent_outside_the_snapshots_directory_does_not_panic() {
     let (file, crc) = (fixture.id_of("/outside"), fixture.status_at("/outside").crc);
     fixture.ok(snapshot("ann", "/d", "1"));
     fixture.erase("/outside");
-    fixture.ok(Change::FreeKept { chunks: vec![chunk], since: fixture.catalog.applied() });
+    fixture.ok(Change::FreeSnapshotChunks { chunks: vec![chunk], since: fixture.catalog.applied() });
     let file = fixture.catalog.id_in_snapshot(fixture.snapshot_number("1"), file);
     let (pack, _) = fixture.open_pack("root");
     let edits = vec![move_extent(file, chunk, crc, true)];

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 
 use super::*;
-use crate::command::ChunkGoal;
+use crate::command::TargetChange;
 use crate::{Finder, GcPass, Holders};
 
 const EXTENTS: u64 = 20;
@@ -33,7 +33,7 @@ fn steps_with(snapshots: u64) -> [usize; 3] {
     let catalog = &fixture.catalog;
     let mut gc_pass = GcPass::new(catalog);
     let mut finder = Finder::new(catalog, BTreeMap::from([(chunk, 0)]), 1_000);
-    let goal = ChunkGoal { chunk, refs: 10, keeping: catalog.chunk(chunk).unwrap().keeping() };
+    let goal = TargetChange { chunk, refs: 10, keeping: catalog.chunk(chunk).unwrap().keeping() };
     let mut holders = Holders::new(catalog, BTreeMap::from([(chunk, goal)]));
     [
         count_steps(|| gc_pass.step(catalog, 1)),

@@ -45,7 +45,7 @@ fn rejected_connection_is_closed_unless_it_has_authenticated_or_shown_a_valid_to
     let peer = conn(2);
     s.input(Input::PeerLost { peer: peer.clone() });
     expect(&mut s, None, closed);
-    s.input(Input::Proven {
+    s.input(Input::PeerAuthenticated {
         peer: peer.clone(),
         by: Proof { role: Role::User, name: "ann".into(), joined: 1 },
     });

@@ -119,7 +119,7 @@ fn chunk_is_opened_only_if_its_whole_capacity_fits() {
 #[test]
 fn opened_chunks_use_up_inodes_before_the_next_measurement() {
     let mut s = Server::new();
-    s.disk.more_files = 36;
+    s.disk.free_inodes = 36;
     s.pass(1_000);
     (5..8).for_each(|chunk| s.open(s.grant(chunk, Durability::Sync)));
     assert_eq!(s.sent(), [OPENED, OPENED, "c1 failed: NoSpace"]);

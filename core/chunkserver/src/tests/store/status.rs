@@ -47,7 +47,7 @@ fn condition_of_each_volume_is_in_heartbeats_and_metrics() {
         (|s| s.disk.free = (1 << 30) + 1, VolumeCondition::Good, &["ready"]),
         (|s| s.disk.free = 1 << 30, VolumeCondition::Full, &["ready", "full"]),
         (|s| s.disk.free = 7, VolumeCondition::Full, &["ready", "full"]),
-        (|s| s.disk.more_files = 0, VolumeCondition::NoInodes, &["ready", "no_inodes"]),
+        (|s| s.disk.free_inodes = 0, VolumeCondition::NoInodes, &["ready", "no_inodes"]),
         (|s| s.fail_journal(DiskError::ReadOnly("ro".into())), VolumeCondition::ReadOnly, &["read_only"]),
         (|s| s.fail_journal(DiskError::Gone("gone".into())), VolumeCondition::Missing, &["missing"]),
         (|s| s.fail_journal(io_error()), VolumeCondition::Failed, &[]),

@@ -50,13 +50,13 @@ fn disk_that_is_read_only_at_startup_serves_sealed_replicas() {
 #[test]
 fn disk_without_inodes_rejects_new_chunks_and_reports_its_condition() {
     let mut world = World::with_sealed(b"kept");
-    world.nodes[0].disk.more_files = 20;
+    world.nodes[0].disk.free_inodes = 20;
     world.pass(3_100);
     assert_eq!(condition(&world), Some(VolumeCondition::NoInodes));
     world.write(6, b"refused");
     assert_eq!(world.state(0, 6), None);
     assert_eq!(world.read(0, 5, V2, 0..4).unwrap().bytes, &b"kept"[..]);
-    world.nodes[0].disk.more_files = 1_000;
+    world.nodes[0].disk.free_inodes = 1_000;
     world.pass(3_100);
     assert_eq!(condition(&world), Some(VolumeCondition::Good));
 }

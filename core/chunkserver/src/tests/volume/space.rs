@@ -65,7 +65,7 @@ fn writes_during_a_measurement_still_count_after_it() {
 fn each_new_chunk_is_charged_four_inodes_until_the_next_measurement() {
     for (files, condition) in [(35, VolumeCondition::NoInodes), (36, VolumeCondition::Good)] {
         let mut s = Server::new();
-        s.disk.more_files = files;
+        s.disk.free_inodes = files;
         s.status(0);
         s.store(5, b"bytes");
         s.hold("space");

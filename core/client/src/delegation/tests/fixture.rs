@@ -348,7 +348,7 @@ impl Fixture {
             };
             assert!(at > self.now, "the timer is set to a time that has already been handled");
             self.now = at;
-            self.delegated.go_on(at);
+            self.delegated.make_progress(at);
             self.collect();
         }
         Some(self.now.since(start).as_ms())

@@ -22,15 +22,16 @@ impl RaftNode {
     /// Decides whether this new leader must wait for chunkservers to record it before it serves.
     pub(crate) fn on_elected(&mut self, view: View<'_>) {
         let has_absent_voter = self.live_voter_count(view) < view.catalog.voters();
-        let with_status =
-            |vouched: bool| self.live_voters(view).filter(move |(_, status)| status.vouched == vouched);
+        let with_status = |is_state_current: bool| {
+            self.live_voters(view).filter(move |(_, status)| status.is_state_current == is_state_current)
+        };
         // A voter that is not heard from may have voted from a rolled-back disk, so require a confirmed
         // majority. Masters of an earlier release send no status, and count as confirmed.
         let silent = self
             .live_voter_count(view)
             .saturating_sub(1 + with_status(true).count() + with_status(false).count());
-        let vouched = usize::from(self.startup.was_confirmed) + with_status(true).count() + silent;
-        let unvouched = with_status(false).next().is_some() || vouched * 2 <= view.catalog.voters();
+        let is_state_current = usize::from(self.startup.was_confirmed) + with_status(true).count() + silent;
+        let unvouched = with_status(false).next().is_some() || is_state_current * 2 <= view.catalog.voters();
         // No other master confirms one that continues alone after `--accept-backup`.
         let is_alone = !view.catalog.has_masters() && view.catalog.term() > 0;
         let needs_servers = is_alone || view.catalog.has_masters() && has_absent_voter && unvouched;

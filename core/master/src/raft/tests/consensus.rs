@@ -7,7 +7,7 @@ use super::*;
 
 #[derive(Debug, Default)]
 pub(super) struct Script {
-    pub(super) standing: Standing,
+    pub(super) raft_status: RaftStatus,
     pub(super) progress: BTreeMap<u64, u64>,
     pub(super) confirmed: u64,
     pub(super) rejects_proposals: bool,
@@ -26,9 +26,9 @@ pub(super) struct Script {
 impl Script {
     /// Appends a record of the current term.
     pub(super) fn append(&mut self, op: u8, payload: Bytes) -> u64 {
-        let (term, index) = (self.standing.term, self.standing.end.1 + 1);
+        let (term, index) = (self.raft_status.term, self.raft_status.end.1 + 1);
         let entry = Entry { index, term, op, payload };
-        self.standing.end = (term, index);
+        self.raft_status.end = (term, index);
         self.uncommitted.push_back(entry.clone());
         self.work.push_back(Work { number: index, entries: vec![entry], ..Work::default() });
         index
@@ -62,8 +62,13 @@ impl Consensus for Scripted {
         let (leads, term) = (start.members.is_empty(), start.ballot.term);
         let end =
             start.entries.last().map_or((start.applied.1, start.applied.0), |last| (last.term, last.index));
-        script.standing =
-            Standing { term, leads, end, vouched: leads || start.vouched, ..Standing::default() };
+        script.raft_status = RaftStatus {
+            term,
+            leads,
+            end,
+            is_state_current: leads || start.is_state_current,
+            ..RaftStatus::default()
+        };
         (script.work, script.uncommitted, script.durable) =
             (VecDeque::new(), start.entries.clone().into(), 0);
         script.start = start;
@@ -73,7 +78,7 @@ impl Consensus for Scripted {
         self.get().ticks += 1;
     }
 
-    fn hear(&mut self, _: &[u8]) {
+    fn on_message_received(&mut self, _: &[u8]) {
         self.log("hear");
     }
 
@@ -85,8 +90,8 @@ impl Consensus for Scripted {
         self.log("hear if unanimous");
     }
 
-    fn standing(&self) -> Standing {
-        self.get().standing
+    fn raft_status(&self) -> RaftStatus {
+        self.get().raft_status
     }
 
     fn propose(&mut self, op: u8, payload: Bytes) -> Option<u64> {
@@ -129,7 +134,7 @@ impl Consensus for Scripted {
         self.get().trust = Some(trust);
     }
 
-    fn go_ahead(&mut self, term: u64) {
+    fn advance_term(&mut self, term: u64) {
         self.log(format!("go to term {term}"));
     }
 
@@ -137,12 +142,12 @@ impl Consensus for Scripted {
         self.log("campaign");
     }
 
-    fn supplied(&mut self, master: u64, done: bool) {
+    fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
         self.log(format!("supplied {master}: {done}"));
     }
 
     fn has(&self, index: u64, term: u64) -> bool {
-        let end = self.standing().end;
+        let end = self.raft_status().end;
         term == end.0 && index <= end.1
     }
 

@@ -125,10 +125,10 @@ fn leader_with_a_hung_write_prefers_a_voter_that_completed_it_long_ago() {
         ("none ahead", |f| fit(f, 3, false, 0, 0), None),
         ("slow but ahead", |f| _ = f.raft.get().progress.insert(3, APPLIED + 1), Some((3_000, "[1, 2]"))),
     ];
-    assert_transfers(|f| f.start_write(APPLIED + 1, Change::Tell {}), rows);
+    assert_transfers(|f| f.start_write(APPLIED + 1, Change::RecordTime {}), rows);
     for (fast_has, expected) in [(APPLIED, "[2, 3]"), (APPLIED - 1, "[1, 2]")] {
         let mut f = Fixture::leader();
-        f.start_write(APPLIED + 1, Change::Tell {});
+        f.start_write(APPLIED + 1, Change::RecordTime {});
         f.raft.get().progress.extend([(1, fast_has), (3, APPLIED + 1)]);
         let [first, second] = [(); 2].map(|()| next_transfer(&mut f, |f| fit(f, 1, true, 0, 0)).unwrap().1);
         assert_eq!([first, second], ["[2, 3]", expected]);
@@ -184,7 +184,7 @@ fn healthy_leader_hands_over_to_no_master_that_was_slow_within_5_seconds() {
 fn leader_whose_write_hangs_stays_unless_another_master_is_electable() {
     let mut f = Fixture::leader();
     f.pass(2_500);
-    f.start_write(APPLIED + 1, Change::Tell {});
+    f.start_write(APPLIED + 1, Change::RecordTime {});
     let stays_after = |f: &mut Fixture, ms| {
         f.pass(ms);
         f.group.must_stay_leader(f.view())

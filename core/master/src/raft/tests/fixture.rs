@@ -102,7 +102,7 @@ impl Fixture {
     /// Follows master 1.
     pub(super) fn follower() -> Fixture {
         let mut f = Fixture::starting();
-        f.standing(|standing| (standing.leader, standing.vouched) = (1, true));
+        f.raft_status(|raft_status| (raft_status.leader, raft_status.is_state_current) = (1, true));
         f.all_report();
         f
     }
@@ -115,13 +115,15 @@ impl Fixture {
     }
 
     pub(super) fn elect(&mut self) {
-        self.standing(|standing| (standing.leader, standing.leads, standing.vouched) = (ME, true, true));
+        self.raft_status(|raft_status| {
+            (raft_status.leader, raft_status.leads, raft_status.is_state_current) = (ME, true, true)
+        });
         (self.group.leader_term, self.may_serve) = (Some(TERM), true);
         self.run(|group, view, _| group.on_elected(view));
     }
 
-    pub(super) fn standing(&mut self, change: impl FnOnce(&mut Standing)) {
-        change(&mut self.raft.get().standing);
+    pub(super) fn raft_status(&mut self, change: impl FnOnce(&mut RaftStatus)) {
+        change(&mut self.raft.get().raft_status);
     }
 
     pub(super) fn wall(&self) -> UnixMs {
@@ -237,7 +239,7 @@ impl Fixture {
     }
 
     pub(super) fn fill_disk(&mut self) {
-        self.log.append(record(self.log.last() + 1, Change::Tell {}));
+        self.log.append(record(self.log.last() + 1, Change::RecordTime {}));
         let (op, _) = self.log.advance(self.now).disk.unwrap();
         assert!(self.log.on_disk(self.now, op, Err(DiskError::NoSpace)).blocked);
     }
@@ -272,8 +274,8 @@ impl Fixture {
 
     /// The status of a confirmed master with the same log.
     pub(super) fn status(&self) -> PeerStatus {
-        let (end, adopted) = (self.raft.standing().end, self.catalog.adopted());
-        PeerStatus { term: TERM, end, adopted, vouched: true, servers: 4, ..PeerStatus::default() }
+        let (end, adopted) = (self.raft.raft_status().end, self.catalog.adopted());
+        PeerStatus { term: TERM, end, adopted, is_state_current: true, servers: 4, ..PeerStatus::default() }
     }
 
     /// Another master responds to a status request that was sent just now.

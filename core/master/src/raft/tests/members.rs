@@ -248,7 +248,7 @@ fn learner_becomes_a_voter_once_it_is_reachable_and_has_caught_up() {
     ] {
         let mut f = Fixture::leader();
         f.apply(seat(4, 4, role));
-        (12..records).for_each(|_| f.apply(Change::Tell {}));
+        (12..records).for_each(|_| f.apply(Change::RecordTime {}));
         f.raft.get().progress.insert(4, has);
         f.contact(4, levels::LATEST);
         f.pass(silence);
@@ -260,7 +260,7 @@ fn learner_becomes_a_voter_once_it_is_reachable_and_has_caught_up() {
 #[test]
 fn master_that_lost_its_data_is_replaced_step_by_step() {
     let no_op = seat(ME, ME, Role::Votes);
-    let gone = Change::UnseatMaster { master: 3 };
+    let gone = Change::RemoveMaster { master: 3 };
     for (role, steps) in [
         (Role::Votes, vec![seat(9, 3, Role::Joins), gone.clone(), seat(9, 3, Role::Votes), no_op.clone()]),
         (Role::Learns, vec![seat(9, 3, Role::Learns), gone, no_op]),
@@ -299,7 +299,7 @@ fn next_leader_removes_the_predecessor_before_it_promotes_a_successor() {
     f.apply(seat(9, 3, Role::Joins));
     f.raft.get().progress.insert(9, APPLIED);
     f.deliver(9, Free, |envelope| envelope.address = address(3));
-    assert_eq!(advance(&mut f), [Change::UnseatMaster { master: 3 }]);
+    assert_eq!(advance(&mut f), [Change::RemoveMaster { master: 3 }]);
 }
 
 #[test]
@@ -339,10 +339,10 @@ fn leader_removes_other_masters_and_hands_over_instead_of_removing_itself() {
     assert!(remove(&mut f, "root", ME).unwrap().contains("leadership is being transferred"));
     f.fill_disk();
     assert!(remove(&mut f, "root", ME).unwrap().contains("too few other masters are up"));
-    [1, 3].into_iter().for_each(|master| f.apply(Change::UnseatMaster { master }));
+    [1, 3].into_iter().for_each(|master| f.apply(Change::RemoveMaster { master }));
     assert!(remove(&mut f, "root", ME).unwrap().contains("no other master is a voter"));
     assert_eq!(f.raft.calls(), ["hand over, not to [3]"]);
-    assert_eq!(f.raft.proposed(), [Change::UnseatMaster { master: 3 }]);
+    assert_eq!(f.raft.proposed(), [Change::RemoveMaster { master: 3 }]);
 }
 
 #[test]
@@ -382,7 +382,7 @@ fn own_changes_that_raft_rejects_are_proposed_again_in_order_within_the_term() {
         assert_eq!((f.group.backlog(), &f.group.rejected_requests[..]), (2, &[REQUEST_KEY][..]));
         assert!(f.group.proposes(|change| *change == step(2)));
         f.raft.get().rejects_proposals = false;
-        f.standing(|standing| standing.term += u64::from(!is_same_term));
+        f.raft_status(|raft_status| raft_status.term += u64::from(!is_same_term));
         f.run(RaftNode::tick);
         assert_eq!(f.raft.proposed(), if is_same_term { vec![step(1), step(2)] } else { Vec::new() });
         f.run(RaftNode::check_leadership);
@@ -395,7 +395,7 @@ fn acknowledgements_wait_for_the_vote_and_a_full_disk_is_retried_on_the_next_tic
     let mut f = Fixture::follower();
     let to = |to| vec![RaftMessage { to, body: Bytes::new() }];
     let ballot = Some(Ballot { term: TERM + 1, vote: 3 });
-    let work = Work { ballot, peer_messages: to(1), promises: to(3), ..Work::default() };
+    let work = Work { ballot, peer_messages: to(1), messages_after_sync: to(3), ..Work::default() };
     f.run(|group, view, out| group.take_work(view, work, out));
     f.disk(Err(DiskError::NoSpace));
     assert!(!f.run(RaftNode::finish_work) && f.group.own_status(f.view()).full);

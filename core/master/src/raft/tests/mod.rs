@@ -26,7 +26,7 @@ use super::*;
 use crate::caller::{Caller, RequestKey};
 use cairn_core_catalog::command::Role;
 use cairn_core_testkit::MemoryDisk;
-use cairn_core_types::consensus::{DivergedLeader, Standing, Trust};
+use cairn_core_types::consensus::{DivergedLeader, RaftStatus, Trust};
 use cairn_core_types::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ClientId, ClusterId, ConnId, OpId, Peer, RequestId, ServerId};
@@ -53,7 +53,7 @@ fn user(name: &str) -> Identity {
 
 /// The membership entry of `master` at the address `m{at}`.
 fn seat(master: u64, at: u64, role: Role) -> Change {
-    Change::SeatMaster { master, address: address(at), role }
+    Change::SetMaster { master, address: address(at), role }
 }
 
 fn raft_message() -> PeerMessage {

@@ -29,7 +29,7 @@ fn response_waits_for_a_round_that_started_after_it_and_one_round_is_in_flight()
     assert_eq!(confirm(&mut f, 1), ["confirm 2", "send to conn-1", "send to conn-2"]);
     assert_eq!(confirm(&mut f, 2), ["send to conn-3"]);
     hold(&mut f, 4);
-    f.standing(|standing| standing.leads = false);
+    f.raft_status(|raft_status| raft_status.leads = false);
     assert!(confirm(&mut f, 2).is_empty());
 }
 
@@ -38,7 +38,7 @@ fn confirmation_from_an_earlier_leadership_releases_nothing() {
     let mut f = Fixture::leader();
     hold(&mut f, 1);
     confirm(&mut f, 0);
-    f.standing(|standing| standing.leads = false);
+    f.raft_status(|raft_status| raft_status.leads = false);
     assert!(f.run(RaftNode::check_leadership));
     f.expect(&["Info", "step down, closing 1"]);
     f.elect();
@@ -100,9 +100,9 @@ fn lagging_follower_keeps_its_target_for_10_seconds() {
         assert_eq!(exchange(&mut f, 1, 1, |_| {}), None);
         f.pass(wait);
         assert_eq!(exchange(&mut f, 1, 2, |_| {}), None);
-        f.apply(Change::Tell {});
+        f.apply(Change::RecordTime {});
         assert_eq!(age(&mut f), expected);
-        f.apply(Change::Tell {});
+        f.apply(Change::RecordTime {});
         assert_eq!(age(&mut f), expected.or(Some(100)));
     }
 }
@@ -113,7 +113,7 @@ fn stale_reads_need_a_follower_with_a_usable_log() {
         (|_| {}, true),
         (Fixture::elect, false),
         (Fixture::await_copy, false),
-        (|f| f.standing(|standing| standing.parted = DIVERGED), false),
+        (|f| f.raft_status(|raft_status| raft_status.diverged_from = DIVERGED), false),
         (|f| f.log = unopened_log(), false),
     ];
     for (row, (setup, expected)) in rows.into_iter().enumerate() {

@@ -10,7 +10,7 @@ fn replay(f: &mut Fixture, index: u64, change: Change) -> bool {
 #[test]
 fn replayed_record_overwrites_later_ones_and_has_the_term_of_its_leader() {
     let mut f = Fixture::starting();
-    let no_op = || Change::Tell {};
+    let no_op = || Change::RecordTime {};
     for (index, change) in [
         (11, no_op()),
         (12, no_op()),
@@ -36,7 +36,7 @@ fn master_confirms_itself_only_if_its_whole_log_names_no_other() {
         f.apply(seat(ME, ME, Role::Votes));
         replay(&mut f, 9, replayed);
         f.run(RaftNode::start_raft);
-        assert_eq!(f.raft.get().start.vouched, expected);
+        assert_eq!(f.raft.get().start.is_state_current, expected);
     }
 }
 
@@ -80,7 +80,7 @@ fn backup_is_accepted_with_or_without_a_vote_file_and_never_runs_raft() {
         f.run(|group, view, out| group.on_vote_read(view, vote, out));
         f.expect(&[]);
         assert_eq!((f.group.runs_raft(), f.group.next_raft_tick()), (false, Some(f.now)));
-        f.run(|group, view, _| group.propose(view, Change::Tell {}));
+        f.run(|group, view, _| group.propose(view, Change::RecordTime {}));
         assert_eq!((f.raft.proposed(), f.group.backlog()), (Vec::new(), 0));
     }
 }
@@ -115,7 +115,7 @@ fn leader_that_steps_down_forgets_its_pending_membership_work() {
     let from_successor =
         |envelope: &mut Envelope| (envelope.cluster, envelope.address) = (ClusterId(0), address(3));
     f.deliver(9, PeerMessage::Moved { old_id: 3 }, from_successor);
-    f.standing(|standing| standing.leads = false);
+    f.raft_status(|raft_status| raft_status.leads = false);
     f.run(RaftNode::check_leadership);
     assert_eq!((f.group.backlog(), f.group.missing_confirmations(f.view())), (0, None));
     assert_eq!(advance(&mut f), []);

@@ -71,7 +71,7 @@ impl Node {
 
     fn begin_term(&mut self, leads: bool) {
         let mut script = self.raft.get();
-        (script.standing.term, script.standing.leads) = (script.standing.term + 1, leads);
+        (script.raft_status.term, script.raft_status.leads) = (script.raft_status.term + 1, leads);
         script.append(0, Bytes::new());
         script.proposed.clear();
         drop(script);
@@ -140,7 +140,7 @@ fn mkdir() -> MasterRequest {
 fn founder_starts_raft_as_the_only_voter_and_ticks_every_50_ms() {
     let mut node = Node::founder();
     let start = node.raft.get().start.clone();
-    assert_eq!((start.me, start.members, start.vouched), (node.me(), vec![(node.me(), true)], true));
+    assert_eq!((start.me, start.members, start.is_state_current), (node.me(), vec![(node.me(), true)], true));
     assert_eq!((start.ballot.term, start.applied), (1, (node.master.applied_index(), 1)));
     assert_eq!((node.master.is_ready(), &node.closed[..]), (false, &[conn(1)][..]), "the client retries");
     for (wait, ticks) in [(49, 0), (1, 1), (100, 3)] {
@@ -218,7 +218,7 @@ fn master_stops_when_it_applies_its_own_removal() {
     let mut node = Node::founder();
     [4, 5].into_iter().for_each(|master| node.commit(seat(master, master, Role::Votes)));
     for (master, expected) in [(5, None), (node.me(), Some(false))] {
-        node.commit(Change::UnseatMaster { master });
+        node.commit(Change::RemoveMaster { master });
         node.pass(50);
         assert_eq!(node.halted, expected);
     }
@@ -231,7 +231,7 @@ fn restarted_master_keeps_its_id_and_leaves_replayed_records_to_raft() {
     node.commit(seat(4, 4, Role::Votes));
     let restarted = Node::start(node.disk.clone(), false);
     let start = restarted.raft.get().start.clone();
-    assert_eq!((start.me, start.applied.0, start.vouched), (node.me(), founded, false));
+    assert_eq!((start.me, start.applied.0, start.is_state_current), (node.me(), founded, false));
     let records: Vec<_> =
         start.entries.iter().map(|entry| (entry.index, entry.term, entry.op == 0)).collect();
     let expected = (founded + 1..=node.master.applied_index()).map(|index| (index, 2, index == founded + 1));
@@ -245,7 +245,7 @@ fn master_that_lost_its_vote_or_records_waits_for_a_copy_under_a_new_id() {
     let old = node.me();
     let mut disk = node.disk.clone();
     disk.delete(&disk.first("master-vote"));
-    node.raft.get().standing.forgot = true;
+    node.raft.get().raft_status.has_lost_acked_entry = true;
     node.feed(Input::Wake);
     for (node, reason) in [(node, "records are missing"), (Node::start(disk, false), "lost its vote")] {
         let group = &node.master.raft;
@@ -258,7 +258,7 @@ fn master_that_lost_its_vote_or_records_waits_for_a_copy_under_a_new_id() {
 fn empty_master_installs_the_checkpoint_of_the_leader_and_starts_raft() {
     let (mut leader, mut node) = (Fixture::leader(), Node::start(MemoryDisk::new(), true));
     let me = node.me();
-    leader.apply(Change::UnseatMaster { master: 3 });
+    leader.apply(Change::RemoveMaster { master: 3 });
     leader.apply(seat(me, 3, Role::Joins));
     leader.run(|group, view, out| group.offer_checkpoint(view, me, out));
     for _ in 0..10 {
@@ -270,7 +270,7 @@ fn empty_master_installs_the_checkpoint_of_the_leader_and_starts_raft() {
     }
     assert_eq!(leader.raft.calls(), [format!("supplied {me}: true")]);
     let start = node.raft.get().start.clone();
-    assert_eq!((start.me, start.applied, start.vouched), (me, (APPLIED + 2, TERM), false));
+    assert_eq!((start.me, start.applied, start.is_state_current), (me, (APPLIED + 2, TERM), false));
     assert_eq!(start.members, [(1, true), (2, true), (me, false)]);
     assert_eq!(Node::start(node.disk, true).me(), me);
 }

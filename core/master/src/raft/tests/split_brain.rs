@@ -59,11 +59,15 @@ fn later_request_in_the_log_overrules_only_with_a_majority_present() {
         [(true, 1, true, false), (false, 1, false, false), (true, 0, false, true)]
     {
         let mut f = Fixture::starting();
-        let (op, payload) =
-            Command { origin: Some(REQUEST_KEY.into()), at: f.wall(), change: Change::Tell {}, time: None }
-                .encode();
+        let (op, payload) = Command {
+            origin: Some(REQUEST_KEY.into()),
+            at: f.wall(),
+            change: Change::RecordTime {},
+            time: None,
+        }
+        .encode();
         f.group.startup.on_record(&Entry { index: APPLIED + 1, term: TERM, op, payload: payload.into() });
-        f.start_write(APPLIED + 2, Change::Tell {});
+        f.start_write(APPLIED + 2, Change::RecordTime {});
         if has_majority {
             f.report(1, |_| {});
         }
@@ -227,7 +231,7 @@ fn backup_is_accepted_only_if_the_other_masters_cannot_continue() {
         ),
         (
             "both diverged",
-            |f| [1, 3].into_iter().for_each(|m| f.report(m, |s| s.parted = Some((1, 1)))),
+            |f| [1, 3].into_iter().for_each(|m| f.report(m, |s| s.diverged_from = Some((1, 1)))),
             2_000,
             "start alone",
         ),

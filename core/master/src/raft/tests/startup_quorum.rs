@@ -42,7 +42,7 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
             "a write is in flight",
             |f| {
                 pair_with(f, &[0, 0]);
-                f.start_write(APPLIED, Change::Tell {});
+                f.start_write(APPLIED, Change::RecordTime {});
             },
             true,
             &[],
@@ -85,13 +85,17 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
             &[],
         ),
     ];
-    for (name, setup, may_campaign, votes_for, expected) in rows {
+    for (name, setup, may_campaign, allowed_candidates, expected) in rows {
         let mut f = Fixture::starting();
         setup(&mut f);
         f.tick();
         f.tick();
         let trust = f.raft.get().trust.take().unwrap();
-        assert_eq!((trust.stands, &trust.votes_for[..]), (*may_campaign, *votes_for), "{name}");
+        assert_eq!(
+            (trust.stands, &trust.allowed_candidates[..]),
+            (*may_campaign, *allowed_candidates),
+            "{name}"
+        );
         let calls = f.raft.calls();
         assert_eq!(
             calls.iter().filter_map(|call| call.split(' ').next()).collect::<Vec<_>>(),
@@ -104,10 +108,12 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
 /// Returns the status of a former leader whose last write has been in flight for `ms`.
 fn status_with_hung_write(ms: u64, others_restarted: bool) -> PeerStatus {
     let mut f = Fixture::starting();
-    f.start_write(APPLIED + 1, Change::Tell {});
+    f.start_write(APPLIED + 1, Change::RecordTime {});
     f.pass(ms);
-    [1, 3].into_iter().for_each(|master| f.report(master, |status| status.vouched = !others_restarted));
-    f.standing(|standing| (standing.vouched, standing.end.1) = (true, APPLIED + 1));
+    [1, 3]
+        .into_iter()
+        .for_each(|master| f.report(master, |status| status.is_state_current = !others_restarted));
+    f.raft_status(|raft_status| (raft_status.is_state_current, raft_status.end.1) = (true, APPLIED + 1));
     f.run(|group, view, _| group.own_status(view))
 }
 
@@ -124,13 +130,13 @@ fn restarted_masters_elect_a_leader_without_one_whose_disk_hangs() {
         let hung = PeerStatus { decided: Some(f.position(committed)), ..status_with_hung_write(ms, true) };
         f.report(3, |status| *status = PeerStatus { answers: status.answers, ..hung });
         f.report(1, |status| {
-            (status.vouched, status.server_reports, status.lacks) =
+            (status.is_state_current, status.server_reports, status.lacks) =
                 (false, servers.len() as u32, committed > 0);
         });
         f.servers_report(servers);
         f.tick();
         let trust = f.raft.get().trust.take().unwrap();
-        assert_eq!((trust.stands, trust.votes_for.contains(&1)), (is_elected, is_elected), "{name}");
+        assert_eq!((trust.stands, trust.allowed_candidates.contains(&1)), (is_elected, is_elected), "{name}");
     }
     assert_eq!(status_with_hung_write(10_000, false).end, (TERM, APPLIED + 1));
 }
@@ -141,7 +147,7 @@ fn only_masters_that_responded_recently_can_confirm_this_one() {
     for (leader, has_leader) in [(1, true), (0, true), (0, false)] {
         for (wait, expected) in rows {
             let mut f = Fixture::starting();
-            f.standing(|standing| standing.leader = leader);
+            f.raft_status(|raft_status| raft_status.leader = leader);
             f.report(1, |status| status.has_leader = has_leader);
             f.contact(3, levels::CLIENTS);
             f.pass(wait);
@@ -172,10 +178,10 @@ fn all_masters_advance_to_the_same_unused_term() {
 
 #[test]
 fn confirmed_master_advances_the_term_only_for_one_that_has_just_started() {
-    for (vouched, calls) in [(true, 0), (false, 1)] {
+    for (is_state_current, calls) in [(true, 0), (false, 1)] {
         let mut f = Fixture::follower();
-        f.standing(|standing| standing.leader = 0);
-        f.report(3, |status| status.vouched = vouched);
+        f.raft_status(|raft_status| raft_status.leader = 0);
+        f.report(3, |status| status.is_state_current = is_state_current);
         f.tick();
         assert_eq!(f.raft.calls().len(), calls);
         assert_eq!(f.raft.get().trust, Some(Trust { stands: true, ..Trust::default() }));
@@ -189,10 +195,10 @@ fn check_starts_afresh_after_there_was_a_leader() {
         pair_with(&mut f, &[0, 0]);
         f.tick();
         assert_eq!((f.raft.calls().len(), f.group.server_reports(f.view())), (2, (4, 2)));
-        f.standing(|standing| standing.leader = 1);
+        f.raft_status(|raft_status| raft_status.leader = 1);
         f.tick();
         assert_eq!(f.group.server_reports(f.view()), (4, 0));
-        f.standing(|standing| standing.leader = 0);
+        f.raft_status(|raft_status| raft_status.leader = 0);
     }
 }
 
@@ -218,8 +224,8 @@ fn report_of_a_known_and_still_connected_chunkserver_counts_for_5_seconds() {
 fn uncommitted_start_of_a_run_counts_until_it_is_overwritten() {
     let mut f = Fixture::starting();
     let position = LogPosition { run: APPLIED + 1, began: UnixMs(APPLIED + 1), index: APPLIED + 1 };
-    f.standing(|standing| standing.end.1 += 1);
-    for (change, expected) in [(Change::Start {}, true), (Change::Tell {}, false)] {
+    f.raft_status(|raft_status| raft_status.end.1 += 1);
+    for (change, expected) in [(Change::Start {}, true), (Change::RecordTime {}, false)] {
         f.start_write(APPLIED + 1, change);
         assert_eq!(f.group.log_has_passed(f.view(), position), expected);
     }
@@ -227,9 +233,11 @@ fn uncommitted_start_of_a_run_counts_until_it_is_overwritten() {
 
 #[test]
 fn status_is_sent_ten_times_as_often_until_a_leader_has_confirmed_this_master() {
-    for (leader, vouched, interval) in [(1, true, 1_000), (1, false, 100), (0, true, 100)] {
+    for (leader, is_state_current, interval) in [(1, true, 1_000), (1, false, 100), (0, true, 100)] {
         let mut f = Fixture::follower();
-        f.standing(|standing| (standing.leader, standing.vouched) = (leader, vouched));
+        f.raft_status(|raft_status| {
+            (raft_status.leader, raft_status.is_state_current) = (leader, is_state_current)
+        });
         let round =
             ["PeerStatus to 1 at m1", "PeerStatus to 3 at m3", "Fitness to 1 at m1", "Fitness to 3 at m3"];
         for (wait, expected) in [(0, &round[..]), (interval - 1, &[]), (1, &round)] {
@@ -256,7 +264,7 @@ fn leaderless_master_also_tries_configured_addresses_and_probes_unknown_releases
         let mut f = Fixture::starting_at(level);
         (f.group.membership.address, f.group.membership.configured_addresses) =
             (address(8), [1, 7, 8].map(address).into());
-        f.standing(|standing| standing.leader = leader);
+        f.raft_status(|raft_status| raft_status.leader = leader);
         f.contact(1, levels::PEER_STATUS);
         f.tick();
         f.expect(expected);
@@ -281,12 +289,13 @@ fn status_request_is_answered_with_the_current_state() {
         PeerMessage::PeerStatus(PeerStatus { asks: requested_at, term: (1 << 62) + 1, ..f.status() }),
     );
     f.expect(&["Warn"]);
-    f.standing(|standing| (standing.leader, standing.parted) = (0, DIVERGED));
+    f.raft_status(|raft_status| (raft_status.leader, raft_status.diverged_from) = (0, DIVERGED));
     f.servers_report(&[1]);
     f.fill_disk();
     f.tick();
-    let (lacks, full, parted) = (true, true, Some((1, TERM)));
-    let expected = PeerStatus { lacks, full, parted, server_reports: 1, has_leader: false, ..expected };
+    let (lacks, full, diverged_from) = (true, true, Some((1, TERM)));
+    let expected =
+        PeerStatus { lacks, full, diverged_from, server_reports: 1, has_leader: false, ..expected };
     assert_eq!(f.group.own_status(f.view()), expected);
 }
 
@@ -309,16 +318,16 @@ fn only_a_response_to_a_request_of_this_process_shows_that_a_voter_is_alive() {
 #[test]
 fn new_leader_waits_for_chunkservers_unless_all_voters_or_a_confirmed_majority_are_present() {
     let rows: &[(&str, bool, Setup, bool)] = &[
-        ("all present", false, |f| all_but(f, 1, |s| s.vouched = false), false),
+        ("all present", false, |f| all_but(f, 1, |s| s.is_state_current = false), false),
         ("confirmed majority", true, |f| f.report(1, |_| {}), false),
         ("with an earlier release", true, |f| f.contact(1, levels::CLIENTS), false),
-        ("the other has just started", true, |f| f.report(1, |s| s.vouched = false), true),
+        ("the other has just started", true, |f| f.report(1, |s| s.is_state_current = false), true),
         ("this one has just started", false, |f| f.report(1, |_| {}), true),
         ("no other", true, |_| {}, true),
     ];
-    for (name, vouched, setup, waits) in rows {
+    for (name, is_state_current, setup, waits) in rows {
         let mut f = Fixture::starting();
-        f.standing(|standing| standing.vouched = *vouched);
+        f.raft_status(|raft_status| raft_status.is_state_current = *is_state_current);
         setup(&mut f);
         f.tick();
         f.elect();
@@ -396,7 +405,7 @@ fn missing_leader_is_explained_by_what_would_help() {
         (
             |f| {
                 pair_with(f, &[]);
-                f.standing(|standing| standing.vouched = true);
+                f.raft_status(|raft_status| raft_status.is_state_current = true);
             },
             "the masters are electing a leader",
         ),
@@ -423,7 +432,10 @@ fn missing_leader_is_explained_by_what_would_help() {
             },
             "the cluster was at 13): start m3.",
         ),
-        (|f| f.standing(|standing| standing.parted = DIVERGED), "after record 4 this master's log differs"),
+        (
+            |f| f.raft_status(|raft_status| raft_status.diverged_from = DIVERGED),
+            "after record 4 this master's log differs",
+        ),
         (
             |f| {
                 pair_with(f, &[]);
@@ -432,7 +444,7 @@ fn missing_leader_is_explained_by_what_would_help() {
             "no response from m3, and the move of the master at m2 to m8 is not recorded yet",
         ),
         (|f| f.group.membership.address = address(8), "no response from m1 and m3; if"),
-        (|f| f.standing(|standing| standing.leader = 3), "the master at m3 leads"),
+        (|f| f.raft_status(|raft_status| raft_status.leader = 3), "the master at m3 leads"),
     ];
     for (setup, expected) in rows {
         let mut f = Fixture::starting();
@@ -455,15 +467,15 @@ fn missing_leader_is_logged_after_5_seconds_and_when_the_reason_changes() {
     f.report(1, |_| {});
     assert_eq!(notes_after(&mut f, 100), 2);
     assert_eq!(f.notes[1], (Level::Warn, f.group.why_no_leader(f.view())));
-    f.standing(|standing| standing.leader = 1);
+    f.raft_status(|raft_status| raft_status.leader = 1);
     notes_after(&mut f, 100);
-    f.standing(|standing| standing.leader = 0);
+    f.raft_status(|raft_status| raft_status.leader = 0);
     assert_eq!([100, 4_900, 100].map(|ms| notes_after(&mut f, ms)), [2, 2, 3]);
 }
 
 #[test]
 fn leader_does_not_serve_while_a_member_knows_of_records_that_it_lacks() {
-    for (from, records, lacks, parted, expected) in [
+    for (from, records, lacks, diverged_from, expected) in [
         (1, 0, true, None, None),
         (9, 1, false, None, None),
         (1, 0, false, Some((ME, TERM - 1)), None),
@@ -473,7 +485,9 @@ fn leader_does_not_serve_while_a_member_knows_of_records_that_it_lacks() {
     ] {
         let mut f = Fixture::leader();
         let decided = Some(f.position(records));
-        f.report(from, |status| (status.decided, status.lacks, status.parted) = (decided, lacks, parted));
+        f.report(from, |status| {
+            (status.decided, status.lacks, status.diverged_from) = (decided, lacks, diverged_from)
+        });
         match (f.group.may_lead(f.view()), expected) {
             (Ok(()), None) => {}
             (Err(MasterError::Outdated(reason)), Some(expected)) => {

@@ -72,7 +72,7 @@ fn lost_piece_is_sent_again_and_a_restarted_receiver_gets_a_new_offer() {
     f.receive(3, Next { index: APPLIED - 1, offset: second });
     f.receive(1, Next { index: APPLIED, offset: 0 });
     f.expect(&[]);
-    f.apply(Change::Tell {});
+    f.apply(Change::RecordTime {});
     f.receive(3, Next { index: APPLIED, offset: 0 });
     assert_eq!(f.last_message(), Offer { index: APPLIED + 1, term: TERM });
 }
@@ -80,7 +80,7 @@ fn lost_piece_is_sent_again_and_a_restarted_receiver_gets_a_new_offer() {
 #[test]
 fn log_is_retained_for_the_oldest_transfer_until_it_ends() {
     let mut f = sending();
-    f.apply(Change::Tell {});
+    f.apply(Change::RecordTime {});
     f.run(|group, view, out| group.take_work(view, Work { lacking: vec![1], ..Work::default() }, out));
     f.expect(&["Offer to 1 at m1"]);
     for (index, needed) in [(APPLIED + 1, APPLIED), (APPLIED, APPLIED + 1)] {
@@ -154,7 +154,7 @@ fn rename_waits_for_a_new_id_and_for_writes_in_flight() {
     let writes: [Setup; 2] = [
         |f| f.run(|group, _, out| group.votes.write(Vote::default(), out)),
         |f| {
-            f.log.append(record(2, Change::Tell {}));
+            f.log.append(record(2, Change::RecordTime {}));
             assert!(f.log.advance(f.now).disk.is_some());
         },
     ];
@@ -208,10 +208,10 @@ fn offer_is_declined_if_the_log_has_it_and_ignored_if_the_logs_have_diverged() {
     let (declined, taken): (&[_], &[_]) = (&["Supplied to 1 at m1"], &["Info", "remove checkpoint.copy"]);
     let rows: &[(Setup, u64, u64, &[&str])] = &[
         (|_| {}, APPLIED, TERM - 1, declined),
-        (|f| f.standing(|standing| standing.end.1 = 50), 50, TERM, declined),
-        (|f| f.standing(|standing| standing.end.1 = 50), 50, TERM + 1, taken),
+        (|f| f.raft_status(|raft_status| raft_status.end.1 = 50), 50, TERM, declined),
+        (|f| f.raft_status(|raft_status| raft_status.end.1 = 50), 50, TERM + 1, taken),
         (Fixture::await_copy, APPLIED, TERM, taken),
-        (|f| f.standing(|standing| standing.parted = DIVERGED), 50, TERM, &[]),
+        (|f| f.raft_status(|raft_status| raft_status.diverged_from = DIVERGED), 50, TERM, &[]),
         (|f| f.report(1, |status| status.lacks = true), 50, TERM, &[]),
         (|f| f.report(3, |status| status.lacks = true), 50, TERM, taken),
     ];
@@ -245,7 +245,7 @@ fn disk_error_ends_the_transfer_and_removes_a_file_that_may_have_been_renamed() 
 #[test]
 fn received_checkpoint_is_installed_only_if_the_log_is_behind_it() {
     // The checkpoint is `ahead` records ahead of the catalog, which the replayed records follow.
-    let no_op = |index| record(index, Change::Tell {});
+    let no_op = |index| record(index, Change::RecordTime {});
     let other_run = record(12, Change::Start {});
     for (ahead, replayed, committed, is_installed) in [
         (None, vec![], 0, false),
@@ -258,7 +258,7 @@ fn received_checkpoint_is_installed_only_if_the_log_is_behind_it() {
         (Some(2), vec![other_run], 12, false),
     ] {
         let (mut f, mut sender) = (Fixture::starting(), Fixture::starting());
-        (0..ahead.unwrap_or(0)).for_each(|_| sender.apply(Change::Tell {}));
+        (0..ahead.unwrap_or(0)).for_each(|_| sender.apply(Change::RecordTime {}));
         (f.group.restored, f.group.recovered_commit_index) = (replayed, committed);
         f.group.transfer.waiting = Some((50, ahead.map(|_| Box::new(sender.catalog))));
         f.run(RaftNode::join);

@@ -113,7 +113,7 @@ fn revoked_user_gets_no_new_token_and_old_tokens_expire() {
     let mut rig = three_servers(3);
     rig.call_as(101, "", invite(3, Role::User, "ann", &[])).unwrap();
     rig.join(102, 3, 9, None);
-    rig.master.propose(Change::Windows {});
+    rig.master.propose(Change::EnableRangeTokens {});
     rig.advance(2_000, &[1, 2, 3]);
     let (pack, grant) = begin_pack(&mut rig);
     make(&mut rig, pack, &["/a", "/b"]);

@@ -22,7 +22,7 @@ impl Host {
 
     /// As [`Host::send`], without heartbeats that report free space.
     fn renew(&mut self) {
-        self.delegated.go_on(self.rig.now);
+        self.delegated.make_progress(self.rig.now);
         self.collect();
         self.deliver();
     }

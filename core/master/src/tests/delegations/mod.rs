@@ -100,7 +100,7 @@ impl Host {
     fn send(&mut self) {
         // Wait longer than the mount's batching delay.
         self.rig.advance(30 * u64::from(self.delegated.unsent().0 > 0), SERVERS);
-        self.delegated.go_on(self.rig.now);
+        self.delegated.make_progress(self.rig.now);
         self.collect();
         self.deliver();
     }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::*;
-use cairn_core_types::consensus::{Consensus, Entry, Standing, Start, Trust, Work};
+use cairn_core_types::consensus::{Consensus, Entry, RaftStatus, Start, Trust, Work};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Mode {
@@ -57,10 +57,10 @@ impl Consensus for Controlled {
         self.inner.begin(start);
     }
 
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         match self.control.mode() {
-            Mode::Following(leader) => Standing { leader, leads: false, ..self.inner.standing() },
-            _ => self.inner.standing(),
+            Mode::Following(leader) => RaftStatus { leader, leads: false, ..self.inner.raft_status() },
+            _ => self.inner.raft_status(),
         }
     }
 
@@ -97,15 +97,15 @@ impl Consensus for Controlled {
     }
 
     fn tick(&mut self) {}
-    fn hear(&mut self, _: &[u8]) {}
+    fn on_message_received(&mut self, _: &[u8]) {}
     fn receive_unverified(&mut self, _: &[u8]) {}
     fn receive_if_unanimous(&mut self, _: &[u8]) {}
     fn forget(&mut self, _: u64) {}
     fn confirm(&mut self, _: u64) {}
     fn hand_over(&mut self, _: &[u64]) {}
     fn trust(&mut self, _: Trust) {}
-    fn go_ahead(&mut self, _: u64) {}
+    fn advance_term(&mut self, _: u64) {}
     fn stand(&mut self) {}
-    fn supplied(&mut self, _: u64, _: bool) {}
+    fn on_checkpoint_sent(&mut self, _: u64, _: bool) {}
     fn fingerprint(&self, _: &mut dyn Hasher) {}
 }

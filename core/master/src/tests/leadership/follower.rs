@@ -10,7 +10,7 @@ fn demote(f: &mut Fixture, leader: u64) {
     let at = wall(&f.rig);
     let master = &mut f.rig.master;
     let seat =
-        |n| Change::SeatMaster { master: n, address: Address::new(&format!("m{n}")), role: Role::Votes };
+        |n| Change::SetMaster { master: n, address: Address::new(&format!("m{n}")), role: Role::Votes };
     for change in [own_seat(), seat(2), seat(3)] {
         master.cx.catalog.apply(&Command { origin: None, at, time: None, change }).reply.unwrap();
     }

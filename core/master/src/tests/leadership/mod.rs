@@ -29,7 +29,7 @@ fn commit(rig: &mut Rig, change: Change) {
 /// The membership entry of the rig's own master.
 fn own_seat() -> Change {
     let master = Rng::stream(7, "master id").u64();
-    Change::SeatMaster { master, address: Address::new("master"), role: Role::Votes }
+    Change::SetMaster { master, address: Address::new("master"), role: Role::Votes }
 }
 
 /// Registers a chunkserver of this cluster that last followed a log with this lineage.

@@ -43,7 +43,7 @@ fn change_is_rejected_without_a_record_unless_one_in_flight_could_make_it_valid(
 fn changes_are_busy_while_ten_thousand_wait_for_the_log() {
     let mut rig = without_servers(config());
     rig.disk_held = true;
-    (1..10_000).for_each(|_| rig.master.propose(Change::Tell {}));
+    (1..10_000).for_each(|_| rig.master.propose(Change::RecordTime {}));
     let [last, excess] = ["/a", "/b"].map(|path| rig.send_request(mkdir(path)));
     assert!(is_busy(rig.take_result(excess)) && rig.exists("/"));
     rig.send_numbered(last, mkdir("/a"));

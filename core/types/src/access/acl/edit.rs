@@ -118,7 +118,8 @@ impl AclBuilder {
 pub fn apply(
     edits: &[Edit],
     recalculate: Recalculate,
-    (access, default): (&Acl, Option<&Acl>),
+    access: &Acl,
+    default: Option<&Acl>,
     is_directory: bool,
 ) -> Result<(Acl, Option<Acl>), AclError> {
     let (mut access, mut default) = (AclBuilder::from_acl(Some(access)), AclBuilder::from_acl(default));

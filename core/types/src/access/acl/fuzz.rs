@@ -16,7 +16,7 @@ pub fn acl_text(input: &[u8]) {
         parse_removals(&text).map(Edit::Remove),
     ];
     for edit in edits.into_iter().flatten() {
-        let Ok((access, default)) = apply(&[edit], Recalculate::UnlessGiven, (&start, None), true) else {
+        let Ok((access, default)) = apply(&[edit], Recalculate::UnlessGiven, &start, None, true) else {
             continue;
         };
         for acl in default.into_iter().chain([access]) {

@@ -152,9 +152,9 @@ fn edits_recalculate_the_mask_as_setfacl_does() {
     ] {
         let expected = after.map(|text| (acl(text), None)).map_err(AclError::MissingEntry);
         let edits = [edit];
-        assert_eq!(apply(&edits, recalculate, (&acl(before), None), false), expected, "{before} {edits:?}");
+        assert_eq!(apply(&edits, recalculate, &acl(before), None, false), expected, "{before} {edits:?}");
     }
-    let edited = apply(&[modify("d:g:x:rX")], UnlessGiven, (&acl(masked), None), true);
+    let edited = apply(&[modify("d:g:x:rX")], UnlessGiven, &acl(masked), None, true);
     assert_eq!(edited, Ok((acl(masked), Some(acl("u::rw,g::rw,g:x:rx,m::rwx,o::-")))));
 }
 

@@ -17,7 +17,7 @@ use crate::nemesis::{Cue, CueWatcher};
 use crate::plan::{Phase, Plan};
 use crate::user::AsUser;
 use crate::violation::Violations;
-use crate::workload::checker::namespace::short;
+use crate::workload::checker::namespace::truncated_debug;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{Caller, master, perform};
@@ -191,7 +191,11 @@ async fn read_as(cluster: &Cluster, reader: &impl Caller, files: &[u32]) -> Resu
                 Outcome::Read { content: Some(read), .. } if read == content(cluster, *number) => break,
                 Outcome::Failed(_) if cluster.world.now() < until => cluster.world.sleep(STEP).await,
                 outcome => {
-                    return Err(format!("{} was stored, and is now {}", path(*number), short(&outcome)));
+                    return Err(format!(
+                        "{} was stored, and is now {}",
+                        path(*number),
+                        truncated_debug(&outcome)
+                    ));
                 }
             }
         }

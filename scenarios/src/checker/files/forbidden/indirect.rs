@@ -7,7 +7,7 @@ use cairn_core::rng::Rng;
 
 use super::{acting, is_denied, put};
 use crate::cluster::Cluster;
-use crate::workload::perform::{Answer, master, status};
+use crate::workload::perform::{RequestResult, master, status};
 
 /// The user's own directory.
 const HOME: &str = "/forbidden/home";
@@ -16,7 +16,7 @@ const SHARED: &str = "/forbidden/shared";
 const SET_ID_BITS: u16 = 0o6000;
 
 /// Returns what was not denied.
-pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<String>> {
+pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> RequestResult<Vec<String>> {
     let guest = &acting(&cluster.clients[0], "guest");
     let mut allowed = Vec::new();
     if keeps_set_id_bits(cluster).await? {
@@ -32,7 +32,7 @@ pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<Stri
 }
 
 /// Puts a directory that the user cannot empty somewhere below the user's own.
-async fn above_protected_tree(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<R>> {
+async fn above_protected_tree(cluster: &Cluster, rng: &mut Rng) -> RequestResult<Vec<R>> {
     let root = &cluster.clients[0];
     let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
     let parent = format!("{HOME}{}", "/open".repeat(rng.below(3) as usize));
@@ -64,7 +64,7 @@ async fn above_protected_tree(cluster: &Cluster, rng: &mut Rng) -> Answer<Vec<R>
 }
 
 /// Closes the shared directory after the user has begun to use it.
-async fn after_revocation(cluster: &Cluster) -> Answer<Vec<R>> {
+async fn after_revocation(cluster: &Cluster) -> RequestResult<Vec<R>> {
     let root = &cluster.clients[0];
     let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
     master(owner, R::Mkdir { path: SHARED.into(), parents: false, mode: 0o777 }).await?;
@@ -87,7 +87,7 @@ async fn after_revocation(cluster: &Cluster) -> Answer<Vec<R>> {
 }
 
 /// Lets the user write to a program that runs with its owner's permissions.
-async fn keeps_set_id_bits(cluster: &Cluster) -> Answer<bool> {
+async fn keeps_set_id_bits(cluster: &Cluster) -> RequestResult<bool> {
     let (root, path) = (&cluster.clients[0], "/forbidden/program");
     let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
     let program = put(cluster, owner, path).await?;

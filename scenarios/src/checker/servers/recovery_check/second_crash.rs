@@ -8,7 +8,7 @@ use cairn_core::disk::DiskPath;
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 use cairn_core::rng::Rng;
-use runtime_sim::Again;
+use runtime_sim::SecondCrash;
 
 use crate::cluster::{Cluster, SIDECAR, chunk_path};
 
@@ -23,14 +23,18 @@ pub(super) fn draw_second_crash(
     after_power: bool,
     of_interest: Option<ChunkId>,
     rng: &mut Rng,
-) -> Again {
+) -> SecondCrash {
     // Favor a power loss, because two process crashes lose the least.
     let power = rng.chance(if after_power { 2 } else { 3 }, 4);
-    let changing = rng.chance(1, 2);
-    let after = rng.below(if changing { SECOND_CRASH_OPS_AFTER_CHANGE } else { MAX_OPS_BEFORE_SECOND_CRASH });
+    let counts_from_first_change = rng.chance(1, 2);
+    let after = rng.below(if counts_from_first_change {
+        SECOND_CRASH_OPS_AFTER_CHANGE
+    } else {
+        MAX_OPS_BEFORE_SECOND_CRASH
+    });
     let replicas: Vec<ReplicaView> = machine.replicas().collect();
     if replicas.is_empty() || rng.chance(1, 2) {
-        return Again { after, changing, power, unreadable: None };
+        return SecondCrash { after, counts_from_first_change, power, unreadable: None };
     }
     let drawn = replicas[rng.below(replicas.len() as u64) as usize];
     // Until the data is read, only the journal may know that a replica is damaged.
@@ -45,7 +49,7 @@ pub(super) fn draw_second_crash(
     }
     let unreadable = Some(DiskPath::new(replica.volume_index, &path));
     // The server acts on a read error only after it has read everything, so crash later.
-    Again { after: after * 4, changing, power, unreadable }
+    SecondCrash { after: after * 4, counts_from_first_change, power, unreadable }
 }
 
 /// Returns a chunk that has files on two of the server's volumes.

@@ -5,7 +5,7 @@ use cairn_core::time::Time;
 
 use super::super::Entry;
 use super::super::history::{Call, Recorder};
-use super::super::objects::{HistoryVerdict, judge};
+use super::super::objects::{HistoryVerdict, check_history};
 use super::super::search::MAX_SEARCH_STEPS;
 use crate::content::Content;
 use crate::operation::{Operation, Outcome};
@@ -78,7 +78,7 @@ impl HistoryBuilder {
     }
 
     fn verdict(&self) -> HistoryVerdict {
-        judge(&self.0, ROOT, MAX_SEARCH_STEPS)
+        check_history(&self.0, ROOT, MAX_SEARCH_STEPS)
     }
 
     fn assert_linearizable(self) -> HistoryBuilder {
@@ -242,13 +242,13 @@ fn report_names_the_contradiction_and_the_possible_states() {
 #[test]
 fn recorder_keeps_unanswered_calls_as_unknown() {
     let recorder = Recorder::default();
-    let first = recorder.ask("client0", &put(A, 1, true), Time(1));
-    let _never_answered = recorder.ask("client1", &delete(A), Time(2));
-    recorder.answer(first, &stored(1));
+    let first = recorder.record_invocation("client0", &put(A, 1, true), Time(1));
+    let _never_answered = recorder.record_invocation("client1", &delete(A), Time(2));
+    recorder.record_response(first, &stored(1));
     let history = recorder.history();
     assert_eq!((history[0].invoked, history[0].returned), (1, Some(3)));
     assert_eq!((history[1].invoked, history[1].returned), (2, None));
-    let verdict = judge(&history, ROOT, MAX_SEARCH_STEPS);
+    let verdict = check_history(&history, ROOT, MAX_SEARCH_STEPS);
     assert_eq!((verdict.objects, verdict.calls), (1, 2));
     assert!(verdict.contradictions.is_empty());
 }

@@ -4,9 +4,9 @@ use cairn_core::error::MasterError;
 use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest};
 use cairn_core::time::UnixNs;
 
-use super::{Editor, PIECE};
+use super::{PIECE, PosixUser};
 use crate::operation::Outcome;
-use crate::perform::{self, Acting, Caller, NewFile, failed_change, master, put};
+use crate::perform::{self, Caller, ClientAsUser, NewFile, failed_change, master, put};
 use crate::posix::compare::{CheckResult, compare_names, expect_exists, ignore_transient, violation};
 use crate::posix::state::QuotaVerdict;
 use crate::posix::{EmptyNode, PosixOp};
@@ -17,7 +17,7 @@ use crate::quotas::is_over_quota;
 const OPEN_FILE_RETENTION_MS: u64 = 600_000;
 const SHORT_RETENTION_MS: u64 = 100;
 
-impl Editor {
+impl PosixUser {
     /// Performs a change of names or attributes, and checks it against the model.
     pub(super) async fn change(&mut self, client: &impl Caller, posix_op: &PosixOp) -> CheckResult<Outcome> {
         let working_directory = self.working_directory();
@@ -262,7 +262,7 @@ impl Editor {
                 let limits =
                     self.state.limits_with_headroom(directory, [*bytes, *inodes, *snapshots]).to_protocol();
                 let request = MasterRequest::SetQuota { path: absolute(directory), limits, merge: false };
-                let answer = master(&Acting::root(client), request).await;
+                let answer = master(&ClientAsUser::root(client), request).await;
                 return Ok((answer.map_or_else(failed_change, |_| Outcome::Done), None));
             }
             other => unreachable!("{other:?} changes no name and no attribute"),

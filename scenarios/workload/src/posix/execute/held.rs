@@ -4,9 +4,9 @@
 use cairn_core::id::FileId;
 use cairn_core::message::{FileKind, Hold, MasterReply, MasterRequest, StorageOptions};
 
-use super::Editor;
+use super::PosixUser;
 use crate::operation::Outcome;
-use crate::perform::{self, Answer, Caller, master, unexpected};
+use crate::perform::{self, Caller, RequestResult, master, unexpected};
 use crate::posix::compare::{CheckError, CheckResult, expect_exists, violation};
 use crate::posix::state::{QuotaVerdict, is_handle};
 use crate::posix::{EmptyNode, PosixOp};
@@ -21,7 +21,7 @@ pub struct Released {
 }
 
 /// Starts a lease, and returns the pack that represents it.
-pub async fn begin_lease(client: &impl Caller) -> Answer<FileId> {
+pub async fn begin_lease(client: &impl Caller) -> RequestResult<FileId> {
     match master(client, MasterRequest::BeginPack { options: StorageOptions::default() }).await? {
         MasterReply::Pack(pack) => Ok(pack.file),
         other => Err(unexpected("BeginPack", &other)),
@@ -34,7 +34,7 @@ pub async fn hold_files(
     holder: FileId,
     hold: Option<Hold>,
     release: Option<FileId>,
-) -> Answer<Vec<FileId>> {
+) -> RequestResult<Vec<FileId>> {
     let (hold, release) = (Vec::from_iter(hold), Vec::from_iter(release));
     match master(client, MasterRequest::HoldFiles { holder, hold, release }).await? {
         MasterReply::Held { refused } => Ok(refused),
@@ -42,7 +42,7 @@ pub async fn hold_files(
     }
 }
 
-impl Editor {
+impl PosixUser {
     /// Returns the files that the master must free, because they were released after their last name was gone.
     pub fn released(&self) -> &[Released] {
         &self.released

@@ -33,8 +33,8 @@ fn make(path: &str) -> PosixOp {
 }
 
 /// Returns a user with one file in one directory.
-fn editor() -> Editor {
-    let mut editor = Editor::new("/desk".into(), Storage::default(), true);
+fn editor() -> PosixUser {
+    let mut editor = PosixUser::new("/desk".into(), Storage::default(), true);
     editor.is_created = true;
     for posix_op in [make("/d0"), store("/d0/f0")] {
         editor.state.apply(&posix_op).unwrap();
@@ -42,12 +42,12 @@ fn editor() -> Editor {
     editor
 }
 
-fn act(
-    editor: &mut Editor,
+fn perform(
+    editor: &mut PosixUser,
     posix_op: &PosixOp,
     responses: impl IntoIterator<Item = ClientResult>,
 ) -> Outcome {
-    with_script(responses, async |client| editor.act(client, posix_op).await)
+    with_script(responses, async |client| editor.perform(client, posix_op).await)
 }
 
 /// Runs `operation` against a client that returns `responses` in order, and checks that it used them all.
@@ -83,23 +83,23 @@ fn status() -> FileStatus {
 fn wrong_success_or_wrong_rejection_is_a_violation() {
     let unlink = PosixOp::Unlink { path: "/d0".into(), kept: false, mistaken: false };
     let refusal = || Err(ClientError::Master(MasterError::NotEmpty("/desk-0/d0".into())));
-    assert!(matches!(act(&mut editor(), &unlink, [refusal()]), Outcome::Refused(_)));
+    assert!(matches!(perform(&mut editor(), &unlink, [refusal()]), Outcome::Refused(_)));
     let done = || replied(MasterReply::Trashed(TrashId(1)));
-    let Outcome::Broken(text) = act(&mut editor(), &unlink, [done()]) else {
+    let Outcome::Broken(text) = perform(&mut editor(), &unlink, [done()]) else {
         panic!("removing a non-empty directory must be a violation")
     };
     assert!(text.ends_with("had to be rejected: the directory is not empty"), "{text}");
     let delete = PosixOp::Delete { path: "/d0".into(), recursive: true };
-    assert!(matches!(act(&mut editor(), &delete, [refusal()]), Outcome::Broken(_)));
+    assert!(matches!(perform(&mut editor(), &delete, [refusal()]), Outcome::Broken(_)));
     let mut editor = editor();
-    assert_eq!(act(&mut editor, &delete, [done()]), Outcome::Done);
+    assert_eq!(perform(&mut editor, &delete, [done()]), Outcome::Done);
     assert!(editor.state.node("/d0/f0").is_none());
 }
 
 #[test]
 fn directory_is_abandoned_after_change_with_unknown_outcome() {
     let mut editor = editor();
-    assert!(matches!(act(&mut editor, &make("/d1"), [timeout()]), Outcome::Unknown(_)));
+    assert!(matches!(perform(&mut editor, &make("/d1"), [timeout()]), Outcome::Unknown(_)));
     let [(working_directory, states)] = &editor.abandoned[..] else { panic!("{:?}", editor.abandoned) };
     let exists: Vec<bool> = states.iter().map(|state| state.node("/d1").is_some()).collect();
     assert_eq!(
@@ -114,10 +114,10 @@ fn edit_with_unknown_outcome_is_all_or_nothing() {
     let edit = PosixOp::Edit { file: "/d0/f0".into(), strokes };
     let stat_response = || replied(MasterReply::Status(status()));
     let edited = |length| Ok(ClientResponse::Edited { offset: 0, length, content: FileId(9) });
-    assert_eq!(act(&mut editor(), &edit, [stat_response(), edited(110)]), Outcome::Done);
-    assert!(matches!(act(&mut editor(), &edit, [stat_response(), edited(100)]), Outcome::Broken(_)));
+    assert_eq!(perform(&mut editor(), &edit, [stat_response(), edited(110)]), Outcome::Done);
+    assert!(matches!(perform(&mut editor(), &edit, [stat_response(), edited(100)]), Outcome::Broken(_)));
     let mut editor = editor();
-    assert!(matches!(act(&mut editor, &edit, [stat_response(), timeout()]), Outcome::Unknown(_)));
+    assert!(matches!(perform(&mut editor, &edit, [stat_response(), timeout()]), Outcome::Unknown(_)));
     assert_eq!(editor.state.uncertain_file().as_deref(), Some("/d0/f0"));
     let (old, new) = (OLD.bytes(0, 100), NEW.bytes(0, 10));
     let half = [&new[..], &old[10..]].concat();
@@ -194,7 +194,7 @@ fn only_a_file_with_a_tail_may_be_opened_with_more_than_its_length() {
     {
         let mut editor = editor();
         editor.state.set_growing("/d0/f0", is_growing);
-        let outcome = act(&mut editor, &open, [opened(length), timeout(), timeout()]);
+        let outcome = perform(&mut editor, &open, [opened(length), timeout(), timeout()]);
         assert_eq!(matches!(outcome, Outcome::Broken(_)), is_broken, "{is_growing} {length}");
     }
 }
@@ -205,8 +205,8 @@ fn uncertain_content_is_read_before_the_next_operation_on_an_open_file() {
     editor.state.apply(&store("/d0/f1")).unwrap();
     // An edit that a quota refuses can leave a file in this state.
     let contents = editor.state.contents_mut("/d0/f1").unwrap();
-    contents.ask(Change::Length(0));
-    contents.doubt();
+    contents.add_pending(Change::Length(0));
+    contents.mark_outcome_unknown();
     let opened = || Ok(ClientResponse::Opened { handle: HandleId(1), length: 100, file: FileId(9) });
     let data = || Ok(ClientResponse::Data(vec![OLD.bytes(0, 100)]));
     let (released, done) = (|| Ok(ClientResponse::Done), replied(MasterReply::Done));

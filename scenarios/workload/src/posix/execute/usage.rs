@@ -3,7 +3,7 @@
 use cairn_core::error::{ClientError, Reason};
 use cairn_core::message::{Capacity, MasterReply, MasterRequest, QuotaLimits};
 
-use super::Editor;
+use super::PosixUser;
 use crate::operation::Outcome;
 use crate::perform::{Caller, master, unexpected};
 use crate::posix::Limits;
@@ -16,7 +16,7 @@ impl Limits {
     }
 }
 
-impl Editor {
+impl PosixUser {
     /// Asks what `du`, `quota list` and `df` ask.
     pub(super) async fn compare_usage(&self, client: &impl Caller, directory: &str) -> CheckResult<Outcome> {
         let Some(status) = self.stat(client, directory).await?.filter(|status| status.directory) else {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cairn_core::client::{AppendMode, ClientRequest, ClientResponse, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 
-use super::Editor;
+use super::PosixUser;
 use crate::content::Content;
 use crate::contents::Change;
 use crate::operation::{Outcome, is_definite};
@@ -14,7 +14,7 @@ use crate::posix::compare::{CheckError, CheckResult, expect_exists, ignore_trans
 use crate::posix::state::QuotaVerdict;
 use crate::quotas::is_over_quota;
 
-impl Editor {
+impl PosixUser {
     /// Changes a file in place.
     pub(super) async fn edit(
         &mut self,
@@ -42,7 +42,7 @@ impl Editor {
             _ => original.len() as u64,
         };
         let before = contents.clone();
-        changes.iter().for_each(|change| contents.ask(change.clone()));
+        changes.iter().for_each(|change| contents.add_pending(change.clone()));
         let request = ClientRequest::Edit {
             file: status.node,
             storage: (status.replication, 0),
@@ -54,17 +54,17 @@ impl Editor {
                 let (Some(&first), Some(&last)) = (refusable.first(), refusable.last()) else {
                     return violation(&path, format!("an edit that fits was refused: {error}"));
                 };
-                contents.forget();
-                changes[..first].iter().for_each(|change| contents.ask(change.clone()));
-                contents.done();
-                changes[first..last].iter().for_each(|change| contents.ask(change.clone()));
-                contents.doubt();
+                contents.discard_pending();
+                changes[..first].iter().for_each(|change| contents.add_pending(change.clone()));
+                contents.apply_pending();
+                changes[first..last].iter().for_each(|change| contents.add_pending(change.clone()));
+                contents.mark_outcome_unknown();
                 Outcome::Failed(error)
             }
             Ok(_) if exceeds => return violation(&path, format!("{strokes:?} exceeded a quota")),
             Ok(_) if is_refused => return violation(&path, "bytes were written beyond its end"),
             Ok(ClientResponse::Edited { offset, length, .. }) => {
-                contents.done();
+                contents.apply_pending();
                 let new_length = contents.known().unwrap_or_default().len() as u64;
                 if (offset, length) != (start, new_length) {
                     let text =
@@ -75,7 +75,7 @@ impl Editor {
             }
             Ok(other) => return violation(&path, format!("unexpected response to an edit: {other:?}")),
             Err(ClientError::Master(refusal)) if is_definite(&refusal) => {
-                contents.done();
+                contents.apply_pending();
                 if !is_refused {
                     return violation(&path, format!("a valid edit was rejected: {refusal}"));
                 }
@@ -84,9 +84,9 @@ impl Editor {
             Err(error @ (ClientError::Closed | ClientError::BadHandle)) => {
                 // A dead client's request may still arrive.
                 if refusable.is_empty() {
-                    contents.done()
+                    contents.apply_pending()
                 } else {
-                    contents.doubt()
+                    contents.mark_outcome_unknown()
                 };
                 let after = self.state.clone();
                 self.state.contents_mut(file).into_iter().for_each(|contents| *contents = before.clone());
@@ -94,7 +94,7 @@ impl Editor {
                 return Ok(Outcome::Unknown(error));
             }
             Err(error) if !refusable.is_empty() => {
-                contents.doubt();
+                contents.mark_outcome_unknown();
                 return Ok(Outcome::Unknown(error));
             }
             Err(error) => {
@@ -206,8 +206,8 @@ impl Editor {
 
     fn record_append(&mut self, file: &str, record: Bytes) {
         if let Some(contents) = self.state.contents_mut(file) {
-            contents.ask(Change::Add(record));
-            contents.done();
+            contents.add_pending(Change::Add(record));
+            contents.apply_pending();
         }
     }
 }

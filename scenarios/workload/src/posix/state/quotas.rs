@@ -53,7 +53,7 @@ impl Node {
     /// Returns the length that is in the master's log, which lacks the bytes of an open tail.
     fn logged_length(&self) -> Bounds {
         let Kind::File { contents, may_have_tail } = &self.kind else { return [0; 2] };
-        [if *may_have_tail { 0 } else { contents.shortest() as i64 }, contents.longest() as i64]
+        [if *may_have_tail { 0 } else { contents.min_length() as i64 }, contents.max_length() as i64]
     }
 
     fn has_tail(&self) -> bool {

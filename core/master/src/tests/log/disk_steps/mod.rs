@@ -54,7 +54,7 @@ fn describe(request: &DiskRequest) -> String {
 fn catalog_at(records: u64) -> Catalog {
     let mut catalog = Catalog::default();
     for index in 1..=records {
-        let change = if index == 1 { Change::Format { cluster: CLUSTER } } else { Change::Tell {} };
+        let change = if index == 1 { Change::Format { cluster: CLUSTER } } else { Change::RecordTime {} };
         catalog.apply(&Command { origin: None, at: UnixMs(index), change, time: None });
     }
     catalog

@@ -239,13 +239,13 @@ fn an_older_copy_of_the_last_segment_does_not_continue_a_newer_checkpoint() {
         fixture.run();
         command
     };
-    for uncommitted in [Change::Tell {}, Change::Lead { term: 2 }] {
+    for uncommitted in [Change::RecordTime {}, Change::Lead { term: 2 }] {
         let (mut fixture, mut catalog) = (Fixture::with_records(1, ONE_SEGMENT), catalog_at(1));
         let raise = Change::Raise { level: cairn_core_types::levels::LATEST, clients: 1 };
         catalog.apply(&write(&mut fixture, 2, 10, raise));
         write(&mut fixture, 3, 20, uncommitted);
-        write(&mut fixture, 4, 20, Change::Tell {});
-        write(&mut fixture, 5, 20, Change::Tell {});
+        write(&mut fixture, 4, 20, Change::RecordTime {});
+        write(&mut fixture, 5, 20, Change::RecordTime {});
         let older = fixture.disk.edit(".log").clone();
         for (index, change) in [(3, Change::Lead { term: 3 }), (4, Change::Start {})] {
             catalog.apply(&write(&mut fixture, index, 30, change));
