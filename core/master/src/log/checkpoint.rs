@@ -264,6 +264,11 @@ impl Checkpoints {
         if !matches!(self.state, State::Idle) || !is_due || config.checkpoint_bytes == 0 || log.is_full() {
             return;
         }
+        // Records that are not applied yet also grow the log. A second checkpoint of the same record would count as
+        // its own predecessor, and leave no fallback.
+        if self.newest == Some(catalog.applied()) {
+            return;
+        }
         reached!("checkpoint.begun");
         self.index = catalog.applied();
         self.covered_log_bytes = log.grown();

@@ -111,6 +111,14 @@ fn the_previous_checkpoint_and_the_log_after_it_are_retained() {
 }
 
 #[test]
+fn the_fallback_checkpoint_stays_while_no_record_is_applied_after_the_newest() {
+    let (mut fixture, mut checkpoints) = (Fixture::with_records(3, SMALL_SEGMENTS), Checkpoints::default());
+    checkpoints.on_found([2, 3]);
+    checkpoints.on_loaded(3);
+    assert_eq!(attempt(&mut fixture, &mut checkpoints, 1), NO_REQUESTS);
+}
+
+#[test]
 fn a_failed_checkpoint_is_removed_and_retried_after_a_minute() {
     for (done, step) in (1..).zip(["remove", "write", "sync checkpoint", "rename", "sync directory"]) {
         let (mut fixture, mut checkpoints) = (Fixture::with_records(3, ONE_SEGMENT), Checkpoints::default());
