@@ -84,7 +84,7 @@ pub(crate) struct ClassScan {
     /// Whether a `SetTargets` record is proposed but not yet applied.
     is_change_in_flight: bool,
     /// Whether the last complete round found nothing.
-    is_over: bool,
+    is_idle: bool,
     /// Whether the current round has found anything.
     has_found_work: bool,
     /// Whether a class changed during this round. If so, `demands` may understate what files require.
@@ -122,7 +122,7 @@ impl ClassScan {
 
     /// Runs at full speed until a whole round finds nothing.
     pub(crate) fn wake(&mut self) {
-        self.is_over = false;
+        self.is_idle = false;
         self.has_found_work = true;
     }
 
@@ -171,7 +171,7 @@ impl ClassScan {
         self.next_step = now + STEP_INTERVAL;
     }
 
-    pub(crate) fn on_ordered(&mut self) {
+    pub(crate) fn on_change_applied(&mut self) {
         self.is_change_in_flight = false;
     }
 
@@ -240,8 +240,8 @@ impl ClassScan {
     /// same lower requirement.
     fn end_round(&mut self, catalog: &Catalog) -> Vec<TargetChange> {
         self.next = FileId(0);
-        self.is_over = !take(&mut self.has_found_work);
-        let before = take(&mut self.downgrade_candidates);
+        self.is_idle = !take(&mut self.has_found_work);
+        let previous_candidates = take(&mut self.downgrade_candidates);
         let is_invalidated = take(&mut self.is_invalidated);
         self.lost.retain(|file, _| !catalog.is_discarded(*file));
         let mut goals = Vec::new();
@@ -258,7 +258,7 @@ impl ClassScan {
             };
             let Some(demand) = users.keeping() else { continue };
             if users.is_stale {
-                self.is_over = false;
+                self.is_idle = false;
             } else if users.is_mixed() {
                 self.conflicts.insert(id, Conflict::Mixed);
             } else if users.wants_cold && demand.class != StorageClass::Cold {
@@ -270,12 +270,13 @@ impl ClassScan {
                 continue;
             }
             let goal = TargetChange { chunk: id, refs: chunk.refs, keeping: lower };
-            if before.get(&id) != Some(&(lower, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES {
+            if previous_candidates.get(&id) != Some(&(lower, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES
+            {
                 self.downgrade_candidates.insert(id, (lower, chunk.refs));
             } else if catalog.may_be_in_snapshot(id) {
                 match target_if_in_snapshot(lower, chunk.keeping()) {
                     keeping if keeping != chunk.keeping() => goals.push(TargetChange { keeping, ..goal }),
-                    _ => self.is_over &= !self.predating.queue_for_search(goal),
+                    _ => self.is_idle &= !self.predating.queue_for_search(goal),
                 }
             } else {
                 goals.push(goal);
@@ -286,13 +287,13 @@ impl ClassScan {
 
     /// Whether the last full round found nothing to change.
     pub(crate) fn is_idle(&self) -> bool {
-        self.is_over
+        self.is_idle
     }
 
     /// Returns the time of the next step, if the scan is still finding work.
     pub(super) fn next_class_scan_step(&self, cx: &Context) -> Option<Time> {
-        let ClassScan { is_over, is_change_in_flight, next_step, .. } = *self;
-        (cx.catalog.has_classes() && !is_over && !is_change_in_flight && !cx.log.is_full())
+        let ClassScan { is_idle, is_change_in_flight, next_step, .. } = *self;
+        (cx.catalog.has_classes() && !is_idle && !is_change_in_flight && !cx.log.is_full())
             .then_some(next_step)
     }
 
@@ -317,7 +318,7 @@ impl ClassScan {
     /// Deletes `scratch` files that have been lost for a day. There may be many, so this runs only while the
     /// scan is idle.
     fn delete_lost(&mut self, cx: &Context, cluster: &Cluster, out: &mut Outbox) {
-        if !self.is_over || self.lost.is_empty() {
+        if !self.is_idle || self.lost.is_empty() {
             return;
         }
         let old: Vec<_> =

@@ -77,7 +77,7 @@ impl ReplicaDeletion {
     }
 
     /// Records that these drops are logged.
-    pub(crate) fn on_ordered(&mut self, drops: Vec<ReplicaDrop>) {
+    pub(crate) fn on_drops_committed(&mut self, drops: Vec<ReplicaDrop>) {
         invariant!(self.is_drop_in_flight, "drops were logged that this leader did not propose");
         self.committed_drops.get_or_insert_default().extend(drops);
     }
@@ -249,7 +249,7 @@ impl ReplicaDeletion {
                 let unsealed = matches!(report.state, ReplicaState::Open | ReplicaState::Fenced);
                 if quality == Quality::Good {
                     // The chunk has enough durable replicas, so the one in memory is surplus.
-                    if meets_target && !cluster.locations.lasts(&replica, target) {
+                    if meets_target && !cluster.locations.is_durable_for(&replica, target) {
                         self.queue(replica.server, &report, DropReason::Excess);
                     }
                     continue;
@@ -301,7 +301,7 @@ impl ReplicaDeletion {
             self.dropped += 1;
             let expected = cx.expected(drop.chunk);
             cluster.locations.remove(drop.server, drop.chunk, drop.volume, expected);
-            cluster.locations.leave(drop.server, drop.chunk);
+            cluster.locations.on_drop_sent(drop.server, drop.chunk);
             out.send(
                 peer,
                 ToServer::Drop {
@@ -363,8 +363,8 @@ pub(super) fn may_drop(
                 .collect();
             let enough = others.len() >= usize::from(target.replicas);
             // A stale replica may have become good since it was queued.
-            let lasts = |replica| cluster.locations.lasts(replica, target);
-            let is_good = good.iter().any(|(_, r)| r.server == drop.server && lasts(r));
+            let is_durable = |replica| cluster.locations.is_durable_for(replica, target);
+            let is_good = good.iter().any(|(_, r)| r.server == drop.server && is_durable(r));
             enough && !(is_good && would_vacate_rack(cx, cluster, chunk, drop.server))
         }
     }

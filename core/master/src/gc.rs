@@ -144,7 +144,7 @@ pub(super) struct GarbageCollector {
     is_pass_awaited: bool,
     uses: Uses,
     /// The bytes that deleting each snapshot alone would free.
-    frees: BTreeMap<u16, u64>,
+    reclaimable_by_snapshot: BTreeMap<u16, u64>,
     list: ExtentList,
     last_page_request: Time,
     /// The total bytes of all extents sent to compactors.
@@ -163,8 +163,8 @@ impl GarbageCollector {
     }
 
     /// The bytes that deleting each snapshot would free, as of the last mark phase.
-    pub(super) fn frees(&self) -> &BTreeMap<u16, u64> {
-        &self.frees
+    pub(super) fn reclaimable_by_snapshot(&self) -> &BTreeMap<u16, u64> {
+        &self.reclaimable_by_snapshot
     }
 
     /// Records that a user has requested a compaction.
@@ -375,9 +375,9 @@ impl GarbageCollector {
                 return Some(Job::EstimateReclaimable(GcPass::of_snapshots(&cx.catalog, numbers)));
             }
             None if is_pass_current || !self.is_pass_awaited && !self.is_pass_due(cx.now, may_free) => {
-                let spare = scan.unchecked();
-                return (!spare.is_empty())
-                    .then(|| Job::FindSnapshotHolders(Holders::new(&cx.catalog, spare.clone())));
+                let unchecked = scan.unchecked();
+                return (!unchecked.is_empty())
+                    .then(|| Job::FindSnapshotHolders(Holders::new(&cx.catalog, unchecked.clone())));
             }
             None => {}
         }
@@ -391,7 +391,7 @@ impl GarbageCollector {
     fn end_gc_pass(&mut self, cx: &Context, gc_pass: &GcPass, out: &mut Outbox) {
         let catalog = &cx.catalog;
         self.pass_ended = cx.now;
-        self.frees = gc_pass.alone(catalog);
+        self.reclaimable_by_snapshot = gc_pass.alone(catalog);
         self.uses = gc_pass.uses(catalog);
         for chunks in gc_pass.unneeded(catalog).chunks(MAX_FREED) {
             reached!("snapshots.freed");

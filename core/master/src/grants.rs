@@ -161,7 +161,7 @@ pub(super) fn on_open_tail(env: &mut GrantEnv<'_>, caller: Caller, args: OpenTai
 fn existing_grant(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> Result<Grant, MasterError> {
     let grant = cx.catalog.grant(chunk).ok_or(MasterError::ChunkNotOpen(chunk))?;
     let is_unregistered = |member: &Member| cluster.servers.by_id(member.server).is_none();
-    if cx.is_new(RECONNECT_TIMEOUT) && grant.members.iter().any(is_unregistered) {
+    if cx.has_led_for_less_than(RECONNECT_TIMEOUT) && grant.members.iter().any(is_unregistered) {
         // Without that server's address, the writer could only abandon the chunk.
         reached!("grants.members_unknown_yet");
         return Err(cx.awaiting_reports());
@@ -196,7 +196,10 @@ fn choose_replica_servers(
         false => RECONNECT_TIMEOUT,
     };
     let may_still_register = cx.catalog.voters() > 1 && cluster.absent(cx).next().is_some();
-    if candidates.len() < usize::from(options.replication) && may_still_register && cx.is_new(timeout) {
+    if candidates.len() < usize::from(options.replication)
+        && may_still_register
+        && cx.has_led_for_less_than(timeout)
+    {
         return Err(cx.awaiting_reports());
     }
     let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut cluster.rng);

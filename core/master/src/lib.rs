@@ -222,7 +222,9 @@ impl Master {
 
     /// Returns whether a replica on `volume` is as durable as a sealed chunk's class requires.
     pub fn is_durable_on(&self, chunk: ChunkId, volume: VolumeId) -> bool {
-        self.cx.expected(chunk).is_some_and(|(_, goal)| self.cluster.locations.lasts_on(volume, goal))
+        self.cx
+            .expected(chunk)
+            .is_some_and(|(_, goal)| self.cluster.locations.is_volume_durable_for(volume, goal))
     }
 
     /// Returns the servers that have or are receiving a sealed chunk, and those that could take a copy now.
@@ -256,7 +258,7 @@ impl Master {
         let mut sizes = Vec::from([
             ("servers", self.cluster.servers.iter().count()),
             ("locations", self.cluster.locations.len()),
-            ("unacknowledged drops", self.cluster.locations.leaving()),
+            ("unacknowledged drops", self.cluster.locations.unacknowledged_drops()),
             ("seals", self.leader.seals.len()),
             uploads,
             waiters,

@@ -458,10 +458,10 @@ fn has_lost_replica(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     open.members.iter().any(|member| {
         let Some(server) = cluster.servers.by_id(member.server) else { return true };
-        let stands =
+        let is_intact =
             server.process == member.process && server.may_hold_acknowledged(member, open.durability);
         !server.live
-            || !stands
+            || !is_intact
             || server.is_volume_unusable(member.volume)
             || !cluster.remains_in_cluster(member.server)
     })
@@ -473,10 +473,10 @@ mod tests {
 
     #[test]
     fn modification_time_applies_only_to_the_reported_length() {
-        let mut growing = OpenTails::default();
+        let mut tails = OpenTails::default();
         let chunk = ChunkId(5);
         let modified = UnixMs(7);
-        growing.reported.insert(chunk, ReportedLength { committed: 100, modified });
-        assert_eq!([100, 150].map(|length| growing.modified(chunk, length)), [Some(modified), None]);
+        tails.reported.insert(chunk, ReportedLength { committed: 100, modified });
+        assert_eq!([100, 150].map(|length| tails.modified(chunk, length)), [Some(modified), None]);
     }
 }

@@ -211,8 +211,8 @@ impl Access {
         };
         // A rejected chunkserver retries about once a second until an operator intervenes.
         let is_due = self.should_log_rejection(now, server);
-        let what = format!(" Register {id} at {address}");
-        let line = if is_due { self.audit_rejection(peer, &what, &reason) } else { None };
+        let action = format!(" Register {id} at {address}");
+        let line = if is_due { self.audit_rejection(peer, &action, &reason) } else { None };
         Some(Refusal { reason, line })
     }
 

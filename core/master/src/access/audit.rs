@@ -49,22 +49,22 @@ impl Audit {
         };
         let count = self.by_principal.entry(name).or_default();
         *count += 1;
-        let count_rejection = *count <= MAX_LINES_PER_PRINCIPAL && self.members < MAX_LINES;
-        self.members += u64::from(count_rejection);
-        self.suppressed += u64::from(!count_rejection);
-        count_rejection
+        let is_logged = *count <= MAX_LINES_PER_PRINCIPAL && self.members < MAX_LINES;
+        self.members += u64::from(is_logged);
+        self.suppressed += u64::from(!is_logged);
+        is_logged
     }
 }
 
 /// Each method returns the audit line to write, if any.
 impl Access {
     /// Records a rejection, subject to the rate limit.
-    pub(crate) fn audit_rejection(&mut self, from: &Peer, what: &str, reason: &str) -> Option<String> {
+    pub(crate) fn audit_rejection(&mut self, from: &Peer, action: &str, reason: &str) -> Option<String> {
         let name = self.principal(from).map(|proof| proof.name.clone());
         if !self.audit.count_rejection(name) {
             return None;
         }
-        Some(line(&format!("{} was refused{what}: {reason}", self.describe_peer(from))))
+        Some(line(&format!("{} was refused{action}: {reason}", self.describe_peer(from))))
     }
 
     /// Records a rejection that a chunkserver reports, subject to the same limit.
@@ -101,7 +101,7 @@ impl Access {
         reply: &Result<MasterReply, MasterError>,
         from: impl FnOnce() -> Option<&'a Peer>,
     ) -> Option<String> {
-        let what = match (change, reply.as_ref().ok()?) {
+        let action = match (change, reply.as_ref().ok()?) {
             (Change::Invite { role, name, .. }, _) if name.is_empty() => format!("invited a {role}"),
             (Change::Invite { role, name, groups, .. }, _) => {
                 format!("invited {role} {name:?}, groups {groups:?}")
@@ -114,7 +114,7 @@ impl Access {
         };
         let caller = from()
             .map_or_else(|| "a client that has disconnected".to_string(), |from| self.describe_peer(from));
-        Some(line(&format!("{caller} {what}")))
+        Some(line(&format!("{caller} {action}")))
     }
 
     /// Once per period, reports how many rejections were not logged.

@@ -162,12 +162,12 @@ impl Access {
             return true;
         }
         self.verifications.retain(|_, next_allowed| now < *next_allowed);
-        let may = self.verifications.len() < MAX_VERIFICATIONS
+        let is_allowed = self.verifications.len() < MAX_VERIFICATIONS
             && !self.verifications.contains_key(&(chunk, server));
-        if may {
+        if is_allowed {
             self.verifications.insert((chunk, server), now + VERIFICATION_INTERVAL);
         }
-        may
+        is_allowed
     }
 }
 

@@ -112,7 +112,7 @@ impl Cluster {
         let locations = &self.locations;
         self.remains_in_cluster(replica.server)
             && !locations.is_on_read_only_volume(replica)
-            && locations.lasts(replica, target)
+            && locations.is_durable_for(replica, target)
     }
 
     /// Rejects the drain of an unknown server. A drain of a mistyped id would never finish.

@@ -99,7 +99,7 @@ impl Context {
     }
 
     /// Returns whether this master has been the leader for less than `time`.
-    pub(super) fn is_new(&self, time: Span) -> bool {
+    pub(super) fn has_led_for_less_than(&self, time: Span) -> bool {
         matches!(self.phase, Phase::Ready { since } if self.now < since + time)
     }
 }

@@ -40,7 +40,7 @@ impl LogAuthorityVotes {
             Phase::Starting if cx.log.is_full() => {
                 Err(MasterError::Unavailable(format!("starting: {NO_SPACE}")))
             }
-            Phase::Starting if let Some(reason) = raft.membership.trouble() => {
+            Phase::Starting if let Some(reason) = raft.membership.unusable_log_reason() => {
                 Err(MasterError::Unavailable(reason.to_string()))
             }
             Phase::Starting if cx.catalog.has_masters() && !cx.log.is_recovering() => {
@@ -98,8 +98,9 @@ impl LogAuthorityVotes {
     /// Returns the error for a request that arrives during a leader election or takeover, and `None` at other
     /// times.
     pub(crate) fn election_error(&self, cx: &Context, raft: &RaftNode) -> Option<MasterError> {
-        let may_lead =
-            cx.catalog.has_masters() && raft.membership.trouble().is_none() && !cx.log.is_recovering();
+        let may_lead = cx.catalog.has_masters()
+            && raft.membership.unusable_log_reason().is_none()
+            && !cx.log.is_recovering();
         if cx.phase != Phase::Starting || !may_lead || cx.log.is_full() {
             return None;
         }

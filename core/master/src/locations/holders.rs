@@ -77,7 +77,7 @@ impl Holders {
     }
 
     /// Marks the matching volumes of a server as gone. Returns whether any of them held replicas.
-    pub(super) fn lose(&mut self, server: ServerId, is_lost: impl Fn(VolumeId) -> bool) -> bool {
+    pub(super) fn mark_gone(&mut self, server: ServerId, is_lost: impl Fn(VolumeId) -> bool) -> bool {
         let mut had_replicas = false;
         for holder in &mut self.list {
             if holder.server == server && holder.replicas > 0 && !holder.is_gone && is_lost(holder.volume) {

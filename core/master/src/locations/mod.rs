@@ -127,7 +127,7 @@ pub(crate) struct Locations {
     progress: BTreeMap<ServerId, ReportProgress>,
     /// Replicas with an unacknowledged drop order. They no longer count, even if the server reports them
     /// meanwhile.
-    leaving: BTreeSet<(ServerId, ChunkId)>,
+    unacknowledged_drops: BTreeSet<(ServerId, ChunkId)>,
     index: Index,
     reindex_queue: BTreeMap<ServerId, ReindexQueue>,
     /// Read-only volumes. Their replicas serve reads and copies, but do not count towards the replication
@@ -179,7 +179,8 @@ impl Locations {
     /// the chunk may be stored there.
     pub(crate) fn good(&self, chunk: ChunkId, expected: Expected) -> u8 {
         let Some((_, target)) = expected else { return 0 };
-        let is_good = |(quality, replica): &_| *quality == Quality::Good && self.lasts(replica, target);
+        let is_good =
+            |(quality, replica): &_| *quality == Quality::Good && self.is_durable_for(replica, target);
         count_servers(&self.replicas(chunk, expected), is_good)
     }
 
@@ -190,7 +191,9 @@ impl Locations {
 
     fn count_writable(&self, rated: &RatedReplicas, target: StorageTarget) -> u8 {
         count_servers(rated, |(quality, replica)| {
-            *quality == Quality::Good && self.lasts(replica, target) && !self.is_on_read_only_volume(replica)
+            *quality == Quality::Good
+                && self.is_durable_for(replica, target)
+                && !self.is_on_read_only_volume(replica)
         })
     }
 
@@ -198,7 +201,7 @@ impl Locations {
     /// are unconfirmed until it reports them.
     pub(crate) fn new_session(&mut self, server: ServerId, has_volume: impl Fn(VolumeId) -> bool) {
         self.progress.insert(server, ReportProgress::default());
-        self.leaving.retain(|(owner, _)| *owner != server);
+        self.unacknowledged_drops.retain(|(owner, _)| *owner != server);
         if self.rows.new_session(server, has_volume) {
             self.queue_reindex(server, true);
         }
@@ -249,29 +252,29 @@ impl Locations {
     }
 
     /// Records that a server was ordered to drop its replica.
-    pub(crate) fn leave(&mut self, server: ServerId, chunk: ChunkId) {
-        self.leaving.insert((server, chunk));
+    pub(crate) fn on_drop_sent(&mut self, server: ServerId, chunk: ChunkId) {
+        self.unacknowledged_drops.insert((server, chunk));
     }
 
     /// Forgets the pending drops and report progress of servers that will never respond.
     pub(crate) fn forget_servers(&mut self, is_gone: impl Fn(ServerId) -> bool) {
-        self.leaving.retain(|(server, _)| !is_gone(*server));
+        self.unacknowledged_drops.retain(|(server, _)| !is_gone(*server));
         self.progress.retain(|server, _| !is_gone(*server));
     }
 
     /// Returns the number of unacknowledged drop orders.
-    pub(crate) fn leaving(&self) -> usize {
-        self.leaving.len()
+    pub(crate) fn unacknowledged_drops(&self) -> usize {
+        self.unacknowledged_drops.len()
     }
 
     /// Returns whether a server has yet to acknowledge a drop order.
     pub(crate) fn is_dropping(&self, server: ServerId) -> bool {
-        self.leaving.range((server, ChunkId(0))..=(server, ChunkId(u64::MAX))).next().is_some()
+        self.unacknowledged_drops.range((server, ChunkId(0))..=(server, ChunkId(u64::MAX))).next().is_some()
     }
 
     /// Records that a server responded to a drop order.
     pub(crate) fn on_drop_acknowledged(&mut self, server: ServerId, chunk: ChunkId) {
-        self.leaving.remove(&(server, chunk));
+        self.unacknowledged_drops.remove(&(server, chunk));
     }
 
     /// Removes a replica. Returns whether it was known.
@@ -339,16 +342,17 @@ impl Locations {
         let rated = self.rate(&replicas, expected);
         let (mut good, mut health) = (0, Health::Unindexed);
         if let Some((_, target)) = expected {
-            let is_good =
-                |(quality, r): &(Quality, Replica)| *quality == Quality::Good && self.lasts(r, target);
+            let is_good = |(quality, r): &(Quality, Replica)| {
+                *quality == Quality::Good && self.is_durable_for(r, target)
+            };
             good = count_servers(&rated, is_good);
             let readable = count_servers(&rated, |(quality, _)| *quality != Quality::Bad);
             let counted = count_servers(&rated, |found| is_good(found) && self.counts(&found.1));
             health = match target.replicas {
                 _ if readable == 0 => Health::Missing,
-                target if good < target => Health::Under(good),
-                target if counted < target => Health::Moving,
-                target if counted > target => Health::Over,
+                wanted if good < wanted => Health::Under(good),
+                wanted if counted < wanted => Health::Moving,
+                wanted if counted > wanted => Health::Over,
                 _ => Health::Fine,
             };
         }
@@ -402,12 +406,12 @@ impl Locations {
 
     /// Returns whether a replica is as durable as its chunk's class requires: durable data must survive a
     /// power failure.
-    pub(crate) fn lasts(&self, replica: &Replica, target: StorageTarget) -> bool {
-        self.lasts_on(replica.report.volume, target)
+    pub(crate) fn is_durable_for(&self, replica: &Replica, target: StorageTarget) -> bool {
+        self.is_volume_durable_for(replica.report.volume, target)
     }
 
-    /// Like [`Self::lasts`], for any replica on `volume`.
-    pub(crate) fn lasts_on(&self, volume: VolumeId, target: StorageTarget) -> bool {
+    /// Like [`Self::is_durable_for`], for any replica on `volume`.
+    pub(crate) fn is_volume_durable_for(&self, volume: VolumeId, target: StorageTarget) -> bool {
         target.class == StorageClass::Scratch
             || self.is_memory_durable
             || self.media.get(&volume) != Some(&Medium::Ram)
@@ -418,7 +422,7 @@ impl Locations {
     /// same server once it is sealed.
     pub(crate) fn blocks_copy(&self, found: &(Quality, Replica), target: StorageTarget) -> bool {
         match found.0 {
-            Quality::Good => self.lasts(&found.1, target),
+            Quality::Good => self.is_durable_for(&found.1, target),
             Quality::Readable => true,
             Quality::Bad => false,
         }

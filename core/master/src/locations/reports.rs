@@ -109,7 +109,7 @@ impl Locations {
             });
             changed = replicas.len() != before;
         }
-        if self.leaving.contains(&(server, chunk)) {
+        if self.unacknowledged_drops.contains(&(server, chunk)) {
             reached!("locations.leaving");
         } else {
             for &report in reported {

@@ -198,14 +198,14 @@ impl Rows {
     /// Handles a server's new session: replicas on volumes that it still has become unconfirmed, and the
     /// others are lost. Returns whether any were lost.
     pub(super) fn new_session(&mut self, server: ServerId, has_volume: impl Fn(VolumeId) -> bool) -> bool {
-        let lost = self.holders.lose(server, |volume| !has_volume(volume));
+        let lost = self.holders.mark_gone(server, |volume| !has_volume(volume));
         self.holders.mark_unconfirmed(server);
         lost
     }
 
     /// Marks all replicas of a server as gone.
     pub(super) fn server_died(&mut self, server: ServerId) {
-        self.holders.lose(server, |_| true);
+        self.holders.mark_gone(server, |_| true);
     }
 }
 

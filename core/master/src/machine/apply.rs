@@ -56,8 +56,8 @@ impl Master {
             let master_id = self.cluster.rng.u64().max(1);
             return self.drive_raft(effects, |raft, _, out| raft.await_invitation(master_id, out));
         }
-        for trouble in outcome.found.troubles {
-            effects.note(Level::Alarm, trouble);
+        for warning in outcome.found.warnings {
+            effects.note(Level::Alarm, warning);
         }
         self.checkpoints.on_found(outcome.found.checkpoints);
         self.raft.transfer.waiting = outcome.found.taken.or(self.raft.transfer.waiting.take());
@@ -99,13 +99,13 @@ impl Master {
 
     /// Applies a committed command, updates the volatile state, and responds to the client.
     pub(super) fn apply(&mut self, proposal: Proposal, effects: &mut MasterEffects) {
-        let Proposal { command, request_key: waiter, one_by_one } = proposal;
+        let Proposal { command, request_key: waiter, split_deletion } = proposal;
         self.leader.compaction.record_cold_edits(&self.cx, &mut self.leader.class_scan, &command.change);
         let mut applied = self.cx.catalog.apply(&command);
         if applied.reply.is_ok() {
             self.leader.space.packs.on_applied(&self.cx, &command);
         }
-        if let Some(bulk_deletion) = one_by_one {
+        if let Some(bulk_deletion) = split_deletion {
             applied.reply = deletes::outcome_of_last_record(&self.cx, waiter, &bulk_deletion);
         }
         let requester = || waiter.and_then(|key| self.clients.first_waiter(key));
@@ -134,7 +134,7 @@ impl Master {
                 effects.note(Level::Info, text);
                 self.on_shutdown(effects);
             }
-            Change::DropReplicas { drops } => self.leader.deletion.on_ordered(drops),
+            Change::DropReplicas { drops } => self.leader.deletion.on_drops_committed(drops),
             Change::SealChunk { chunk, .. } | Change::SealTail { chunk, .. } => {
                 if let Err(error) = &applied.reply {
                     self.run(effects, |master, out| master.leader.seals.fail_seal(chunk, error, out));
@@ -144,7 +144,7 @@ impl Master {
                 self.run(effects, |master, out| master.leader.deletion.on_trash_reclaimed(&master.cx, out))
             }
             Change::Recount { .. } => self.step_recount(),
-            Change::SetTargets { .. } => self.leader.class_scan.on_ordered(),
+            Change::SetTargets { .. } => self.leader.class_scan.on_change_applied(),
             Change::BeginStripe { data, .. } => self.with_stripes(effects, |stripes, env| {
                 stripes.on_stripe_begun(env, &data, applied.reply.is_ok())
             }),
@@ -274,7 +274,7 @@ impl Master {
     }
 
     pub(super) fn send_drops(&mut self, effects: &mut MasterEffects) {
-        let has_sent = self.run(effects, |master, out| {
+        let had_committed_drops = self.run(effects, |master, out| {
             let env = DeletionEnv {
                 cx: &master.cx,
                 cluster: &mut master.cluster,
@@ -283,7 +283,7 @@ impl Master {
             };
             master.leader.deletion.send_committed(env, out)
         });
-        if has_sent && self.is_ready() && self.is_trusted() {
+        if had_committed_drops && self.is_ready() && self.is_trusted() {
             self.run(effects, |master, out| {
                 master.leader.deletion.order_drops(
                     ReplicaView { cx: &master.cx, cluster: &master.cluster, repair: &master.leader.repair },

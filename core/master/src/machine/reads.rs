@@ -112,9 +112,9 @@ impl Master {
                 Ok(MasterReply::Classes { classes })
             }
             MasterRequest::ListSnapshots { path } => {
-                let frees = self.leader.gc.frees();
+                let reclaimable_by_snapshot = self.leader.gc.reclaimable_by_snapshot();
                 let (snapshots, schedules) =
-                    self.cx.catalog.list_snapshots(identity, path.as_deref(), frees)?;
+                    self.cx.catalog.list_snapshots(identity, path.as_deref(), reclaimable_by_snapshot)?;
                 Ok(MasterReply::Snapshots { snapshots, schedules })
             }
             MasterRequest::DiffSnapshots { path, from, to, after } => {

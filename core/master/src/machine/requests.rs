@@ -90,8 +90,8 @@ impl Master {
             return self.send_reply(caller.peer, caller.key.request, Err(error), effects);
         }
         if is_stale {
-            let respond_to_waiters = self.read_stale(timing.max_staleness_ms, &caller.identity, body);
-            return self.respond(&caller, respond_to_waiters, effects);
+            let result = self.read_stale(timing.max_staleness_ms, &caller.identity, body);
+            return self.respond(&caller, result, effects);
         }
         self.clients.renew_upload_or_pack(&self.cx, &caller.identity, &body);
         if body.rules().changes {

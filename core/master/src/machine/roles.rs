@@ -50,8 +50,8 @@ impl Master {
             Action::Send(to, message) => effects.send(to, message),
             Action::Disk(op, request) => effects.disk(op, request),
             Action::Note(level, text) => effects.note(level, text),
-            Action::HangUp(peer) => self.close_connection(peer, effects),
-            Action::Answer(key, result) => self.respond_to_waiters(key, result, effects),
+            Action::Disconnect(peer) => self.close_connection(peer, effects),
+            Action::Respond(key, result) => self.respond_to_waiters(key, result, effects),
             Action::Log(entry) => self.cx.log.append(entry),
             Action::Halt(reason, failed) => self.halt(reason, failed, effects),
             Action::StartSingleMaster => self.start_single_master(effects),
@@ -60,7 +60,7 @@ impl Master {
                 self.drive_raft(effects, |raft, _, out| raft.await_copy(master_id, &reason, out));
             }
             Action::StepDown(raft_waiters) => self.discard_leader_state(raft_waiters, effects),
-            Action::ReadAgain(replaces) => {
+            Action::RestartRecovery(replaces) => {
                 self.checkpoints = Checkpoints::default();
                 self.cx.catalog = Catalog::default();
                 self.cx.log.reopen(replaces);
@@ -146,9 +146,9 @@ impl Master {
         let now = self.cx.now;
         let has_progress = self.drive_raft(effects, RaftNode::finish_work);
         let was_member = self.raft.is_raft_member(&self.cx.catalog);
-        let decided = self.raft.take_committed();
-        let count = decided.len();
-        for record in decided {
+        let committed = self.raft.take_committed();
+        let count = committed.len();
+        for record in committed {
             match record {
                 Ok(proposal) => self.apply(proposal, effects),
                 Err(entry) => {

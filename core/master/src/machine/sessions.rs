@@ -67,8 +67,8 @@ impl Master {
                 lineage,
                 confirms: knows & CONFIRMS_RUNS != 0,
                 checks_byte_ranges: knows & CHECKS_BYTE_RANGES != 0,
-                derives: knows & RECONSTRUCTS != 0,
-                decodes: knows & DECODES != 0,
+                can_reconstruct_shards: knows & RECONSTRUCTS != 0,
+                can_decode: knows & DECODES != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
             return self.on_register(registration, effects);

@@ -20,9 +20,9 @@ pub(crate) enum Action {
     /// Log a message for the operator.
     Note(Level, String),
     /// Close a connection.
-    HangUp(Peer),
+    Disconnect(Peer),
     /// Respond to every connection that waits for this request.
-    Answer(RequestKey, Result<MasterReply, MasterError>),
+    Respond(RequestKey, Result<MasterReply, MasterError>),
     /// Append a record to the operation log.
     Log(Entry),
     /// Stop the master with this reason. The flag marks a failure.
@@ -35,7 +35,7 @@ pub(crate) enum Action {
     /// master.
     StepDown(Vec<Peer>),
     /// Recover from disk as at startup. If the flag is set, the received checkpoint replaces the log.
-    ReadAgain(bool),
+    RestartRecovery(bool),
 }
 
 /// Actions to execute in order.

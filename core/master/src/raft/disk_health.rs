@@ -31,8 +31,8 @@ pub(super) struct DiskHealth {
 
 impl DiskHealth {
     /// Records how long a write took, or has taken so far.
-    pub(super) fn on_write(&mut self, now: Time, took: Span) {
-        if took >= SLOW_WRITE_THRESHOLD {
+    pub(super) fn on_write(&mut self, now: Time, duration: Span) {
+        if duration >= SLOW_WRITE_THRESHOLD {
             self.slow_until = Some(now + SLOW_DISK_TTL);
         }
     }
@@ -101,9 +101,9 @@ impl RaftNode {
     /// Returns whether a transfer would leave the cluster without a leader: the election needs this master's
     /// vote, and its disk is too full or hung to record one.
     pub(super) fn must_stay_leader(&self, view: View<'_>) -> bool {
-        let hangs =
+        let has_hung_write =
             self.pending_writes.front().is_some_and(|oldest| view.now >= oldest.since + SLOW_WRITE_THRESHOLD);
-        (hangs || view.log.is_full()) && !self.others_can_elect(view)
+        (has_hung_write || view.log.is_full()) && !self.others_can_elect(view)
     }
 
     /// Returns whether this master keeps restarted masters from electing a leader: they vote only for the newest

@@ -19,7 +19,7 @@ impl RaftNode {
         let seat = view.catalog.masters().get(&master).map(|seat| &seat.address);
         let contact = self.membership.contacts.get(&master).map(|contact| &contact.address);
         if let Some(address) = contact.or(seat) {
-            out.send_at(address, self.enclose(view, master, peer_message));
+            out.send_at(address, self.wrap_in_envelope(view, master, peer_message));
         }
     }
 
@@ -30,11 +30,11 @@ impl RaftNode {
         peer_message: PeerMessage,
         out: &mut Actions,
     ) {
-        out.send_at(sender.address, self.enclose(view, sender.id, peer_message));
+        out.send_at(sender.address, self.wrap_in_envelope(view, sender.id, peer_message));
     }
 
     /// Puts a message in an envelope for `master`. Id 0 means any master at the address that it is sent to.
-    pub(super) fn enclose(&self, view: View<'_>, master: u64, peer_message: PeerMessage) -> Message {
+    pub(super) fn wrap_in_envelope(&self, view: View<'_>, master: u64, peer_message: PeerMessage) -> Message {
         let has_log = self.membership.awaits.is_none() && !view.log.is_recovering();
         let envelope = Envelope {
             cluster: if has_log { view.catalog.cluster() } else { ClusterId(0) },
@@ -245,7 +245,7 @@ impl RaftNode {
             && !is_member
             && view.catalog.masters().values().any(has_its_address);
         let peer_message = if is_old_disk { PeerMessage::Succeeded } else { PeerMessage::Gone };
-        let dismissal = self.enclose(view, master, peer_message);
+        let dismissal = self.wrap_in_envelope(view, master, peer_message);
         if let Some((to, dismissal)) = self.hold(Peer::Dial(address.clone()), dismissal) {
             out.send(to, dismissal);
         }

@@ -79,7 +79,7 @@ pub(super) struct Fitness {
 
 /// Tracks the chunkservers and clients that contact this master, and the masters' fitness.
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Callers {
+pub(crate) struct FitnessTracker {
     servers: BTreeMap<ServerId, Time>,
     /// The time of each client's first and latest request.
     clients: BTreeMap<ClientId, (Time, Time)>,
@@ -97,7 +97,7 @@ pub(crate) struct Callers {
     backoff: Backoff,
 }
 
-impl Callers {
+impl FitnessTracker {
     fn forget_old(&mut self, now: Time) {
         self.servers.retain(|_, at| now < *at + CONTACT_TTL);
         self.clients.retain(|_, (_, last)| now < *last + CONTACT_TTL);
@@ -269,12 +269,12 @@ mod tests {
 
     #[test]
     fn follower_counts_only_clients_that_keep_retrying() {
-        let mut callers = Callers::default();
+        let mut callers = FitnessTracker::default();
         callers.on_client(at(0), ClientId(1));
         callers.on_client(at(0), ClientId(2));
         callers.on_client(at(1_000), ClientId(2));
         callers.on_server(at(0), ServerId(1));
-        let fitness_of = |callers: &Callers, leads| callers.own(at(1_000), leads);
+        let fitness_of = |callers: &FitnessTracker, leads| callers.own(at(1_000), leads);
         assert_eq!(
             fitness_of(&callers, false),
             Fitness { is_quick: true, servers: 1, clients: 1, served_ms: 0 }

@@ -79,7 +79,7 @@ impl RaftNode {
         let text = format!(
             "the master at {invited_address} has a log of its own: stop it, and start it again on an empty directory"
         );
-        out.push(Action::Answer(request_key, Err(MasterError::InvalidArgument(text))));
+        out.push(Action::Respond(request_key, Err(MasterError::InvalidArgument(text))));
     }
 
     /// Continues after this master's id has become durable.
@@ -111,7 +111,7 @@ impl RaftNode {
         let Some(invite) = self.membership.invites.first().cloned() else { return };
         if view.catalog.masters().values().any(|seat| invite.matches_membership_entry(seat)) {
             self.membership.invites.remove(0);
-            return out.push(Action::Answer(invite.request_key, Ok(MasterReply::Done)));
+            return out.push(Action::Respond(invite.request_key, Ok(MasterReply::Done)));
         }
         if view.now >= invite.until {
             self.membership.invites.remove(0);
@@ -119,11 +119,11 @@ impl RaftNode {
                 "no master answers at {}: start one there on an empty directory, and check that it can be reached from this one",
                 invite.address
             );
-            return out.push(Action::Answer(invite.request_key, Err(MasterError::InvalidArgument(text))));
+            return out.push(Action::Respond(invite.request_key, Err(MasterError::InvalidArgument(text))));
         }
         if invite.responder.is_none() && view.now >= invite.next_attempt_at {
             self.membership.invites[0].next_attempt_at = view.now + Span::from_ms(500);
-            out.send_at(&invite.address, self.enclose(view, 0, PeerMessage::Invite));
+            out.send_at(&invite.address, self.wrap_in_envelope(view, 0, PeerMessage::Invite));
         }
     }
 

@@ -34,7 +34,7 @@ use alloc::vec::Vec;
 
 use self::actions::{Action, Actions};
 use self::age::Age;
-use self::fitness::Callers;
+use self::fitness::FitnessTracker;
 use self::members::{Contact, Invite};
 use self::messages::PeerMessage;
 use self::proposal::Proposal;
@@ -78,7 +78,7 @@ pub(super) struct RaftNode {
     pub(super) votes: VoteFile,
     /// The status of the other masters, and the startup quorum check.
     startup: StartupQuorum,
-    pub(super) callers: Callers,
+    pub(super) callers: FitnessTracker,
     split_brain_state: SplitBrain,
     age: Age,
     /// The token signing key of the current or most recent leader.
@@ -115,7 +115,7 @@ impl RaftNode {
             ballot: Ballot::default(),
             votes: VoteFile::default(),
             startup: StartupQuorum::new(seed),
-            callers: Callers::default(),
+            callers: FitnessTracker::default(),
             split_brain_state: SplitBrain::default(),
             age: Age::default(),
             leaders_key: None,
@@ -205,7 +205,7 @@ impl Membership {
     }
 
     /// Returns why this master has no usable log, if it has none.
-    pub(super) fn trouble(&self) -> Option<&str> {
+    pub(super) fn unusable_log_reason(&self) -> Option<&str> {
         self.awaited_checkpoint_reason().or(self.unreadable.as_deref())
     }
 }
@@ -307,7 +307,7 @@ impl RaftNode {
         let (op, payload) = command.encode();
         let Some(index) = self.consensus.propose(op, payload.into()) else { return Some(command) };
         let term = self.consensus.raft_status().term;
-        self.proposals.push_back((index, term, Proposal { command, request_key, one_by_one: None }));
+        self.proposals.push_back((index, term, Proposal { command, request_key, split_deletion: None }));
         None
     }
 

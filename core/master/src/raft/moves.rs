@@ -110,12 +110,12 @@ impl RaftNode {
         let contact =
             self.membership.contacts.get(&master).map(|contact| (contact.at, contact.address.clone()));
         let is_running = |at: Time| at > since + PEER_TIMEOUT && view.now < at + RECENT_CONTACT;
-        let Some((_, home)) = contact.filter(|(at, _)| is_running(*at)) else { return };
+        let Some((_, logged_address)) = contact.filter(|(at, _)| is_running(*at)) else { return };
         reached!("group.double_turned_away");
         self.membership.clones.remove(&master);
         let text = format!(
-            "the processes at {home} and {address} say that they are the same master: one of them was \
-            started on a copy of the other's directory. Keeping the one at {home} and telling the other \
+            "the processes at {logged_address} and {address} say that they are the same master: one of them was \
+            started on a copy of the other's directory. Keeping the one at {logged_address} and telling the other \
             to stop"
         );
         out.note(Level::Alarm, text);

@@ -14,8 +14,8 @@ pub(crate) struct Proposal {
     /// The request that is waiting for it, if any.
     pub(crate) request_key: Option<RequestKey>,
     /// If this is the last record of a bulk deletion, all files of that request.
-    pub(crate) one_by_one: Option<OneByOne>,
+    pub(crate) split_deletion: Option<SplitDeletion>,
 }
 
 /// The caller and the files of a bulk deletion that is logged as one record per file.
-pub(crate) type OneByOne = Box<(Identity, Vec<FileToDelete>)>;
+pub(crate) type SplitDeletion = Box<(Identity, Vec<FileToDelete>)>;

@@ -164,6 +164,6 @@ impl RaftNode {
         self.startup.restart_recovery();
         self.age = Age::default();
         self.ballot = Ballot::default();
-        out.push(Action::ReadAgain(replaces));
+        out.push(Action::RestartRecovery(replaces));
     }
 }

@@ -304,9 +304,9 @@ impl RaftNode {
 
     /// Describes how the two histories differ, and what the operator can do.
     fn describe_split_brain(&self, view: View<'_>, address: &Address, their_position: LogPosition) -> String {
-        let (diverged_from, when) = view.catalog.acceptance_point().unwrap_or_default();
-        let own = view.catalog.applied().saturating_sub(diverged_from);
-        let others = their_position.index.saturating_sub(diverged_from);
+        let (last_shared_index, when) = view.catalog.acceptance_point().unwrap_or_default();
+        let own = view.catalog.applied().saturating_sub(last_shared_index);
+        let others = their_position.index.saturating_sub(last_shared_index);
         format!(
             "split brain: this master was started with --accept-backup ({when}), but the other masters \
             serve the cluster, as reported by {address}: this one has {own} changes since then that they \

@@ -310,10 +310,10 @@ impl RaftNode {
         }
         self.transfer_if_disk_full(view);
         self.transfer_if_unfit(view, out);
-        let unvouched = !raft_status.is_state_current;
+        let may_be_rolled_back = !raft_status.is_state_current;
         let others_have_room = || self.voters_with_space(view).next().is_some();
         let has_room = (!view.log.is_full() || !others_have_room()) && !self.should_not_campaign(view);
-        if !unvouched {
+        if !may_be_rolled_back {
             self.consensus.trust(Trust { stands: has_room, ..Trust::default() });
         }
         let trusted_leaders = self
@@ -328,23 +328,25 @@ impl RaftNode {
             self.startup.has_campaigned = false;
             self.startup.server_reports.clear();
             // The leader can confirm this master once it has responded to a status request.
-            if unvouched {
+            if may_be_rolled_back {
                 self.consensus.trust(Trust { trusted_leaders, ..Trust::default() });
             }
             return;
         }
         if self.live_voters(view).any(|(_, status)| status.has_leader) {
             // That leader will contact this master shortly, and confirm it.
-            if unvouched {
+            if may_be_rolled_back {
                 self.consensus.trust(Trust { trusted_leaders, ..Trust::default() });
             }
             return;
         }
-        let is_new = |(_, status): (u64, &PeerStatus)| !status.is_state_current;
-        if (unvouched || self.live_voters(view).any(is_new)) && self.has_own_startup_quorum(view) {
+        let is_unconfirmed = |(_, status): (u64, &PeerStatus)| !status.is_state_current;
+        if (may_be_rolled_back || self.live_voters(view).any(is_unconfirmed))
+            && self.has_own_startup_quorum(view)
+        {
             self.advance_term(view);
         }
-        if unvouched {
+        if may_be_rolled_back {
             self.trust_newest(view, has_room, trusted_leaders);
         }
     }
@@ -447,14 +449,17 @@ impl RaftNode {
         let status = PeerStatus { asks: Some(view.now), ..self.own_status(view) };
         let others = view.catalog.masters().iter().filter(|(master, _)| **master != self.membership.me);
         for (master, seat) in others {
-            let peer_message = match self.understands(view, *master) {
+            let peer_message = match self.supports_peer_status(view, *master) {
                 true => PeerMessage::PeerStatus(status.clone()),
                 // The response to an invitation reveals the master's feature level.
                 false if is_leaderless => PeerMessage::Invite,
                 false => continue,
             };
-            let last_address = self.membership.contacts.get(master).map(|last_address| &last_address.address);
-            out.send_at(last_address.unwrap_or(&seat.address), self.enclose(view, *master, peer_message));
+            let last_address = self.membership.contacts.get(master).map(|contact| &contact.address);
+            out.send_at(
+                last_address.unwrap_or(&seat.address),
+                self.wrap_in_envelope(view, *master, peer_message),
+            );
         }
         // Also try the configured addresses. All masters may have moved, or they may be the Raft group that
         // this master left, which knows only the address of its former member.
@@ -470,12 +475,12 @@ impl RaftNode {
                 let is_raised = view.catalog.rules().level >= STATUS_LEVEL;
                 let peer_message =
                     if is_raised { PeerMessage::PeerStatus(status.clone()) } else { PeerMessage::Invite };
-                out.send_at(address, self.enclose(view, 0, peer_message));
+                out.send_at(address, self.wrap_in_envelope(view, 0, peer_message));
             }
         }
     }
 
-    fn understands(&self, view: View<'_>, master: u64) -> bool {
+    fn supports_peer_status(&self, view: View<'_>, master: u64) -> bool {
         view.catalog.rules().level >= STATUS_LEVEL
             || self.level_of(master).is_some_and(|level| level >= STATUS_LEVEL)
     }
@@ -523,7 +528,7 @@ impl RaftNode {
             if let Some(position) = last_leader {
                 self.startup.server_reports.insert(server, (now, position));
             }
-            out.push(Action::HangUp(peer));
+            out.push(Action::Disconnect(peer));
         }
     }
 }

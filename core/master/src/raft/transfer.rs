@@ -249,7 +249,7 @@ impl RaftNode {
         incoming.step = Step::Requesting;
         incoming.requested_at = view.now;
         let Incoming { from, address, index, offset, .. } = incoming.clone();
-        out.send_at(&address, self.enclose(view, from, PeerMessage::Next { index, offset }));
+        out.send_at(&address, self.wrap_in_envelope(view, from, PeerMessage::Next { index, offset }));
     }
 
     pub(super) fn on_piece(&mut self, now: Time, piece: PieceId, bytes: Bytes, out: &mut Actions) {
@@ -408,7 +408,7 @@ impl RaftNode {
     /// Tells the sender that its checkpoint has been processed.
     pub(super) fn acknowledge_checkpoint(&mut self, view: View<'_>, out: &mut Actions) {
         if let Some((from, address, index)) = self.transfer.sender_to_notify.take() {
-            out.send_at(&address, self.enclose(view, from, PeerMessage::Supplied { index }));
+            out.send_at(&address, self.wrap_in_envelope(view, from, PeerMessage::Supplied { index }));
         }
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn decode_plan(cx: &Context, cluster: &mut Cluster, chunk: ChunkId) -
 
     // Holders come first, because they read one shard from their own disks. Of m + 1 decoders, one is left after any m failures.
     let count = usize::from(ticket.code.parity) + 1;
-    let can_decode = |server: &Server| server.decodes && server.is_usable();
+    let can_decode = |server: &Server| server.can_decode && server.is_usable();
     holders.retain(|place| cluster.servers.by_id(place.server).is_some_and(can_decode));
     cluster.rng.shuffle(&mut holders);
     holders.sort_by_key(|place| place.slow);

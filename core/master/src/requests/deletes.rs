@@ -11,7 +11,7 @@ use crate::caller::{Caller, RequestKey};
 use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::raft::RaftNode;
-use crate::raft::proposal::OneByOne;
+use crate::raft::proposal::SplitDeletion;
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::dedup::Outcome;
@@ -63,8 +63,8 @@ fn reply_if_none_is_deletable(
     identity: &Identity,
     files: &[FileToDelete],
 ) -> Option<MasterReply> {
-    let reply: Option<Vec<Deletion>> = cx.catalog.precheck_deletes(identity, files).into_iter().collect();
-    reply.map(|files| MasterReply::Deleted { files })
+    let outcomes: Option<Vec<Deletion>> = cx.catalog.precheck_deletes(identity, files).into_iter().collect();
+    outcomes.map(|files| MasterReply::Deleted { files })
 }
 
 /// Returns whether a proposed change may replace one of these files or change the permission to delete it.
@@ -121,12 +121,12 @@ fn delete_one_by_one(env: &mut DeleteEnv<'_>, caller: Caller, files: Vec<FileToD
     if let Some((.., proposal)) = raft.proposals.back_mut()
         && proposal.request_key == Some(key)
     {
-        proposal.one_by_one = Some(Box::new((identity, files)));
+        proposal.split_deletion = Some(Box::new((identity, files)));
     }
 }
 
 /// Returns the response to a bulk deletion whose last record was applied.
-pub(crate) fn outcome_of_last_record(cx: &Context, key: Option<RequestKey>, all: &OneByOne) -> Outcome {
+pub(crate) fn outcome_of_last_record(cx: &Context, key: Option<RequestKey>, all: &SplitDeletion) -> Outcome {
     let first = key.and_then(|key| cx.catalog.outcome_of(key.client, key.request));
     let outcome_lost =
         || MasterError::Unavailable("the request is too old: its outcome is no longer known".into());

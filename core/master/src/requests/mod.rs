@@ -204,13 +204,13 @@ impl Clients {
     /// Returns the outcome of a request that was executed or rejected earlier.
     fn outcome_of(&self, cx: &Context, key: RequestKey) -> Option<Outcome> {
         let logged = cx.catalog.outcome_of(key.client, key.request);
-        let rejections = self.rejections.outcome_of(key.client, key.request);
-        if rejections.is_some() {
+        let rejection = self.rejections.outcome_of(key.client, key.request);
+        if rejection.is_some() {
             reached!("requests.refusal_recalled");
         }
-        match (&logged, &rejections) {
+        match (&logged, &rejection) {
             // Each table may have evicted an entry that the other still has.
-            (Some(Err(MasterError::Unavailable(_))), Some(_)) | (None, _) => rejections,
+            (Some(Err(MasterError::Unavailable(_))), Some(_)) | (None, _) => rejection,
             _ => logged,
         }
     }

@@ -126,7 +126,8 @@ pub(super) fn awaits_seal_since_backup(cx: &Context, cluster: &Cluster, chunk: C
     if !cx.is_ready() || !predates_restore(cx, chunk) {
         return false;
     }
-    let may_still_register = cx.is_new(ms(cx.config.dead_after_ms)) && cluster.absent(cx).next().is_some();
+    let may_still_register =
+        cx.has_led_for_less_than(ms(cx.config.dead_after_ms)) && cluster.absent(cx).next().is_some();
     may_still_register
         || cluster.servers.iter().any(|(id, server)| server.live && !cluster.locations.has_reported_all(id))
 }

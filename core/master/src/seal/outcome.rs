@@ -112,7 +112,7 @@ impl Seals {
         let Some(task) = self.tasks.remove(&chunk) else { return };
         let holders = task.proposed_holders.unwrap_or_default();
         for (slot, member) in task.grant.members.iter().enumerate() {
-            cluster.servers.spend(member.server, member.volume, chunk, sealed.length);
+            cluster.servers.deduct_sealed_bytes(member.server, member.volume, chunk, sealed.length);
             let is_holder = holders.contains(&slot);
             // A draining server may have a replica too, and must not count as drained before it has reported
             // it.

@@ -26,7 +26,7 @@ impl SealTask {
             .count();
         let lacks_replicas = (lost >= quorum || self.granted_count - lost < quorum.min(2))
             && cx.now >= self.started + ms(cx.config.seal_grace_ms)
-            && !cx.is_new(RECONNECT_TIMEOUT);
+            && !cx.has_led_for_less_than(RECONNECT_TIMEOUT);
         if !lacks_replicas && cx.now < presumed_lost_at(cx, self) {
             return;
         }

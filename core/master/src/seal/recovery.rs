@@ -119,7 +119,7 @@ impl Seals {
         let is_final = self.is_stuck(cx, cluster, chunk).is_some()
             && task.restoring.iter().all(|server| cluster.servers.is_dead(*server))
             // To a new leader, a server looks dead until it registers, and may still hold a lease.
-            && !cx.is_new(ms(cx.config.dead_after_ms))
+            && !cx.has_led_for_less_than(ms(cx.config.dead_after_ms))
             // An edit of a live pack could name bytes that the seal cuts off.
             && (cx.catalog.pack_of_tail(chunk).is_none() || cx.catalog.is_tail_of_ended_pack(chunk));
         let longest =

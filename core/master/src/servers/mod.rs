@@ -43,9 +43,9 @@ pub(super) struct Registration {
     pub(super) confirms: bool,
     pub(super) checks_byte_ranges: bool,
     /// Whether it can encode and reconstruct shards.
-    pub(super) derives: bool,
+    pub(super) can_reconstruct_shards: bool,
     /// Whether it decodes for readers.
-    pub(super) decodes: bool,
+    pub(super) can_decode: bool,
     /// The paths of its volumes.
     pub(super) paths: Vec<String>,
 }
@@ -64,9 +64,9 @@ pub(super) struct Server {
     pub(super) confirms: bool,
     pub(super) checks_byte_ranges: bool,
     /// Whether it can encode and reconstruct shards.
-    pub(super) derives: bool,
+    pub(super) can_reconstruct_shards: bool,
     /// Whether it decodes for readers.
-    pub(super) decodes: bool,
+    pub(super) can_decode: bool,
     /// The paths of its volumes.
     pub(super) paths: Vec<String>,
     /// The bytes reserved on each volume since the last heartbeat. They are already subtracted from its free
@@ -107,7 +107,7 @@ impl LivenessCheck {
 
 impl Server {
     /// Returns a volume's free bytes without the deduction for reservations.
-    pub(super) fn unreserved_free_bytes(&self, volume: &VolumeStatus) -> u64 {
+    pub(super) fn free_bytes_ignoring_reservations(&self, volume: &VolumeStatus) -> u64 {
         volume.free_bytes.saturating_add(self.reserved.get(&volume.volume).copied().unwrap_or(0))
     }
 
@@ -291,8 +291,8 @@ impl Servers {
             volumes: request.volumes,
             confirms: request.confirms,
             checks_byte_ranges: request.checks_byte_ranges,
-            derives: request.derives,
-            decodes: request.decodes,
+            can_reconstruct_shards: request.can_reconstruct_shards,
+            can_decode: request.can_decode,
             paths: request.paths,
             reserved: BTreeMap::new(),
             reported_before: ChunkId(0),
@@ -470,7 +470,13 @@ impl Servers {
 
     /// Subtracts a sealed chunk from a volume's free space until the next heartbeat. Unlike a reservation,
     /// this cannot be released, because a heavy writer quickly fills every chunk.
-    pub(super) fn spend(&mut self, server: ServerId, volume: VolumeId, chunk: ChunkId, bytes: u64) {
+    pub(super) fn deduct_sealed_bytes(
+        &mut self,
+        server: ServerId,
+        volume: VolumeId,
+        chunk: ChunkId,
+        bytes: u64,
+    ) {
         let Some(server) = self.map.get_mut(&server).filter(|server| chunk >= server.reported_before) else {
             return;
         };

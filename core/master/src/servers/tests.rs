@@ -19,8 +19,8 @@ fn registration(server: u64, peer: u64, process: u64, address: &str) -> Registra
         lineage: None,
         confirms: true,
         checks_byte_ranges: true,
-        derives: true,
-        decodes: true,
+        can_reconstruct_shards: true,
+        can_decode: true,
         paths: Vec::new(),
     }
 }

@@ -162,7 +162,8 @@ pub(super) fn is_deletion_near(cx: &Context, cluster: &Cluster) -> bool {
     let (mut with_margin, mut nearly_full) = (0, 0);
     for (_, server) in cluster.servers.usable().filter(|(id, _)| cluster.remains_in_cluster(*id)) {
         let has_margin = |volume: &VolumeStatus| {
-            let free = server.unreserved_free_bytes(volume).saturating_add(volume.quarantine_bytes);
+            let free =
+                server.free_bytes_ignoring_reservations(volume).saturating_add(volume.quarantine_bytes);
             free.saturating_sub(floor) >= volume.total_bytes / 10
         };
         match cluster.working_volumes(server).map(has_margin).max() {
@@ -181,7 +182,7 @@ fn may_space_return(storage: &Storage<'_>, demand: Demand, blocked_since: Time) 
     let is_starting = |volume: &VolumeStatus| volume.condition == Some(VolumeCondition::Starting);
     let mut live =
         cluster.servers.iter().filter(|(id, server)| server.live && cluster.remains_in_cluster(*id));
-    cx.is_new(dead_after) && cluster.absent(cx).next().is_some()
+    cx.has_led_for_less_than(dead_after) && cluster.absent(cx).next().is_some()
         || cluster.awaits_reports(cx)
         || live.any(|(_, server)| match server.is_usable() {
             true => cx.now < blocked_since + dead_after && server.volumes.iter().any(is_starting),

@@ -219,7 +219,8 @@ impl Report<'_> {
         let floor = self.cx.config.min_free_bytes.saturating_add(self.cx.config.chunk_bytes);
         let is_full = volume.writable
             && volume.condition == Some(VolumeCondition::Good)
-            && server.unreserved_free_bytes(volume).saturating_add(volume.quarantine_bytes) < floor;
+            && server.free_bytes_ignoring_reservations(volume).saturating_add(volume.quarantine_bytes)
+                < floor;
         match is_full {
             true => VolumeStatus { writable: false, condition: Some(VolumeCondition::Full), ..*volume },
             false => *volume,

@@ -44,8 +44,9 @@ pub(crate) fn copy_places<'a>(
         return CopyPlaces { taken: Vec::new(), free: Vec::new(), leaves: None };
     };
     let replicas = cluster.locations.replicas(chunk, expected);
-    let holds =
-        |(quality, r): &&(Quality, Replica)| *quality != Quality::Bad && cluster.locations.lasts(r, target);
+    let holds = |(quality, r): &&(Quality, Replica)| {
+        *quality != Quality::Bad && cluster.locations.is_durable_for(r, target)
+    };
     let holders = replicas.iter().filter(holds).map(|(_, r)| r.server);
     let taken: BTreeSet<ServerId> =
         holders.chain(repair.targets(chunk)).filter(|id| cluster.remains_in_cluster(*id)).collect();

@@ -339,7 +339,7 @@ fn send_order(
     chunk: ChunkId,
     order: ToServer,
 ) -> Result<(), String> {
-    let can_encode = env.cluster.servers.by_id(server).is_some_and(|known| known.derives);
+    let can_encode = env.cluster.servers.by_id(server).is_some_and(|known| known.can_reconstruct_shards);
     match env.cluster.servers.peer(server) {
         Some(peer) if can_encode => env.out.send(peer, order),
         _ => return Err(format!("{server} is unavailable")),

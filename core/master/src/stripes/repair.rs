@@ -221,7 +221,9 @@ fn choose_target(
     let per_rack = shards::per_rack(env.cluster, code);
     let shards_on = |id: ServerId| occupied.iter().filter(|(server, _)| *server == id).count();
     candidates.retain(|to| match rule {
-        TargetRule::Any => env.cluster.servers.by_id(to.server).is_some_and(|server| server.derives),
+        TargetRule::Any => {
+            env.cluster.servers.by_id(to.server).is_some_and(|server| server.can_reconstruct_shards)
+        }
         TargetRule::NoOtherShard => shards_on(to.server) == 0,
         TargetRule::FewerShardsThan(limit) => shards_on(to.server) < limit,
         TargetRule::RackBelowLimit => {

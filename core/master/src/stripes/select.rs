@@ -493,7 +493,7 @@ impl Stripes {
 /// Returns the code for new stripes, or the reason why erasure coding is unavailable.
 pub(crate) fn code(cx: &Context, cluster: &Cluster) -> Result<Code, String> {
     let racks = shards::hosts_by_rack(cluster);
-    let outdated = shards::hosts(cluster).filter(|server| !server.derives).count();
+    let outdated = shards::hosts(cluster).filter(|server| !server.can_reconstruct_shards).count();
     let servers: usize = racks.iter().sum();
     match code_for(&racks) {
         _ if cx.catalog.rules().level < levels::ERASURE_CODING => {

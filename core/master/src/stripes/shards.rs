@@ -112,7 +112,7 @@ pub(super) fn locations_of<'a>(
 ) -> Vec<Vec<ShardLocation<'a>>> {
     let locate = |shard: &StripeShard| {
         let counts = |r: &Replica| match filter {
-            ReplicaFilter::Durable => cluster.locations.lasts(r, shard.target),
+            ReplicaFilter::Durable => cluster.locations.is_durable_for(r, shard.target),
             ReplicaFilter::NotDraining => cluster.counts_towards_target(r, shard.target),
             ReplicaFilter::Confirmed => {
                 cluster.counts_towards_target(r, shard.target)

@@ -21,13 +21,13 @@ fn sorted(places: impl IntoIterator<Item = ServerId>) -> Vec<u64> {
 }
 
 /// Gives the cluster a certificate authority, and registers each server again with a certificate.
-fn add_authority(f: &mut Fixture, decodes: impl Fn(u64) -> bool) {
+fn add_authority(f: &mut Fixture, can_decode: impl Fn(u64) -> bool) {
     let cx = &mut f.rig.master.cx;
     cx.access = Access::new(Some(access::Access { closed: false, private: false, secret: SECRET }));
     cx.access.begin_keys(f.rig.now, 1, Span::from_ms(60_000));
     for n in f.servers() {
         f.rig.authenticate(n, Proof { role: Role::Server, name: ServerId(n).to_string(), joined: 0 });
-        f.rig.knows = RECONSTRUCTS | CHECKS_BYTE_RANGES | if decodes(n) { DECODES } else { 0 };
+        f.rig.knows = RECONSTRUCTS | CHECKS_BYTE_RANGES | if can_decode(n) { DECODES } else { 0 };
         let volumes = f.node(n).volumes.clone();
         f.rig.admit(Server { rack: "a", volumes, ..Server::new(n, n) });
     }

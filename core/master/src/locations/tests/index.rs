@@ -176,7 +176,7 @@ fn report_replaces_a_replica_that_has_moved_to_another_volume() {
 #[test]
 fn pending_drops_end_with_the_session_of_their_own_server() {
     let mut locations = stored(&[&[1, 2]]);
-    (1..=2).for_each(|server| locations.leave(ServerId(server), ChunkId(9)));
+    (1..=2).for_each(|server| locations.on_drop_sent(ServerId(server), ChunkId(9)));
     locations.new_session(ServerId(1), |_| true);
     (1..=2).for_each(|server| locations.set(ServerId(server), replica(9, server, 2, GOOD), None));
     assert_eq!([1, 2].map(|server| locations.held_by(ServerId(server))), [2, 1]);

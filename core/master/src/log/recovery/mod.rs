@@ -39,7 +39,7 @@ pub(crate) struct Found {
     /// Records after the checkpoint: `(index, op, payload)`.
     pub(crate) records: Vec<(u64, u8, Vec<u8>)>,
     /// Problems that recovery worked around.
-    pub(crate) troubles: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     /// A checkpoint received from another master and not yet installed: its last log index, and its catalog
     /// if it is readable.
     pub(crate) taken: Option<(u64, Option<Box<Catalog>>)>,
@@ -275,9 +275,9 @@ impl Recovery {
     }
 
     fn on_list(&mut self, entries: &[Entry]) -> Step {
-        let has = |name: &str| entries.iter().any(|entry| entry.name == name);
+        let has_file = |name: &str| entries.iter().any(|entry| entry.name == name);
         if let Some(index) = entries.iter().find_map(|entry| checkpoint::received_index(&entry.name)) {
-            if self.replaces || !has(IDENTITY) {
+            if self.replaces || !has_file(IDENTITY) {
                 return self.install_received(index, entries);
             }
             self.received_index = Some(index);
@@ -288,12 +288,12 @@ impl Recovery {
         self.checkpoints = entries.iter().filter_map(|entry| checkpoint::index(&entry.name)).collect();
         self.checkpoints.sort_unstable();
         self.found.checkpoints = self.checkpoints.clone();
-        if has(VOLUME_IDENTITY) {
+        if has_file(VOLUME_IDENTITY) {
             return Step::Failed(
                 "the directory is a chunkserver's volume; give the master a directory of its own".into(),
             );
         }
-        if has(IDENTITY) {
+        if has_file(IDENTITY) {
             return match segments.first() {
                 Some((first, _)) if *first == 1 || !self.checkpoints.is_empty() => {
                     self.bytes = segments.iter().map(|(_, length)| length).sum();
@@ -313,7 +313,7 @@ impl Recovery {
                 )),
             };
         }
-        if !segments.is_empty() && !has(NEW_IDENTITY) {
+        if !segments.is_empty() && !has_file(NEW_IDENTITY) {
             return Step::Failed(format!(
                 "the directory has log segments but no {IDENTITY}: put that file back from a backup, or use an \
                  empty directory for a new cluster"
@@ -384,9 +384,9 @@ impl Recovery {
     fn bad_checkpoint(&mut self, index: u64, reason: &str) -> Step {
         reached!("checkpoint.unusable");
         let name = checkpoint::name(index);
-        let trouble = format!("{name} can't be used: {reason}; starting without it");
-        self.unusable.push(trouble.clone());
-        self.found.troubles.push(trouble);
+        let warning = format!("{name} can't be used: {reason}; starting without it");
+        self.unusable.push(warning.clone());
+        self.found.warnings.push(warning);
         self.next_checkpoint()
     }
 

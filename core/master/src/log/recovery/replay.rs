@@ -25,10 +25,10 @@ impl Recovery {
             }
             first => {
                 let first = first.map_or("nothing".to_string(), |(index, _)| segment_name(*index));
-                let troubles: String = self.unusable.iter().map(|text| format!(" {text}.")).collect();
+                let warnings: String = self.unusable.iter().map(|text| format!(" {text}.")).collect();
                 self.damaged(format!(
                     "the operation log begins with {first}, and record {} is needed first: put the missing files back (from a \
-                     backup or another disk); starting without them would lose files.{troubles}",
+                     backup or another disk); starting without them would lose files.{warnings}",
                     self.checkpoint_index + 1
                 ))
             }

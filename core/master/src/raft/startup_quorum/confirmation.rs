@@ -30,11 +30,13 @@ impl RaftNode {
         let silent = self
             .live_voter_count(view)
             .saturating_sub(1 + with_status(true).count() + with_status(false).count());
-        let is_state_current = usize::from(self.startup.was_confirmed) + with_status(true).count() + silent;
-        let unvouched = with_status(false).next().is_some() || is_state_current * 2 <= view.catalog.voters();
+        let confirmed_voters = usize::from(self.startup.was_confirmed) + with_status(true).count() + silent;
+        let has_unconfirmed_votes =
+            with_status(false).next().is_some() || confirmed_voters * 2 <= view.catalog.voters();
         // No other master confirms one that continues alone after `--accept-backup`.
         let is_alone = !view.catalog.has_masters() && view.catalog.term() > 0;
-        let needs_servers = is_alone || view.catalog.has_masters() && has_absent_voter && unvouched;
+        let needs_servers =
+            is_alone || view.catalog.has_masters() && has_absent_voter && has_unconfirmed_votes;
         self.startup.recorded_by = needs_servers.then(BTreeSet::new);
         self.startup.leader_since = view.now;
         self.startup.server_reports.clear();

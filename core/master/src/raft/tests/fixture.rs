@@ -190,7 +190,7 @@ impl Fixture {
                 self.notes.push((level, text));
                 format!("{level:?}")
             }
-            Action::Answer(request_key, result) => {
+            Action::Respond(request_key, result) => {
                 assert_eq!(request_key, REQUEST_KEY);
                 self.answers.push(result);
                 "respond".into()
@@ -199,12 +199,12 @@ impl Fixture {
                 self.halted = Some((reason, failed));
                 "halt".into()
             }
-            Action::HangUp(peer) => format!("close {peer}"),
+            Action::Disconnect(peer) => format!("close {peer}"),
             Action::Log(entry) => format!("log {}", entry.index),
             Action::StartSingleMaster => "start alone".into(),
             Action::AwaitCopy(_) => "await copy".into(),
             Action::StepDown(peers) => format!("step down, closing {}", peers.len()),
-            Action::ReadAgain(replaces) => format!("recover, replacing: {replaces}"),
+            Action::RestartRecovery(replaces) => format!("recover, replacing: {replaces}"),
         }
     }
 

@@ -18,7 +18,7 @@ fn without_log() -> Fixture {
     f
 }
 
-fn asking(f: &Fixture) -> PeerMessage {
+fn status_request(f: &Fixture) -> PeerMessage {
     PeerStatus(super::PeerStatus { asks: Some(Time(7)), ..f.status() })
 }
 
@@ -28,7 +28,7 @@ fn message_gets_the_response_that_fits_its_sender_and_receiver() {
     let (leader, follower, single): (Role, Role, Role) =
         (Fixture::leader, Fixture::follower, Fixture::single);
     let (own, other, none) = (CLUSTER, ClusterId(8), ClusterId(0));
-    let (request, offer) = (asking(&leader()), Offer { index: 50, term: TERM });
+    let (request, offer) = (status_request(&leader()), Offer { index: 50, term: TERM });
     let serving = PeerStatus(super::PeerStatus { serves: true, ..leader().status() });
     let receiving: &[_] = &["Info", "remove checkpoint.copy"];
     let rows: &[(Role, _, u64, u64, _, &[&str])] = &[

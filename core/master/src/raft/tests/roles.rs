@@ -249,7 +249,7 @@ fn master_that_lost_its_vote_or_records_waits_for_a_copy_under_a_new_id() {
     node.feed(Input::Wake);
     for (node, reason) in [(node, "records are missing"), (Node::start(disk, false), "lost its vote")] {
         let group = &node.master.raft;
-        assert!(group.membership.trouble().unwrap().contains(reason));
+        assert!(group.membership.unusable_log_reason().unwrap().contains(reason));
         assert!(node.me() != old && !group.runs_raft() && !node.master.is_ready());
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Master 9 at `m{at}` serves a history that was accepted `ago_ms` ago.
-fn hear_accepted(f: &mut Fixture, at: u64, ago_ms: u64, change: impl FnOnce(&mut PeerStatus)) {
+fn receive_accepted_status(f: &mut Fixture, at: u64, ago_ms: u64, change: impl FnOnce(&mut PeerStatus)) {
     let accepted = UnixMs(f.wall().0 - ago_ms);
     let decided = Some(LogPosition { run: APPLIED + 1, began: accepted, index: APPLIED + 3 });
     let mut status = PeerStatus { adopted: Some(accepted), decided, serves: true, ..f.status() };
@@ -30,15 +30,15 @@ fn serving() -> Fixture {
 #[test]
 fn group_that_served_since_the_acceptance_overrules_it_and_logs_that_once() {
     let mut f = serving();
-    hear_accepted(&mut f, 9, 10_001, |_| {});
+    receive_accepted_status(&mut f, 9, 10_001, |_| {});
     f.expect(&[]);
     assert!(f.group.serves(f.view()), "a serving group is never superseded");
-    hear_accepted(&mut f, 9, 10_000, |_| {});
-    hear_accepted(&mut f, 9, 10_000, |_| {});
+    receive_accepted_status(&mut f, 9, 10_000, |_| {});
+    receive_accepted_status(&mut f, 9, 10_000, |_| {});
     f.expect(&["Overruled to 9 at m9", "Alarm", "Overruled to 9 at m9"]);
     assert_eq!(f.last_message(), PeerMessage::Overruled(f.position(0)));
     f.receive(1, PeerMessage::Fitness(Fitness { served_ms: 20_000, ..Fitness::default() }));
-    hear_accepted(&mut f, 9, 20_000, |_| {});
+    receive_accepted_status(&mut f, 9, 20_000, |_| {});
     f.expect(&["Overruled to 9 at m9", "Alarm"]);
 }
 
@@ -71,7 +71,7 @@ fn later_request_in_the_log_overrules_only_with_a_majority_present() {
         if has_majority {
             f.report(1, |_| {});
         }
-        hear_accepted(&mut f, 9, ago_ms, |_| {});
+        receive_accepted_status(&mut f, 9, ago_ms, |_| {});
         assert_eq!((!f.actions().is_empty(), f.group.lacks_committed(f.view())), (overrules, is_superseded));
     }
 }
@@ -82,7 +82,7 @@ fn only_a_serving_history_with_other_records_supersedes_this_one() {
     {
         let mut f = Fixture::starting();
         let own = Some(f.position(0)).filter(|_| is_contained);
-        hear_accepted(&mut f, 9, 0, |status| {
+        receive_accepted_status(&mut f, 9, 0, |status| {
             (status.serves, status.decided) = (serves, own.or(status.decided))
         });
         let reason = f.group.why_no_leader(f.view());
@@ -114,10 +114,10 @@ fn superseded_master_stops_after_2_seconds_if_the_rest_of_its_group_cannot_have_
     ];
     for (name, at, setup, expected) in rows {
         let mut f = Fixture::starting();
-        hear_accepted(&mut f, *at, 0, |_| {});
+        receive_accepted_status(&mut f, *at, 0, |_| {});
         setup(&mut f);
         f.pass(1_000);
-        hear_accepted(&mut f, *at, 1_000, |_| {});
+        receive_accepted_status(&mut f, *at, 1_000, |_| {});
         assert_eq!([999, 1].map(|ms| stops_after(&mut f, ms)), [false, *expected], "{name}");
         if let Some((reason, failed)) = f.halted.clone() {
             assert!(!failed && reason.contains(&format!("(--accept-backup on m{at}, ")), "{reason}");
@@ -129,8 +129,8 @@ fn superseded_master_stops_after_2_seconds_if_the_rest_of_its_group_cannot_have_
 #[test]
 fn later_acceptance_replaces_the_known_successor() {
     let mut f = Fixture::starting();
-    hear_accepted(&mut f, 7, 50, |_| {});
-    hear_accepted(&mut f, 8, 0, |_| {});
+    receive_accepted_status(&mut f, 7, 50, |_| {});
+    receive_accepted_status(&mut f, 8, 0, |_| {});
     assert_eq!(f.group.superseded_by(f.view()), Some((&address(8), f.wall())));
 }
 

@@ -26,8 +26,8 @@ fn revoked() -> (Host, FileId) {
 #[test]
 fn the_queue_is_replayed_after_reads_new_files_and_a_restart_of_the_master() {
     let (mut host, top) = revoked();
-    let theirs = status_in(host.rig.call(make_node(top, "theirs", 0o644))).node;
-    host.rig.call(chmod(theirs, 0o600)).unwrap();
+    let other_clients_file = status_in(host.rig.call(make_node(top, "theirs", 0o644))).node;
+    host.rig.call(chmod(other_clients_file, 0o600)).unwrap();
     host.rig.call(move_node(child_path(top, "theirs"), child_path(top, "renamed"), true)).unwrap();
     let catalog = host.rig.master.catalog();
     assert_eq!(
@@ -83,9 +83,9 @@ fn a_change_of_an_older_file_stops_the_replay_and_fences_the_mount() {
 fn a_replay_stops_at_a_name_that_another_client_has_taken() {
     for (name, steps_lost) in [("first", 4), ("second", 2)] {
         let (mut host, top) = revoked();
-        let theirs = status_in(host.rig.call(make_node(top, name, 0o644))).node;
+        let other_clients_file = status_in(host.rig.call(make_node(top, name, 0o644))).node;
         assert!(is_lost(host.complete(DelegationCall::Settle(None))));
-        assert_eq!(host.rig.stat(&format!("/above/top/{name}")).node, theirs);
+        assert_eq!(host.rig.stat(&format!("/above/top/{name}")).node, other_clients_file);
         assert!(host.rig.exists("/above/top/stored"), "a later step was stored");
         assert!(matches!(host.poll(), QueueReport::Lost(loss) if loss.unsent.operations.len() == steps_lost));
     }

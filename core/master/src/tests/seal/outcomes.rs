@@ -58,14 +58,14 @@ fn request_for_another_version_file_or_user_starts_no_seal() {
 
 #[test]
 fn seal_that_times_out_reports_the_needed_and_the_valid_votes() {
-    let nine = prefix(9);
-    let other_nine = Vote::Prefix { length: 9, crc: 77 };
+    let long_prefix = prefix(9);
+    let conflicting_prefix = Vote::Prefix { length: 9, crc: 77 };
     let rows: &[(&[Vote], _)] = &[
         (&[], (2, 0)),
-        (&[nine], (2, 1)),
-        (&[nine, Vote::Damaged, Vote::OtherIncarnation], (2, 1)),
-        (&[nine, prefix(5), prefix(5)], (2, 1)),
-        (&[nine, other_nine, nine], (3, 0)),
+        (&[long_prefix], (2, 1)),
+        (&[long_prefix, Vote::Damaged, Vote::OtherIncarnation], (2, 1)),
+        (&[long_prefix, prefix(5), prefix(5)], (2, 1)),
+        (&[long_prefix, conflicting_prefix, long_prefix], (3, 0)),
     ];
     assert_table(rows, |votes| {
         let mut f = silent_servers();

@@ -78,18 +78,18 @@ fn seal_of_an_upload_is_abandoned_when_its_writer_times_out_or_disconnects() {
 
 #[test]
 fn chunk_is_sealed_at_the_longest_valid_vote_that_two_replicas_hold() {
-    let nine = prefix(9);
-    let five = prefix(5);
+    let long_prefix = prefix(9);
+    let short_prefix = prefix(5);
     let too_long = prefix(16 * MIB + 1);
     let superseded = Vote::Superseded { version: ChunkVersion(7) };
     let rows: &[(&[(u64, Vote)], _)] = &[
-        (&[(1, nine), (2, five), (3, nine)], Some(9)),
-        (&[(1, nine), (1, five), (2, five), (3, nine)], Some(9)),
-        (&[(1, too_long), (2, five), (3, five)], Some(5)),
-        (&[(1, prefix(16 * MIB)), (2, prefix(16 * MIB)), (3, five)], Some(16 * MIB)),
+        (&[(1, long_prefix), (2, short_prefix), (3, long_prefix)], Some(9)),
+        (&[(1, long_prefix), (1, short_prefix), (2, short_prefix), (3, long_prefix)], Some(9)),
+        (&[(1, too_long), (2, short_prefix), (3, short_prefix)], Some(5)),
+        (&[(1, prefix(16 * MIB)), (2, prefix(16 * MIB)), (3, short_prefix)], Some(16 * MIB)),
         (&[(1, superseded), (2, Vote::Damaged), (3, Vote::Absent)], None),
-        (&[(1, nine), (2, Vote::Prefix { length: 9, crc: 77 }), (3, nine)], None),
-        (&[(1, nine), (2, five), (3, five)], None),
+        (&[(1, long_prefix), (2, Vote::Prefix { length: 9, crc: 77 }), (3, long_prefix)], None),
+        (&[(1, long_prefix), (2, short_prefix), (3, short_prefix)], None),
     ];
     assert_table(rows, |votes| {
         let (mut f, upload, grant) = open_chunk();

@@ -9,10 +9,10 @@ fn status_shows_a_disconnected_server_immediately() {
     rig.register(2, 2);
     assert!(rig.status().servers.iter().all(|server| server.live && server.connected));
     rig.disconnect(2);
-    let shown = rig.status();
-    let flags: Vec<(bool, bool)> = shown.servers.iter().map(|s| (s.live, s.connected)).collect();
+    let reported = rig.status();
+    let flags: Vec<(bool, bool)> = reported.servers.iter().map(|s| (s.live, s.connected)).collect();
     assert_eq!(flags, [(true, true), (true, false)]);
-    assert_eq!(shown.dead_after_ms, rig.config.dead_after_ms);
+    assert_eq!(reported.dead_after_ms, rig.config.dead_after_ms);
     rig.register(2, 2);
     assert!(rig.status().servers.iter().all(|server| server.connected));
 }
@@ -20,8 +20,8 @@ fn status_shows_a_disconnected_server_immediately() {
 #[test]
 fn status_shows_the_latest_reported_traffic() {
     let mut rig = Rig::with_servers(1);
-    let shown = |rig: &mut Rig| rig.status().servers[0].traffic;
-    assert_eq!(shown(&mut rig), None);
+    let reported = |rig: &mut Rig| rig.status().servers[0].traffic;
+    assert_eq!(reported(&mut rig), None);
     for traffic in [Some(Traffic { read_bytes: 1, written_bytes: 2, copied_bytes: 3 }), None] {
         let sequence = 99;
         let volumes = volumes(1);
@@ -37,7 +37,7 @@ fn status_shows_the_latest_reported_traffic() {
                 pace: None,
             },
         );
-        assert_eq!(shown(&mut rig), traffic);
+        assert_eq!(reported(&mut rig), traffic);
     }
 }
 

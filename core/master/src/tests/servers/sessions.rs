@@ -55,7 +55,7 @@ fn each_capability_flag_enables_one_feature_and_paths_are_limited() {
         rig.message(conn(1), registration(1, knows, alloc::vec!["/disk".into(); 1_001]));
         assert_eq!(rig.status().servers[0].paths.len(), 1_000);
         let server = rig.master.cluster.servers.by_id(ServerId(1)).unwrap();
-        [server.confirms, server.checks_byte_ranges, server.derives, server.decodes]
+        [server.confirms, server.checks_byte_ranges, server.can_reconstruct_shards, server.can_decode]
     });
 }
 
@@ -253,7 +253,7 @@ fn replica_is_forgotten_only_if_the_server_has_dropped_that_version() {
     assert_table(&rows, |(version, dropped)| {
         let mut f = Fixture::new("aaa", config());
         let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
-        f.rig.master.cluster.locations.leave(ServerId(1), chunk);
+        f.rig.master.cluster.locations.on_drop_sent(ServerId(1), chunk);
         f.rig.message(conn(1), FromServer::DropDone { chunk, version: ChunkVersion(version), dropped });
         assert_eq!(f.table_size("unacknowledged drops"), 0);
         (f.rig.master.good_replicas(chunk), logged(&f.rig, "refused to drop").len())
@@ -276,7 +276,7 @@ fn server_can_retire_only_the_current_version_of_a_tail() {
 fn server_whose_disks_were_replaced_leaves_no_state_behind() {
     for is_replaced_first in [true, false] {
         let mut f = Fixture::new("aaa", config());
-        f.rig.master.cluster.locations.leave(ServerId(3), ChunkId(1));
+        f.rig.master.cluster.locations.on_drop_sent(ServerId(3), ChunkId(1));
         f.node(3).is_running = false;
         f.run(if is_replaced_first { HEARTBEAT } else { DEAD_AFTER });
         assert_eq!(

@@ -209,7 +209,7 @@ fn space_of_snapshots_is_estimated_and_is_freed_with_the_last_one_that_needs_it(
     f.purge("/d/both");
     f.run(1_000);
     assert_eq!(f.rig.status().snapshot_bytes, 3 * 800);
-    assert_eq!(f.rig.master.leader.gc.frees().values().sum::<u64>(), 3 * 300);
+    assert_eq!(f.rig.master.leader.gc.reclaimable_by_snapshot().values().sum::<u64>(), 3 * 300);
     for (names, bytes) in [(&["one"][..], 3 * 300), (&["two"], 0), (&["one", "two"], 3 * 800)] {
         let names = names.iter().map(|name| String::from(*name)).collect();
         let request = f.rig.send_request(MasterRequest::WeighSnapshots { path: "/d".into(), names });

@@ -243,18 +243,18 @@ fn absent_server_is_shown_as_live_until_the_master_has_waited_long_enough() {
 fn server_is_shown_as_reported_once_its_report_is_complete_and_indexed() {
     let mut f = Fixture::new("aaa", MasterConfig { step_budget: 1, ..config() });
     f.files(1_000, &[&[1, 2][..]; 5]);
-    let shown = |f: &mut Fixture| {
+    let reported = |f: &mut Fixture| {
         let server = f.rig.status().servers.remove(0);
         (server.reported, server.replicas, server.last_heartbeat_ms)
     };
     f.register(1);
-    assert_eq!(shown(&mut f), (false, 5, 0));
+    assert_eq!(reported(&mut f), (false, 5, 0));
     f.start(1);
-    assert_eq!(shown(&mut f), (true, 5, 0));
+    assert_eq!(reported(&mut f), (true, 5, 0));
     f.drain(2);
-    assert_eq!(shown(&mut f), (false, 5, 0));
+    assert_eq!(reported(&mut f), (false, 5, 0));
     (0..5).for_each(|_| f.rig.advance(2, &[]));
-    assert_eq!(shown(&mut f), (true, 5, 10));
+    assert_eq!(reported(&mut f), (true, 5, 10));
 }
 
 #[test]
@@ -276,8 +276,8 @@ fn volume_is_shown_as_full_once_it_has_no_room_for_another_chunk() {
         });
         // A reservation does not make it full.
         f.rig.open_chunk("/f", 2);
-        let shown = f.rig.status().servers[0].volumes[0];
-        (shown.writable, shown.condition.unwrap())
+        let reported = f.rig.status().servers[0].volumes[0];
+        (reported.writable, reported.condition.unwrap())
     });
 }
 

@@ -258,11 +258,11 @@ fn search_examines_its_budget_of_chunks_every_20_ms() {
     f.run(STEP);
     f.rig.master.cx.config.step_budget = 16;
     f.rig.advance(STEP, &[]);
-    let making = [19, 1, 20, 19, 1].map(|ms| {
+    let encodings_in_flight = [19, 1, 20, 19, 1].map(|ms| {
         f.rig.advance(ms, &[]);
         f.cold_status().making
     });
-    assert_eq!(making, [0, 1, 1, 1, 2]);
+    assert_eq!(encodings_in_flight, [0, 1, 1, 1, 2]);
 }
 
 #[test]

@@ -39,8 +39,8 @@ fn an_unreadable_checkpoint_is_reported_and_the_previous_one_is_loaded() {
     fixture.store_checkpoint(4, files::name);
     fixture.fault = Some(("read 4.tree", io_error()));
     fixture.run();
-    let troubles: Vec<_> = fixture.outcomes.iter().flat_map(|outcome| &outcome.found.troubles).collect();
-    assert!(matches!(troubles[..], [one] if one.contains(&files::name(4)) && one.contains("bad sector")));
+    let warnings: Vec<_> = fixture.outcomes.iter().flat_map(|outcome| &outcome.found.warnings).collect();
+    assert!(matches!(warnings[..], [one] if one.contains(&files::name(4)) && one.contains("bad sector")));
     assert_eq!(fixture.replayed(), [3, 4, 5]);
 }
 
