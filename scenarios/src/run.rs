@@ -306,14 +306,15 @@ async fn execute_plan(
     if plan.has_full_restart() && !violations.any() {
         // Everything acknowledged must also survive a simultaneous outage of all nodes.
         let unprivileged = cluster.start_unprivileged_client(permissions::unprivileged());
-        let rng_and_trash = (&mut Rng::stream(plan.seed, permissions::NAME), plan.keeps_trash());
+        let rng = &mut Rng::stream(plan.seed, permissions::NAME);
         let has_acls = plan.features().contains(&Feature::Acls);
         let (mut guarded, mut trashed) = (None, None);
         if begin_phase(Phase::Permissions) {
             guarded = permissions::prepare(
                 &cluster.clients[0],
                 &unprivileged,
-                rng_and_trash,
+                rng,
+                plan.keeps_trash(),
                 has_acls,
                 &violations,
             )

@@ -1,7 +1,7 @@
 //! File ids of a deleted snapshot never resolve to the files of a later snapshot with the same number.
 
 use super::*;
-use cairn_core_mount::{Known, Nodes, ROOT};
+use cairn_core_mount::{Nodes, ROOT, SeenAttributes};
 use cairn_core_types::path::numbered;
 
 const PATHS: [&str; 2] = ["/d/.snapshot/s", "/d/.snapshot/s/f"];
@@ -48,11 +48,11 @@ fn assert_only_new_ids_resolve(fixture: &Fixture, old: [FileId; 2], new: [FileId
 /// The inode numbers that a new mount shows for the directory and the file of `s`.
 fn inode_numbers(fixture: &Fixture) -> [u64; 2] {
     let status = |path| fixture.catalog.stat(&caller("ann"), path).unwrap();
-    let mut nodes = Nodes::new("/d", Known::of(&status("/d"), (0, 0)));
+    let mut nodes = Nodes::new("/d", SeenAttributes::of(&status("/d"), (0, 0)));
     let mut parent = ROOT;
     let [_, directory, file] = ["/d/.snapshot", PATHS[0], PATHS[1]].map(|path| {
         let (number, name) = (status(path).node.0, path.rsplit('/').next().unwrap());
-        let known = nodes.found(number, parent, name, Known::of(&status(path), (0, 0)));
+        let known = nodes.found(number, parent, name, SeenAttributes::of(&status(path), (0, 0)));
         parent = number;
         nodes.shown(number, &known)
     });
