@@ -2,9 +2,9 @@
 //! stripe:
 //!
 //! ```text
-//! log BeginGroup ─▶ all replicas confirm that they are synced ─▶ Derive each parity shard
+//! log BeginStripe ─▶ all replicas confirm that they are synced ─▶ Derive each parity shard
 //!  ─▶ Try: verify the parity by decoding a data shard
-//!  ─▶ log SealGroup: the data's replication target becomes 1 ─▶ surplus replicas are dropped
+//!  ─▶ log SealStripe: the data's replication target becomes 1 ─▶ surplus replicas are dropped
 //! ```
 //!
 //! Any failure aborts the stripe, and a later round starts a new one.
