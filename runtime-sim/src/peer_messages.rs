@@ -7,6 +7,6 @@ use cairn_core::message::Message;
 pub fn describe_message(message: &Message) -> String {
     let Message::Masters(bytes) = message else { return message.to_string() };
     let Some(envelope) = Envelope::read(bytes) else { return message.to_string() };
-    let agreement = envelope.agreement().and_then(|body| cairn_consensus::describe(body));
-    format!("Masters {}", agreement.unwrap_or_else(|| envelope.brief()))
+    let raft_message = envelope.raft_message().and_then(|body| cairn_consensus::describe(body));
+    format!("Masters {}", raft_message.unwrap_or_else(|| envelope.brief()))
 }

@@ -24,7 +24,7 @@ use scenarios::nemesis::{Fault, Target};
 use scenarios::plan::{Injection, Phase, Plan, PlanFile};
 use scenarios::profile::Profile;
 use scenarios::run::{run, run_watched};
-use scenarios::shrink::WORLDS;
+use scenarios::shrink::FINAL_PLAN_WORLDS;
 use scenarios::sweep::{Sweep, commit, sweep, sweep_traced};
 use scenarios::violation::Violation;
 use scenarios::workload::operation::Operation;

@@ -36,10 +36,10 @@ fn find_problem(path: &Path) -> Option<String> {
         // `cairn-sim mutants --tests` verifies that the checker still detects the mutant.
         return None;
     }
-    let is_noticed = (0..WORLDS).any(|world| {
+    let is_noticed = (0..FINAL_PLAN_WORLDS).any(|world| {
         violations(&file.plan, world, Some(defect)).first().is_some_and(|v| v.checker == checker)
     });
-    (!is_noticed).then(|| format!("{checker} detects {} in none of {WORLDS} worlds", defect.name()))
+    (!is_noticed).then(|| format!("{checker} detects {} in none of {FINAL_PLAN_WORLDS} worlds", defect.name()))
 }
 
 #[test]

@@ -49,7 +49,7 @@ impl Catalog {
             };
         }
         let mut events = Vec::new();
-        self.namespace.clock.client = command.time;
+        self.namespace.clock.client = command.client_time;
         self.namespace.clock.has_posix_ctime = self.rules.level >= levels::PRECISE_TIMES;
         let conflicts = self.replay_conflicts(client, &command.change);
         let reply = self.execute(&command.change, command.at, &mut events);

@@ -53,7 +53,8 @@ pub struct Command {
     /// The wall clock of the master that proposed it.
     pub at: UnixMs,
     /// The clock of the client that requested it, which then replaces `at` in the timestamps of files. Requires [`PRECISE_TIMES`](cairn_core_types::levels::PRECISE_TIMES).
-    pub time: Option<UnixNs>,
+    #[serde(rename = "time")]
+    pub client_time: Option<UnixNs>,
     pub change: Change,
 }
 
@@ -111,7 +112,7 @@ pub fn master_address(op: u8, payload: &[u8]) -> Option<(u64, Address)> {
 }
 
 /// Returns the time of a record if it is a [`Change::Start`], which begins a leader's run.
-pub fn begun(op: u8, payload: &[u8]) -> Option<UnixMs> {
+pub fn run_start_time(op: u8, payload: &[u8]) -> Option<UnixMs> {
     // Avoid decoding the other records, which are the vast majority.
     let command = if op == START { Command::decode(op, payload).ok() } else { None };
     command.filter(|command| matches!(command.change, Change::Start {})).map(|command| command.at)

@@ -14,7 +14,7 @@ use super::names::namespace::{EntrySlot, MAX_UNCOUNTED_LINKS};
 use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ, WRITE};
-use super::names::search_permission::conceal;
+use super::names::search_permission::redact_if_unreadable;
 use crate::command::Change;
 use cairn_core_types::access::acl::{NodeKind, SET_ID};
 use cairn_core_types::error::{Denial, MasterError, Reason};
@@ -187,7 +187,7 @@ impl Catalog {
         let attributes = self.new_attributes(plan.identity, plan.to.parent, plan.mode, kind);
         let id = self.namespace.create(plan.to, attributes, plan.kind, at);
         let mut status = self.namespace.status(id, &self.namespace.existing_node(id), plan.path);
-        conceal(plan.identity, &mut status);
+        redact_if_unreadable(plan.identity, &mut status);
         MasterReply::Status(status)
     }
 

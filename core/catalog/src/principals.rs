@@ -165,7 +165,7 @@ impl Catalog {
     }
 
     /// Returns the principal that `proof` identifies, unless the proof was revoked.
-    pub fn proven(&self, proof: &Proof) -> Option<&Account> {
+    pub fn authenticated_account(&self, proof: &Proof) -> Option<&Account> {
         let account = self.member(&proof.name)?;
         (account.role == proof.role && account.since <= proof.joined).then_some(account)
     }

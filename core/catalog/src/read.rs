@@ -10,7 +10,7 @@ use super::names::namespace::{NOWHERE, ROOT};
 use super::names::node::{Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, READ};
-use super::names::search_permission::conceal;
+use super::names::search_permission::redact_if_unreadable;
 use super::snapshots::lookup::{Located, SnapshotTarget};
 use super::{Catalog, ShardRole};
 use cairn_core_types::access::Tokens;
@@ -54,7 +54,7 @@ impl Catalog {
     /// The status as `identity` may see it.
     pub(super) fn status_for(&self, identity: &Identity, id: FileId, node: &Node, path: &str) -> FileStatus {
         let mut status = self.status(id, node, path);
-        conceal(identity, &mut status);
+        redact_if_unreadable(identity, &mut status);
         status
     }
 
@@ -106,7 +106,7 @@ impl Catalog {
                 self.namespace.require(identity, &node, READ, path.text())?;
                 let (mut page, more) = self.namespace.page(id, after, limit);
                 for status in &mut page {
-                    conceal(identity, status);
+                    redact_if_unreadable(identity, status);
                     status.mark_growing_if(self.tails.chunk(status.node).is_some());
                 }
                 Ok((page, more))

@@ -153,7 +153,7 @@ impl Context {
     }
 
     /// Returns whether volume `index` survives a reboot and volume `other` does not.
-    pub(super) fn outlasts(&self, index: u16, other: u16) -> bool {
+    pub(super) fn is_more_durable(&self, index: u16, other: u16) -> bool {
         !self.is_memory(index) && self.is_memory(other)
     }
 }

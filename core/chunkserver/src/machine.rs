@@ -45,7 +45,7 @@ impl Machine for Chunkserver {
             }
             Input::DiskDone { op, result } => self.on_disk_done(op, result),
             Input::Call { call, request } => self.on_call(call, request),
-            Input::PeerAuthenticated { peer, .. } => self.guard.proven(peer),
+            Input::PeerAuthenticated { peer, .. } => self.guard.on_authenticated(peer),
             Input::PeerLost { peer } => self.on_peer_lost(&peer),
         }
         self.route_events();

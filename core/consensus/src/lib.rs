@@ -131,12 +131,12 @@ impl Consensus for Member {
         self.inner_mut().work()
     }
 
-    fn done(&mut self, number: u64) {
-        self.inner_mut().done(number);
+    fn on_work_durable(&mut self, number: u64) {
+        self.inner_mut().on_work_durable(number);
     }
 
-    fn decided(&mut self) -> Vec<Entry> {
-        self.inner_mut().decided()
+    fn take_committed(&mut self) -> Vec<Entry> {
+        self.inner_mut().take_committed()
     }
 
     fn forget(&mut self, index: u64) {
@@ -163,8 +163,8 @@ impl Consensus for Member {
         self.inner_mut().advance_term(term);
     }
 
-    fn stand(&mut self) {
-        self.inner_mut().stand();
+    fn campaign(&mut self) {
+        self.inner_mut().campaign();
     }
 
     fn on_checkpoint_sent(&mut self, master: u64, done: bool) {

@@ -53,7 +53,7 @@ impl std::fmt::Debug for RaftNode {
 
 impl RaftNode {
     pub(crate) fn new(seed: u64, start: Start) -> RaftNode {
-        let Start { me, members, ballot, applied: checkpoint, entries, decided, is_state_current } = start;
+        let Start { me, members, ballot, applied: checkpoint, entries, commit_index, is_state_current } = start;
         let mut log_tail = LogTail { compacted: checkpoint, applied: checkpoint, ..LogTail::default() };
         log_tail.append(&entries.iter().map(record::to_raft_entry).collect::<Vec<_>>());
         let member_ids =
@@ -70,7 +70,7 @@ impl RaftNode {
         // overlap.
         let mut changes =
             entries.iter().rev().filter(|entry| record::conf_change(entry.op, &entry.payload).is_some());
-        let commit = changes.nth(1).map_or(checkpoint.0, |entry| entry.index).max(decided);
+        let commit = changes.nth(1).map_or(checkpoint.0, |entry| entry.index).max(commit_index);
         let commit = commit.min(entries.last().map_or(checkpoint.0, |entry| entry.index));
         log_tail.hard_state = HardState::default();
         log_tail.hard_state.term = ballot.term.max(last_term);
@@ -98,7 +98,7 @@ impl RaftNode {
             confirmed: 0,
             has_lost_entries: false,
             is_confirmed: is_state_current,
-            trust: Trust { stands: is_state_current, ..Trust::default() },
+            trust: Trust { may_campaign: is_state_current, ..Trust::default() },
             silent_ticks: 0,
             diverged_leader: None,
             withheld: Withheld::default(),
@@ -164,7 +164,7 @@ impl Consensus for RaftNode {
 
     fn tick(&mut self) {
         // A sole voter must not elect itself while a write is in flight.
-        let may_lead = self.trust.stands && (self.pending_writes == 0 || !self.is_sole_voter());
+        let may_lead = self.trust.may_campaign && (self.pending_writes == 0 || !self.is_sole_voter());
         if self.is_leader() || may_lead {
             self.node.tick();
         } else {
@@ -258,13 +258,13 @@ impl Consensus for RaftNode {
         Some(Work { number, ballot, entries, peer_messages, messages_after_sync, lacking })
     }
 
-    fn done(&mut self, number: u64) {
+    fn on_work_durable(&mut self, number: u64) {
         self.pending_writes = self.pending_writes.saturating_sub(1);
         self.node.on_persist_ready(number);
         self.release_unanimous();
     }
 
-    fn decided(&mut self) -> Vec<Entry> {
+    fn take_committed(&mut self) -> Vec<Entry> {
         let committed = std::mem::take(&mut self.committed);
         for entry in &committed {
             if let Some(change) = record::conf_change(entry.op, &entry.payload)
@@ -315,8 +315,8 @@ impl Consensus for RaftNode {
         }
     }
 
-    fn stand(&mut self) {
-        if !self.is_leader() && self.trust.stands && self.node.raft.promotable() {
+    fn campaign(&mut self) {
+        if !self.is_leader() && self.trust.may_campaign && self.node.raft.promotable() {
             let _ = self.node.campaign();
             self.set_election_timeout();
         }

@@ -83,7 +83,7 @@ mod tests {
             (set_master(Role::Joins), Some(ConfChangeType::AddLearnerNode)),
             (Change::RemoveMaster { master: 7 }, Some(ConfChangeType::RemoveNode)),
         ] {
-            let (op, payload) = Command { origin: None, at: UnixMs(3), change, time: None }.encode();
+            let (op, payload) = Command { origin: None, at: UnixMs(3), change, client_time: None }.encode();
             let entry = Entry { index: 4, term: 5, op, payload: payload.into() };
             let raft_entry = to_raft_entry(&entry);
             assert_eq!(from_raft_entry(&raft_entry), entry);

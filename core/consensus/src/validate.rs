@@ -17,7 +17,7 @@ impl RaftNode {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
                 if !self.is_confirmed && !self.trust.allowed_candidates.contains(&message.from) => {}
-            MessageType::MsgTimeoutNow if !self.trust.stands => {}
+            MessageType::MsgTimeoutNow if !self.trust.may_campaign => {}
             MessageType::MsgHeartbeat | MessageType::MsgAppend
                 if is_current_term && self.has_diverged(&message) => {}
             MessageType::MsgHeartbeat if is_current_term => self.on_heartbeat(message),

@@ -38,7 +38,7 @@ struct Disk {
     ballot: Ballot,
     entries: Vec<Entry>,
     /// The persisted commit index.
-    decided: u64,
+    commit_index: u64,
 }
 
 impl Disk {
@@ -60,7 +60,7 @@ struct Master {
     /// Writes in flight, with the time at which each becomes durable.
     pending_writes: VecDeque<(Time, Work)>,
     /// The last index that this master has applied.
-    decided: u64,
+    commit_index: u64,
     is_partitioned: bool,
 }
 
@@ -130,9 +130,9 @@ impl World {
         let forgets_vote = self.defect == Defect::VoteForgotten;
         let ballot =
             Ballot { vote: if forgets_vote { 0 } else { master.disk.ballot.vote }, ..master.disk.ballot };
-        master.decided = 0;
+        master.commit_index = 0;
         let mut raft = Member::new(self.seed ^ self.now << 8 ^ index as u64);
-        let Disk { entries, decided, .. } = master.disk.clone();
+        let Disk { entries, commit_index, .. } = master.disk.clone();
         let is_state_current = !self.rolls_back_disks || self.defect == Defect::VotesUnconfirmed;
         raft.begin(Start {
             me: index as u64 + 1,
@@ -140,11 +140,11 @@ impl World {
             ballot,
             applied: (0, 0),
             entries,
-            decided,
+            commit_index,
             is_state_current,
         });
         raft.trust(Trust {
-            stands: is_state_current,
+            may_campaign: is_state_current,
             allowed_candidates: Vec::new(),
             trusted_leaders: (1..=count).collect(),
         });
@@ -192,7 +192,7 @@ impl World {
                 raft.advance_term(term);
                 let trusted_leaders = (1..=count).collect();
                 raft.trust(Trust {
-                    stands: allowed_candidates.contains(&id),
+                    may_campaign: allowed_candidates.contains(&id),
                     allowed_candidates: allowed_candidates.clone(),
                     trusted_leaders,
                 });
@@ -265,12 +265,12 @@ impl World {
         while master.pending_writes.front().is_some_and(|(durable, _)| *durable <= self.now) {
             let Some((_, work)) = master.pending_writes.pop_front() else { break };
             master.disk.write(&work);
-            raft.done(work.number);
+            raft.on_work_durable(work.number);
             outgoing.extend(if acknowledges_early { Vec::new() } else { work.messages_after_sync });
         }
         let raft_status = raft.raft_status();
         if raft_status.is_state_current && self.rolls_back_disks {
-            raft.trust(Trust { stands: true, ..Trust::default() });
+            raft.trust(Trust { may_campaign: true, ..Trust::default() });
         }
         if raft_status.has_lost_acked_entry {
             self.copy_leaders_log(index);
@@ -290,7 +290,7 @@ impl World {
                 if let Some(change) =
                     next_membership_change(&self.removed, id, index as u64 + 1, is_fault_free)
                 {
-                    let (op, payload) = Command { origin: None, at: UnixMs(0), change, time: None }.encode();
+                    let (op, payload) = Command { origin: None, at: UnixMs(0), change, client_time: None }.encode();
                     raft.propose(op, payload.into());
                 }
             }
@@ -307,17 +307,17 @@ impl World {
             let latency = if is_fault_free { 1 } else { self.rng.below(15) };
             master.pending_writes.push_back((last.max(self.now + latency), work));
         }
-        for entry in raft.decided() {
-            if entry.index != master.decided + 1 {
+        for entry in raft.take_committed() {
+            if entry.index != master.commit_index + 1 {
                 return Err(format!(
                     "master {} skips from record {} to {}",
                     index + 1,
-                    master.decided,
+                    master.commit_index,
                     entry.index
                 ));
             }
-            master.decided = entry.index;
-            master.disk.decided = master.disk.decided.max(entry.index);
+            master.commit_index = entry.index;
+            master.disk.commit_index = master.disk.commit_index.max(entry.index);
             if !self.log.contains_key(&entry.index) {
                 match membership_change(entry.op, &entry.payload) {
                     Some(MembershipChange::Gone { master }) => drop(self.removed.insert(master)),
@@ -385,9 +385,9 @@ fn run(mut world: World) -> Result<u64, String> {
     if newest <= committed_during_faults {
         return Err("nothing is committed after the faults end".into());
     }
-    match world.masters.iter().position(|master| master.decided + 50 < newest) {
+    match world.masters.iter().position(|master| master.commit_index + 50 < newest) {
         Some(index) => {
-            Err(format!("master {} has {} of {newest} records", index + 1, world.masters[index].decided))
+            Err(format!("master {} has {} of {newest} records", index + 1, world.masters[index].commit_index))
         }
         None => Ok(newest),
     }
@@ -405,7 +405,7 @@ fn assert_runs_pass(
     for &(count, seeds) in sizes_and_seeds {
         for seed in 0..seeds {
             match simulate(seed, count) {
-                Ok(decided) => records += decided,
+                Ok(committed) => records += committed,
                 Err(error) => panic!("{count} masters, seed {seed}: {error}"),
             }
         }

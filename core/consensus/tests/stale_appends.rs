@@ -13,8 +13,8 @@ fn start(position: usize, applied: (u64, u64), term: u64) -> Member {
     let members = (1..=3).map(|id| (id, true)).collect();
     let (me, ballot, entries) = (position as u64 + 1, Ballot { term, vote: 0 }, Vec::<Entry>::new());
     let mut member = Member::new(me);
-    member.begin(Start { me, members, ballot, applied, entries, decided: applied.0, is_state_current: true });
-    member.trust(Trust { stands: position == LEADER, ..Trust::default() });
+    member.begin(Start { me, members, ballot, applied, entries, commit_index: applied.0, is_state_current: true });
+    member.trust(Trust { may_campaign: position == LEADER, ..Trust::default() });
     member
 }
 
@@ -22,8 +22,8 @@ fn start(position: usize, applied: (u64, u64), term: u64) -> Member {
 fn flush(member: &mut Member) -> Vec<RaftMessage> {
     let mut sent = Vec::new();
     while let Some(work) = member.work() {
-        member.done(work.number);
-        member.decided();
+        member.on_work_durable(work.number);
+        member.take_committed();
         sent.extend(work.peer_messages.into_iter().chain(work.messages_after_sync));
     }
     sent
@@ -63,7 +63,7 @@ fn acknowledged(members: &[Member; 3]) -> u64 {
 #[test]
 fn a_leader_with_an_outdated_log_gets_no_acknowledgement_and_does_not_flood() {
     let mut members = [start(0, (5, 1), 1), start(1, (CHECKPOINT, 1), 1), start(2, (5, 1), 1)];
-    members[LEADER].stand();
+    members[LEADER].campaign();
     settle(&mut members, |_, _| false);
     // The leader's log grows past the follower's checkpoint, with other entries.
     for _ in 0..CHECKPOINT {
@@ -76,7 +76,7 @@ fn a_leader_with_an_outdated_log_gets_no_acknowledgement_and_does_not_flood() {
 /// Makes the leader go back to entries that the follower has committed. Also returns the leader's last index.
 fn lose_acknowledgements(is_compacted: bool) -> ([Member; 3], u64) {
     let mut members = [0, 1, 2].map(|position| start(position, (0, 0), 0));
-    members[LEADER].stand();
+    members[LEADER].campaign();
     settle(&mut members, |_, _| false);
     let propose = |members: &mut [Member; 3]| {
         // Two of these exceed the size limit of a message.

@@ -131,7 +131,7 @@ impl ClassScan {
     }
 
     /// Chunks that hold files of different classes.
-    pub(crate) fn mixed(&self) -> impl Iterator<Item = ChunkId> {
+    pub(crate) fn mixed_class_chunks(&self) -> impl Iterator<Item = ChunkId> {
         self.conflicts.iter().filter(|(_, conflict)| **conflict == Conflict::Mixed).map(|(chunk, _)| *chunk)
     }
 

@@ -296,7 +296,7 @@ impl GarbageCollector {
             job if !is_finished => self.job = Some(job),
             Job::GcPass(gc_pass) => self.end_gc_pass(cx, &gc_pass, env.out),
             Job::EstimateReclaimable(gc_pass) => {
-                let bytes = gc_pass.rest(&cx.catalog);
+                let bytes = gc_pass.non_primary_bytes(&cx.catalog);
                 let Some(PendingQuery { caller, subject: ScanQuery::Snapshots(_), .. }) =
                     self.queries.pop_front()
                 else {

@@ -223,7 +223,7 @@ impl Nodes {
     /// `cp` and `diff` treat equal numbers as the same file. An unchanged file therefore has the same number
     /// in all snapshots, a directory has the same number in all snapshots of one name, and both differ from
     /// the live tree.
-    pub fn shown(&self, number: u64, known: &SeenAttributes) -> u64 {
+    pub fn visible_inode_number(&self, number: u64, known: &SeenAttributes) -> u64 {
         let snapshot = self.snapshots.get(&snapshot_of(number));
         let (name, mask) = snapshot.map_or((None, 0), |(name, mask)| (Some(name), *mask));
         let original = |id: FileId| id.of_present().0 ^ mask;
@@ -368,7 +368,7 @@ impl Nodes {
     }
 
     /// Sets a file's link count to zero and returns its attributes.
-    pub fn nameless(&mut self, number: u64) -> Option<SeenAttributes> {
+    pub fn mark_unlinked(&mut self, number: u64) -> Option<SeenAttributes> {
         let node = self.nodes.get_mut(&number)?;
         node.known.names = 0;
         Some(node.known)

@@ -45,7 +45,7 @@ pub struct RaftMessage {
 /// The writes and sends that the master must perform for its Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Work {
-    /// Pass this to [`Consensus::done`] when all of the work is durable. Work must be completed in order.
+    /// Pass this to [`Consensus::on_work_durable`] when all of the work is durable. Work must be completed in order.
     pub number: u64,
     /// The term and vote to persist, if they changed.
     pub ballot: Option<Ballot>,
@@ -91,7 +91,7 @@ pub struct Start {
     /// The records after the last applied one.
     pub entries: Vec<Entry>,
     /// The highest index known to be committed, or 0 if none is known.
-    pub decided: u64,
+    pub commit_index: u64,
     /// Whether this master's persisted state is confirmed to be current. A disk may be older than the votes
     /// and acknowledgements that the master gave. A master that has just started therefore does not vote,
     /// unless [`Trust`] allows it, until it holds everything that a leader reports as committed.
@@ -102,7 +102,7 @@ pub struct Start {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Trust {
     /// Whether it may campaign for leadership. This also applies to a confirmed master.
-    pub stands: bool,
+    pub may_campaign: bool,
     /// The candidates that it may vote for.
     pub allowed_candidates: Vec<u64>,
     /// The leaders that can confirm its state: masters that have responded since it started. A message from
@@ -172,10 +172,10 @@ pub trait Consensus: Debug + Send + Sync {
     fn work(&mut self) -> Option<Work>;
 
     /// Reports that all work up to `number` is durable.
-    fn done(&mut self, number: u64);
+    fn on_work_durable(&mut self, number: u64);
 
     /// Returns the records committed since the last call, in order. The caller must apply them.
-    fn decided(&mut self) -> Vec<Entry>;
+    fn take_committed(&mut self) -> Vec<Entry>;
 
     /// Discards the records up to `index`, which a checkpoint covers.
     fn forget(&mut self, index: u64);
@@ -198,7 +198,7 @@ pub trait Consensus: Debug + Send + Sync {
     fn advance_term(&mut self, term: u64);
 
     /// Starts an election now, without waiting for the election timeout.
-    fn stand(&mut self);
+    fn campaign(&mut self);
 
     /// Reports whether sending a checkpoint to a lagging master succeeded.
     fn on_checkpoint_sent(&mut self, master: u64, done: bool);
@@ -271,11 +271,11 @@ impl Consensus for SingleMaster {
         entries.last().map(|last| last.index).map(|number| Work { number, entries, ..Work::default() })
     }
 
-    fn done(&mut self, number: u64) {
+    fn on_work_durable(&mut self, number: u64) {
         self.durable = number;
     }
 
-    fn decided(&mut self) -> Vec<Entry> {
+    fn take_committed(&mut self) -> Vec<Entry> {
         let count = self.entries.iter().take_while(|entry| entry.index <= self.durable).count();
         self.handed_out -= count;
         self.entries.drain(..count).collect()
@@ -295,7 +295,7 @@ impl Consensus for SingleMaster {
 
     fn advance_term(&mut self, _: u64) {}
 
-    fn stand(&mut self) {}
+    fn campaign(&mut self) {}
 
     fn on_checkpoint_sent(&mut self, _: u64, _: bool) {}
 
@@ -328,12 +328,12 @@ mod tests {
         assert_eq!([1, 2].map(|op| alone.propose(op, Bytes::new())), [Some(8), Some(9)]);
         let first = alone.work().unwrap();
         assert_eq!(indices(first.entries), [8, 9]);
-        assert_eq!((alone.propose(3, Bytes::new()), alone.decided()), (Some(10), Vec::new()));
+        assert_eq!((alone.propose(3, Bytes::new()), alone.take_committed()), (Some(10), Vec::new()));
         let second = alone.work().unwrap();
         assert_eq!((indices(second.entries), alone.work()), (alloc::vec![10], None));
-        alone.done(first.number);
-        assert_eq!(indices(alone.decided()), [8, 9]);
-        alone.done(second.number);
-        assert_eq!(indices(alone.decided()), [10]);
+        alone.on_work_durable(first.number);
+        assert_eq!(indices(alone.take_committed()), [8, 9]);
+        alone.on_work_durable(second.number);
+        assert_eq!(indices(alone.take_committed()), [10]);
     }
 }

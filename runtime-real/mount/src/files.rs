@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_client::{ClientError, Cluster, File, FileId, FileStatus, Identity, MasterError, Result, TrashId};
-use cairn_core_mount::write_path::{FileCall, RoomEpoch, Target};
+use cairn_core_mount::write_path::{FileCall, StoredGrowth, Target};
 use cairn_core_types::config::MAX_EDITED_EXTENTS;
 use cairn_core_types::payload::MAX_BATCH;
 
@@ -76,7 +76,7 @@ pub(crate) struct OpenRequest {
     /// The client through which the file's data is read and written.
     pub(crate) cluster: Cluster,
     /// Taken before the file's status was fetched.
-    pub(crate) epoch: RoomEpoch,
+    pub(crate) stored_growth: StoredGrowth,
     pub(crate) open_mode: OpenMode,
 }
 
@@ -98,9 +98,9 @@ impl Files {
         self.last_handle.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Opens a file from a status that was requested after `epoch`.
+    /// Opens a file from a status that was requested after `stored_growth` was read.
     pub(crate) async fn open(&self, request: OpenRequest, status: &FileStatus) -> Result<Arc<Handle>> {
-        let OpenRequest { id, opener, cluster, epoch, open_mode } = request;
+        let OpenRequest { id, opener, cluster, stored_growth, open_mode } = request;
         let number = status.node.0;
         let identity = cluster.identity();
         // The reader of a stale handle may know a version that was lost.
@@ -118,7 +118,7 @@ impl Files {
             }),
         };
         self.writes.step(|path| {
-            path.open(id, status, epoch, identity, open_mode.writes);
+            path.open(id, status, stored_growth, identity, open_mode.writes);
             path.open_file_view(status.node, file.reader.seen());
         });
         let handle = Arc::new(Handle {

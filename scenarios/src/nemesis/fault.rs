@@ -416,7 +416,7 @@ impl Fault {
     }
 
     /// Returns whether the fault may corrupt data at rest in a way that only a read detects.
-    pub fn rots(&self) -> bool {
+    pub fn may_corrupt_silently(&self) -> bool {
         matches!(
             self,
             Fault::Flip { .. } | Fault::BadSector { .. } | Fault::Misdirect { .. } | Fault::DiskErrors { .. }

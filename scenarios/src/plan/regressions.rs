@@ -8,7 +8,7 @@ use cairn_core::rng::Rng;
 
 use super::{Plan, PlanFile};
 use crate::profile::{Profile, extra_pattern};
-use crate::shrink::WORLDS;
+use crate::shrink::FINAL_PLAN_WORLDS;
 
 include!(concat!(env!("OUT_DIR"), "/kept.rs"));
 
@@ -23,7 +23,7 @@ const MAX_WEIGHT: usize = 5;
 
 /// Returns a plan's weight, relative to a plan that fails in every world.
 fn weight_of(fails_in: Option<u64>) -> usize {
-    fails_in.map_or(1, |worlds| (WORLDS.div_ceil(worlds.max(1)) as usize).min(MAX_WEIGHT))
+    fails_in.map_or(1, |worlds| (FINAL_PLAN_WORLDS.div_ceil(worlds.max(1)) as usize).min(MAX_WEIGHT))
 }
 
 /// The plan of `seed`.

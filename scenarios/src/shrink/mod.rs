@@ -54,7 +54,7 @@ pub struct Shrunk {
     pub violation: Violation,
     /// The number of runs used.
     pub runs: u64,
-    /// In how many of [`WORLDS`] worlds it fails.
+    /// In how many of [`FINAL_PLAN_WORLDS`] worlds it fails.
     pub fails_in: u64,
     /// Whether shrinking ended because nothing more could be removed, and not because the budget ran out.
     pub is_minimal: bool,
@@ -83,7 +83,7 @@ const RELIABLE_FAILURES: u64 = 4;
 const MAX_WORLD_MULTIPLIER: u64 = 8;
 
 /// The number of worlds in which the final plan is tried.
-pub const WORLDS: u64 = 20;
+pub const FINAL_PLAN_WORLDS: u64 = 20;
 
 /// The plan cannot be shrunk.
 #[derive(Debug, Error)]
@@ -289,7 +289,7 @@ impl Search<'_> {
         let out_of_time = !is_minimal && self.oracle.runs < self.limits.runs;
         let violation = self.oracle.violation_of(&self.best);
         let runs = self.oracle.runs;
-        let fails_in = self.oracle.fails_in(&self.best, 0..WORLDS);
+        let fails_in = self.oracle.fails_in(&self.best, 0..FINAL_PLAN_WORLDS);
         let file = PlanFile {
             defect: defect.map(|d| d.name().to_owned()),
             checker: Some(violation.checker.clone()),

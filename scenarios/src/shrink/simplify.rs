@@ -11,7 +11,7 @@ use crate::workload::operation::{Operation, Storage};
 
 /// The number of worlds in which a simpler value is tried. A few suffice, because a rejected simplification
 /// does not make the plan longer.
-const WORLDS: u64 = 2;
+const SIMPLIFICATION_WORLDS: u64 = 2;
 
 /// A simplification, which returns `None` if there is nothing to change.
 type Edit = fn(&Plan) -> Option<Plan>;
@@ -50,7 +50,7 @@ impl Search<'_> {
         for (trying, edit) in EDITS {
             // Repeat each simplification for as long as the plan still fails.
             while let Some(plan) = edit(&self.best)
-                && self.adopt_first_failing(WORLDS, trying, &[plan]).is_some()
+                && self.adopt_first_failing(SIMPLIFICATION_WORLDS, trying, &[plan]).is_some()
             {}
         }
         while self.shrink_cluster().is_some() {}
@@ -70,14 +70,14 @@ impl Search<'_> {
         if let Some(user) = plan.users.iter().position(Vec::is_empty) {
             candidates.push(move_last_user(plan, user));
         }
-        self.adopt_first_failing(WORLDS, "a smaller cluster", &candidates)
+        self.adopt_first_failing(SIMPLIFICATION_WORLDS, "a smaller cluster", &candidates)
     }
 
     fn simplify_fault(&mut self, i: usize) -> Option<usize> {
         let edits: [fn(&mut Injection); 3] = [|s| s.cue = None, |s| s.for_ms = 20, |s| s.for_ms /= 2];
         let with = |edit: fn(&mut Injection)| edited(&self.best, |plan| edit(&mut plan.injections[i]));
         let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
-        self.adopt_first_failing(WORLDS, "simpler faults", &candidates)
+        self.adopt_first_failing(SIMPLIFICATION_WORLDS, "simpler faults", &candidates)
     }
 
     fn simplify_step(&mut self, i: usize) -> Option<usize> {
@@ -91,7 +91,7 @@ impl Search<'_> {
             edited(&self.best, |plan| plan.users.iter_mut().flatten().nth(i).into_iter().for_each(edit))
         };
         let candidates: Vec<Plan> = edits.into_iter().filter_map(with).collect();
-        self.adopt_first_failing(WORLDS, "simpler operations", &candidates)
+        self.adopt_first_failing(SIMPLIFICATION_WORLDS, "simpler operations", &candidates)
     }
 }
 

@@ -61,13 +61,13 @@ impl Program {
     async fn open(&mut self) {
         let index = self.rng.below(self.host.files.len() as u64) as usize;
         let (host, file) = (&self.host, self.host.files[index]);
-        let epoch = host.writes.step(|path| path.room_epoch());
+        let stored_growth = host.writes.step(|path| path.stored_growth());
         if let Ok(MasterReply::Status(status)) = master(&host.client, MasterRequest::StatFile { file }).await
             && !status.write_access.is_denied
         {
             let handle = host.next_id();
             let opened = host.ledger(file, |ledger| ledger.now());
-            host.writes.step(|path| path.open(handle, &status, epoch, worker(), true));
+            host.writes.step(|path| path.open(handle, &status, stored_growth, worker(), true));
             let target = Target { file, handle, thread: 0 };
             self.descriptors.push(Arc::new(Description {
                 target,

@@ -354,7 +354,7 @@ fn the_catalog_applies_a_request_once_and_seals_a_chunk_once() {
         let mut apply = |request: Option<u64>, change: Change| {
             number += 1;
             let origin = request.map(|request| (ClientId(1), RequestId(request)));
-            catalog.apply(&Command { origin, at: UnixMs(number), change, time: None }).reply
+            catalog.apply(&Command { origin, at: UnixMs(number), change, client_time: None }).reply
         };
         apply(None, Change::Format { cluster: CLUSTER }).expect("the first record formats");
         let mkdir = || Change::Mkdir { identity: root(), path: "/d".into(), parents: false, mode: 0o755 };

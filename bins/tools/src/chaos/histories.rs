@@ -156,7 +156,7 @@ mod tests {
     /// Builds a history of `Start` records with these timestamps.
     fn history(times: &[u64]) -> History {
         let record = |(at, change): (u64, Change)| {
-            Command { origin: None, at: UnixMs(at), change, time: None }.encode()
+            Command { origin: None, at: UnixMs(at), change, client_time: None }.encode()
         };
         let format = (0, Change::Format { cluster: ClusterId(7) });
         let starts = times.iter().map(|at| (*at, Change::Start {}));

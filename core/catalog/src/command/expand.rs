@@ -88,7 +88,7 @@ macro_rules! changes {
                         type Fields = (Option<(ClientId, RequestId)>, UnixMs, ($($type,)*));
                         let (origin, at, ($($field,)*)) = codec::decode::<Fields, MAX_RECORD>(payload)
                             .map_err(|error| CommandError::Malformed { op, error })?;
-                        Ok(Command { origin, at, time: None, change: Change::$name { $($field),* } })
+                        Ok(Command { origin, at, client_time: None, change: Change::$name { $($field),* } })
                     })*
                     _ => Err(CommandError::UnknownOp(op)),
                 }

@@ -325,7 +325,7 @@ fn every_record_matches_its_golden_bytes() {
     for (change, op) in examples().into_iter().zip(Command::OPS) {
         let with_origin = *op == 3;
         let origin = with_origin.then_some((ClientId(0xaa), RequestId(0xbb)));
-        let command = Command { origin, at: UnixMs(0xcc), change, time: None };
+        let command = Command { origin, at: UnixMs(0xcc), change, client_time: None };
         let (written, payload) = command.encode();
         assert_eq!(written, *op);
         assert_eq!(requested_at(&payload), with_origin.then_some(command.at));
@@ -446,7 +446,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
 #[test]
 fn unknown_and_malformed_records_are_rejected() {
     let (op, payload) =
-        Command { origin: None, at: UnixMs(1), change: Change::Start {}, time: None }.encode();
+        Command { origin: None, at: UnixMs(1), change: Change::Start {}, client_time: None }.encode();
     assert_eq!(Command::decode(200, &payload), Err(CommandError::UnknownOp(200)));
     let cut = Command::decode(op, &payload[..payload.len() - 1]);
     assert_eq!(cut, Err(CommandError::Malformed { op, error: DecodeError::Short }));

@@ -21,12 +21,12 @@ impl Command {
         let (op, mut payload) = self.encode_plain();
         let steps = match &self.change {
             Change::Changes { steps, .. } if steps.iter().any(|step| step.precise.is_some()) => &steps[..],
-            _ if self.time.is_none() => return (op, payload),
+            _ if self.client_time.is_none() => return (op, payload),
             _ => &[],
         };
         payload.drain(..codec::encode(&(self.origin, self.at)).len());
         let timed: Timed =
-            (self.origin, self.at, self.time, steps.iter().map(|step| step.precise).collect(), op, payload);
+            (self.origin, self.at, self.client_time, steps.iter().map(|step| step.precise).collect(), op, payload);
         (TIMED, codec::encode(&timed))
     }
 
@@ -35,10 +35,10 @@ impl Command {
         if op != TIMED {
             return Command::decode_plain(op, payload);
         }
-        let (origin, at, time, times, inner, fields) = codec::decode::<Timed, MAX_RECORD>(payload)
+        let (origin, at, client_time, times, inner, fields) = codec::decode::<Timed, MAX_RECORD>(payload)
             .map_err(|error| CommandError::Malformed { op, error })?;
         let mut command = Command {
-            time,
+            client_time,
             ..Command::decode_plain(inner, &[codec::encode(&(origin, at)), fields].concat())?
         };
         if let Change::Changes { steps, .. } = &mut command.change {
@@ -59,7 +59,7 @@ mod tests {
         assert!(!Command::OPS.contains(&TIMED));
         let (time, origin) = (UnixNs { seconds: -2, nanos: 3 }, Some((ClientId(4), RequestId(5))));
         let command =
-            Command { origin: None, at: UnixMs(1), time: Some(time), change: Change::Lead { term: 9 } };
+            Command { origin: None, at: UnixMs(1), client_time: Some(time), change: Change::Lead { term: 9 } };
         let golden = "00 0100000000000000 01 feffffffffffffff 03000000 0000000000000000 20 0800000000000000 0900000000000000";
         let (op, payload) = command.encode();
         let hex: alloc::string::String = payload.iter().map(|byte| alloc::format!("{byte:02x}")).collect();
@@ -81,7 +81,7 @@ mod tests {
             options: Default::default(),
             undelete_ms: 0,
         };
-        for command in [command, Command { origin, at: UnixMs(1), time: None, change }] {
+        for command in [command, Command { origin, at: UnixMs(1), client_time: None, change }] {
             let (op, payload) = command.encode();
             assert_eq!(super::super::requested_at(&payload), command.origin.map(|_| UnixMs(1)));
             assert_eq!(Command::decode(op, &payload), Ok(command));

@@ -16,7 +16,7 @@ use crate::changes::{Discard, NewAttributes};
 use crate::names::namespace::NOWHERE;
 use crate::names::node::{Kind, Node};
 use crate::names::path::Path;
-use crate::names::search_permission::conceal;
+use crate::names::search_permission::redact_if_unreadable;
 use crate::quotas::growth::Resize;
 use crate::quotas::links::LinkBudget;
 use crate::snapshots::moves::SnapshotMoves;
@@ -437,7 +437,7 @@ impl Catalog {
         let node = self.namespace.existing_node(id);
         // Omit the path: the caller knows it, and the deduplication table has to store the response.
         let mut status = self.namespace.status(id, &node, "");
-        conceal(plan.identity, &mut status);
+        redact_if_unreadable(plan.identity, &mut status);
         Ok(Edited::Made(status))
     }
 }

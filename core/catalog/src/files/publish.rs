@@ -13,7 +13,7 @@ use crate::names::namespace::{Attributes, NOWHERE};
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::WRITE;
-use crate::names::search_permission::conceal;
+use crate::names::search_permission::redact_if_unreadable;
 use crate::tree::number::key;
 use crate::{Catalog, Event};
 use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
@@ -161,7 +161,7 @@ impl Catalog {
         };
         let node = self.namespace.existing_node(plan.node);
         let mut status = self.namespace.status(plan.node, &node, plan.path);
-        conceal(plan.by, &mut status);
+        redact_if_unreadable(plan.by, &mut status);
         MasterReply::Status(status)
     }
 }

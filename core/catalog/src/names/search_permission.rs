@@ -158,7 +158,7 @@ impl Catalog {
 
 /// Removes information about a file's content from `status`, unless `identity` may read the file: the
 /// checksum, and the object metadata, which may hold other checksums.
-pub(crate) fn conceal(identity: &Identity, status: &mut FileStatus) {
+pub(crate) fn redact_if_unreadable(identity: &Identity, status: &mut FileStatus) {
     if !status.directory
         && status.kind == FileKind::Regular
         && !status.permissions().allows(&identity.user, &identity.groups, READ)

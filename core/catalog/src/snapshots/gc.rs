@@ -222,7 +222,7 @@ impl GcPass {
     }
 
     /// Returns the disk space that only the non-primary versions need.
-    pub fn rest(&self, catalog: &Catalog) -> u64 {
+    pub fn non_primary_bytes(&self, catalog: &Catalog) -> u64 {
         let goal = |chunk| catalog.chunk(chunk).map_or(0, |chunk| u64::from(chunk.goal));
         self.bytes.iter().map(|(chunk, LiveBytes { primary, total })| (total - primary) * goal(*chunk)).sum()
     }

@@ -10,7 +10,7 @@ use crate::names::namespace::Namespace;
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::{EXECUTE, READ};
-use crate::names::search_permission::conceal;
+use crate::names::search_permission::redact_if_unreadable;
 use crate::read::PageRange;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
@@ -160,7 +160,7 @@ impl Catalog {
                 status
             }
         };
-        conceal(identity, &mut status);
+        redact_if_unreadable(identity, &mut status);
         status
     }
 
@@ -203,7 +203,7 @@ impl Catalog {
                 (Vec::from([self.snapshot_node_status(identity, &target, name)]), false)
             }
         };
-        page.iter_mut().for_each(|status| conceal(identity, status));
+        page.iter_mut().for_each(|status| redact_if_unreadable(identity, status));
         Ok((page, more))
     }
 }

@@ -147,7 +147,7 @@ impl Run {
     fn apply(&mut self, change: Change) -> Result<MasterReply, MasterError> {
         let at = UnixMs(self.log.len() as u64);
         let origin = self.log.len().is_multiple_of(3).then_some((ClientId(1), RequestId(at.0 + 1)));
-        let command = Command { origin, at, change, time: None };
+        let command = Command { origin, at, change, client_time: None };
         let checked = self.catalog.check(&command.change).is_ok();
         let reply = self.catalog.apply(&command).reply;
         assert_eq!(checked, reply.is_ok());
@@ -316,7 +316,7 @@ proptest! {
             replayed.apply(command);
         }
         prop_assert_eq!(restored.digest(), replayed.digest());
-        replayed.apply(&Command { origin: None, at: UnixMs(0), change: Change::Start {}, time: None });
+        replayed.apply(&Command { origin: None, at: UnixMs(0), change: Change::Start {}, client_time: None });
         prop_assert_ne!(replayed.digest(), run.catalog.digest());
     }
 }

@@ -52,7 +52,7 @@ fn user_invitation_is_single_use_and_server_invitation_lasts_until_expiry() {
     fixture.now += DAY;
     fixture.ok(Change::RecordTime {});
     assert!(fixture.refused(join(2, 7, Some(7))).contains("no invitation"));
-    assert!(fixture.catalog.proven(&ann).is_some() && fixture.catalog.proven(&servers[0]).is_some());
+    assert!(fixture.catalog.authenticated_account(&ann).is_some() && fixture.catalog.authenticated_account(&servers[0]).is_some());
     fixture.ok(invite(3, Role::User, "bob"));
     assert_eq!(
         fixture.catalog.invitations(UnixMs(fixture.now)).count(),
@@ -145,7 +145,7 @@ proptest! {
         let mut revoked: Vec<Proof> = Vec::new();
         for (change, pause) in changes {
             fixture.now += pause;
-            let command = Command { origin: None, at: UnixMs(fixture.now), change, time: None };
+            let command = Command { origin: None, at: UnixMs(fixture.now), change, client_time: None };
             let applied = fixture.catalog.apply(&command);
             match (&command.change, applied.reply) {
                 (Change::Join { .. }, Ok(reply)) => {
@@ -164,8 +164,8 @@ proptest! {
                 _ => {}
             }
             log.push(command);
-            prop_assert!(valid.iter().all(|proof| fixture.catalog.proven(proof).is_some()));
-            prop_assert!(revoked.iter().all(|proof| fixture.catalog.proven(proof).is_none()));
+            prop_assert!(valid.iter().all(|proof| fixture.catalog.authenticated_account(proof).is_some()));
+            prop_assert!(revoked.iter().all(|proof| fixture.catalog.authenticated_account(proof).is_none()));
         }
         let mut replayed = Fixture::new().catalog;
         for command in &log {

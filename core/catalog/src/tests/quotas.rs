@@ -78,7 +78,7 @@ fn a_retry_gets_the_remembered_rejection() {
     let mut fixture = Fixture::limited();
     let origin = Some((ClientId(1), RequestId(1)));
     let command =
-        Command { origin, at: UnixMs(1), time: None, change: rename("ann", "/out/f", "/q/g", false) };
+        Command { origin, at: UnixMs(1), client_time: None, change: rename("ann", "/out/f", "/q/g", false) };
     let first = fixture.catalog.apply(&command).reply;
     assert!(first.as_ref().is_err_and(|error| error.quota_violation().is_some()));
     fixture.limit("/q", None, None);

@@ -37,7 +37,7 @@ fn oversized_input_is_refused_before_it_is_logged() {
 fn retry_gets_the_original_response_and_changes_nothing() {
     let mut fixture = Fixture::new();
     let origin = Some((ClientId(5), RequestId(1)));
-    let make = Command { origin, at: UnixMs(1), change: mkdir("ann", "/d"), time: None };
+    let make = Command { origin, at: UnixMs(1), change: mkdir("ann", "/d"), client_time: None };
     assert_eq!(fixture.catalog.apply(&make).reply, Ok(MasterReply::Done));
     assert_eq!(fixture.catalog.apply(&make), Applied { reply: Ok(MasterReply::Done), events: vec![] });
     assert_eq!(fixture.catalog.outcome_of(ClientId(5), RequestId(1)), Some(Ok(MasterReply::Done)));

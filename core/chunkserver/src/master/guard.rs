@@ -63,7 +63,7 @@ struct Access<'a> {
 }
 
 impl Guard {
-    pub(crate) fn proven(&mut self, peer: Peer) {
+    pub(crate) fn on_authenticated(&mut self, peer: Peer) {
         self.proven.insert(peer);
     }
 

@@ -390,7 +390,7 @@ fn install(env: &mut RecoveryContext, chunk: ChunkId, replica: Replica) {
     let may_have_data = other_replica.may_be_intact || other_replica.state() == ReplicaState::Fenced;
     let is_fallback = preferred.state() != ReplicaState::Sealed
         || other_replica.may_be_newer()
-        || (may_have_data && env.cx.outlasts(other_replica.volume, preferred.volume));
+        || (may_have_data && env.cx.is_more_durable(other_replica.volume, preferred.volume));
     let duplicate = other_replica.clone();
     if is_better {
         env.store.replicas.insert(chunk, replica);

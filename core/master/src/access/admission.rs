@@ -143,7 +143,7 @@ impl Access {
         let name = &proof.name;
         let is_daemon = match proof.role {
             Role::Master => true,
-            Role::Server => catalog.proven(proof).is_some(),
+            Role::Server => catalog.authenticated_account(proof).is_some(),
             Role::User => false,
         };
         if is_daemon && matches!(body, MasterRequest::ClusterStatus) {
@@ -156,7 +156,7 @@ impl Access {
         if proof.role != Role::User {
             return refused(format!("{proof} is not a user and cannot access files"));
         }
-        let Some(member) = catalog.proven(proof) else { return refused(revoked(name)) };
+        let Some(member) = catalog.authenticated_account(proof) else { return refused(revoked(name)) };
         let Identity { user, groups } = asserted;
         if user.is_empty() || user == *name && name != ROOT_USER {
             return Ok(Identity { user: name.clone(), groups: member.groups.clone() });
@@ -198,7 +198,7 @@ impl Access {
             // not enforced until the cluster is secure, because a revoked server could simply connect without
             // a certificate.
             Some(proof)
-                if self.is_closed() && catalog.is_some_and(|catalog| catalog.proven(proof).is_none()) =>
+                if self.is_closed() && catalog.is_some_and(|catalog| catalog.authenticated_account(proof).is_none()) =>
             {
                 format!(
                     "{id} was revoked: start it with `--join` and a new invitation, which root gets with `cairn invite servers`"

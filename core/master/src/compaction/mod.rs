@@ -129,7 +129,7 @@ impl Compaction {
         if is_writing || targets.shards_in_progress().next().is_some() {
             return 0;
         }
-        scan.mixed().filter(|chunk| self.will_separate(*chunk)).count() as u64
+        scan.mixed_class_chunks().filter(|chunk| self.will_separate(*chunk)).count() as u64
     }
 
     /// Returns the chunks to compact, each with its priority. Lower values come first, and free more space
@@ -156,7 +156,7 @@ impl Compaction {
             }
         }
         self.sparse = dead.keys().copied().collect();
-        self.mixed = scan.mixed().collect();
+        self.mixed = scan.mixed_class_chunks().collect();
         let mixed = self.mixed.iter().map(|chunk| (*chunk, 0));
         mixed.chain(dead).map(|(chunk, dead)| (chunk, 100 - dead)).collect()
     }

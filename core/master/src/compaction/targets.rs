@@ -191,7 +191,7 @@ impl Compaction {
             }
             true
         });
-        env.stripes.reserve(targets.shards_in_progress().collect());
+        env.stripes.set_reserved_chunks(targets.shards_in_progress().collect());
         self.targets = targets;
         if !goals.is_empty() {
             env.out.propose(Change::SetTargets { files: Vec::new(), chunks: goals });

@@ -39,7 +39,7 @@ impl LogAuthorityVotes {
         raft: &RaftNode,
         registration: &Registration,
     ) -> bool {
-        let accepted = registration.lineage.and_then(|lineage| lineage.accepted);
+        let accepted = registration.last_leader_lineage.and_then(|lineage| lineage.accepted);
         cx.catalog.has_masters()
             && accepted > cx.catalog.adopted()
             && accepted.is_some_and(|accepted| raft.has_outlived(self.view(cx), accepted))
@@ -126,7 +126,7 @@ impl LogAuthorityVotes {
 /// lost.
 fn surviving_group_objection(cx: &Context, registration: &Registration) -> Option<String> {
     let accepted = cx.catalog.left_group_at()?;
-    let server_lineage = registration.lineage?;
+    let server_lineage = registration.last_leader_lineage?;
     // A change that lies in the future, or that this log has too, only shows that the old leader's clock was ahead.
     let is_skewed =
         server_lineage.changed > cx.wall.at(cx.now) || server_lineage.changed == cx.catalog.lineage().changed;

@@ -130,7 +130,7 @@ impl LogAuthorityVotes {
         out: &mut Outbox,
     ) -> Option<String> {
         let Registration { server, address, .. } = registration;
-        let followed = registration.obeyed?;
+        let followed = registration.last_leader_position?;
         let is_in_this_log = cx.catalog.has_passed(followed) || was_clock_ahead(cx, followed);
         let evidence = match is_in_this_log {
             true => String::new(),

@@ -260,7 +260,7 @@ impl Checkpoints {
         let CheckpointSource { config, catalog, log } = source;
         // Checkpoint a large catalog less often, so that it does not keep the disk busy.
         let threshold = config.checkpoint_bytes.max(self.bytes / 8);
-        let is_due = log.grown() >= threshold && self.retry_at.is_none_or(|at| now >= at);
+        let is_due = log.bytes_since_checkpoint() >= threshold && self.retry_at.is_none_or(|at| now >= at);
         if !matches!(self.state, State::Idle) || !is_due || config.checkpoint_bytes == 0 || log.is_full() {
             return;
         }
@@ -271,7 +271,7 @@ impl Checkpoints {
         }
         reached!("checkpoint.begun");
         self.index = catalog.applied();
-        self.covered_log_bytes = log.grown();
+        self.covered_log_bytes = log.bytes_since_checkpoint();
         self.version = catalog.image_version();
         self.cluster = catalog.cluster();
         let writer = Box::new(ImageWriter::new(HEADER_BYTES as u64, catalog.image()));

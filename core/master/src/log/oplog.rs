@@ -60,7 +60,7 @@ pub(crate) struct Outcome {
     /// Recovery ended with this step: records may be proposed.
     pub(crate) opened: bool,
     /// The commit index found in the log when it was opened.
-    pub(crate) decided: u64,
+    pub(crate) commit_index: u64,
     /// More records are durable now.
     pub(crate) written: bool,
     /// The disk has just become full. Nothing is committed until space is freed.
@@ -168,7 +168,7 @@ pub(crate) struct Oplog {
     /// First index and length of each segment before the active one.
     closed: Vec<(u64, u64)>,
     /// Bytes written or replayed since the last checkpoint.
-    grown: u64,
+    bytes_since_checkpoint: u64,
     next_index: u64,
     next_op: u64,
     pending_op: Option<OpId>,
@@ -181,7 +181,7 @@ pub(crate) struct Oplog {
     /// The number of records in the batch being written.
     in_flight: u64,
     /// The number of records appended, and how many of them are durable.
-    taken: u64,
+    appended: u64,
     written: u64,
     batch_end: u64,
     batch_empty: bool,
@@ -253,13 +253,13 @@ impl Oplog {
     }
 
     /// Returns the number of bytes that startup would replay after the last checkpoint.
-    pub(crate) fn grown(&self) -> u64 {
-        self.grown
+    pub(crate) fn bytes_since_checkpoint(&self) -> u64 {
+        self.bytes_since_checkpoint
     }
 
     /// Records that a new checkpoint covers `bytes` of the log.
     pub(crate) fn on_checkpoint(&mut self, bytes: u64) {
-        self.grown -= bytes;
+        self.bytes_since_checkpoint -= bytes;
     }
 
     /// Forgets the segments that have no record after `index`, and returns their paths for removal.
@@ -293,13 +293,13 @@ impl Oplog {
     /// Queues a record for the next batch. If its index is already in the log, it replaces that record and
     /// all later ones.
     pub(crate) fn append(&mut self, entry: Entry) {
-        self.taken += 1;
+        self.appended += 1;
         self.queue.push_back(entry);
     }
 
     /// Returns the number of records appended since the log was opened.
-    pub(crate) fn taken(&self) -> u64 {
-        self.taken
+    pub(crate) fn appended(&self) -> u64 {
+        self.appended
     }
 
     /// Returns how many of the appended records are durable.
@@ -466,7 +466,7 @@ impl Oplog {
     fn end_batch(&mut self) -> bool {
         let count = core::mem::take(&mut self.in_flight);
         self.written += count;
-        invariant!(self.written <= self.taken, "more records are durable than were appended");
+        invariant!(self.written <= self.appended, "more records are durable than were appended");
         count > 0
     }
 
@@ -514,7 +514,7 @@ impl Oplog {
         self.stats.records += batch.records();
         self.stats.bytes_written += batch.len() as u64;
         self.stats.bytes += batch.len() as u64;
-        self.grown += batch.len() as u64;
+        self.bytes_since_checkpoint += batch.len() as u64;
         let request = DiskRequest::Write {
             path: self.segment.path.clone(),
             offset: self.segment.end,
@@ -539,14 +539,14 @@ impl Oplog {
                 closed,
                 bytes,
                 bytes_read,
-                grown,
+                bytes_since_checkpoint,
                 commit_index,
             } => {
                 outcome.found = found;
-                outcome.decided = commit_index;
+                outcome.commit_index = commit_index;
                 self.written_commit_index = commit_index;
                 self.closed = closed;
-                self.grown = grown;
+                self.bytes_since_checkpoint = bytes_since_checkpoint;
                 outcome.opened = true;
                 self.cluster = cluster;
                 self.segment = segment;

@@ -60,8 +60,8 @@ impl Master {
             effects.note(Level::Alarm, warning);
         }
         self.checkpoints.on_found(outcome.found.checkpoints);
-        self.raft.transfer.waiting = outcome.found.taken.or(self.raft.transfer.waiting.take());
-        self.raft.recovered_commit_index = self.raft.recovered_commit_index.max(outcome.decided);
+        self.raft.transfer.waiting = outcome.found.received_checkpoint.or(self.raft.transfer.waiting.take());
+        self.raft.recovered_commit_index = self.raft.recovered_commit_index.max(outcome.commit_index);
         if let Some(catalog) = outcome.found.catalog {
             self.checkpoints.on_loaded(catalog.applied());
             self.cx.catalog = *catalog;

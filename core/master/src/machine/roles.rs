@@ -180,7 +180,7 @@ impl Master {
             return Ok(());
         }
         let change = Change::Lead { term: entry.term };
-        self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change, time: None });
+        self.cx.catalog.apply(&Command { origin: None, at: UnixMs(0), change, client_time: None });
         let raft_status = self.raft.consensus.raft_status();
         if raft_status.leads && raft_status.term == entry.term {
             // All records of earlier leaders have been applied.

@@ -63,9 +63,9 @@ impl Master {
                 address,
                 rack,
                 volumes,
-                obeyed,
-                lineage,
-                confirms: knows & CONFIRMS_RUNS != 0,
+                last_leader_position: obeyed,
+                last_leader_lineage: lineage,
+                reports_persisted_leader: knows & CONFIRMS_RUNS != 0,
                 checks_byte_ranges: knows & CHECKS_BYTE_RANGES != 0,
                 can_reconstruct_shards: knows & RECONSTRUCTS != 0,
                 can_decode: knows & DECODES != 0,
@@ -89,8 +89,8 @@ impl Master {
                 }
                 self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, effects);
                 if !self.log_authority.votes_against(server) {
-                    let confirms = self.cluster.servers.by_id(server).is_some_and(|known| known.confirms);
-                    let report = RecordedLeader { server, confirms, acked, written };
+                    let reports_persisted_leader = self.cluster.servers.by_id(server).is_some_and(|known| known.reports_persisted_leader);
+                    let report = RecordedLeader { server, reports_persisted_leader, acked, written };
                     self.raft.on_leader_recorded(now, &self.cx.catalog, report);
                 }
             }
@@ -181,8 +181,8 @@ impl Master {
             if registration.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
                 let is_returning =
                     self.log_authority.comes_from_mistaken_history(&self.cx, &self.raft, &registration);
-                let obeyed = if is_returning { self.cx.catalog.position() } else { registration.obeyed };
-                return self.raft.on_leader_search(registration.peer, registration.server, obeyed);
+                let position = if is_returning { self.cx.catalog.position() } else { registration.last_leader_position };
+                return self.raft.on_leader_search(registration.peer, registration.server, position);
             }
             return self.close_connection(registration.peer, effects);
         }

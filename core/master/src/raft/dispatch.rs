@@ -129,7 +129,7 @@ impl RaftNode {
                 if status.asks.is_some() {
                     self.reply(view, sender, PeerMessage::PeerStatus(self.own_status(view)), out);
                 }
-                return self.dismiss(view, sender, out);
+                return self.notify_removed(view, sender, out);
             }
             PeerMessage::PeerStatus(status) if is_own => {
                 return self.on_peer_status(view, sender, status, out);
@@ -182,7 +182,7 @@ impl RaftNode {
             PeerMessage::Agree(body) if self.membership.runs_raft => {
                 if self.is_foreign(view, from) {
                     // Only the leader dismisses: a follower may not know the newest members yet.
-                    return self.dismiss(view, sender, out);
+                    return self.notify_removed(view, sender, out);
                 }
                 self.receive_raft_message(view, from, &address, &body);
             }
@@ -237,7 +237,7 @@ impl RaftNode {
     /// Tells a master that it was removed from the cluster. If a successor has taken over its address, it is
     /// running on a restored disk, and is told to fetch a checkpoint instead, provided that its feature level
     /// allows.
-    pub(super) fn dismiss(&mut self, view: View<'_>, sender: Sender<'_>, out: &mut Actions) {
+    pub(super) fn notify_removed(&mut self, view: View<'_>, sender: Sender<'_>, out: &mut Actions) {
         let Sender { id: master, address, level } = sender;
         let is_member = view.catalog.masters().contains_key(&master);
         let has_its_address = |seat: &MasterEntry| seat.address == *address;

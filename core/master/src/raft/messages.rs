@@ -95,7 +95,7 @@ impl Envelope {
     }
 
     /// Returns the Raft message in the envelope, if it holds one.
-    pub fn agreement(&self) -> Option<&Bytes> {
+    pub fn raft_message(&self) -> Option<&Bytes> {
         match &self.peer_message {
             PeerMessage::Agree(body) => Some(body),
             _ => None,

@@ -229,7 +229,7 @@ fn to_log(entry: Entry) -> Entry {
         return entry;
     }
     let change = Change::Lead { term: entry.term };
-    let (op, payload) = Command { origin: None, at: UnixMs(0), change, time: None }.encode();
+    let (op, payload) = Command { origin: None, at: UnixMs(0), change, client_time: None }.encode();
     Entry { op, payload: payload.into(), ..entry }
 }
 
@@ -265,7 +265,7 @@ impl RaftNode {
         request_key: Option<RequestKey>,
         origin: Option<RequestKey>,
     ) {
-        self.propose_command(Command { origin: origin.map(Into::into), at, time: None, change }, request_key);
+        self.propose_command(Command { origin: origin.map(Into::into), at, client_time: None, change }, request_key);
     }
 
     /// Like `propose_for`, for a complete command.
@@ -381,7 +381,7 @@ impl RaftNode {
             self.ballot = ballot;
             self.votes.write(Vote { me: self.membership.me, ballot }, out);
         }
-        let taken = view.log.taken() + work.entries.len() as u64;
+        let appended = view.log.appended() + work.entries.len() as u64;
         for entry in work.entries {
             self.startup.on_record(&entry);
             self.track_addresses(view.catalog.applied(), &entry);
@@ -394,7 +394,7 @@ impl RaftNode {
         self.pending_writes.push_back(PendingWrite {
             number,
             since,
-            records: taken,
+            records: appended,
             votes,
             messages_after_sync,
             overtaken_by,
@@ -417,7 +417,7 @@ impl RaftNode {
             self.pending_writes.pop_front_if(|write| write.records <= records && write.votes <= votes)
         {
             self.callers.disk.on_write(view.now, view.now.since(done.since));
-            self.consensus.done(done.number);
+            self.consensus.on_work_durable(done.number);
             self.send_raft_messages(view, done.messages_after_sync, out);
             any = true;
         }
@@ -427,8 +427,8 @@ impl RaftNode {
     /// Returns the newly committed records: `Ok` with the proposal for this master's own, and `Err` with the
     /// entry for all others.
     pub(super) fn take_committed(&mut self) -> Vec<Result<Proposal, Entry>> {
-        let decided = self.consensus.decided().into_iter();
-        let own = decided.map(|entry| {
+        let committed = self.consensus.take_committed().into_iter();
+        let own = committed.map(|entry| {
             let is_own =
                 |(index, term, _): &mut (u64, u64, Proposal)| (*index, *term) == (entry.index, entry.term);
             self.proposals.pop_front_if(is_own).map(|(.., proposal)| proposal).ok_or(entry)

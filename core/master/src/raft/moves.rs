@@ -120,6 +120,6 @@ impl RaftNode {
         );
         out.note(Level::Alarm, text);
         // At level 0 the clone is told to stop, never to fetch a checkpoint.
-        self.dismiss(view, Sender { level: 0, ..sender }, out);
+        self.notify_removed(view, Sender { level: 0, ..sender }, out);
     }
 }

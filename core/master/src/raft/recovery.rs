@@ -145,7 +145,7 @@ impl RaftNode {
             ballot: self.ballot,
             applied: (view.catalog.applied(), view.catalog.term().max(1)),
             entries,
-            decided: self.recovered_commit_index,
+            commit_index: self.recovered_commit_index,
             is_state_current: is_alone,
         });
         self.pending_writes.clear();

@@ -108,7 +108,7 @@ impl StartupQuorum {
     /// Records that `entry` is now the last record in the log.
     pub(super) fn on_record(&mut self, entry: &Entry) {
         while self.uncommitted_starts.pop_if(|(first, _)| *first >= entry.index).is_some() {}
-        if let Some(began) = command::begun(entry.op, &entry.payload) {
+        if let Some(began) = command::run_start_time(entry.op, &entry.payload) {
             self.uncommitted_starts.push((entry.index, began));
         }
         while self.logged_servers.pop_if(|(index, _)| *index >= entry.index).is_some() {}
@@ -314,7 +314,7 @@ impl RaftNode {
         let others_have_room = || self.voters_with_space(view).next().is_some();
         let has_room = (!view.log.is_full() || !others_have_room()) && !self.should_not_campaign(view);
         if !may_be_rolled_back {
-            self.consensus.trust(Trust { stands: has_room, ..Trust::default() });
+            self.consensus.trust(Trust { may_campaign: has_room, ..Trust::default() });
         }
         let trusted_leaders = self
             .startup
@@ -394,11 +394,11 @@ impl RaftNode {
         // Among masters with the same log, the one with the highest id campaigns first.
         let is_first = allowed_candidates.iter().all(|other| *other < self.membership.me);
         let may_campaign = may_lead && has_room;
-        self.consensus.trust(Trust { stands: may_campaign, allowed_candidates, trusted_leaders });
+        self.consensus.trust(Trust { may_campaign, allowed_candidates, trusted_leaders });
         if may_campaign && is_first && !self.startup.has_campaigned && self.pending_writes.is_empty() {
             reached!("group.roll_called");
             self.startup.has_campaigned = true;
-            self.consensus.stand();
+            self.consensus.campaign();
         }
     }
 

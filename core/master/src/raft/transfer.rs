@@ -20,7 +20,7 @@ use super::{RaftNode, View};
 use crate::log::checkpoint::{self, COPY, PIECE};
 use crate::log::oplog::path;
 use cairn_core_catalog::Catalog;
-use cairn_core_catalog::command::begun;
+use cairn_core_catalog::command::run_start_time;
 use cairn_core_catalog::tree::image::ImageWriter;
 use cairn_core_types::consensus::Entry;
 use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
@@ -305,7 +305,7 @@ impl RaftNode {
     pub(super) fn committed_position(&self, view: View<'_>) -> Option<LogPosition> {
         let mut position = view.catalog.position();
         for entry in self.restored.iter().take_while(|entry| entry.index <= self.recovered_commit_index) {
-            position = match begun(entry.op, &entry.payload) {
+            position = match run_start_time(entry.op, &entry.payload) {
                 Some(began) => Some(LogPosition { run: entry.index, began, index: entry.index }),
                 None => position.map(|known| LogPosition { index: entry.index, ..known }),
             };

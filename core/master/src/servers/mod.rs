@@ -36,11 +36,11 @@ pub(super) struct Registration {
     pub(super) rack: String,
     pub(super) volumes: Vec<VolumeStatus>,
     /// The log position of the leader that it last followed.
-    pub(super) obeyed: Option<LogPosition>,
-    /// The history that `obeyed` belongs to.
-    pub(super) lineage: Option<Lineage>,
+    pub(super) last_leader_position: Option<LogPosition>,
+    /// The history that `last_leader_position` belongs to.
+    pub(super) last_leader_lineage: Option<Lineage>,
     /// Whether it reports when it has persisted its last known leader.
-    pub(super) confirms: bool,
+    pub(super) reports_persisted_leader: bool,
     pub(super) checks_byte_ranges: bool,
     /// Whether it can encode and reconstruct shards.
     pub(super) can_reconstruct_shards: bool,
@@ -61,7 +61,7 @@ pub(super) struct Server {
     pub(super) peer: Option<Peer>,
     pub(super) volumes: Vec<VolumeStatus>,
     /// Whether it reports when it has persisted its last known leader.
-    pub(super) confirms: bool,
+    pub(super) reports_persisted_leader: bool,
     pub(super) checks_byte_ranges: bool,
     /// Whether it can encode and reconstruct shards.
     pub(super) can_reconstruct_shards: bool,
@@ -289,7 +289,7 @@ impl Servers {
             session,
             peer: Some(request.peer.clone()),
             volumes: request.volumes,
-            confirms: request.confirms,
+            reports_persisted_leader: request.reports_persisted_leader,
             checks_byte_ranges: request.checks_byte_ranges,
             can_reconstruct_shards: request.can_reconstruct_shards,
             can_decode: request.can_decode,

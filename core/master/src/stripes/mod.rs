@@ -1,8 +1,8 @@
 //! Erasure-coded stripes (`docs/internals/erasure-coding.md`).
 //!
-//! `select.rs` chooses the chunks for new stripes, `encode.rs` orders their parity, `health.rs` tracks the
-//! stripes that need work, and `repair.rs` repairs them. This module has the queries that they share: where
-//! the shards are, and whether a stripe is complete.
+//! [`Stripes`] is the entry point for the rest of the master. `select.rs` chooses the chunks for new stripes,
+//! `encode.rs` orders their parity, `health.rs` tracks the stripes that need work, and `repair.rs` repairs
+//! them. They share the queries in `shards.rs`.
 
 pub(super) mod assessment;
 pub(super) mod copy_places;
@@ -114,7 +114,7 @@ impl Stripes {
 
     /// Reserves `chunks` for stripes with each other, and releases those that were reserved before. If a
     /// leftover chunk took the place of one of them, that one would keep its replicas indefinitely.
-    pub(crate) fn reserve(&mut self, chunks: BTreeSet<ChunkId>) {
+    pub(crate) fn set_reserved_chunks(&mut self, chunks: BTreeSet<ChunkId>) {
         if !self.encoder.reserved.is_subset(&chunks) {
             self.encoder.round.mark_dirty();
         }

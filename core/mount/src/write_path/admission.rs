@@ -15,7 +15,7 @@ const MAX_BATCHES: usize = 3;
 
 /// The total growth that this mount has stored under quotas. The room in a response may not reflect what was stored after its request began.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RoomEpoch(pub(super) u64);
+pub struct StoredGrowth(pub(super) u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
@@ -35,9 +35,9 @@ pub(super) fn growth_of(inode: &Inode, write: &Write, length: usize) -> u64 {
 }
 
 impl WritePath {
-    /// Returns the epoch to pass to [`WritePath::open`], before the file's status is requested.
-    pub fn room_epoch(&self) -> RoomEpoch {
-        self.room_epoch
+    /// Returns the value to pass to [`WritePath::open`], before the file's status is requested.
+    pub fn stored_growth(&self) -> StoredGrowth {
+        self.stored_growth
     }
 
     /// Buffers a write if that needs no waiting. Otherwise it returns false, and the caller makes a [`FileCall::Write`](super::FileCall::Write).
@@ -144,7 +144,7 @@ impl WritePath {
         if growth == 0 || inode.access.quota == FileId(0) {
             return true;
         }
-        let needed = growth + inode.pending_growth() + self.room_epoch.0.wrapping_sub(inode.access_epoch.0);
+        let needed = growth + inode.pending_growth() + self.stored_growth.0.wrapping_sub(inode.growth_at_access.0);
         let Some(spare_room) = inode.access.room.checked_sub(needed) else { return false };
         self.pending_growth <= spare_room
             || self.competitors(inode).map(Inode::pending_growth).sum::<u64>() <= spare_room
@@ -192,12 +192,12 @@ impl WritePath {
         self.level == levels::QUOTAS && !self.settings.is_write_back
     }
 
-    pub(super) fn record_status(&self, inode: &mut Inode, status: &FileStatus, epoch: RoomEpoch) {
+    pub(super) fn record_status(&self, inode: &mut Inode, status: &FileStatus, stored_growth: StoredGrowth) {
         inode.replication = status.replication;
         inode.pack_key = status.pack_key;
         if self.level >= levels::DURABILITY {
             inode.access = status.write_access;
-            inode.access_epoch = epoch;
+            inode.growth_at_access = stored_growth;
         }
     }
 }

@@ -6,7 +6,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::admission::{Admission, RoomEpoch, growth_of};
+use super::admission::{Admission, StoredGrowth, growth_of};
 use super::inode::{DescriptorState, Inode, Unlinked, stale_error};
 use super::{FileCall, Output, Reply, Requester, Resize, Target, Write, WriteKind, WritePath};
 use crate::{ContentVersion, Owner};
@@ -45,7 +45,7 @@ pub(super) struct Task {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SentState {
     version: ContentVersion,
-    epoch: RoomEpoch,
+    stored_growth: StoredGrowth,
 }
 
 #[derive(Clone, Debug)]
@@ -290,7 +290,7 @@ impl WritePath {
                 Progress::Done => {}
                 Progress::ReplaceWith(steps) => task.prepend(steps),
                 Progress::Sent => {
-                    task.sent = Some(SentState { version: inode.stored, epoch: self.room_epoch });
+                    task.sent = Some(SentState { version: inode.stored, stored_growth: self.stored_growth });
                     task.since = self.now;
                     task.steps.push_front(step);
                 }
@@ -462,7 +462,7 @@ impl WritePath {
                         (result?, task.sent)
                     {
                         inode.observe_response(sent.version, (status.id, status.length));
-                        path.record_status(inode, &status, sent.epoch);
+                        path.record_status(inode, &status, sent.stored_growth);
                     }
                 }
             }

@@ -5,7 +5,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::admission::RoomEpoch;
+use super::admission::StoredGrowth;
 use super::calls::{Progress, Step, Task};
 use super::flush::{InFlight, may_be_outdated};
 use super::inode::Inode;
@@ -26,7 +26,7 @@ pub(super) struct SentEdits {
     pub(super) previous_version: ContentVersion,
     writer: Arc<Identity>,
     modified: UnixNs,
-    epoch: RoomEpoch,
+    stored_growth: StoredGrowth,
 }
 
 impl SentEdits {
@@ -98,7 +98,7 @@ impl WritePath {
             edits: edits.clone(),
         };
         self.request(Requester::Inode(file), Some(&writer), request);
-        SentEdits { edits, previous_version: inode.stored, writer, modified, epoch: self.room_epoch }
+        SentEdits { edits, previous_version: inode.stored, writer, modified, stored_growth: self.stored_growth }
     }
 
     /// Updates the file's version and room from the response to its edits.
@@ -125,7 +125,7 @@ impl WritePath {
         let growth = self.count_growth(inode, &sent);
         if let Some(access) = outcome.access {
             inode.access = access;
-            inode.access_epoch = RoomEpoch(sent.epoch.0.wrapping_add(growth));
+            inode.growth_at_access = StoredGrowth(sent.stored_growth.0.wrapping_add(growth));
         }
         inode.observe_response(sent.previous_version, version);
         if outcome.refusal.is_none() {
@@ -152,7 +152,7 @@ impl WritePath {
         } else {
             end.saturating_sub(sent.previous_version.1) + appended
         };
-        self.room_epoch.0 = self.room_epoch.0.wrapping_add(growth);
+        self.stored_growth.0 = self.stored_growth.0.wrapping_add(growth);
         growth
     }
 

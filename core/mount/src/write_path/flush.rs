@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::admission::RoomEpoch;
+use super::admission::StoredGrowth;
 use super::edits::{SentEdits, data_bytes};
 use super::inode::Inode;
 use super::losses::{is_permanent, is_permanent_refusal};
@@ -33,7 +33,7 @@ pub(super) enum InFlight {
     Attributes,
     /// Fetches the length after a rejected batch. It has the version that was known before.
     Length(ContentVersion),
-    Room(RoomEpoch),
+    Room(StoredGrowth),
     /// The synchronous edit of a call.
     Direct(CallId, SentEdits),
     /// Its changes have left the buffer meanwhile.
@@ -99,7 +99,7 @@ impl WritePath {
             let request = MasterRequest::StatFileSystem { file: inode.file };
             return self.send_to_master(
                 inode,
-                InFlight::Room(self.room_epoch),
+                InFlight::Room(self.stored_growth),
                 inode.writer.clone(),
                 request,
             );
@@ -160,12 +160,12 @@ impl WritePath {
         match (request, result) {
             (InFlight::Obsolete, _) => {}
             (InFlight::Direct(call, sent), result) => self.on_direct_response(inode, call, sent, result),
-            (InFlight::Room(epoch), result) => {
+            (InFlight::Room(stored_growth), result) => {
                 inode.needs_room = false;
                 if let Ok(ClientResponse::Master(MasterReply::FileSystem(space))) = result {
                     (inode.access.quota, inode.access.room) =
                         space.bytes.map(|quota| (ANY_QUOTA, quota.free())).unwrap_or_default();
-                    inode.access_epoch = epoch;
+                    inode.growth_at_access = stored_growth;
                 }
             }
             (InFlight::Attributes, Ok(_)) => (inode.attributes, inode.failure) = Default::default(),

@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::admission::RoomEpoch;
+use super::admission::StoredGrowth;
 use super::attributes::DeferredAttributes;
 use super::calls::Task;
 use super::flush::{Failure, InFlight};
@@ -30,8 +30,8 @@ pub(super) struct Inode {
     pub(super) replication: u8,
     pub(super) pack_key: PackKey,
     pub(super) access: WriteAccess,
-    /// The room in `access` reflects all growth up to this epoch.
-    pub(super) access_epoch: RoomEpoch,
+    /// The room in `access` reflects all growth up to this total.
+    pub(super) growth_at_access: StoredGrowth,
     /// No response has stated the current room, so it must be requested.
     pub(super) needs_room: bool,
 

@@ -21,7 +21,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-pub use self::admission::RoomEpoch;
+pub use self::admission::StoredGrowth;
 pub use self::attributes::{AttributeCall, AttributeChanges};
 use self::flush::InFlight;
 use self::inode::{Descriptor, DescriptorState, Inode};
@@ -72,7 +72,7 @@ pub struct WritePath {
     /// The sums over all inodes.
     buffered_bytes: usize,
     pending_growth: u64,
-    room_epoch: RoomEpoch,
+    stored_growth: StoredGrowth,
     /// When the cluster last stored any data of this mount.
     last_progress: Time,
     locks: Locks,
@@ -98,7 +98,7 @@ impl WritePath {
             blocked: BTreeSet::new(),
             buffered_bytes: 0,
             pending_growth: 0,
-            room_epoch: RoomEpoch::default(),
+            stored_growth: StoredGrowth::default(),
             last_progress: Time(0),
             locks: Locks::default(),
             session: Session::default(),
@@ -128,12 +128,12 @@ impl WritePath {
         self.level = level;
     }
 
-    /// Adds a handle. `status` was requested after `epoch`. The handle's changes are sent under `identity`.
+    /// Adds a handle. `status` was requested after `stored_growth` was read. The handle's changes are sent under `identity`.
     pub fn open(
         &mut self,
         handle: u64,
         status: &FileStatus,
-        epoch: RoomEpoch,
+        stored_growth: StoredGrowth,
         identity: Identity,
         writes: bool,
     ) {
@@ -142,7 +142,7 @@ impl WritePath {
         self.inodes.entry(file).or_insert_with(|| Inode::new(file, identity.clone()));
         self.update(file, |path, inode| {
             inode.observe((status.id, status.length));
-            path.record_status(inode, status, epoch);
+            path.record_status(inode, status, stored_growth);
             inode.needs_room |= writes && path.must_request_room();
             let state = DescriptorState::Open;
             inode.descriptors.insert(handle, Descriptor { identity, writes, is_stale: false, state });

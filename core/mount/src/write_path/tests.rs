@@ -87,7 +87,7 @@ impl Fixture {
     fn open(&mut self, status: &FileStatus) -> Target {
         self.handles += 1;
         let handle = self.handles;
-        self.step(|path| path.open(handle, status, path.room_epoch(), Identity::default(), true));
+        self.step(|path| path.open(handle, status, path.stored_growth(), Identity::default(), true));
         Target { file: status.node, handle, thread: 1 }
     }
 

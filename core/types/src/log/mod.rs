@@ -125,15 +125,15 @@ pub struct BatchHeader {
     pub first_index: u64,
     /// The commit index when this batch was written, in operation logs from version [`COMMIT_INDEX_VERSION`] on. Records
     /// up to it must never be discarded.
-    pub decided: Option<u64>,
+    pub commit_index: Option<u64>,
 }
 
-/// The lengths of a batch header without and with [`BatchHeader::decided`].
+/// The lengths of a batch header without and with [`BatchHeader::commit_index`].
 const BATCH_HEADER_BYTES: [usize; 2] = [16, 24];
 
 impl BatchHeader {
     fn encode(&self) -> Vec<u8> {
-        let numbers = [Some(self.durable_end), Some(self.first_index), self.decided];
+        let numbers = [Some(self.durable_end), Some(self.first_index), self.commit_index];
         numbers.into_iter().flatten().flat_map(u64::to_le_bytes).collect()
     }
 
@@ -141,7 +141,7 @@ impl BatchHeader {
         let read_u64 = |at: usize| payload.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
         let has_valid_length = BATCH_HEADER_BYTES.contains(&payload.len());
         let (durable_end, first_index) = (read_u64(0)?, read_u64(8)?);
-        has_valid_length.then(|| BatchHeader { durable_end, first_index, decided: read_u64(16) })
+        has_valid_length.then(|| BatchHeader { durable_end, first_index, commit_index: read_u64(16) })
     }
 }
 

@@ -39,7 +39,7 @@ pub struct ScanEnd {
     /// later batch.
     pub holed: bool,
     /// The highest commit index in any batch header, or 0 if there is none.
-    pub decided: u64,
+    pub commit_index: u64,
     /// Whether the last valid record is a batch header, so that the log ends with an empty batch (the end
     /// marker).
     pub ends_with_end_marker: bool,
@@ -73,7 +73,7 @@ impl Scan {
                 next_index: first_index,
                 torn: 0,
                 holed: false,
-                decided: 0,
+                commit_index: 0,
                 ends_with_end_marker: false,
             },
         }
@@ -142,7 +142,7 @@ impl Scan {
         if op == OP_BATCH {
             if let Some(header) = BatchHeader::decode(&payload) {
                 self.end.durable_end = header.durable_end;
-                self.end.decided = self.end.decided.max(header.decided.unwrap_or(0));
+                self.end.commit_index = self.end.commit_index.max(header.commit_index.unwrap_or(0));
                 // With Raft, a batch can replace earlier records, so the index may go back.
                 self.end.next_index = header.first_index;
             }

@@ -51,8 +51,8 @@ proptest! {
         let end = end.unwrap();
         prop_assert_eq!(end.valid_end, HEADER_BYTES + file.len() as u64);
         let before = |count: usize| 6 + batches[..count].concat().len() as u64;
-        let decided = if batches.len() < 2 { 0 } else { before(batches.len() / 2 * 2 - 1) };
-        prop_assert_eq!(end.decided, decided);
+        let commit_index = if batches.len() < 2 { 0 } else { before(batches.len() / 2 * 2 - 1) };
+        prop_assert_eq!(end.commit_index, commit_index);
     }
 
     #[test]

@@ -17,12 +17,12 @@ impl BatchWriter {
     /// Starts a batch at file offset `start` whose first record has `first_index`. Everything below
     /// `durable_end` must be on stable storage.
     pub fn new(start: u64, durable_end: u64, first_index: u64) -> BatchWriter {
-        Self::begin(start, BatchHeader { durable_end, first_index, decided: None })
+        Self::begin(start, BatchHeader { durable_end, first_index, commit_index: None })
     }
 
     /// Starts a batch that also records the commit index, for a file of version [`COMMIT_INDEX_VERSION`](super::COMMIT_INDEX_VERSION).
-    pub fn with_commit_index(start: u64, durable_end: u64, first_index: u64, decided: u64) -> BatchWriter {
-        Self::begin(start, BatchHeader { durable_end, first_index, decided: Some(decided) })
+    pub fn with_commit_index(start: u64, durable_end: u64, first_index: u64, commit_index: u64) -> BatchWriter {
+        Self::begin(start, BatchHeader { durable_end, first_index, commit_index: Some(commit_index) })
     }
 
     fn begin(start: u64, header: BatchHeader) -> BatchWriter {

@@ -68,7 +68,7 @@ impl FileSystem {
                 if !is_in_use {
                     return Err(Errno::ESTALE);
                 }
-                nodes.nameless(number.0).ok_or(Errno::ESTALE)
+                nodes.mark_unlinked(number.0).ok_or(Errno::ESTALE)
             }
             Err(error) => Err(errno(&error)),
         }
@@ -86,7 +86,7 @@ impl FileSystem {
         };
         let known = self.refresh_cache(number.0, seen, Occasion::Stat).await;
         let mut attributes = self.file_attr(number.0, &known);
-        attributes.ino = INodeNo(locked(&self.nodes).shown(number.0, &known));
+        attributes.ino = INodeNo(locked(&self.nodes).visible_inode_number(number.0, &known));
         let ttl = if self.is_length_provisional(number.0, &known) {
             Duration::ZERO
         } else {

@@ -193,11 +193,11 @@ impl FileSystem {
         if let Some(open) = open.or_else(|| self.files.find(number.0, may_write)) {
             return self.truncate(context, &open, size).await;
         }
-        let epoch = self.writes.state().room_epoch();
+        let stored_growth = self.writes.state().stored_growth();
         let status = self.status_of(context, number).await?;
         self.check_access(context, &status, AccessFlags::W_OK).await?;
         let open_mode = OpenMode { reads: false, writes: false, is_direct: true };
-        let open = self.handle_for(context, &status, epoch, open_mode).await?;
+        let open = self.handle_for(context, &status, stored_growth, open_mode).await?;
         let result = self.truncate(context, &open, size).await;
         self.known(number.0);
         self.files.close(open.id);

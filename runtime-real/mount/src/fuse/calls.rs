@@ -458,7 +458,7 @@ impl AsyncFilesystem for Served {
         mut builder: DirEntListBuilder,
     ) -> Result<DirEntList> {
         let add = |Listed { offset, name, number, known, .. }: Listed<'_>| {
-            let shown = locked(&self.nodes).shown(number, &known);
+            let shown = locked(&self.nodes).visible_inode_number(number, &known);
             builder.add(offset, name, INodeNo(shown), errno::file_type(&known)).is_ok()
         };
         self.list(context, number, handle, offset, false, add).await?;

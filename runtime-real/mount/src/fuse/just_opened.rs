@@ -82,7 +82,7 @@ impl FileSystem {
             && !self.locks.is_used(self.file(number));
         let known = open.known.filter(|known| is_current && self.known(number.0) == Some(*known))?;
         let mut attributes = self.file_attr(number.0, &known);
-        attributes.ino = INodeNo(locked(&self.nodes).shown(number.0, &known));
+        attributes.ino = INodeNo(locked(&self.nodes).visible_inode_number(number.0, &known));
         Some((ttl, attributes))
     }
 }

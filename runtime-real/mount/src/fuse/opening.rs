@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use cairn_client::{FileStatus, MasterRequest};
 use cairn_core_mount::SeenAttributes;
-use cairn_core_mount::write_path::{FileCall, Reply, RoomEpoch};
+use cairn_core_mount::write_path::{FileCall, Reply, StoredGrowth};
 use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
@@ -58,7 +58,7 @@ impl FileSystem {
         &self,
         context: &RequestContext,
         status: &FileStatus,
-        epoch: RoomEpoch,
+        stored_growth: StoredGrowth,
         open_mode: OpenMode,
     ) -> Result<Arc<Handle>> {
         let opener = self.cluster(context).await;
@@ -66,7 +66,7 @@ impl FileSystem {
             id: self.files.handle(),
             opener: opener.identity(),
             cluster: self.data_cluster(opener),
-            epoch,
+            stored_growth,
             open_mode,
         };
         let opening = self.files.open(request, status);
@@ -92,7 +92,7 @@ impl FileSystem {
     ) -> Result<OpenResponse> {
         let since = self.begin_open(number.0, context.pid(), open_mode_of(flags).writes);
         self.try_settle_attributes(context, number).await?;
-        let epoch = self.writes.state().room_epoch();
+        let stored_growth = self.writes.state().stored_growth();
         let status = match self.status_by_route(context, number).await? {
             Some(status) => status,
             None => self.status_of(context, number).await?,
@@ -105,7 +105,7 @@ impl FileSystem {
         }
         self.check_access(context, &status, required_access).await?;
         let seen = self.record_status(number.0, &status).await;
-        let handle = self.handle_for(context, &status, epoch, open_mode_of(flags)).await?;
+        let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
         self.record_open(&handle);
         // Close-to-open consistency: an open sees what other clients have written.
         let known = self.refresh_cache(number.0, seen, Occasion::Open).await;
@@ -120,11 +120,11 @@ impl FileSystem {
         mode: u16,
         flags: OpenFlags,
     ) -> Result<(EntryResponse, OpenResponse)> {
-        let epoch = self.writes.state().room_epoch();
+        let stored_growth = self.writes.state().stored_growth();
         let (status, is_new) = self.make_or_find(context, name, mode, flags).await?;
         self.stale.clear(context.pid());
         let number = status.node.0;
-        let handle = self.handle_for(context, &status, epoch, open_mode_of(flags)).await?;
+        let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
         if !is_new && flags.0 & libc::O_TRUNC != 0 {
             self.truncate(context, &handle, 0).await.inspect_err(|_| self.files.close(handle.id))?;
         }
@@ -159,13 +159,13 @@ impl FileSystem {
         self.check_directory(context, parent).await?;
         let directory = self.path(parent)?;
         let options = self.masters.cluster.storage();
-        let epoch = self.writes.state().room_epoch();
+        let stored_growth = self.writes.state().stored_growth();
         let created = self.status(context, MasterRequest::MakeUnnamed { directory, mode, options }).await?;
         let status = created.map_err(|error| self.errno_for(context, &error, &[self.file(parent)]))?;
         self.stale.clear(context.pid());
         let number = status.node.0;
         let known = SeenAttributes::of(&status, self.owners.of(&status).await);
-        let handle = self.handle_for(context, &status, epoch, open_mode_of(flags)).await?;
+        let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
         self.keep_creators_access(context, &status, handle.id).await?;
         self.acls.record(&status, true);
         let mut nodes = self.names();

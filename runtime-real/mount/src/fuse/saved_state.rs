@@ -126,7 +126,7 @@ impl FileSystem {
         files.sort_by_key(|file| !file.is_lost);
         for SavedFile { identity, is_lost, handles, .. } in files {
             let cluster = self.masters.cluster.with_identity(identity);
-            let epoch = self.writes.state().room_epoch();
+            let stored_growth = self.writes.state().stored_growth();
             let status = match cluster.file_status(MasterRequest::StatFile { file: id }).await {
                 Ok(status) => status,
                 Err(error)
@@ -146,7 +146,7 @@ impl FileSystem {
                     id: saved.id,
                     opener: saved.opener,
                     cluster: cluster.clone(),
-                    epoch,
+                    stored_growth,
                     open_mode,
                 };
                 self.files.open(request, &status).await?;

@@ -8,7 +8,7 @@ use runtime_sim::TraceMode;
 use scenarios::explain::Run;
 use scenarios::explain::filter::Filter;
 use scenarios::run::run;
-use scenarios::shrink::WORLDS;
+use scenarios::shrink::FINAL_PLAN_WORLDS;
 use scenarios::sweep::commit;
 use scenarios::workload::printable::printable;
 
@@ -86,7 +86,7 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
             writeln!(
                 out,
                 "the plan's violation may appear in another world: try --world 1 to {}",
-                WORLDS - 1
+                FINAL_PLAN_WORLDS - 1
             )?;
         }
     } else {

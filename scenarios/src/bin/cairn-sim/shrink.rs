@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use scenarios::defects::Defect;
 use scenarios::mutants::find_detecting_seed;
 use scenarios::plan::{Plan, PlanFile};
-use scenarios::shrink::{Limits, Progress, ShrinkError, Shrunk, WORLDS, shrink};
+use scenarios::shrink::{Limits, Progress, ShrinkError, Shrunk, FINAL_PLAN_WORLDS, shrink};
 
 use crate::shared::{self, RunSelection};
 
@@ -122,7 +122,7 @@ fn shrink_mutants(args: &Arguments, limits: Limits) -> anyhow::Result<bool> {
                 let plan = &shrunk.file.plan;
                 writeln!(
                     out,
-                    "{name:26} {steps:4} steps -> {:2} ({} faults) in {:4} runs, fails in {:2} of {WORLDS} worlds, {}{}",
+                    "{name:26} {steps:4} steps -> {:2} ({} faults) in {:4} runs, fails in {:2} of {FINAL_PLAN_WORLDS} worlds, {}{}",
                     plan.steps(),
                     plan.injections.len(),
                     shrunk.runs,
@@ -189,7 +189,7 @@ fn print(shrunk: &Shrunk, original: &Plan, path: &Path) -> anyhow::Result<()> {
         }
     }
     writeln!(out, "{}", shrunk.violation)?;
-    writeln!(out, "fails in {} of {WORLDS} worlds", shrunk.fails_in)?;
+    writeln!(out, "fails in {} of {FINAL_PLAN_WORLDS} worlds", shrunk.fails_in)?;
     for (i, (_, violation)) in shrunk.suspects.iter().enumerate() {
         writeln!(out, "note: candidate {i} also violated an invariant without the mutant: {violation}")?;
     }

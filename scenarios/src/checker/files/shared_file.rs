@@ -157,7 +157,7 @@ impl User {
     ) -> RequestResult<()> {
         let Target { file, handle, .. } = target;
         let file_status = status(&self.client, "StatFile", MasterRequest::StatFile { file }).await?;
-        mount.step(|path| path.open(handle, &file_status, path.room_epoch(), self.identity.clone(), true));
+        mount.step(|path| path.open(handle, &file_status, path.stored_growth(), self.identity.clone(), true));
         let write = |index: Option<u64>, number: u64| {
             let write = Write {
                 offset: index.map(|index| index * NUMBER_BYTES),

@@ -36,7 +36,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     cluster.world.observe_sends(move |_, name, _, _, message| {
         let Message::Masters(peer_message) = message else { return };
         let Some(envelope) = Envelope::read(peer_message) else { return };
-        let Some(promise) = envelope.agreement().and_then(|body| promise(body)) else { return };
+        let Some(promise) = envelope.raft_message().and_then(|body| promise(body)) else { return };
         let (term, is_missing) = match promise {
             // A master that has moved to a later term is no longer bound by its vote in this one.
             DurabilityClaim::Vote { term, vote } => {

@@ -62,7 +62,7 @@ fn voters(master: &Master) -> impl Iterator<Item = u64> {
 fn raft_message(message: &Message) -> Option<(&Bytes, u64, Option<DurabilityClaim>)> {
     let Message::Masters(bytes) = message else { return None };
     let envelope = Envelope::read(bytes)?;
-    Some((bytes, envelope.sender(), promise(envelope.agreement()?)))
+    Some((bytes, envelope.sender(), promise(envelope.raft_message()?)))
 }
 
 impl Node {

@@ -23,7 +23,7 @@ impl Mount {
 
     /// Opens a file that was just looked up or created. Returns the attributes that the kernel receives.
     pub(in crate::hosts) fn open(&mut self, handle: u64, status: &FileStatus) -> SeenAttributes {
-        self.writes.step(|path| path.open(handle, status, path.room_epoch(), self.identity.clone(), true));
+        self.writes.step(|path| path.open(handle, status, path.stored_growth(), self.identity.clone(), true));
         let number = status.node.0;
         let fetched = self.nodes.seen(status.node.0, known(status));
         self.nodes.opened(number);

@@ -74,7 +74,7 @@ fn largest_batch_delete_fits_in_one_record() {
     };
     let fixture = Fixture::new();
     assert_eq!(fixture.catalog.check(&change(MAX_DELETED)), Ok(()));
-    let command = Command { origin: None, at: UnixMs(1), change: change(MAX_DELETED), time: None };
+    let command = Command { origin: None, at: UnixMs(1), change: change(MAX_DELETED), client_time: None };
     // Allow for paths of the maximum length.
     let rest = (cairn_core_types::config::MAX_PATH_BYTES - longest.len()) * MAX_DELETED;
     assert!(command.encode().1.len() + rest <= cairn_core_types::log::MAX_RECORD);

@@ -43,7 +43,7 @@ impl Fixture {
     /// Returns the disk space that deleting these snapshots would free.
     fn freed_by(&self, names: &[&str]) -> u64 {
         let numbers: Vec<u16> = names.iter().map(|name| self.snapshot_number(name)).collect();
-        self.finished(GcPass::of_snapshots(&self.catalog, &numbers)).rest(&self.catalog)
+        self.finished(GcPass::of_snapshots(&self.catalog, &numbers)).non_primary_bytes(&self.catalog)
     }
 
     fn search_for(&self, chunk: ChunkId, max: usize) -> Finder {
@@ -202,7 +202,7 @@ fn move_of_a_freed_extent_outside_the_snapshots_directory_does_not_panic() {
     let edits = vec![move_extent(file, chunk, crc, true)];
     let change = Change::Edit { identity: caller("root"), pack, edits, undelete_ms: DAY };
     // The retained extent refers to no chunk until it expires, which the fixture's check would report.
-    let command = Command { origin: None, at: UnixMs(fixture.now), time: None, change };
+    let command = Command { origin: None, at: UnixMs(fixture.now), client_time: None, change };
     fixture.catalog.apply(&command).reply.unwrap();
     fixture.events(reclaim(fixture.catalog.last_trash_entry()));
     assert_eq!(fixture.catalog.chunk(chunk), None);

@@ -54,7 +54,7 @@ fn inode_numbers(fixture: &Fixture) -> [u64; 2] {
         let (number, name) = (status(path).node.0, path.rsplit('/').next().unwrap());
         let known = nodes.found(number, parent, name, SeenAttributes::of(&status(path), (0, 0)));
         parent = number;
-        nodes.shown(number, &known)
+        nodes.visible_inode_number(number, &known)
     });
     [directory, file]
 }

@@ -42,7 +42,7 @@ pub(crate) struct Found {
     pub(crate) warnings: Vec<String>,
     /// A checkpoint received from another master and not yet installed: its last log index, and its catalog
     /// if it is readable.
-    pub(crate) taken: Option<(u64, Option<Box<Catalog>>)>,
+    pub(crate) received_checkpoint: Option<(u64, Option<Box<Catalog>>)>,
 }
 
 /// The result of one recovery step.
@@ -61,7 +61,7 @@ pub(crate) enum Step {
         bytes: u64,
         bytes_read: u64,
         /// Bytes of records after the checkpoint.
-        grown: u64,
+        bytes_since_checkpoint: u64,
         commit_index: u64,
     },
     /// The directory is empty, and waits for a checkpoint from another master.
@@ -157,7 +157,7 @@ pub(crate) struct Recovery {
     found: Found,
     bytes: u64,
     bytes_read: u64,
-    grown: u64,
+    bytes_since_checkpoint: u64,
     commit_index: u64,
 }
 
@@ -433,7 +433,7 @@ impl Recovery {
             closed: core::mem::take(&mut self.closed),
             bytes: self.bytes,
             bytes_read: self.bytes_read,
-            grown: self.grown,
+            bytes_since_checkpoint: self.bytes_since_checkpoint,
             commit_index: self.commit_index.max(self.checkpoint_index),
         }
     }

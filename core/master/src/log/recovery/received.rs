@@ -61,7 +61,7 @@ impl Recovery {
     }
 
     pub(super) fn on_received_read(&mut self, index: u64, catalog: Option<Catalog>) -> Step {
-        self.found.taken = Some((index, catalog.map(Box::new)));
+        self.found.received_checkpoint = Some((index, catalog.map(Box::new)));
         self.opened()
     }
 

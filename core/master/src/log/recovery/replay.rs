@@ -91,7 +91,7 @@ impl Recovery {
             // covers.
             let replaces = record.0 < self.next_index && self.next_index > self.checkpoint_index + 1;
             self.next_index = record.0 + 1;
-            self.grown += if record.0 > self.checkpoint_index { record.2.len() as u64 } else { 0 };
+            self.bytes_since_checkpoint += if record.0 > self.checkpoint_index { record.2.len() as u64 } else { 0 };
             if record.0 > self.checkpoint_index || replaces {
                 self.found.records.push(record);
             }
@@ -119,7 +119,7 @@ impl Recovery {
         self.take_records(&mut scan);
         let name = self.segment.path.name.clone();
         let read = self.segments.pop_front();
-        self.commit_index = self.commit_index.max(end.map_or(0, |end| end.decided));
+        self.commit_index = self.commit_index.max(end.map_or(0, |end| end.commit_index));
         let (valid_end, torn, has_end_marker, durable) = match end {
             Ok(end) => (end.valid_end, end.torn, end.ends_with_end_marker, end.durable_end),
             Err(damage) => {

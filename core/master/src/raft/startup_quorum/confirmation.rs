@@ -13,7 +13,7 @@ use cairn_core_types::time::Time;
 /// What a heartbeat says about the leader that its chunkserver has durably recorded.
 pub(crate) struct RecordedLeader {
     pub(crate) server: ServerId,
-    pub(crate) confirms: bool,
+    pub(crate) reports_persisted_leader: bool,
     pub(crate) acked: u64,
     pub(crate) written: Option<u64>,
 }
@@ -57,10 +57,10 @@ impl RaftNode {
     }
 
     /// Handles a chunkserver's report of the leader run that it has durably recorded. A chunkserver of an
-    /// earlier release sends none (`confirms` is false), and is assumed to have recorded the run shortly
+    /// earlier release sends none (`reports_persisted_leader` is false), and is assumed to have recorded the run shortly
     /// after the response that named it.
     pub(crate) fn on_leader_recorded(&mut self, now: Time, catalog: &Catalog, report: RecordedLeader) {
-        let RecordedLeader { server, confirms, acked, written } = report;
+        let RecordedLeader { server, reports_persisted_leader, acked, written } = report;
         if self.startup.recorded_by.is_none() {
             return;
         }
@@ -68,7 +68,7 @@ impl RaftNode {
         let position_sent = self.startup.position_sent.get(&server);
         let has_had_time = position_sent
             .is_some_and(|(at, sequence)| acked >= *sequence && now >= *at + ASSUME_RECORDED_AFTER);
-        if written.is_some() && written == own || !confirms && has_had_time {
+        if written.is_some() && written == own || !reports_persisted_leader && has_had_time {
             let known = catalog.places().count();
             let recorded_by = self.startup.recorded_by.get_or_insert_default();
             recorded_by.insert(server);

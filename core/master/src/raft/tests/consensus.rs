@@ -106,11 +106,11 @@ impl Consensus for Scripted {
         self.get().work.pop_front()
     }
 
-    fn done(&mut self, number: u64) {
+    fn on_work_durable(&mut self, number: u64) {
         self.get().durable = number;
     }
 
-    fn decided(&mut self) -> Vec<Entry> {
+    fn take_committed(&mut self) -> Vec<Entry> {
         let mut script = self.get();
         let committed = if script.lacks_quorum { 0 } else { script.durable };
         core::iter::from_fn(|| script.uncommitted.pop_front_if(|entry| entry.index <= committed)).collect()
@@ -138,7 +138,7 @@ impl Consensus for Scripted {
         self.log(format!("go to term {term}"));
     }
 
-    fn stand(&mut self) {
+    fn campaign(&mut self) {
         self.log("campaign");
     }
 

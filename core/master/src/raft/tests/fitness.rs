@@ -242,7 +242,7 @@ fn master_with_a_bad_disk_campaigns_only_if_no_other_is_better() {
         f.report(3, |status| (status.full, status.end.1) = (*is_full, *end));
         is_quick.iter().for_each(|is_quick| fit(&mut f, 3, *is_quick, 0, 0));
         f.tick();
-        assert_eq!(f.raft.get().trust.take().unwrap().stands, *expected, "row {row}");
+        assert_eq!(f.raft.get().trust.take().unwrap().may_campaign, *expected, "row {row}");
     }
 }
 

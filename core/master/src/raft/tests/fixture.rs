@@ -136,7 +136,7 @@ impl Fixture {
     }
 
     pub(super) fn apply(&mut self, change: Change) {
-        self.catalog.apply(&Command { origin: None, at: self.wall(), change, time: None }).reply.unwrap();
+        self.catalog.apply(&Command { origin: None, at: self.wall(), change, client_time: None }).reply.unwrap();
     }
 
     /// The position that is `records` ahead of the catalog.

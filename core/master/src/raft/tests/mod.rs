@@ -61,7 +61,7 @@ fn raft_message() -> PeerMessage {
 }
 
 fn record(index: u64, change: Change) -> Entry {
-    let (op, payload) = Command { origin: None, at: UnixMs(index), change, time: None }.encode();
+    let (op, payload) = Command { origin: None, at: UnixMs(index), change, client_time: None }.encode();
     Entry { index, term: TERM, op, payload: payload.into() }
 }
 

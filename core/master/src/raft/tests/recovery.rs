@@ -26,7 +26,7 @@ fn replayed_record_overwrites_later_ones_and_has_the_term_of_its_leader() {
     f.run(RaftNode::start_raft);
     let start = f.raft.get().start.clone();
     let records: Vec<_> = start.entries.iter().map(|entry| (entry.index, entry.term)).collect();
-    assert_eq!((start.decided, records), (13, vec![(12, TERM), (13, 7), (14, 7), (15, 7), (16, 7)]));
+    assert_eq!((start.commit_index, records), (13, vec![(12, TERM), (13, 7), (14, 7), (15, 7), (16, 7)]));
 }
 
 #[test]

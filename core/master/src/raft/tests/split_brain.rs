@@ -63,7 +63,7 @@ fn later_request_in_the_log_overrules_only_with_a_majority_present() {
             origin: Some(REQUEST_KEY.into()),
             at: f.wall(),
             change: Change::RecordTime {},
-            time: None,
+            client_time: None,
         }
         .encode();
         f.group.startup.on_record(&Entry { index: APPLIED + 1, term: TERM, op, payload: payload.into() });

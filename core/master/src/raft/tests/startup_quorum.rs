@@ -92,7 +92,7 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
         f.tick();
         let trust = f.raft.get().trust.take().unwrap();
         assert_eq!(
-            (trust.stands, &trust.allowed_candidates[..]),
+            (trust.may_campaign, &trust.allowed_candidates[..]),
             (*may_campaign, *allowed_candidates),
             "{name}"
         );
@@ -136,7 +136,7 @@ fn restarted_masters_elect_a_leader_without_one_whose_disk_hangs() {
         f.servers_report(servers);
         f.tick();
         let trust = f.raft.get().trust.take().unwrap();
-        assert_eq!((trust.stands, trust.allowed_candidates.contains(&1)), (is_elected, is_elected), "{name}");
+        assert_eq!((trust.may_campaign, trust.allowed_candidates.contains(&1)), (is_elected, is_elected), "{name}");
     }
     assert_eq!(status_with_hung_write(10_000, false).end, (TERM, APPLIED + 1));
 }
@@ -184,7 +184,7 @@ fn confirmed_master_advances_the_term_only_for_one_that_has_just_started() {
         f.report(3, |status| status.is_state_current = is_state_current);
         f.tick();
         assert_eq!(f.raft.calls().len(), calls);
-        assert_eq!(f.raft.get().trust, Some(Trust { stands: true, ..Trust::default() }));
+        assert_eq!(f.raft.get().trust, Some(Trust { may_campaign: true, ..Trust::default() }));
     }
 }
 
@@ -336,11 +336,11 @@ fn new_leader_waits_for_chunkservers_unless_all_voters_or_a_confirmed_majority_a
     }
 }
 
-fn recorded(f: &mut Fixture, server: u64, confirms: bool, acked: u64, run: Option<u64>) -> Option<usize> {
+fn recorded(f: &mut Fixture, server: u64, reports_persisted_leader: bool, acked: u64, run: Option<u64>) -> Option<usize> {
     f.group.on_leader_recorded(
         f.now,
         &f.catalog,
-        RecordedLeader { server: ServerId(server), confirms, acked, written: run },
+        RecordedLeader { server: ServerId(server), reports_persisted_leader, acked, written: run },
     );
     f.group.missing_confirmations(f.view()).map(|(more, _)| more)
 }
@@ -363,7 +363,7 @@ fn leader_serves_once_half_of_the_chunkservers_have_recorded_its_run() {
 
 #[test]
 fn chunkserver_of_an_earlier_release_counts_a_second_after_it_was_told() {
-    for (wait, confirms, acked, missing) in
+    for (wait, reports_persisted_leader, acked, missing) in
         [(999, false, 7, 2), (1_000, false, 6, 2), (1_000, true, 7, 2), (1_000, false, 7, 1)]
     {
         let mut f = Fixture::starting();
@@ -371,7 +371,7 @@ fn chunkserver_of_an_earlier_release_counts_a_second_after_it_was_told() {
         f.group.on_position_sent(f.now, ServerId(1), 7);
         f.pass(wait);
         f.group.on_position_sent(f.now, ServerId(1), 8);
-        assert_eq!(recorded(&mut f, 1, confirms, acked, None), Some(missing), "{wait} {confirms} {acked}");
+        assert_eq!(recorded(&mut f, 1, reports_persisted_leader, acked, None), Some(missing), "{wait} {reports_persisted_leader} {acked}");
         f.elect();
         assert_eq!(recorded(&mut f, 1, false, 9, None), Some(2), "the next run has another position");
     }

@@ -148,7 +148,7 @@ fn chunk_of_small_files_is_downgraded_only_when_all_of_them_allow_it() {
     for (path, replicas, expected) in [("/a", 1, (3, 1)), ("/b", 2, (2, 1)), ("/b", 1, (1, 0))] {
         f.rig.set_class(path, Some(StorageClass::Standard), replicas);
         f.run(2_000);
-        let mixed = f.rig.master.leader.class_scan.mixed().count();
+        let mixed = f.rig.master.leader.class_scan.mixed_class_chunks().count();
         assert_eq!((target(&f, grant.chunk), mixed), expected, "{path} with {replicas}");
         assert!(!f.rig.status().classes_pending);
     }

@@ -72,12 +72,12 @@ impl Consensus for Controlled {
         self.inner.work()
     }
 
-    fn done(&mut self, number: u64) {
-        self.inner.done(number);
+    fn on_work_durable(&mut self, number: u64) {
+        self.inner.on_work_durable(number);
     }
 
-    fn decided(&mut self) -> Vec<Entry> {
-        self.inner.decided()
+    fn take_committed(&mut self) -> Vec<Entry> {
+        self.inner.take_committed()
     }
 
     fn confirmed(&self) -> u64 {
@@ -105,7 +105,7 @@ impl Consensus for Controlled {
     fn hand_over(&mut self, _: &[u64]) {}
     fn trust(&mut self, _: Trust) {}
     fn advance_term(&mut self, _: u64) {}
-    fn stand(&mut self) {}
+    fn campaign(&mut self) {}
     fn on_checkpoint_sent(&mut self, _: u64, _: bool) {}
     fn fingerprint(&self, _: &mut dyn Hasher) {}
 }

@@ -12,7 +12,7 @@ fn demote(f: &mut Fixture, leader: u64) {
     let seat =
         |n| Change::SetMaster { master: n, address: Address::new(&format!("m{n}")), role: Role::Votes };
     for change in [own_seat(), seat(2), seat(3)] {
-        master.cx.catalog.apply(&Command { origin: None, at, time: None, change }).reply.unwrap();
+        master.cx.catalog.apply(&Command { origin: None, at, client_time: None, change }).reply.unwrap();
     }
     master.raft.start_raft(master.log_authority.view(&master.cx), &mut Actions::default());
     f.rig.closed.clear();

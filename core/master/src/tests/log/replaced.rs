@@ -32,7 +32,7 @@ fn write_batch(log: &mut Oplog, disk: &mut MemoryDisk, indexes: Range<u64>) {
         log.append(Entry { index, term: 0, op: 1, payload: Bytes::from_static(b"a command") });
     }
     complete(log, disk);
-    assert_eq!(log.written(), log.taken());
+    assert_eq!(log.written(), log.appended());
 }
 
 #[test]

@@ -246,7 +246,7 @@ fn search_is_busy_until_a_round_after_the_last_encoding_finds_nothing() {
     assert_eq!(f.rig.master.leader.stripes.next_encoding_step(&f.rig.master.cx), None);
     // Chunks that compaction no longer reserves may join any stripe.
     for (reserved, is_idle) in [(&[1][..], true), (&[1, 2], true), (&[2], false)] {
-        f.rig.master.leader.stripes.reserve(reserved.iter().copied().map(ChunkId).collect());
+        f.rig.master.leader.stripes.set_reserved_chunks(reserved.iter().copied().map(ChunkId).collect());
         assert_eq!(f.rig.master.leader.stripes.is_idle(), is_idle, "{reserved:?}");
     }
 }

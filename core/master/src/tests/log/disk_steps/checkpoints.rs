@@ -48,12 +48,12 @@ const WRITING_STEPS: usize = 5;
 #[test]
 fn a_checkpoint_is_due_when_the_log_has_grown_by_the_configured_size() {
     let (mut fixture, mut checkpoints) = (Fixture::with_records(3, ONE_SEGMENT), Checkpoints::default());
-    let grown = fixture.log.grown();
-    for threshold in [0, grown + 1] {
+    let bytes_since_checkpoint = fixture.log.bytes_since_checkpoint();
+    for threshold in [0, bytes_since_checkpoint + 1] {
         assert_eq!(attempt(&mut fixture, &mut checkpoints, threshold), NO_REQUESTS);
     }
     assert_eq!(
-        attempt(&mut fixture, &mut checkpoints, grown),
+        attempt(&mut fixture, &mut checkpoints, bytes_since_checkpoint),
         [
             "remove checkpoint.new",
             "write checkpoint.new",
@@ -62,7 +62,7 @@ fn a_checkpoint_is_due_when_the_log_has_grown_by_the_configured_size() {
             "sync directory"
         ]
     );
-    assert_eq!(fixture.log.grown(), 0);
+    assert_eq!(fixture.log.bytes_since_checkpoint(), 0);
 }
 
 #[test]
@@ -72,9 +72,9 @@ fn the_next_checkpoint_waits_for_an_eighth_of_the_size_of_the_last() {
     let eighth = fixture.bytes_in(".tree") / 8;
     let overhead = (BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 1).len()
         + cairn_core_types::log::RECORD_OVERHEAD) as u64;
-    for (grown, is_due) in [(eighth - 1, false), (eighth, true)] {
+    for (bytes_since_checkpoint, is_due) in [(eighth - 1, false), (eighth, true)] {
         let mut fixture = Fixture { log: fixture.log.clone(), ..fixture.restarted() };
-        fixture.append(4..5, (grown - overhead) as usize);
+        fixture.append(4..5, (bytes_since_checkpoint - overhead) as usize);
         fixture.run();
         assert_eq!(!attempt(&mut fixture, &mut checkpoints.clone(), 1).is_empty(), is_due);
     }

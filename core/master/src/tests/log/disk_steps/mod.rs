@@ -55,7 +55,7 @@ fn catalog_at(records: u64) -> Catalog {
     let mut catalog = Catalog::default();
     for index in 1..=records {
         let change = if index == 1 { Change::Format { cluster: CLUSTER } } else { Change::RecordTime {} };
-        catalog.apply(&Command { origin: None, at: UnixMs(index), change, time: None });
+        catalog.apply(&Command { origin: None, at: UnixMs(index), change, client_time: None });
     }
     catalog
 }

@@ -17,7 +17,7 @@ fn recovery_skips_the_segments_that_the_checkpoint_covers() {
         ["list", "read cairn-master", "read 3.tree", "read segment-4", "read segment-5"]
     );
     assert_eq!(requests[5..], ["read segment-5", "write segment-5", "sync segment-5", "sync directory"]);
-    assert_eq!((fixture.replayed(), fixture.outcome().decided), (vec![4, 5], 3));
+    assert_eq!((fixture.replayed(), fixture.outcome().commit_index), (vec![4, 5], 3));
     assert_eq!(fixture.outcomes[1].found.checkpoints, [2, 3]);
     let read = [files::name(3), segment_name(4), segment_name(5)].map(|name| fixture.bytes_in(&name));
     assert_eq!(fixture.log.stats().bytes_read, read.iter().sum::<u64>());
@@ -29,7 +29,7 @@ fn only_records_after_the_checkpoint_are_replayed_and_count_as_growth() {
     let mut fixture = Fixture::with_records(5, ONE_SEGMENT).restarted();
     fixture.store_checkpoint(3, files::name);
     fixture.run();
-    assert_eq!((fixture.replayed(), fixture.log.grown()), (vec![4, 5], 2 * RECORD_BYTES as u64));
+    assert_eq!((fixture.replayed(), fixture.log.bytes_since_checkpoint()), (vec![4, 5], 2 * RECORD_BYTES as u64));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_received_checkpoint_is_offered_beside_the_log_even_if_it_is_unusable() {
         let mut fixture = with_received_checkpoint();
         damage(&mut fixture);
         fixture.run();
-        let (index, catalog) = fixture.outcome().found.taken.clone().unwrap();
+        let (index, catalog) = fixture.outcome().found.received_checkpoint.clone().unwrap();
         assert_eq!((index, catalog.map(|catalog| catalog.applied())), (9, applied));
         assert_eq!((fixture.outcome().opened, fixture.log.last()), (true, 3));
     }
@@ -233,7 +233,7 @@ fn reopening_keeps_the_counters_and_does_not_reuse_operation_ids() {
 #[test]
 fn an_older_copy_of_the_last_segment_does_not_continue_a_newer_checkpoint() {
     let write = |fixture: &mut Fixture, index: u64, at: u64, change: Change| {
-        let command = Command { origin: None, at: UnixMs(at), change, time: None };
+        let command = Command { origin: None, at: UnixMs(at), change, client_time: None };
         let (op, payload) = command.encode();
         fixture.log.append(Entry { index, term: 0, op, payload: payload.into() });
         fixture.run();

@@ -41,7 +41,7 @@ fn a_segment_is_rotated_when_it_is_full_and_the_counters_follow() {
     assert_eq!(Fixture::with_records(2, full + 1).write(3..5), BATCH);
 
     let mut fixture = Fixture::with_records(2, full);
-    let (before, grown) = (fixture.log.stats(), fixture.log.grown());
+    let (before, bytes_since_checkpoint) = (fixture.log.stats(), fixture.log.bytes_since_checkpoint());
     assert_eq!(
         fixture.write(3..5),
         ["write segment-3", "sync segment-3", "sync directory", "write segment-3", "sync segment-3"]
@@ -52,7 +52,7 @@ fn a_segment_is_rotated_when_it_is_full_and_the_counters_follow() {
         [1, 2, 2]
     );
     assert_eq!((after.bytes_written - before.bytes_written, after.bytes), (added, full + added));
-    assert_eq!(fixture.log.grown() - grown, added - HEADER_BYTES);
+    assert_eq!(fixture.log.bytes_since_checkpoint() - bytes_since_checkpoint, added - HEADER_BYTES);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_higher_commit_index_gets_a_new_end_marker_once_the_segment_can_carry_it() {
 
     let mut fixture = fixture.restarted();
     fixture.run();
-    assert_eq!(fixture.outcome().decided, 3);
+    assert_eq!(fixture.outcome().commit_index, 3);
     fixture.log.set_commit_index(3, true);
     assert_eq!(fixture.log.next_wake(), None);
     assert_eq!(fixture.write(5..6), ["write segment-3", "sync segment-3"]);
