@@ -39,7 +39,8 @@ fn find_problem(path: &Path) -> Option<String> {
     let is_noticed = (0..FINAL_PLAN_WORLDS).any(|world| {
         violations(&file.plan, world, Some(defect)).first().is_some_and(|v| v.checker == checker)
     });
-    (!is_noticed).then(|| format!("{checker} detects {} in none of {FINAL_PLAN_WORLDS} worlds", defect.name()))
+    (!is_noticed)
+        .then(|| format!("{checker} detects {} in none of {FINAL_PLAN_WORLDS} worlds", defect.name()))
 }
 
 #[test]

@@ -15,7 +15,8 @@ impl Catalog {
     /// Removes the client's times from a command before it is proposed, if they are implausible or some master could not read them.
     pub fn drop_unusable_times(&self, command: &mut Command) {
         let is_supported = self.rules.level >= levels::PRECISE_TIMES;
-        command.client_time = command.client_time.filter(|time| is_supported && is_plausible(*time, command.at));
+        command.client_time =
+            command.client_time.filter(|time| is_supported && is_plausible(*time, command.at));
         if !is_supported && let Change::Changes { steps, .. } = &mut command.change {
             steps.iter_mut().for_each(|step| step.precise = None);
         }

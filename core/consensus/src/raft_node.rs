@@ -53,7 +53,8 @@ impl std::fmt::Debug for RaftNode {
 
 impl RaftNode {
     pub(crate) fn new(seed: u64, start: Start) -> RaftNode {
-        let Start { me, members, ballot, applied: checkpoint, entries, commit_index, is_state_current } = start;
+        let Start { me, members, ballot, applied: checkpoint, entries, commit_index, is_state_current } =
+            start;
         let mut log_tail = LogTail { compacted: checkpoint, applied: checkpoint, ..LogTail::default() };
         log_tail.append(&entries.iter().map(record::to_raft_entry).collect::<Vec<_>>());
         let member_ids =

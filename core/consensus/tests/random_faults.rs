@@ -290,7 +290,8 @@ impl World {
                 if let Some(change) =
                     next_membership_change(&self.removed, id, index as u64 + 1, is_fault_free)
                 {
-                    let (op, payload) = Command { origin: None, at: UnixMs(0), change, client_time: None }.encode();
+                    let (op, payload) =
+                        Command { origin: None, at: UnixMs(0), change, client_time: None }.encode();
                     raft.propose(op, payload.into());
                 }
             }

@@ -13,7 +13,15 @@ fn start(position: usize, applied: (u64, u64), term: u64) -> Member {
     let members = (1..=3).map(|id| (id, true)).collect();
     let (me, ballot, entries) = (position as u64 + 1, Ballot { term, vote: 0 }, Vec::<Entry>::new());
     let mut member = Member::new(me);
-    member.begin(Start { me, members, ballot, applied, entries, commit_index: applied.0, is_state_current: true });
+    member.begin(Start {
+        me,
+        members,
+        ballot,
+        applied,
+        entries,
+        commit_index: applied.0,
+        is_state_current: true,
+    });
     member.trust(Trust { may_campaign: position == LEADER, ..Trust::default() });
     member
 }

@@ -159,8 +159,12 @@ impl Master {
     pub fn new(setup: MasterSetup) -> Master {
         let MasterSetup { config, seed, wall, adopt, group, address, joins, masters, access } = setup;
         let cluster = ClusterId(Rng::stream(seed, "cluster id").u64() >> 6);
-        let format =
-            Command { origin: None, at: wall.at(Time::ZERO), change: Change::Format { cluster }, client_time: None };
+        let format = Command {
+            origin: None,
+            at: wall.at(Time::ZERO),
+            change: Change::Format { cluster },
+            client_time: None,
+        };
         let log = Oplog::new(cluster, format.encode(), config.log_segment_bytes, joins);
         Master {
             checkpoints: Checkpoints::default(),

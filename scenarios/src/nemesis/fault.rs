@@ -133,8 +133,8 @@ pub enum Fault {
         /// Whether the machine also loses power.
         power: bool,
         /// Counts only operations that create a name: creating a file or directory, or renaming.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        naming: bool,
+        #[serde(rename = "naming", default, skip_serializing_if = "std::ops::Not::not")]
+        counts_only_new_names: bool,
     },
     /// Many nodes crash or lose power at once, and restart at the end.
     Outage {

@@ -14,11 +14,11 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     }
     let node = cluster.resolve(fault.target());
     match fault {
-        Fault::CrashPoint { operation, power, naming, .. } => {
+        Fault::CrashPoint { operation, power, counts_only_new_names, .. } => {
             if *power {
                 cluster.record_power_cut(&node);
             }
-            cluster.world.crash_at_operation(&node, *operation, *naming, *power);
+            cluster.world.crash_at_operation(&node, *operation, *counts_only_new_names, *power);
         }
         Fault::Stop { .. } => cluster.world.call_without_reply(&node, MasterCall::Shutdown),
         Fault::Pause { .. } => {

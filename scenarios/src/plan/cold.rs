@@ -59,7 +59,7 @@ pub(super) fn draw_faults(rng: &mut Rng, shape: &Shape, injections: &mut Vec<Inj
                 target,
                 operation: 1 + rng.below(12),
                 power: !shape.is_relaxed(),
-                naming: false,
+                counts_only_new_names: false,
             },
             _ => Fault::Kill { target },
         };

@@ -150,7 +150,8 @@ fn insert(injections: &mut Vec<Injection>, injection: Injection) {
 
 /// Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find missing replicas.
 fn idle_scrubber_sometimes(seed: u64, shape: &mut Shape, injections: &[Injection]) {
-    let rots = shape.is_relaxed() || injections.iter().any(|injection| injection.fault.may_corrupt_silently());
+    let rots =
+        shape.is_relaxed() || injections.iter().any(|injection| injection.fault.may_corrupt_silently());
     if !rots && Rng::stream(seed, "scrubber").chance(1, 2) {
         shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
     }

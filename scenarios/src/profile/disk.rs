@@ -40,7 +40,7 @@ impl Draw<'_> {
         if self.rng.chance(1, 2) {
             let operation = 1 + self.rng.below(10);
             let duration_ms = 500 + self.rng.below(2_000);
-            let crash = Fault::CrashPoint { target, operation, power: false, naming: true };
+            let crash = Fault::CrashPoint { target, operation, power: false, counts_only_new_names: true };
             injections.push(self.injection(2 + downtime_ms, duration_ms, crash));
         }
         injections

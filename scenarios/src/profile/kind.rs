@@ -243,9 +243,9 @@ impl Draw<'_> {
     /// Returns a crash within the next `max` disk operations or, less often, at one of the next operations
     /// that create a name.
     pub(super) fn crash_point(&mut self, target: Target, max: u64, power: bool) -> Fault {
-        let naming = self.rng.chance(1, 3);
-        let operation = 1 + self.rng.below(if naming { 3 } else { max });
-        Fault::CrashPoint { target, operation, power, naming }
+        let counts_only_new_names = self.rng.chance(1, 3);
+        let operation = 1 + self.rng.below(if counts_only_new_names { 3 } else { max });
+        Fault::CrashPoint { target, operation, power, counts_only_new_names }
     }
 
     /// Returns how far back a repeated request lies. A third of the time it may be older than anything the

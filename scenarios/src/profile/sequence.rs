@@ -118,7 +118,12 @@ impl Draw<'_> {
         let server_index = self.random_server_index();
         let target = Target::Server(server_index);
         let operation = 1 + self.rng.below(3);
-        let crash = Fault::CrashPoint { target: target.clone(), operation, power: false, naming: true };
+        let crash = Fault::CrashPoint {
+            target: target.clone(),
+            operation,
+            power: false,
+            counts_only_new_names: true,
+        };
         let cue = self.rng.chance(1, 2).then(|| Moment::at(server_index, Cue::Reclaim, 0));
         let registration_cue = Moment::at(server_index, Cue::Registered, self.rng.below(20_000));
         let downtime_ms = 10 + self.rng.below(50);
@@ -282,7 +287,7 @@ impl Draw<'_> {
             ..self.injection(reconnect_ms, hang_ms, stuck_sync)
         });
         let operation = 1 + self.rng.below(8);
-        let crash = Fault::CrashPoint { target, operation, power: true, naming: false };
+        let crash = Fault::CrashPoint { target, operation, power: true, counts_only_new_names: false };
         let downtime_ms = 10 + self.rng.below(100);
         injections.push(Injection {
             cue: cued(Cue::DropLast, 0),

@@ -25,8 +25,14 @@ impl Command {
             _ => &[],
         };
         payload.drain(..codec::encode(&(self.origin, self.at)).len());
-        let timed: Timed =
-            (self.origin, self.at, self.client_time, steps.iter().map(|step| step.precise).collect(), op, payload);
+        let timed: Timed = (
+            self.origin,
+            self.at,
+            self.client_time,
+            steps.iter().map(|step| step.precise).collect(),
+            op,
+            payload,
+        );
         (TIMED, codec::encode(&timed))
     }
 
@@ -58,8 +64,12 @@ mod tests {
     fn precise_times_survive_the_log() {
         assert!(!Command::OPS.contains(&TIMED));
         let (time, origin) = (UnixNs { seconds: -2, nanos: 3 }, Some((ClientId(4), RequestId(5))));
-        let command =
-            Command { origin: None, at: UnixMs(1), client_time: Some(time), change: Change::Lead { term: 9 } };
+        let command = Command {
+            origin: None,
+            at: UnixMs(1),
+            client_time: Some(time),
+            change: Change::Lead { term: 9 },
+        };
         let golden = "00 0100000000000000 01 feffffffffffffff 03000000 0000000000000000 20 0800000000000000 0900000000000000";
         let (op, payload) = command.encode();
         let hex: alloc::string::String = payload.iter().map(|byte| alloc::format!("{byte:02x}")).collect();

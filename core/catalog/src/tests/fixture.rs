@@ -20,7 +20,8 @@ impl Fixture {
     pub(super) fn apply(&mut self, change: Change) -> Applied {
         self.now += 1;
         let checked = self.catalog.check(&change);
-        let applied = self.catalog.apply(&Command { origin: None, at: UnixMs(self.now), change, client_time: None });
+        let applied =
+            self.catalog.apply(&Command { origin: None, at: UnixMs(self.now), change, client_time: None });
         assert_eq!(checked.err(), applied.reply.as_ref().err().cloned(), "check and apply agree");
         // Checking a large catalog after each of its records would take quadratic time.
         if self.catalog.namespace.nodes.len() + self.catalog.namespace.extents.rows.len() < 50 {

@@ -52,7 +52,10 @@ fn user_invitation_is_single_use_and_server_invitation_lasts_until_expiry() {
     fixture.now += DAY;
     fixture.ok(Change::RecordTime {});
     assert!(fixture.refused(join(2, 7, Some(7))).contains("no invitation"));
-    assert!(fixture.catalog.authenticated_account(&ann).is_some() && fixture.catalog.authenticated_account(&servers[0]).is_some());
+    assert!(
+        fixture.catalog.authenticated_account(&ann).is_some()
+            && fixture.catalog.authenticated_account(&servers[0]).is_some()
+    );
     fixture.ok(invite(3, Role::User, "bob"));
     assert_eq!(
         fixture.catalog.invitations(UnixMs(fixture.now)).count(),

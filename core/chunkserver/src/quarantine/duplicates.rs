@@ -115,7 +115,8 @@ impl Quarantine {
     /// Starts to move the fallbacks whose preferred replica is now sealed, intact and known to be no worse.
     pub(crate) fn release_fallbacks(&mut self, cx: &mut Context, store: &mut Store) {
         let is_settled = |&(volume, chunk): &(u16, ChunkId)| {
-            let replaces = |r: &Replica| r.state() == ReplicaState::Sealed && !cx.is_more_durable(volume, r.volume);
+            let replaces =
+                |r: &Replica| r.state() == ReplicaState::Sealed && !cx.is_more_durable(volume, r.volume);
             store.replicas.get(&chunk).is_some_and(replaces) && !store.locks.is_locked(chunk)
         };
         let fallbacks = store

@@ -198,7 +198,8 @@ impl Access {
             // not enforced until the cluster is secure, because a revoked server could simply connect without
             // a certificate.
             Some(proof)
-                if self.is_closed() && catalog.is_some_and(|catalog| catalog.authenticated_account(proof).is_none()) =>
+                if self.is_closed()
+                    && catalog.is_some_and(|catalog| catalog.authenticated_account(proof).is_none()) =>
             {
                 format!(
                     "{id} was revoked: start it with `--join` and a new invitation, which root gets with `cairn invite servers`"

@@ -39,8 +39,12 @@ impl Master {
         origin: Option<RequestKey>,
     ) {
         let time = waiter.and_then(|key| self.clients.take_time(key));
-        let mut command =
-            Command { origin: origin.map(Into::into), at: self.cx.wall.at(self.cx.now), client_time: time, change };
+        let mut command = Command {
+            origin: origin.map(Into::into),
+            at: self.cx.wall.at(self.cx.now),
+            client_time: time,
+            change,
+        };
         self.cx.catalog.drop_unusable_times(&mut command);
         self.raft.propose_command(command, waiter);
     }

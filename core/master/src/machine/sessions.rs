@@ -89,7 +89,11 @@ impl Master {
                 }
                 self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, effects);
                 if !self.log_authority.votes_against(server) {
-                    let reports_persisted_leader = self.cluster.servers.by_id(server).is_some_and(|known| known.reports_persisted_leader);
+                    let reports_persisted_leader = self
+                        .cluster
+                        .servers
+                        .by_id(server)
+                        .is_some_and(|known| known.reports_persisted_leader);
                     let report = RecordedLeader { server, reports_persisted_leader, acked, written };
                     self.raft.on_leader_recorded(now, &self.cx.catalog, report);
                 }
@@ -181,7 +185,8 @@ impl Master {
             if registration.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
                 let is_returning =
                     self.log_authority.comes_from_mistaken_history(&self.cx, &self.raft, &registration);
-                let position = if is_returning { self.cx.catalog.position() } else { registration.last_leader_position };
+                let position =
+                    if is_returning { self.cx.catalog.position() } else { registration.last_leader_position };
                 return self.raft.on_leader_search(registration.peer, registration.server, position);
             }
             return self.close_connection(registration.peer, effects);

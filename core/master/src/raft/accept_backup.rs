@@ -97,7 +97,8 @@ impl RaftNode {
     /// All of them count, because they may have become voters after this log ended.
     fn others_can_elect_leader(&self, now: Time, voters: usize) -> bool {
         let recent = self.startup.peer_statuses.recent(now);
-        recent.filter(|(_, _, status)| !status.lacks && status.diverged_from.is_none()).count() * 2 > voters
+        recent.filter(|(_, _, status)| !status.lacks_committed && status.diverged_from.is_none()).count() * 2
+            > voters
     }
 
     /// Responds to a master of the Raft group that this master left with `--accept-backup`.
@@ -109,9 +110,9 @@ impl RaftNode {
         if sender.level >= STATUS_LEVEL {
             return self.respond_with_status(view, sender, self.own_status(view), out);
         }
-        // `Gone` leads an operator to erase the directory, so only a serving master may send it.
+        // `Removed` leads an operator to erase the directory, so only a serving master may send it.
         if self.serves(view) {
-            self.reply(view, sender, PeerMessage::Gone, out);
+            self.reply(view, sender, PeerMessage::Removed, out);
         }
     }
 }

@@ -32,7 +32,7 @@ impl RaftNode {
         if leads
             && self.age.catch_up_target.is_none_or(|(requested_at, _)| now >= requested_at + CATCH_UP_TIMEOUT)
         {
-            self.age.catch_up_target = status.answers.zip(status.decided);
+            self.age.catch_up_target = status.responds_to.zip(status.commit_position);
         }
     }
 

@@ -17,8 +17,8 @@ const SPLIT_BRAIN_REMEDY: &str = "nothing was removed. Compare the logs with cai
                        others on empty directories";
 
 /// Returns the message for a master that was replaced by another one started with `--accept-backup`.
-pub(super) fn replaced_message(other: &Address, adopted: Option<UnixMs>) -> String {
-    let when = adopted.map_or_else(String::new, |at| format!(", {at}"));
+pub(super) fn replaced_message(other: &Address, accepted_backup_at: Option<UnixMs>) -> String {
+    let when = accepted_backup_at.map_or_else(String::new, |at| format!(", {at}"));
     format!(
         "the cluster went on without this master (--accept-backup on {other}{when}): start it on an \
             empty directory to rejoin. Nothing was removed here"
@@ -102,8 +102,8 @@ impl RaftNode {
         }
         // A follower that merely lags catches up once the master with the whole log is elected.
         let own_end = self.consensus.raft_status().end;
-        let can_catch_up =
-            live * 2 > voters && self.live_voters(view).any(|(_, other)| !other.lacks && other.end > own_end);
+        let can_catch_up = live * 2 > voters
+            && self.live_voters(view).any(|(_, other)| !other.lacks_committed && other.end > own_end);
         if !can_catch_up && let Some(known) = self.newest_known(view) {
             let remedy = match silent.is_empty() {
                 true => "start the master that has the rest".to_string(),

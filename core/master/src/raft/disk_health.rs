@@ -52,7 +52,7 @@ impl RaftNode {
     /// partition, the leader does not see all voters that this master reaches.
     pub(super) fn offer_to_lead(&mut self, view: View<'_>, out: &mut Actions) {
         let leader = self.consensus.raft_status().leader;
-        let is_slow = self.callers.is_quick(view.now, leader) == Some(false);
+        let is_slow = self.callers.has_fast_disk(view.now, leader) == Some(false);
         let is_unfit = |(master, status): (u64, &PeerStatus)| master == leader && (status.full || is_slow);
         let voters = 1 + self.voters_with_space(view).filter(|(master, _)| *master != leader).count();
         if self.live_voters(view).any(is_unfit)
@@ -144,7 +144,7 @@ impl RaftNode {
     pub(super) fn should_not_campaign(&self, view: View<'_>) -> bool {
         let end = self.consensus.raft_status().end;
         let is_better = |(master, status): (u64, &PeerStatus)| {
-            status.end >= end && self.callers.is_quick(view.now, master) == Some(true)
+            status.end >= end && self.callers.has_fast_disk(view.now, master) == Some(true)
         };
         self.callers.disk.is_slow(view.now) && self.voters_with_space(view).any(is_better)
     }

@@ -65,16 +65,16 @@ impl RaftNode {
             let is_foreign = view.log.owner().is_some_and(|own| own != cluster);
             return match peer_message {
                 // A damaged log may still be of use to the cluster that it belongs to.
-                PeerMessage::Invite if is_foreign => self.reply(view, sender, PeerMessage::Taken, out),
+                PeerMessage::Invite if is_foreign => self.reply(view, sender, PeerMessage::HasOwnLog, out),
                 _ if is_foreign => {}
-                PeerMessage::Invite => self.reply(view, sender, PeerMessage::Free, out),
+                PeerMessage::Invite => self.reply(view, sender, PeerMessage::CanJoin, out),
                 PeerMessage::Offer { index, term } if to == me => {
                     self.on_offer(view, sender, CheckpointId { index, term }, out);
                 }
                 PeerMessage::Piece { index, offset, bytes } if to == me => {
                     self.on_piece(view.now, PieceId { index, offset }, bytes, out)
                 }
-                PeerMessage::Agree(_) => self.respond_without_log(view, sender, to, out),
+                PeerMessage::Raft(_) => self.respond_without_log(view, sender, to, out),
                 _ => {}
             };
         }
@@ -88,8 +88,8 @@ impl RaftNode {
             // A disk was replaced, or an operator is moving this master. Its own cluster was never used, so
             // nothing is lost.
             match peer_message {
-                PeerMessage::Invite => return self.reply(view, sender, PeerMessage::Free, out),
-                PeerMessage::Agree(_) => return self.respond_without_log(view, sender, to, out),
+                PeerMessage::Invite => return self.reply(view, sender, PeerMessage::CanJoin, out),
+                PeerMessage::Raft(_) => return self.respond_without_log(view, sender, to, out),
                 PeerMessage::Offer { index, term } if to == me => {
                     self.give_up_cluster(out);
                     return self.on_offer(view, sender, CheckpointId { index, term }, out);
@@ -100,9 +100,9 @@ impl RaftNode {
         let is_own = cluster == view.catalog.cluster() && from != me;
         let is_non_member = is_own && !view.catalog.masters().contains_key(&from);
         let peer_message = match peer_message {
-            PeerMessage::AcceptedStatus { stand: status, clock } => {
-                if is_own && status.adopted > view.catalog.adopted() {
-                    self.split_brain_state.localize_acceptance(status.adopted, clock, view.at);
+            PeerMessage::AcceptedStatus { status, clock } => {
+                if is_own && status.accepted_backup_at > view.catalog.adopted() {
+                    self.split_brain_state.localize_acceptance(status.accepted_backup_at, clock, view.at);
                 }
                 PeerMessage::PeerStatus(status)
             }
@@ -113,7 +113,7 @@ impl RaftNode {
         }
         if is_own
             && view.catalog.masters().contains_key(&from)
-            && matches!(peer_message, PeerMessage::Free | PeerMessage::PeerStatus(_))
+            && matches!(peer_message, PeerMessage::CanJoin | PeerMessage::PeerStatus(_))
         {
             self.record_contact(view, from, level, &address);
         }
@@ -122,11 +122,11 @@ impl RaftNode {
             PeerMessage::PeerStatus(ref status)
                 if is_own
                     && !status.serves
-                    && status.adopted == view.catalog.adopted()
+                    && status.accepted_backup_at == view.catalog.adopted()
                     && self.is_foreign(view, from) =>
             {
                 // The receiver may not know this leader, and trusts it only if both have the same history.
-                if status.asks.is_some() {
+                if status.requested_at.is_some() {
                     self.reply(view, sender, PeerMessage::PeerStatus(self.own_status(view)), out);
                 }
                 return self.notify_removed(view, sender, out);
@@ -138,35 +138,35 @@ impl RaftNode {
             PeerMessage::Overruled(their_position) if is_own && to == me => {
                 return self.on_acceptance_overruled(view, &address, their_position, out);
             }
-            PeerMessage::Agree(_) if is_own && !view.catalog.has_masters() => {
+            PeerMessage::Raft(_) if is_own && !view.catalog.has_masters() => {
                 return self.respond_to_former_peer(view, sender, out);
             }
             // The group that this master left still writes to its old id. It must not take this master in as a successor.
-            PeerMessage::Agree(_) if is_non_member && to != me && view.catalog.adopted().is_some() => {
+            PeerMessage::Raft(_) if is_non_member && to != me && view.catalog.adopted().is_some() => {
                 return self.respond_to_former_peer(view, sender, out);
             }
             // A successor starts without a log. Adding one that has its own log would mix two histories.
             PeerMessage::Moved { .. } if is_non_member => return,
-            PeerMessage::Gone | PeerMessage::Succeeded
+            PeerMessage::Removed | PeerMessage::Replaced
                 if is_non_member && !self.has_same_history(view, from) =>
             {
                 return;
             }
-            PeerMessage::Free | PeerMessage::Taken if to != me => return,
-            PeerMessage::Free => return self.on_invited(view, sender, true, out),
-            PeerMessage::Taken => return self.on_invited(view, sender, false, out),
+            PeerMessage::CanJoin | PeerMessage::HasOwnLog if to != me => return,
+            PeerMessage::CanJoin => return self.on_invited(view, sender, true, out),
+            PeerMessage::HasOwnLog => return self.on_invited(view, sender, false, out),
             PeerMessage::Invite => {
                 // The operator may have used another address for a master that is already in the group.
                 let is_member = cluster == view.catalog.cluster() && view.catalog.has_masters();
                 let is_member = is_member && (!is_non_member || self.has_same_history(view, from));
-                let peer_message = if is_member { PeerMessage::Free } else { PeerMessage::Taken };
+                let peer_message = if is_member { PeerMessage::CanJoin } else { PeerMessage::HasOwnLog };
                 return self.reply(view, sender, peer_message, out);
             }
             // These may come from another cluster: the sender has no log yet, or has an unused cluster that
             // it will abandon.
-            PeerMessage::Moved { .. } | PeerMessage::Lacks => {}
+            PeerMessage::Moved { .. } | PeerMessage::NeedsCheckpoint => {}
             _ if cluster != view.catalog.cluster() && cluster != ClusterId(0) => return,
-            PeerMessage::Agree(_) if to != me => {
+            PeerMessage::Raft(_) if to != me => {
                 return self.reply(view, sender, PeerMessage::Moved { old_id: to }, out);
             }
             _ if to != me && to != 0 => return,
@@ -174,12 +174,12 @@ impl RaftNode {
         }
         // A master that was offline may not know yet that the leader has joined the group, but must still
         // respond to it.
-        let may_lead = self.leader_term.is_none() && matches!(peer_message, PeerMessage::Agree(_));
+        let may_lead = self.leader_term.is_none() && matches!(peer_message, PeerMessage::Raft(_));
         if may_lead || view.catalog.masters().contains_key(&from) {
             self.record_contact(view, from, level, &address);
         }
         match peer_message {
-            PeerMessage::Agree(body) if self.membership.runs_raft => {
+            PeerMessage::Raft(body) if self.membership.runs_raft => {
                 if self.is_foreign(view, from) {
                     // Only the leader dismisses: a follower may not know the newest members yet.
                     return self.notify_removed(view, sender, out);
@@ -190,16 +190,16 @@ impl RaftNode {
                 self.membership.successors.remove(&from);
                 self.membership.successors.insert(old_id, (from, address));
             }
-            PeerMessage::Succeeded if self.is_served(view) || self.accepts_backup => {}
-            PeerMessage::Succeeded => {
+            PeerMessage::Replaced if self.is_served(view) || self.accepts_backup => {}
+            PeerMessage::Replaced => {
                 reached!("group.succeeded");
                 self.leave(out);
                 let reason = "this directory is an older copy: another master has since replaced the one at this address";
                 out.push(Action::AwaitCopy(reason.into()));
             }
             // The sender does not know that this Raft group is serving clients.
-            PeerMessage::Gone if self.is_served(view) => {}
-            PeerMessage::Gone => {
+            PeerMessage::Removed if self.is_served(view) => {}
+            PeerMessage::Removed => {
                 let text = super::accept_backup::removed_message();
                 out.note(Level::Info, text.clone());
                 out.halt(text, false);
@@ -210,17 +210,21 @@ impl RaftNode {
             PeerMessage::Piece { index, offset, bytes } => {
                 self.on_piece(view.now, PieceId { index, offset }, bytes, out)
             }
-            PeerMessage::Lacks if self.leader_term.is_some() && !self.transfer.is_sending_to(from) => {
+            PeerMessage::NeedsCheckpoint
+                if self.leader_term.is_some() && !self.transfer.is_sending_to(from) =>
+            {
                 self.offer_checkpoint(view, from, out);
             }
-            PeerMessage::Next { index, offset } => self.on_next(view, from, PieceId { index, offset }, out),
-            PeerMessage::Supplied { index } => self.on_transfer_done(from, index),
+            PeerMessage::RequestPiece { index, offset } => {
+                self.on_next(view, from, PieceId { index, offset }, out)
+            }
+            PeerMessage::CheckpointInstalled { index } => self.on_transfer_done(from, index),
             PeerMessage::Fitness(fitness) => {
                 self.callers.record_fitness(view.now, from, fitness);
                 self.split_brain_state.merge_served(view.now, fitness.served_ms);
             }
             PeerMessage::Electable => self.callers.disk.on_electable(view.now),
-            PeerMessage::Signs(key) if from == self.consensus.raft_status().leader => {
+            PeerMessage::SigningKey(key) if from == self.consensus.raft_status().leader => {
                 self.leaders_key = Some(key)
             }
             _ => {}
@@ -244,7 +248,7 @@ impl RaftNode {
         let is_old_disk = level >= levels::CLUSTER_HEALTH
             && !is_member
             && view.catalog.masters().values().any(has_its_address);
-        let peer_message = if is_old_disk { PeerMessage::Succeeded } else { PeerMessage::Gone };
+        let peer_message = if is_old_disk { PeerMessage::Replaced } else { PeerMessage::Removed };
         let dismissal = self.wrap_in_envelope(view, master, peer_message);
         if let Some((to, dismissal)) = self.hold(Peer::Dial(address.clone()), dismissal) {
             out.send(to, dismissal);
@@ -259,8 +263,11 @@ impl RaftNode {
     /// Responds to a Raft message while this master has no log. The sender assumes that this master, or its
     /// predecessor at this address, has one.
     fn respond_without_log(&self, view: View<'_>, sender: Sender<'_>, to: u64, out: &mut Actions) {
-        let peer_message =
-            if to == self.membership.me { PeerMessage::Lacks } else { PeerMessage::Moved { old_id: to } };
+        let peer_message = if to == self.membership.me {
+            PeerMessage::NeedsCheckpoint
+        } else {
+            PeerMessage::Moved { old_id: to }
+        };
         self.reply(view, sender, peer_message, out);
     }
 

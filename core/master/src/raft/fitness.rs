@@ -68,7 +68,7 @@ impl Backoff {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Fitness {
     /// Whether its disk is fast enough.
-    pub(super) is_quick: bool,
+    pub(super) has_fast_disk: bool,
     /// The chunkservers and clients that contacted it recently. A follower counts only those that the leader
     /// does not serve, and probes.
     pub(super) servers: u32,
@@ -144,7 +144,7 @@ impl FitnessTracker {
         let is_unserved =
             |(since, last): &&(Time, Time)| leads || *last >= *since + UNSERVED_CLIENT_THRESHOLD;
         Fitness {
-            is_quick: !self.disk.is_slow(now),
+            has_fast_disk: !self.disk.is_slow(now),
             servers: self.servers.len() as u32 + if leads { self.connected } else { 0 },
             clients: self.clients.values().filter(is_unserved).count() as u32,
             served_ms: 0,
@@ -157,11 +157,11 @@ impl FitnessTracker {
     }
 
     /// Returns whether another master's disk is fast enough, or `None` without a recent report.
-    pub(super) fn is_quick(&self, now: Time, master: u64) -> Option<bool> {
+    pub(super) fn has_fast_disk(&self, now: Time, master: u64) -> Option<bool> {
         self.others
             .get(&master)
             .filter(|(at, _)| now < *at + CONTACT_TTL)
-            .map(|(_, fitness)| fitness.is_quick)
+            .map(|(_, fitness)| fitness.has_fast_disk)
     }
 }
 
@@ -179,7 +179,7 @@ impl RaftNode {
         for master in others.filter(|master| self.level_of(**master) >= Some(levels::CLUSTER_HEALTH)) {
             self.send_to(view, *master, PeerMessage::Fitness(own), out);
             if leads && let Some(key) = self.leaders_key.clone() {
-                self.send_to(view, *master, PeerMessage::Signs(key), out);
+                self.send_to(view, *master, PeerMessage::SigningKey(key), out);
             }
         }
         self.offer_to_lead(view, out);
@@ -228,7 +228,7 @@ impl RaftNode {
             let fitness_of = |master: &u64| self.callers.others.get(master).map(|(_, fitness)| *fitness);
             with_space
                 .filter(|master| {
-                    fitness_of(master).is_some_and(|fitness| fitness.is_quick && is_better(&fitness))
+                    fitness_of(master).is_some_and(|fitness| fitness.has_fast_disk && is_better(&fitness))
                 })
                 .collect()
         };
@@ -277,17 +277,17 @@ mod tests {
         let fitness_of = |callers: &FitnessTracker, leads| callers.own(at(1_000), leads);
         assert_eq!(
             fitness_of(&callers, false),
-            Fitness { is_quick: true, servers: 1, clients: 1, served_ms: 0 }
+            Fitness { has_fast_disk: true, servers: 1, clients: 1, served_ms: 0 }
         );
         callers.set_connected(3);
         assert_eq!(
             fitness_of(&callers, true),
-            Fitness { is_quick: true, servers: 4, clients: 2, served_ms: 0 }
+            Fitness { has_fast_disk: true, servers: 4, clients: 2, served_ms: 0 }
         );
         callers.forget_old(at(5_500));
         assert_eq!(
             fitness_of(&callers, false),
-            Fitness { is_quick: true, servers: 0, clients: 1, served_ms: 0 }
+            Fitness { has_fast_disk: true, servers: 0, clients: 1, served_ms: 0 }
         );
     }
 

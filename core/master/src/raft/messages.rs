@@ -43,27 +43,27 @@ pub(super) struct Sender<'a> {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum PeerMessage {
     /// A Raft message.
-    Agree(Bytes),
+    Raft(Bytes),
     /// The leader asks whether the receiver can join the cluster.
     Invite,
     /// The sender can join: its directory is empty or holds nothing of use.
-    Free,
+    CanJoin,
     /// The sender cannot join: it has a log of its own.
-    Taken,
+    HasOwnLog,
     /// The master with the given id is no longer at this address; the sender is there instead.
     Moved { old_id: u64 },
     /// The receiver was removed from the cluster.
-    Gone,
+    Removed,
     /// The sender belongs to the Raft group but has no log yet.
-    Lacks,
+    NeedsCheckpoint,
     /// Offers the checkpoint that ends at this index and term to a follower that needs discarded entries.
     Offer { index: u64, term: u64 },
     /// Requests the next piece of the checkpoint.
-    Next { index: u64, offset: u64 },
+    RequestPiece { index: u64, offset: u64 },
     /// A piece of the checkpoint. An empty one marks the end.
     Piece { index: u64, offset: u64, bytes: Bytes },
     /// The sender has installed the checkpoint, or no longer needs it.
-    Supplied { index: u64 },
+    CheckpointInstalled { index: u64 },
     /// The sender's status. Requires feature level 3.
     PeerStatus(PeerStatus),
     /// The sender's fitness to lead. Requires feature level 6.
@@ -72,13 +72,13 @@ pub(super) enum PeerMessage {
     /// this position.
     Overruled(LogPosition),
     /// The receiver runs on a restored disk: a new master has since taken its place at the same address.
-    Succeeded,
+    Replaced,
     /// The token signing key of a secure cluster's leader, so that the receiver can authorize reads while
     /// there is no leader.
-    Signs(SigningKey),
+    SigningKey(SigningKey),
     /// [`PeerMessage::PeerStatus`] from an accepted history, with the sender's wall clock, so that the receiver can place the time of the acceptance on its
     /// own clock. Requires level 7.
-    AcceptedStatus { stand: PeerStatus, clock: UnixMs },
+    AcceptedStatus { status: PeerStatus, clock: UnixMs },
     /// The sender reaches enough voters to be elected without the receiver, whose disk is full or slow.
     /// Requires level 7.
     Electable,
@@ -97,7 +97,7 @@ impl Envelope {
     /// Returns the Raft message in the envelope, if it holds one.
     pub fn raft_message(&self) -> Option<&Bytes> {
         match &self.peer_message {
-            PeerMessage::Agree(body) => Some(body),
+            PeerMessage::Raft(body) => Some(body),
             _ => None,
         }
     }
@@ -105,12 +105,12 @@ impl Envelope {
     /// Summarizes the message for traces. A Raft message is not decoded.
     pub fn brief(&self) -> String {
         match &self.peer_message {
-            PeerMessage::Agree(body) => format!("Agree len={}", body.len()),
+            PeerMessage::Raft(body) => format!("Raft len={}", body.len()),
             PeerMessage::Piece { index, offset, bytes } => {
                 format!("Piece index={index} offset={offset} len={}", bytes.len())
             }
             PeerMessage::PeerStatus(status) => {
-                format!("Stand term={} log={}.{}", status.term, status.end.0, status.end.1)
+                format!("PeerStatus term={} log={}.{}", status.term, status.end.0, status.end.1)
             }
             peer_message => format!("{peer_message:?}"),
         }
@@ -140,32 +140,32 @@ mod tests {
     fn peer_message() -> impl Strategy<Value = PeerMessage> {
         let bytes = || proptest::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from);
         prop_oneof![
-            bytes().prop_map(PeerMessage::Agree),
+            bytes().prop_map(PeerMessage::Raft),
             Just(PeerMessage::Invite),
-            Just(PeerMessage::Free),
-            Just(PeerMessage::Taken),
+            Just(PeerMessage::CanJoin),
+            Just(PeerMessage::HasOwnLog),
             any::<u64>().prop_map(|old_id| PeerMessage::Moved { old_id }),
-            Just(PeerMessage::Gone),
-            Just(PeerMessage::Lacks),
-            Just(PeerMessage::Succeeded),
+            Just(PeerMessage::Removed),
+            Just(PeerMessage::NeedsCheckpoint),
+            Just(PeerMessage::Replaced),
             Just(PeerMessage::Electable),
-            any::<(u64, [u8; 32])>().prop_map(|(number, key)| PeerMessage::Signs((
+            any::<(u64, [u8; 32])>().prop_map(|(number, key)| PeerMessage::SigningKey((
                 number,
                 cairn_core_types::access::Secret(key)
             ))),
             any::<(u64, u64)>().prop_map(|(index, term)| PeerMessage::Offer { index, term }),
-            any::<(u64, u64)>().prop_map(|(index, offset)| PeerMessage::Next { index, offset }),
+            any::<(u64, u64)>().prop_map(|(index, offset)| PeerMessage::RequestPiece { index, offset }),
             (any::<(u64, u64)>(), bytes()).prop_map(|((index, offset), bytes)| PeerMessage::Piece {
                 index,
                 offset,
                 bytes
             }),
-            any::<u64>().prop_map(|index| PeerMessage::Supplied { index }),
+            any::<u64>().prop_map(|index| PeerMessage::CheckpointInstalled { index }),
             peer_status().prop_map(PeerMessage::PeerStatus),
             (peer_status(), any::<u64>())
-                .prop_map(|(status, at)| PeerMessage::AcceptedStatus { stand: status, clock: UnixMs(at) }),
-            any::<(bool, u32, u32, u64)>().prop_map(|(is_quick, servers, clients, served_ms)| {
-                PeerMessage::Fitness(Fitness { is_quick, servers, clients, served_ms })
+                .prop_map(|(status, at)| PeerMessage::AcceptedStatus { status, clock: UnixMs(at) }),
+            any::<(bool, u32, u32, u64)>().prop_map(|(has_fast_disk, servers, clients, served_ms)| {
+                PeerMessage::Fitness(Fitness { has_fast_disk, servers, clients, served_ms })
             }),
             any::<(u64, u64, u64)>().prop_map(|(run, began, index)| {
                 PeerMessage::Overruled(LogPosition { run, began: UnixMs(began), index })
@@ -175,30 +175,35 @@ mod tests {
 
     fn peer_status() -> impl Strategy<Value = PeerStatus> {
         let position = |(run, began, index)| LogPosition { run, began: UnixMs(began), index };
-        let decided = proptest::option::of(any::<(u64, u64, u64)>().prop_map(position));
+        let commit_position = proptest::option::of(any::<(u64, u64, u64)>().prop_map(position));
         let flags = any::<[bool; 6]>();
         let clocks = any::<(Option<u64>, Option<u64>)>();
-        (any::<(u64, (u64, u64), Option<u64>, u32, u32, u64)>(), decided, flags, clocks).prop_map(
-            |((term, end, adopted, servers, server_reports, ahead), decided, flags, (asks, answers))| {
-                let [is_state_current, lacks, serves, full, has_gone_ahead, has_leader] = flags;
-                let adopted = adopted.map(UnixMs);
+        (any::<(u64, (u64, u64), Option<u64>, u32, u32, u64)>(), commit_position, flags, clocks).prop_map(
+            |(
+                (term, end, accepted_backup_at, servers, server_reports, term_jump),
+                commit_position,
+                flags,
+                (requested_at, responds_to),
+            )| {
+                let [is_state_current, lacks_committed, serves, full, has_jumped_term, has_leader] = flags;
+                let accepted_backup_at = accepted_backup_at.map(UnixMs);
                 PeerStatus {
                     term,
                     end,
-                    decided,
-                    adopted,
+                    commit_position,
+                    accepted_backup_at,
                     is_state_current,
-                    lacks,
+                    lacks_committed,
                     servers,
                     server_reports,
                     serves,
                     full,
                     has_leader,
-                    diverged_from: has_leader.then_some((ahead, term)),
-                    ahead,
-                    has_gone_ahead,
-                    asks: asks.map(Time),
-                    answers: answers.map(Time),
+                    diverged_from: has_leader.then_some((term_jump, term)),
+                    term_jump,
+                    has_jumped_term,
+                    requested_at: requested_at.map(Time),
+                    responds_to: responds_to.map(Time),
                 }
             },
         )

@@ -265,7 +265,10 @@ impl RaftNode {
         request_key: Option<RequestKey>,
         origin: Option<RequestKey>,
     ) {
-        self.propose_command(Command { origin: origin.map(Into::into), at, client_time: None, change }, request_key);
+        self.propose_command(
+            Command { origin: origin.map(Into::into), at, client_time: None, change },
+            request_key,
+        );
     }
 
     /// Like `propose_for`, for a complete command.
@@ -404,7 +407,7 @@ impl RaftNode {
 
     fn send_raft_messages(&self, view: View<'_>, peer_messages: Vec<RaftMessage>, out: &mut Actions) {
         for peer_message in peer_messages {
-            self.send_to(view, peer_message.to, PeerMessage::Agree(peer_message.body), out);
+            self.send_to(view, peer_message.to, PeerMessage::Raft(peer_message.body), out);
         }
     }
 

@@ -23,13 +23,13 @@ pub(super) struct PeerStatus {
     pub(super) term: u64,
     pub(super) end: (u64, u64),
     /// The last position that it knows to be committed.
-    pub(super) decided: Option<LogPosition>,
+    pub(super) commit_position: Option<LogPosition>,
     /// When its log was last accepted with `--accept-backup`.
-    pub(super) adopted: Option<UnixMs>,
+    pub(super) accepted_backup_at: Option<UnixMs>,
     /// Whether its state has been confirmed since it started, so that it may vote freely.
     pub(super) is_state_current: bool,
     /// Whether another master, or most chunkservers, know of a committed record that it lacks.
-    pub(super) lacks: bool,
+    pub(super) lacks_committed: bool,
     /// The number of chunkservers in its catalog, and how many of them have reported their last known leader
     /// to it.
     pub(super) servers: u32,
@@ -44,12 +44,12 @@ pub(super) struct PeerStatus {
     pub(super) diverged_from: Option<(u64, u64)>,
     /// By how much it advances the term in a startup quorum check, and whether it has done so in the current
     /// one.
-    pub(super) ahead: u64,
-    pub(super) has_gone_ahead: bool,
+    pub(super) term_jump: u64,
+    pub(super) has_jumped_term: bool,
     /// The sender's clock, if it requests the receiver's status.
-    pub(super) asks: Option<Time>,
-    /// In a response: the `asks` value of the request.
-    pub(super) answers: Option<Time>,
+    pub(super) requested_at: Option<Time>,
+    /// In a response: the `requested_at` value of the request.
+    pub(super) responds_to: Option<Time>,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -75,7 +75,10 @@ impl StatusRequests {
 
     /// Turns a response to an unknown request into a plain report.
     pub(super) fn verify(&self, status: PeerStatus) -> PeerStatus {
-        PeerStatus { answers: status.answers.filter(|requested_at| self.0.contains(requested_at)), ..status }
+        PeerStatus {
+            responds_to: status.responds_to.filter(|requested_at| self.0.contains(requested_at)),
+            ..status
+        }
     }
 }
 
@@ -89,8 +92,9 @@ impl PeerStatuses {
         self.0.retain(|_, received| now < received.at + STATUS_TTL);
         let known = self.0.remove(&master).and_then(|received| received.last_response);
         // Ignore a response that is older than the one already stored.
-        let response_to =
-            status.answers.filter(|requested_at| known.as_ref().is_none_or(|(last, _)| requested_at >= last));
+        let response_to = status
+            .responds_to
+            .filter(|requested_at| known.as_ref().is_none_or(|(last, _)| requested_at >= last));
         let last_response = response_to.map(|requested_at| (requested_at, status.clone())).or(known);
         self.0.insert(master, Received { at: now, address, status, last_response });
     }
@@ -121,7 +125,7 @@ mod tests {
         let (mut requests, mut statuses) = (StatusRequests::default(), PeerStatuses::default());
         requests.on_sent(at(1));
         for (requested_at, has_leader) in [(at(86_400), true), (at(1), false)] {
-            let status = PeerStatus { answers: Some(requested_at), has_leader, ..PeerStatus::default() };
+            let status = PeerStatus { responds_to: Some(requested_at), has_leader, ..PeerStatus::default() };
             statuses.record(at(2), 2, Address::new("m2"), requests.verify(status));
         }
         assert!(statuses.alive(at(2)).map(|(_, status)| status.has_leader).eq([false]));
@@ -133,12 +137,12 @@ mod tests {
     #[test]
     fn only_a_response_to_a_recent_request_proves_a_master_alive() {
         let at = |seconds: u64| Time(seconds * 1_000_000_000);
-        let received = |end, answers| PeerStatus {
+        let received = |end, responds_to| PeerStatus {
             term: 1,
             end: (1, end),
             is_state_current: true,
-            ahead: 1,
-            answers,
+            term_jump: 1,
+            responds_to,
             ..PeerStatus::default()
         };
         let mut peer_statuses = PeerStatuses::default();

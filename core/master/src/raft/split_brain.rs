@@ -121,7 +121,8 @@ impl RaftNode {
     /// Returns whether a master that this log does not list has shown that it belongs to the same history.
     pub(super) fn has_same_history(&self, view: View<'_>, master: u64) -> bool {
         let mut recent = self.startup.peer_statuses.recent(view.now);
-        recent.any(|(other, _, status)| other == master && status.adopted == view.catalog.adopted())
+        recent
+            .any(|(other, _, status)| other == master && status.accepted_backup_at == view.catalog.adopted())
     }
 
     /// Sends this master's status to another master. Includes the wall clock if the
@@ -133,9 +134,10 @@ impl RaftNode {
         status: PeerStatus,
         out: &mut Actions,
     ) {
-        let is_non_member = status.adopted.is_some() && !view.catalog.masters().contains_key(&sender.id);
+        let is_non_member =
+            status.accepted_backup_at.is_some() && !view.catalog.masters().contains_key(&sender.id);
         let peer_message = match is_non_member && sender.level >= levels::BACKUP_RECOVERY {
-            true => PeerMessage::AcceptedStatus { stand: status, clock: view.at },
+            true => PeerMessage::AcceptedStatus { status, clock: view.at },
             false => PeerMessage::PeerStatus(status),
         };
         self.reply(view, sender, peer_message, out);
@@ -157,18 +159,18 @@ impl RaftNode {
     ) -> bool {
         let own = view.catalog.adopted();
         // A master that is about to accept its log listens to every master that serves.
-        if self.accepts_backup || status.adopted == own {
+        if self.accepts_backup || status.accepted_backup_at == own {
             return false;
         }
-        let Some(accepted) = status.adopted.filter(|accepted| Some(*accepted) > own) else {
+        let Some(accepted) = status.accepted_backup_at.filter(|accepted| Some(*accepted) > own) else {
             if status.serves
-                && let Some(position) = status.decided
+                && let Some(position) = status.commit_position
             {
                 self.split_brain_state.rival = Some((sender.address.clone(), position));
             }
             return true;
         };
-        if status.decided.is_none_or(|position| self.log_has_passed(view, position)) {
+        if status.commit_position.is_none_or(|position| self.log_has_passed(view, position)) {
             return true;
         }
         if self.has_outlived(view, accepted) {
@@ -244,7 +246,7 @@ impl RaftNode {
                 && recent().all(|(other, ..)| other != **master)
         });
         view.now >= successor.first_heard + STOP_DELAY
-            && recent().all(|(_, _, status)| status.lacks && !status.serves)
+            && recent().all(|(_, _, status)| status.lacks_committed && !status.serves)
             && unknown.count() * 2 <= view.catalog.voters()
     }
 
@@ -255,11 +257,11 @@ impl RaftNode {
         {
             self.reply(view, sender, PeerMessage::Overruled(position), out);
         }
-        if self.split_brain_state.overruled != status.adopted {
+        if self.split_brain_state.overruled != status.accepted_backup_at {
             reached!("group.overrules");
-            self.split_brain_state.overruled = status.adopted;
+            self.split_brain_state.overruled = status.accepted_backup_at;
             let address = sender.address;
-            let when = status.adopted.map_or_else(String::new, |at| format!(" at {at}"));
+            let when = status.accepted_backup_at.map_or_else(String::new, |at| format!(" at {at}"));
             out.note(
                 Level::Alarm,
                 format!(

@@ -74,8 +74,8 @@ pub(crate) struct StartupQuorum {
     logged_servers: Vec<(u64, ServerId)>,
     /// When the latest client request in the log was proposed, whether or not it is known to be committed.
     pub(super) last_request_at: UnixMs,
-    ahead: u64,
-    has_gone_ahead: bool,
+    term_jump: u64,
+    has_jumped_term: bool,
     /// Whether this master has already campaigned without waiting for its election timeout.
     has_campaigned: bool,
     next_status_at: Time,
@@ -96,8 +96,8 @@ pub(crate) struct StartupQuorum {
 
 impl StartupQuorum {
     pub(crate) fn new(seed: u64) -> StartupQuorum {
-        let ahead = Rng::stream(seed, "terms ahead").between(TERM_JUMP.start, TERM_JUMP.end);
-        StartupQuorum { ahead, ..StartupQuorum::default() }
+        let term_jump = Rng::stream(seed, "terms ahead").between(TERM_JUMP.start, TERM_JUMP.end);
+        StartupQuorum { term_jump, ..StartupQuorum::default() }
     }
 
     /// Returns when this master last became the leader.
@@ -122,7 +122,7 @@ impl StartupQuorum {
 
     /// Resets the state, because the log is about to be read again.
     pub(super) fn restart_recovery(&mut self) {
-        *self = StartupQuorum { ahead: self.ahead, ..StartupQuorum::default() };
+        *self = StartupQuorum { term_jump: self.term_jump, ..StartupQuorum::default() };
     }
 }
 
@@ -245,14 +245,14 @@ impl RaftNode {
             let lacks = |position: &LogPosition| {
                 status.diverged_from == Some(own) || !self.log_has_passed(view, *position)
             };
-            status.decided.filter(lacks).map(|position| (address, position))
+            status.commit_position.filter(lacks).map(|position| (address, position))
         })
     }
 
     /// Returns whether another master also lacks committed records, so that the logs have diverged.
     pub(super) fn is_divergence_mutual(&self, now: Time) -> bool {
         let mut others = self.startup.peer_statuses.recent(now);
-        others.any(|(_, _, status)| status.lacks || status.diverged_from.is_some())
+        others.any(|(_, _, status)| status.lacks_committed || status.diverged_from.is_some())
     }
 
     pub(super) fn own_status(&self, view: View<'_>) -> PeerStatus {
@@ -263,14 +263,14 @@ impl RaftNode {
             // Without a last term, masters of every release count this one as stopped, so they need the
             // chunkservers as witnesses. They still respect its commit position.
             end: if self.blocks_election(view) { (0, raft_status.end.1) } else { raft_status.end },
-            decided: if self.membership.runs_raft {
+            commit_position: if self.membership.runs_raft {
                 view.catalog.position()
             } else {
                 self.committed_position(view)
             },
-            adopted: view.catalog.adopted(),
+            accepted_backup_at: view.catalog.adopted(),
             is_state_current: raft_status.is_state_current,
-            lacks: self.lacks_committed(view) || self.split_brain_objection(view).is_some(),
+            lacks_committed: self.lacks_committed(view) || self.split_brain_objection(view).is_some(),
             servers,
             server_reports,
             serves: self.is_served(view),
@@ -279,10 +279,10 @@ impl RaftNode {
             diverged_from: raft_status
                 .diverged_from
                 .map(|diverged_from| (diverged_from.leader, diverged_from.term)),
-            ahead: self.startup.ahead,
-            has_gone_ahead: self.startup.has_gone_ahead,
-            asks: None,
-            answers: None,
+            term_jump: self.startup.term_jump,
+            has_jumped_term: self.startup.has_jumped_term,
+            requested_at: None,
+            responds_to: None,
         }
     }
 
@@ -324,7 +324,7 @@ impl RaftNode {
             .chain(self.old_masters(view))
             .collect();
         if !is_leaderless {
-            self.startup.has_gone_ahead = false;
+            self.startup.has_jumped_term = false;
             self.startup.has_campaigned = false;
             self.startup.server_reports.clear();
             // The leader can confirm this master once it has responded to a status request.
@@ -382,7 +382,7 @@ impl RaftNode {
         let is_newest = |end: (u64, u64)| end >= newest;
         let allowed_candidates = self.live_voters(view).filter(|(_, status)| {
             is_newest(status.end)
-                && !status.lacks
+                && !status.lacks_committed
                 && self.has_startup_quorum(view, status.servers, status.server_reports)
         });
         let has_startup_quorum = self.has_own_startup_quorum(view);
@@ -404,16 +404,16 @@ impl RaftNode {
 
     /// Advances to a term in which no master has voted, because a disk may have lost a vote.
     fn advance_term(&mut self, view: View<'_>) {
-        if core::mem::replace(&mut self.startup.has_gone_ahead, true) {
+        if core::mem::replace(&mut self.startup.has_jumped_term, true) {
             return;
         }
         let others = || self.live_voters(view).map(|(_, status)| status);
-        let advanced_term = others().filter(|status| status.has_gone_ahead).map(|status| status.term).max();
+        let advanced_term = others().filter(|status| status.has_jumped_term).map(|status| status.term).max();
         let newest = others().map(|status| status.term).fold(self.consensus.raft_status().term, Ord::max);
-        let ahead = others().map(|status| status.ahead).fold(self.startup.ahead, Ord::max);
+        let term_jump = others().map(|status| status.term_jump).fold(self.startup.term_jump, Ord::max);
         // All masters use the term that the first one advanced to.
         let term =
-            advanced_term.filter(|term| *term == newest).unwrap_or_else(|| newest.saturating_add(ahead));
+            advanced_term.filter(|term| *term == newest).unwrap_or_else(|| newest.saturating_add(term_jump));
         self.consensus.advance_term(term);
     }
 
@@ -434,7 +434,7 @@ impl RaftNode {
     /// Returns the masters whose disk is too full or too slow to lead. A slow disk is acceptable if no voter,
     /// including this one, has a healthy disk and a current log.
     pub(super) fn unfit_masters(&self, view: View<'_>) -> Vec<u64> {
-        let is_slow = |master: u64| self.callers.is_quick(view.now, master) == Some(false);
+        let is_slow = |master: u64| self.callers.has_fast_disk(view.now, master) == Some(false);
         let progress = self.relative_progress();
         let any_is_healthy = !view.log.is_full() && !self.callers.disk.is_slow(view.now)
             || self.voters_with_space(view).any(|(master, _)| !is_slow(master) && progress(master).is_ge());
@@ -446,7 +446,7 @@ impl RaftNode {
 
     fn send_status(&mut self, view: View<'_>, is_leaderless: bool, out: &mut Actions) {
         self.startup.requests.on_sent(view.now);
-        let status = PeerStatus { asks: Some(view.now), ..self.own_status(view) };
+        let status = PeerStatus { requested_at: Some(view.now), ..self.own_status(view) };
         let others = view.catalog.masters().iter().filter(|(master, _)| **master != self.membership.me);
         for (master, seat) in others {
             let peer_message = match self.supports_peer_status(view, *master) {
@@ -497,8 +497,8 @@ impl RaftNode {
             return out.note(Level::Warn, "ignored a malformed message from another master");
         }
         let status = self.startup.requests.verify(status);
-        if status.asks.is_some() {
-            let own = PeerStatus { answers: status.asks, ..self.own_status(view) };
+        if status.requested_at.is_some() {
+            let own = PeerStatus { responds_to: status.requested_at, ..self.own_status(view) };
             self.respond_with_status(view, sender, own, out);
         }
         if self.compare_histories(view, sender, &status, out) {

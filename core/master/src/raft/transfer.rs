@@ -214,7 +214,8 @@ impl RaftNode {
                 || view.now < incoming.last_piece_at + TRANSFER_TIMEOUT && !is_replaced
         };
         // Never replace records that are known to be committed with a log that lacks them.
-        let lacks = |(master, _, status): (u64, &Address, &PeerStatus)| master == from && status.lacks;
+        let lacks =
+            |(master, _, status): (u64, &Address, &PeerStatus)| master == from && status.lacks_committed;
         let has_diverged = self.consensus.raft_status().diverged_from.is_some()
             || self.startup.peer_statuses.recent(view.now).any(lacks);
         if self.transfer.incoming.as_ref().is_some_and(is_transfer_active)
@@ -225,7 +226,7 @@ impl RaftNode {
         }
         let runs_raft = self.membership.runs_raft;
         if runs_raft && (view.catalog.applied() >= index || self.consensus.has(index, term)) {
-            return self.reply(view, sender, PeerMessage::Supplied { index }, out);
+            return self.reply(view, sender, PeerMessage::CheckpointInstalled { index }, out);
         }
         out.note(
             Level::Info,
@@ -249,7 +250,7 @@ impl RaftNode {
         incoming.step = Step::Requesting;
         incoming.requested_at = view.now;
         let Incoming { from, address, index, offset, .. } = incoming.clone();
-        out.send_at(&address, self.wrap_in_envelope(view, from, PeerMessage::Next { index, offset }));
+        out.send_at(&address, self.wrap_in_envelope(view, from, PeerMessage::RequestPiece { index, offset }));
     }
 
     pub(super) fn on_piece(&mut self, now: Time, piece: PieceId, bytes: Bytes, out: &mut Actions) {
@@ -408,7 +409,10 @@ impl RaftNode {
     /// Tells the sender that its checkpoint has been processed.
     pub(super) fn acknowledge_checkpoint(&mut self, view: View<'_>, out: &mut Actions) {
         if let Some((from, address, index)) = self.transfer.sender_to_notify.take() {
-            out.send_at(&address, self.wrap_in_envelope(view, from, PeerMessage::Supplied { index }));
+            out.send_at(
+                &address,
+                self.wrap_in_envelope(view, from, PeerMessage::CheckpointInstalled { index }),
+            );
         }
     }
 }

@@ -144,7 +144,8 @@ impl WritePath {
         if growth == 0 || inode.access.quota == FileId(0) {
             return true;
         }
-        let needed = growth + inode.pending_growth() + self.stored_growth.0.wrapping_sub(inode.growth_at_access.0);
+        let needed =
+            growth + inode.pending_growth() + self.stored_growth.0.wrapping_sub(inode.growth_at_access.0);
         let Some(spare_room) = inode.access.room.checked_sub(needed) else { return false };
         self.pending_growth <= spare_room
             || self.competitors(inode).map(Inode::pending_growth).sum::<u64>() <= spare_room

@@ -98,7 +98,13 @@ impl WritePath {
             edits: edits.clone(),
         };
         self.request(Requester::Inode(file), Some(&writer), request);
-        SentEdits { edits, previous_version: inode.stored, writer, modified, stored_growth: self.stored_growth }
+        SentEdits {
+            edits,
+            previous_version: inode.stored,
+            writer,
+            modified,
+            stored_growth: self.stored_growth,
+        }
     }
 
     /// Updates the file's version and room from the response to its edits.

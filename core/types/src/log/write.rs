@@ -21,7 +21,12 @@ impl BatchWriter {
     }
 
     /// Starts a batch that also records the commit index, for a file of version [`COMMIT_INDEX_VERSION`](super::COMMIT_INDEX_VERSION).
-    pub fn with_commit_index(start: u64, durable_end: u64, first_index: u64, commit_index: u64) -> BatchWriter {
+    pub fn with_commit_index(
+        start: u64,
+        durable_end: u64,
+        first_index: u64,
+        commit_index: u64,
+    ) -> BatchWriter {
         Self::begin(start, BatchHeader { durable_end, first_index, commit_index: Some(commit_index) })
     }
 

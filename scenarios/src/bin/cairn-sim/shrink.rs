@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use scenarios::defects::Defect;
 use scenarios::mutants::find_detecting_seed;
 use scenarios::plan::{Plan, PlanFile};
-use scenarios::shrink::{Limits, Progress, ShrinkError, Shrunk, FINAL_PLAN_WORLDS, shrink};
+use scenarios::shrink::{FINAL_PLAN_WORLDS, Limits, Progress, ShrinkError, Shrunk, shrink};
 
 use crate::shared::{self, RunSelection};
 

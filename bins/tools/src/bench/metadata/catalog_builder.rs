@@ -100,7 +100,8 @@ pub(super) fn path(number: u64, files: u64) -> String {
 impl CatalogBuilder {
     fn apply(&mut self, change: Change) -> Result<MasterReply> {
         self.at += 7;
-        let applied = self.catalog.apply(&Command { origin: None, at: UnixMs(self.at), change, client_time: None });
+        let applied =
+            self.catalog.apply(&Command { origin: None, at: UnixMs(self.at), change, client_time: None });
         applied.reply.context("cannot apply a change to the catalog")
     }
 

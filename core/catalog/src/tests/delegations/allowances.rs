@@ -106,7 +106,8 @@ fn quotas_acls_and_usage_recall_a_delegation_but_free_space_does_not() {
     let (top, limits) = (fixture.id_of("/q"), QuotaLimits { bytes: Some(1), ..QuotaLimits::default() });
     let set_quota = Change::SetQuota { identity: caller("root"), path: "/q".into(), limits, merge: false };
     for change in [set_quota, set_default("ann", top, Some(acl_for_bob()))] {
-        let applied = fixture.catalog.apply(&Command { origin: None, at: UnixMs(1), client_time: None, change });
+        let applied =
+            fixture.catalog.apply(&Command { origin: None, at: UnixMs(1), client_time: None, change });
         assert_eq!(applied.reply, Err(recall_pending()));
     }
     let recalls = |request| fixture.catalog.conflicting_holders_for_read(ClientId(2), &request).len();

@@ -9,7 +9,10 @@ const ZEROS: Piece = Piece { at: 0, length: 10, crc: 0 };
 impl Fixture {
     fn at_time(&mut self, nanos: i128, change: Change) {
         let time = Some(UnixNs::from_nanos(nanos));
-        self.catalog.apply(&Command { origin: None, at: UnixMs(self.now), client_time: time, change }).reply.unwrap();
+        self.catalog
+            .apply(&Command { origin: None, at: UnixMs(self.now), client_time: time, change })
+            .reply
+            .unwrap();
     }
 
     /// Returns the modification time and the change time in nanoseconds.
@@ -84,7 +87,8 @@ fn the_clients_clock_sets_every_timestamp() {
 fn a_clients_time_is_logged_only_if_it_is_plausible_and_all_masters_can_read_it() {
     let is_logged = |fixture: &Fixture, seconds| {
         let time = Some(UnixNs { seconds, nanos: 1 });
-        let mut command = Command { origin: None, at: UnixMs(9_000_000), client_time: time, change: Change::Start {} };
+        let mut command =
+            Command { origin: None, at: UnixMs(9_000_000), client_time: time, change: Change::Start {} };
         fixture.catalog.drop_unusable_times(&mut command);
         command.client_time.is_some()
     };

@@ -130,7 +130,8 @@ fn checksum_and_metadata_are_hidden_without_read_permission() {
         let (itself, _) = fixture.catalog.list(&user, "/f", None, 9).unwrap();
         let create = Change::CreateFile { identity: user, path: "/f".into(), mode: 0o644, options: OPTIONS };
         let mut copy = fixture.catalog.clone();
-        let created = copy.apply(&Command { origin: None, at: UnixMs(1), change: create, client_time: None }).reply;
+        let created =
+            copy.apply(&Command { origin: None, at: UnixMs(1), change: create, client_time: None }).reply;
         let Ok(MasterReply::Status(created)) = created else { panic!("{created:?}") };
         let all = [stat, listed[0].clone(), itself[0].clone(), created];
         assert!(all.iter().all(|status| status.length == 10 && status.owner == "ann"));

@@ -91,7 +91,8 @@ impl Recovery {
             // covers.
             let replaces = record.0 < self.next_index && self.next_index > self.checkpoint_index + 1;
             self.next_index = record.0 + 1;
-            self.bytes_since_checkpoint += if record.0 > self.checkpoint_index { record.2.len() as u64 } else { 0 };
+            self.bytes_since_checkpoint +=
+                if record.0 > self.checkpoint_index { record.2.len() as u64 } else { 0 };
             if record.0 > self.checkpoint_index || replaces {
                 self.found.records.push(record);
             }

@@ -5,8 +5,8 @@ use super::*;
 /// The time of a transfer, and the masters that it excludes.
 type Transfer = Option<(u64, &'static str)>;
 
-fn fit(f: &mut Fixture, master: u64, is_quick: bool, servers: u32, clients: u32) {
-    f.receive(master, PeerMessage::Fitness(Fitness { is_quick, servers, clients, served_ms: 0 }));
+fn fit(f: &mut Fixture, master: u64, has_fast_disk: bool, servers: u32, clients: u32) {
+    f.receive(master, PeerMessage::Fitness(Fitness { has_fast_disk, servers, clients, served_ms: 0 }));
 }
 
 /// Ticks every 100 ms, each time after the other masters have reported and `refresh` has run. Returns the time
@@ -36,11 +36,11 @@ fn assert_transfers(start: Setup, rows: &[(&str, Setup, Transfer)]) {
 }
 
 /// This leader is reached by two chunkservers and one client, and master 3 as given.
-fn compete(f: &mut Fixture, is_quick: bool, servers: u32, clients: u32) {
+fn compete(f: &mut Fixture, has_fast_disk: bool, servers: u32, clients: u32) {
     f.group.callers.set_connected(2);
     f.group.callers.on_client(f.now, ClientId(1));
     f.group.callers.on_client(f.now, ClientId(0));
-    fit(f, 3, is_quick, servers, clients);
+    fit(f, 3, has_fast_disk, servers, clients);
 }
 
 fn short_of(f: &mut Fixture, needed: u32, servers: u32) {
@@ -235,12 +235,12 @@ fn master_with_a_bad_disk_campaigns_only_if_no_other_is_better() {
         (full, None, false, APPLIED, false),
         (full, None, true, APPLIED, true),
     ];
-    for (row, (setup, is_quick, is_full, end, expected)) in rows.iter().enumerate() {
+    for (row, (setup, has_fast_disk, is_full, end, expected)) in rows.iter().enumerate() {
         let mut f = Fixture::follower();
         f.pass(2_500);
         setup(&mut f);
         f.report(3, |status| (status.full, status.end.1) = (*is_full, *end));
-        is_quick.iter().for_each(|is_quick| fit(&mut f, 3, *is_quick, 0, 0));
+        has_fast_disk.iter().for_each(|has_fast_disk| fit(&mut f, 3, *has_fast_disk, 0, 0));
         f.tick();
         assert_eq!(f.raft.get().trust.take().unwrap().may_campaign, *expected, "row {row}");
     }
@@ -259,7 +259,7 @@ fn report_counts_recent_callers_and_the_time_of_service() {
         f.expect(&["Fitness to 1 at m1"]);
         assert_eq!(
             f.last_message(),
-            PeerMessage::Fitness(Fitness { is_quick: true, servers, clients, served_ms })
+            PeerMessage::Fitness(Fitness { has_fast_disk: true, servers, clients, served_ms })
         );
     }
 }

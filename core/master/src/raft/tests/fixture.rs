@@ -136,7 +136,10 @@ impl Fixture {
     }
 
     pub(super) fn apply(&mut self, change: Change) {
-        self.catalog.apply(&Command { origin: None, at: self.wall(), change, client_time: None }).reply.unwrap();
+        self.catalog
+            .apply(&Command { origin: None, at: self.wall(), change, client_time: None })
+            .reply
+            .unwrap();
     }
 
     /// The position that is `records` ahead of the catalog.
@@ -274,13 +277,20 @@ impl Fixture {
 
     /// The status of a confirmed master with the same log.
     pub(super) fn status(&self) -> PeerStatus {
-        let (end, adopted) = (self.raft.raft_status().end, self.catalog.adopted());
-        PeerStatus { term: TERM, end, adopted, is_state_current: true, servers: 4, ..PeerStatus::default() }
+        let (end, accepted_backup_at) = (self.raft.raft_status().end, self.catalog.adopted());
+        PeerStatus {
+            term: TERM,
+            end,
+            accepted_backup_at,
+            is_state_current: true,
+            servers: 4,
+            ..PeerStatus::default()
+        }
     }
 
     /// Another master responds to a status request that was sent just now.
     pub(super) fn report(&mut self, from: u64, change: impl FnOnce(&mut PeerStatus)) {
-        let mut status = PeerStatus { answers: Some(self.now), ..self.status() };
+        let mut status = PeerStatus { responds_to: Some(self.now), ..self.status() };
         change(&mut status);
         self.contact(from, levels::LATEST);
         self.group.startup.peer_statuses.record(self.now, from, address(from), status);
@@ -292,7 +302,7 @@ impl Fixture {
 
     /// Another master shows that it is running, without sending its status.
     pub(super) fn contact(&mut self, from: u64, level: u32) {
-        self.deliver(from, PeerMessage::Free, |envelope| (envelope.level, envelope.to) = (level, 0));
+        self.deliver(from, PeerMessage::CanJoin, |envelope| (envelope.level, envelope.to) = (level, 0));
     }
 
     /// Chunkservers look for the leader. Each followed a log that is that many records ahead.

@@ -19,7 +19,7 @@ fn without_log() -> Fixture {
 }
 
 fn status_request(f: &Fixture) -> PeerMessage {
-    PeerStatus(super::PeerStatus { asks: Some(Time(7)), ..f.status() })
+    PeerStatus(super::PeerStatus { requested_at: Some(Time(7)), ..f.status() })
 }
 
 #[test]
@@ -36,37 +36,37 @@ fn message_gets_the_response_that_fits_its_sender_and_receiver() {
         (follower, own, 9, ME, raft_message(), &["hear"]),
         (follower, other, 1, ME, raft_message(), &[]),
         (follower, own, 1, 7, raft_message(), &["Moved to 1 at m1"]),
-        (follower, own, 1, 0, Invite, &["Free to 1 at m1"]),
-        (follower, own, 9, 0, Invite, &["Taken to 9 at m9"]),
-        (follower, other, 1, 0, Invite, &["Taken to 1 at m1"]),
+        (follower, own, 1, 0, Invite, &["CanJoin to 1 at m1"]),
+        (follower, own, 9, 0, Invite, &["HasOwnLog to 9 at m9"]),
+        (follower, other, 1, 0, Invite, &["HasOwnLog to 1 at m1"]),
         (follower, other, 1, ME, request.clone(), &[]),
         (follower, own, 9, ME, request.clone(), &["PeerStatus to 9 at m9"]),
-        (follower, own, 1, ME, Gone, &["Info", "halt"]),
-        (follower, own, 1, 7, Gone, &[]),
-        (follower, own, 9, ME, Gone, &[]),
-        (follower, own, 1, ME, Succeeded, &["step down, closing 0", "await copy"]),
-        (follower, own, 9, ME, Succeeded, &[]),
-        (follower, none, 3, ME, Lacks, &[]),
+        (follower, own, 1, ME, Removed, &["Info", "halt"]),
+        (follower, own, 1, 7, Removed, &[]),
+        (follower, own, 9, ME, Removed, &[]),
+        (follower, own, 1, ME, Replaced, &["step down, closing 0", "await copy"]),
+        (follower, own, 9, ME, Replaced, &[]),
+        (follower, none, 3, ME, NeedsCheckpoint, &[]),
         (follower, own, 1, ME, offer.clone(), receiving),
-        (leader, own, 1, ME, Gone, &[]),
-        (leader, own, 1, ME, Succeeded, &[]),
+        (leader, own, 1, ME, Removed, &[]),
+        (leader, own, 1, ME, Replaced, &[]),
         (leader, own, 1, ME, offer.clone(), &[]),
-        (leader, other, 3, ME, Lacks, &["Offer to 3 at m3"]),
-        (leader, own, 9, ME, raft_message(), &["confirm 1", "Gone to 9 at m9"]),
-        (leader, own, 9, ME, request, &["confirm 1", "PeerStatus to 9 at m9", "Gone to 9 at m9"]),
+        (leader, other, 3, ME, NeedsCheckpoint, &["Offer to 3 at m3"]),
+        (leader, own, 9, ME, raft_message(), &["confirm 1", "Removed to 9 at m9"]),
+        (leader, own, 9, ME, request, &["confirm 1", "PeerStatus to 9 at m9", "Removed to 9 at m9"]),
         (leader, own, 9, ME, serving, &[]),
-        (single, own, 9, 0, Invite, &["Taken to 9 at m9"]),
-        (single, other, 9, 0, Invite, &["Taken to 9 at m9"]),
+        (single, own, 9, 0, Invite, &["HasOwnLog to 9 at m9"]),
+        (single, other, 9, 0, Invite, &["HasOwnLog to 9 at m9"]),
         (single, own, 9, ME, raft_message(), &[]),
-        (without_log, other, 1, 0, Invite, &["Free to 1 at m1"]),
-        (without_log, own, 1, ME, raft_message(), &["Lacks to 1 at m1"]),
+        (without_log, other, 1, 0, Invite, &["CanJoin to 1 at m1"]),
+        (without_log, own, 1, ME, raft_message(), &["NeedsCheckpoint to 1 at m1"]),
         (without_log, own, 1, 7, raft_message(), &["Moved to 1 at m1"]),
         (without_log, own, 1, ME, offer.clone(), receiving),
         (without_log, own, 1, 7, offer.clone(), &[]),
-        (without_log, own, 1, ME, Gone, &[]),
-        (Fixture::unused, other, 1, 0, Invite, &["Free to 1 at m1"]),
-        (Fixture::unused, own, 1, 0, Invite, &["Taken to 1 at m1"]),
-        (Fixture::unused, other, 1, ME, raft_message(), &["Lacks to 1 at m1"]),
+        (without_log, own, 1, ME, Removed, &[]),
+        (Fixture::unused, other, 1, 0, Invite, &["CanJoin to 1 at m1"]),
+        (Fixture::unused, own, 1, 0, Invite, &["HasOwnLog to 1 at m1"]),
+        (Fixture::unused, other, 1, ME, raft_message(), &["NeedsCheckpoint to 1 at m1"]),
         (Fixture::unused, other, 1, 7, offer.clone(), &[]),
         (Fixture::unused, other, 1, ME, offer, &["step down, closing 0", "Info", "remove checkpoint.copy"]),
     ];
@@ -111,7 +111,7 @@ fn unused_cluster_is_not_given_up_while_a_client_waits_and_garbage_is_logged() {
     };
     f.run(|group, view, out| group.on_peer_message(view, &invite.write(), true, out));
     f.run(|group, view, out| group.on_peer_message(view, b"\xff", false, out));
-    f.expect(&["Taken to 1 at m1", "Warn"]);
+    f.expect(&["HasOwnLog to 1 at m1", "Warn"]);
 }
 
 #[test]
@@ -119,15 +119,15 @@ fn unknown_master_of_the_same_history_is_trusted() {
     let mut f = Fixture::follower();
     f.receive(9, PeerStatus(f.status()));
     f.receive(9, Invite);
-    f.receive(9, Gone);
-    f.expect(&["Free to 9 at m9", "Info", "halt"]);
+    f.receive(9, Removed);
+    f.expect(&["CanJoin to 9 at m9", "Info", "halt"]);
     assert!(matches!(f.halted, Some((_, false))));
 }
 
 #[test]
 fn replaced_master_is_told_to_rejoin_if_its_release_can() {
     for (level, expected) in
-        [(levels::CLUSTER_HEALTH, "Succeeded to 9 at m3"), (levels::MOUNTS, "Gone to 9 at m3")]
+        [(levels::CLUSTER_HEALTH, "Replaced to 9 at m3"), (levels::MOUNTS, "Removed to 9 at m3")]
     {
         let mut f = Fixture::leader();
         f.deliver(9, raft_message(), |envelope| (envelope.address, envelope.level) = (address(3), level));
@@ -160,8 +160,8 @@ fn invited_master_is_added_at_the_address_that_it_advertises() {
         let mut f = Fixture::leader();
         advance(&mut f);
         add(&mut f, 7, votes);
-        f.deliver(9, Free, |envelope| envelope.to = 8);
-        f.receive(4, Free);
+        f.deliver(9, CanJoin, |envelope| envelope.to = 8);
+        f.receive(4, CanJoin);
         f.run(|group, view, out| group.advance_membership(view, false, out));
         assert_eq!(advance(&mut f), [seat(4, 4, role)]);
         f.expect(&[]);
@@ -176,7 +176,7 @@ fn invited_master_is_added_at_the_address_that_it_advertises() {
 fn master_with_its_own_log_is_rejected_at_once() {
     let mut f = Fixture::leader();
     add(&mut f, 4, true);
-    f.deliver(4, Taken, |envelope| envelope.cluster = ClusterId(8));
+    f.deliver(4, HasOwnLog, |envelope| envelope.cluster = ClusterId(8));
     advance(&mut f);
     f.expect(&["respond"]);
     assert!(f.answers[0].clone().unwrap_err().to_string().contains("the master at m4 has a log of its own"));
@@ -186,8 +186,8 @@ fn master_with_its_own_log_is_rejected_at_once() {
 fn single_master_persists_its_id_once_before_it_forms_a_group() {
     let mut f = Fixture::single();
     add(&mut f, 4, true);
-    f.receive(4, Free);
-    f.receive(4, Free);
+    f.receive(4, CanJoin);
+    f.receive(4, CanJoin);
     assert_eq!(advance(&mut f), []);
     f.complete_disk();
     f.expect(&[
@@ -298,7 +298,7 @@ fn next_leader_removes_the_predecessor_before_it_promotes_a_successor() {
     let mut f = Fixture::leader();
     f.apply(seat(9, 3, Role::Joins));
     f.raft.get().progress.insert(9, APPLIED);
-    f.deliver(9, Free, |envelope| envelope.address = address(3));
+    f.deliver(9, CanJoin, |envelope| envelope.address = address(3));
     assert_eq!(advance(&mut f), [Change::RemoveMaster { master: 3 }]);
 }
 
@@ -399,13 +399,13 @@ fn acknowledgements_wait_for_the_vote_and_a_full_disk_is_retried_on_the_next_tic
     f.run(|group, view, out| group.take_work(view, work, out));
     f.disk(Err(DiskError::NoSpace));
     assert!(!f.run(RaftNode::finish_work) && f.group.own_status(f.view()).full);
-    f.expect(&["Agree to 1 at m1", "write master-vote.new at 0"]);
+    f.expect(&["Raft to 1 at m1", "write master-vote.new at 0"]);
     f.pass(1_500);
     f.run(RaftNode::tick);
     f.complete_disk();
     assert_eq!(f.actions().len(), 4);
     assert!(f.run(RaftNode::finish_work) && f.group.callers.disk.is_slow(f.now));
-    f.expect(&["Agree to 3 at m3"]);
+    f.expect(&["Raft to 3 at m3"]);
 }
 
 #[test]

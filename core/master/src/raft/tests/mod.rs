@@ -57,7 +57,7 @@ fn seat(master: u64, at: u64, role: Role) -> Change {
 }
 
 fn raft_message() -> PeerMessage {
-    PeerMessage::Agree(Bytes::from_static(b"raft"))
+    PeerMessage::Raft(Bytes::from_static(b"raft"))
 }
 
 fn record(index: u64, change: Change) -> Entry {

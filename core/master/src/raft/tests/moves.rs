@@ -92,7 +92,7 @@ fn clone_is_stopped_only_while_both_processes_are_certainly_running() {
         f.run(RaftNode::release_held);
         assert_eq!(
             f.actions(),
-            if *is_stopped { &["Alarm", "Gone to 3 at m7"][..] } else { &[] },
+            if *is_stopped { &["Alarm", "Removed to 3 at m7"][..] } else { &[] },
             "{messages:?}"
         );
     }

@@ -63,8 +63,12 @@ fn leader_that_was_frozen_for_2_seconds_checks_its_quorum() {
 /// Requests the status of the others. The response of `from` arrives after 100 ms. Returns the age after that.
 fn exchange(f: &mut Fixture, from: u64, records: u64, change: fn(&mut PeerStatus)) -> Option<u64> {
     f.tick();
-    let mut status =
-        PeerStatus { serves: true, answers: Some(f.now), decided: Some(f.position(records)), ..f.status() };
+    let mut status = PeerStatus {
+        serves: true,
+        responds_to: Some(f.now),
+        commit_position: Some(f.position(records)),
+        ..f.status()
+    };
     change(&mut status);
     f.pass(100);
     f.receive(from, PeerMessage::PeerStatus(status));
@@ -83,7 +87,7 @@ fn catalog_is_as_old_as_the_request_that_a_serving_leader_answered() {
     assert_eq!(exchange(&mut Fixture::follower(), 3, 0, |_| {}), None);
     assert_eq!(exchange(&mut Fixture::follower(), 1, 0, |status| status.serves = false), None);
     assert_eq!(exchange(&mut Fixture::follower(), 1, 0, |status| status.term -= 1), None);
-    assert_eq!(exchange(&mut Fixture::follower(), 1, 0, |status| status.answers = None), None);
+    assert_eq!(exchange(&mut Fixture::follower(), 1, 0, |status| status.responds_to = None), None);
     let mut f = Fixture::leader();
     assert_eq!(age(&mut f), Some(0));
     f.may_serve = false;

@@ -45,7 +45,7 @@ impl Node {
         node.request(1, MasterRequest::AddMaster { address: address(4), votes: true });
         node.pass(0);
         let invitation = node.envelopes.pop().unwrap();
-        let (to, peer_message) = (invitation.from, PeerMessage::Free);
+        let (to, peer_message) = (invitation.from, PeerMessage::CanJoin);
         node.receive(&Envelope {
             cluster: ClusterId(0),
             from: 4,

@@ -5,8 +5,9 @@ use super::*;
 /// Master 9 at `m{at}` serves a history that was accepted `ago_ms` ago.
 fn receive_accepted_status(f: &mut Fixture, at: u64, ago_ms: u64, change: impl FnOnce(&mut PeerStatus)) {
     let accepted = UnixMs(f.wall().0 - ago_ms);
-    let decided = Some(LogPosition { run: APPLIED + 1, began: accepted, index: APPLIED + 3 });
-    let mut status = PeerStatus { adopted: Some(accepted), decided, serves: true, ..f.status() };
+    let commit_position = Some(LogPosition { run: APPLIED + 1, began: accepted, index: APPLIED + 3 });
+    let mut status =
+        PeerStatus { accepted_backup_at: Some(accepted), commit_position, serves: true, ..f.status() };
     change(&mut status);
     f.deliver(9, PeerMessage::PeerStatus(status), |envelope| envelope.address = address(at));
 }
@@ -46,10 +47,11 @@ fn group_that_served_since_the_acceptance_overrules_it_and_logs_that_once() {
 fn time_of_an_acceptance_is_corrected_for_the_clock_of_its_master() {
     let mut f = serving();
     let (clock, accepted) = (UnixMs(f.wall().0 - 60_000), UnixMs(f.wall().0 - 65_000));
-    let status = PeerStatus { adopted: Some(accepted), decided: Some(f.position(1)), ..f.status() };
+    let status =
+        PeerStatus { accepted_backup_at: Some(accepted), commit_position: Some(f.position(1)), ..f.status() };
     f.receive(9, PeerMessage::PeerStatus(status.clone()));
     f.expect(&[]);
-    f.receive(9, PeerMessage::AcceptedStatus { stand: status, clock });
+    f.receive(9, PeerMessage::AcceptedStatus { status, clock });
     f.expect(&["Overruled to 9 at m9", "Alarm"]);
 }
 
@@ -83,7 +85,7 @@ fn only_a_serving_history_with_other_records_supersedes_this_one() {
         let mut f = Fixture::starting();
         let own = Some(f.position(0)).filter(|_| is_contained);
         receive_accepted_status(&mut f, 9, 0, |status| {
-            (status.serves, status.decided) = (serves, own.or(status.decided))
+            (status.serves, status.commit_position) = (serves, own.or(status.commit_position))
         });
         let reason = f.group.why_no_leader(f.view());
         assert_eq!(
@@ -105,11 +107,16 @@ fn superseded_master_stops_after_2_seconds_if_the_rest_of_its_group_cannot_have_
     let rows: &[(&str, u64, Setup, bool)] = &[
         ("two voters unknown", 9, |_| {}, false),
         ("one voter is the successor", 3, |_| {}, true),
-        ("one voter is superseded too", 9, |f| f.report(1, |status| status.lacks = true), true),
+        ("one voter is superseded too", 9, |f| f.report(1, |status| status.lacks_committed = true), true),
         ("half of the voters are unknown", 3, |f| f.apply(seat(4, 4, Role::Votes)), true),
         ("learners do not count", 3, |f| f.apply(seat(4, 4, Role::Learns)), true),
         ("a voter can lead", 3, |f| f.report(1, |_| {}), false),
-        ("a voter serves", 3, |f| f.report(1, |status| (status.lacks, status.serves) = (true, true)), false),
+        (
+            "a voter serves",
+            3,
+            |f| f.report(1, |status| (status.lacks_committed, status.serves) = (true, true)),
+            false,
+        ),
         ("a non-member can lead", 3, |f| f.report(8, |_| {}), true),
     ];
     for (name, at, setup, expected) in rows {
@@ -161,7 +168,7 @@ fn accepted_master_answers_its_former_group_in_a_form_that_the_release_knows() {
     let rows: [(_, _, &[_]); 4] = [
         (levels::BACKUP_RECOVERY, true, &["AcceptedStatus to 1 at m1"]),
         (levels::PEER_STATUS, true, &["PeerStatus to 1 at m1"]),
-        (levels::CLIENTS, true, &["Gone to 1 at m1"]),
+        (levels::CLIENTS, true, &["Removed to 1 at m1"]),
         (levels::CLIENTS, false, &[]),
     ];
     for (level, may_serve, expected) in rows {
@@ -181,10 +188,18 @@ fn accepted_master_answers_its_former_group_in_a_form_that_the_release_knows() {
 fn accepted_master_stops_serving_when_the_old_group_serves() {
     for serves in [false, true] {
         let mut f = accepted();
-        let decided = Some(f.position(5));
-        f.receive(1, PeerMessage::PeerStatus(PeerStatus { adopted: None, serves, decided, ..f.status() }));
+        let commit_position = Some(f.position(5));
+        f.receive(
+            1,
+            PeerMessage::PeerStatus(PeerStatus {
+                accepted_backup_at: None,
+                serves,
+                commit_position,
+                ..f.status()
+            }),
+        );
         assert_eq!(matches!(f.group.may_lead(f.view()), Err(MasterError::Outdated(_))), serves);
-        assert_eq!(f.group.own_status(f.view()).lacks, serves);
+        assert_eq!(f.group.own_status(f.view()).lacks_committed, serves);
         assert!(!stops_after(&mut f, 10_000), "it stops only when it is overruled");
     }
 }
@@ -225,7 +240,7 @@ fn backup_is_accepted_only_if_the_other_masters_cannot_continue() {
         ("a majority", Fixture::all_report, 10_000, "halt"),
         (
             "both lack records",
-            |f| [1, 3].into_iter().for_each(|m| f.report(m, |s| s.lacks = true)),
+            |f| [1, 3].into_iter().for_each(|m| f.report(m, |s| s.lacks_committed = true)),
             2_000,
             "start alone",
         ),

@@ -34,7 +34,7 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
         ("the other has the chunkservers", |f| f.report(1, |s| s.server_reports = 2), false, &[1], &[]),
         ("all voters", Fixture::all_report, true, &[1, 3], &["go"]),
         ("3 is older", |f| all_but(f, 3, |s| s.end.1 -= 1), true, &[1], &["go", "campaign"]),
-        ("3 lacks records", |f| all_but(f, 3, |s| s.lacks = true), true, &[1], &["go", "campaign"]),
+        ("3 lacks records", |f| all_but(f, 3, |s| s.lacks_committed = true), true, &[1], &["go", "campaign"]),
         ("1 is newer", |f| all_but(f, 1, |s| s.end = (TERM + 1, 1)), false, &[1], &["go"]),
         ("3 accepts a backup", |f| all_but(f, 3, |s| s.end.0 = 0), false, &[], &[]),
         ("3 has a leader", |f| all_but(f, 3, |s| s.has_leader = true), false, &[], &[]),
@@ -63,7 +63,7 @@ fn only_the_newest_log_of_a_quorum_may_lead() {
             |f| {
                 let position = f.position(1);
                 f.all_report();
-                f.report(1, |s| s.decided = Some(position));
+                f.report(1, |s| s.commit_position = Some(position));
             },
             false,
             &[1, 3],
@@ -127,16 +127,21 @@ fn restarted_masters_elect_a_leader_without_one_whose_disk_hangs() {
     ];
     for (name, ms, servers, committed, is_elected) in rows {
         let mut f = Fixture::starting();
-        let hung = PeerStatus { decided: Some(f.position(committed)), ..status_with_hung_write(ms, true) };
-        f.report(3, |status| *status = PeerStatus { answers: status.answers, ..hung });
+        let hung =
+            PeerStatus { commit_position: Some(f.position(committed)), ..status_with_hung_write(ms, true) };
+        f.report(3, |status| *status = PeerStatus { responds_to: status.responds_to, ..hung });
         f.report(1, |status| {
-            (status.is_state_current, status.server_reports, status.lacks) =
+            (status.is_state_current, status.server_reports, status.lacks_committed) =
                 (false, servers.len() as u32, committed > 0);
         });
         f.servers_report(servers);
         f.tick();
         let trust = f.raft.get().trust.take().unwrap();
-        assert_eq!((trust.may_campaign, trust.allowed_candidates.contains(&1)), (is_elected, is_elected), "{name}");
+        assert_eq!(
+            (trust.may_campaign, trust.allowed_candidates.contains(&1)),
+            (is_elected, is_elected),
+            "{name}"
+        );
     }
     assert_eq!(status_with_hung_write(10_000, false).end, (TERM, APPLIED + 1));
 }
@@ -159,7 +164,7 @@ fn only_masters_that_responded_recently_can_confirm_this_one() {
 
 #[test]
 fn all_masters_advance_to_the_same_unused_term() {
-    let own = Fixture::starting().run(|group, view, _| group.own_status(view).ahead);
+    let own = Fixture::starting().run(|group, view, _| group.own_status(view).term_jump);
     assert!((1 << 24..=1 << 40).contains(&own));
     for (first, third, expected) in [
         ((TERM, 7, false), TERM, TERM + own),
@@ -168,11 +173,11 @@ fn all_masters_advance_to_the_same_unused_term() {
         ((900, 7, true), 901, 901 + own),
     ] {
         let mut f = Fixture::starting();
-        f.report(1, |status| (status.term, status.ahead, status.has_gone_ahead) = first);
+        f.report(1, |status| (status.term, status.term_jump, status.has_jumped_term) = first);
         f.report(3, |status| status.term = third);
         f.tick();
         assert_eq!(f.raft.calls(), [format!("go to term {expected}")]);
-        assert!(f.group.own_status(f.view()).has_gone_ahead);
+        assert!(f.group.own_status(f.view()).has_jumped_term);
     }
 }
 
@@ -275,27 +280,28 @@ fn leaderless_master_also_tries_configured_addresses_and_probes_unknown_releases
 fn status_request_is_answered_with_the_current_state() {
     let mut f = Fixture::follower();
     let (requested_at, own) = (Some(Time(7)), f.group.own_status(f.view()));
-    let expected =
-        PeerStatus { decided: Some(f.position(0)), has_leader: true, ahead: own.ahead, ..f.status() };
+    let expected = PeerStatus {
+        commit_position: Some(f.position(0)),
+        has_leader: true,
+        term_jump: own.term_jump,
+        ..f.status()
+    };
     f.receive(3, PeerMessage::PeerStatus(f.status()));
-    f.receive(3, PeerMessage::PeerStatus(PeerStatus { asks: requested_at, ..f.status() }));
+    f.receive(3, PeerMessage::PeerStatus(PeerStatus { requested_at, ..f.status() }));
     f.expect(&["PeerStatus to 3 at m3"]);
     assert_eq!(
         f.last_message(),
-        PeerMessage::PeerStatus(PeerStatus { answers: requested_at, ..expected.clone() })
+        PeerMessage::PeerStatus(PeerStatus { responds_to: requested_at, ..expected.clone() })
     );
-    f.receive(
-        3,
-        PeerMessage::PeerStatus(PeerStatus { asks: requested_at, term: (1 << 62) + 1, ..f.status() }),
-    );
+    f.receive(3, PeerMessage::PeerStatus(PeerStatus { requested_at, term: (1 << 62) + 1, ..f.status() }));
     f.expect(&["Warn"]);
     f.raft_status(|raft_status| (raft_status.leader, raft_status.diverged_from) = (0, DIVERGED));
     f.servers_report(&[1]);
     f.fill_disk();
     f.tick();
-    let (lacks, full, diverged_from) = (true, true, Some((1, TERM)));
+    let (lacks_committed, full, diverged_from) = (true, true, Some((1, TERM)));
     let expected =
-        PeerStatus { lacks, full, diverged_from, server_reports: 1, has_leader: false, ..expected };
+        PeerStatus { lacks_committed, full, diverged_from, server_reports: 1, has_leader: false, ..expected };
     assert_eq!(f.group.own_status(f.view()), expected);
 }
 
@@ -304,10 +310,10 @@ fn only_a_response_to_a_request_of_this_process_shows_that_a_voter_is_alive() {
     let mut f = Fixture::starting();
     f.apply(seat(4, 4, Role::Learns));
     f.tick();
-    for (from, answers, live) in
+    for (from, responds_to, live) in
         [(1, None, 1), (1, Some(Time(7)), 1), (4, Some(f.now), 1), (1, Some(f.now), 2)]
     {
-        f.receive(from, PeerMessage::PeerStatus(PeerStatus { answers, ..f.status() }));
+        f.receive(from, PeerMessage::PeerStatus(PeerStatus { responds_to, ..f.status() }));
         assert_eq!(
             (f.group.live_voter_count(f.view()), f.group.live_voters(f.view()).count()),
             (live, live - 1)
@@ -336,7 +342,13 @@ fn new_leader_waits_for_chunkservers_unless_all_voters_or_a_confirmed_majority_a
     }
 }
 
-fn recorded(f: &mut Fixture, server: u64, reports_persisted_leader: bool, acked: u64, run: Option<u64>) -> Option<usize> {
+fn recorded(
+    f: &mut Fixture,
+    server: u64,
+    reports_persisted_leader: bool,
+    acked: u64,
+    run: Option<u64>,
+) -> Option<usize> {
     f.group.on_leader_recorded(
         f.now,
         &f.catalog,
@@ -371,7 +383,11 @@ fn chunkserver_of_an_earlier_release_counts_a_second_after_it_was_told() {
         f.group.on_position_sent(f.now, ServerId(1), 7);
         f.pass(wait);
         f.group.on_position_sent(f.now, ServerId(1), 8);
-        assert_eq!(recorded(&mut f, 1, reports_persisted_leader, acked, None), Some(missing), "{wait} {reports_persisted_leader} {acked}");
+        assert_eq!(
+            recorded(&mut f, 1, reports_persisted_leader, acked, None),
+            Some(missing),
+            "{wait} {reports_persisted_leader} {acked}"
+        );
         f.elect();
         assert_eq!(recorded(&mut f, 1, false, 9, None), Some(2), "the next run has another position");
     }
@@ -427,7 +443,7 @@ fn missing_leader_is_explained_by_what_would_help() {
         ),
         (
             |f| {
-                f.report(1, |s| (s.end.1, s.lacks) = (APPLIED + 1, true));
+                f.report(1, |s| (s.end.1, s.lacks_committed) = (APPLIED + 1, true));
                 f.servers_report(&[2, 2]);
             },
             "the cluster was at 13): start m3.",
@@ -475,7 +491,7 @@ fn missing_leader_is_logged_after_5_seconds_and_when_the_reason_changes() {
 
 #[test]
 fn leader_does_not_serve_while_a_member_knows_of_records_that_it_lacks() {
-    for (from, records, lacks, diverged_from, expected) in [
+    for (from, records, lacks_committed, diverged_from, expected) in [
         (1, 0, true, None, None),
         (9, 1, false, None, None),
         (1, 0, false, Some((ME, TERM - 1)), None),
@@ -484,9 +500,10 @@ fn leader_does_not_serve_while_a_member_knows_of_records_that_it_lacks() {
         (1, 0, false, Some((ME, TERM)), Some("the master at m1 was at record 11 of another history")),
     ] {
         let mut f = Fixture::leader();
-        let decided = Some(f.position(records));
+        let commit_position = Some(f.position(records));
         f.report(from, |status| {
-            (status.decided, status.lacks, status.diverged_from) = (decided, lacks, diverged_from)
+            (status.commit_position, status.lacks_committed, status.diverged_from) =
+                (commit_position, lacks_committed, diverged_from)
         });
         match (f.group.may_lead(f.view()), expected) {
             (Ok(()), None) => {}

@@ -1,6 +1,6 @@
 //! Both ends of a checkpoint transfer.
 
-use super::PeerMessage::{Lacks, Next, Offer, Piece, Supplied};
+use super::PeerMessage::{CheckpointInstalled, NeedsCheckpoint, Offer, Piece, RequestPiece};
 use super::*;
 
 const RECEIVED: &str = "checkpoint-00000000000000000050.taken";
@@ -15,7 +15,7 @@ fn after(f: &mut Fixture, ms: u64) -> Vec<String> {
 
 fn sending() -> Fixture {
     let mut f = Fixture::leader();
-    f.receive(3, Lacks);
+    f.receive(3, NeedsCheckpoint);
     assert_eq!(f.last_message(), Offer { index: APPLIED, term: TERM });
     f.actions();
     f
@@ -23,7 +23,7 @@ fn sending() -> Fixture {
 
 /// Requests a piece and returns the offset after it.
 fn fetch(f: &mut Fixture, at: u64) -> u64 {
-    f.receive(3, Next { index: APPLIED, offset: at });
+    f.receive(3, RequestPiece { index: APPLIED, offset: at });
     f.expect(&["Piece to 3 at m3"]);
     let Piece { index: APPLIED, offset, bytes } = f.last_message() else { panic!("another checkpoint") };
     assert_eq!(offset, at);
@@ -33,7 +33,7 @@ fn fetch(f: &mut Fixture, at: u64) -> u64 {
 #[test]
 fn offer_is_repeated_every_second_and_abandoned_after_20() {
     let mut f = sending();
-    f.receive(3, Lacks);
+    f.receive(3, NeedsCheckpoint);
     f.expect(&[]);
     let offer: &[_] = &["Offer to 3 at m3"];
     for (wait, expected) in
@@ -69,11 +69,11 @@ fn lost_piece_is_sent_again_and_a_restarted_receiver_gets_a_new_offer() {
     let piece = f.last_message();
     fetch(&mut f, second);
     assert_eq!(f.last_message(), piece);
-    f.receive(3, Next { index: APPLIED - 1, offset: second });
-    f.receive(1, Next { index: APPLIED, offset: 0 });
+    f.receive(3, RequestPiece { index: APPLIED - 1, offset: second });
+    f.receive(1, RequestPiece { index: APPLIED, offset: 0 });
     f.expect(&[]);
     f.apply(Change::RecordTime {});
-    f.receive(3, Next { index: APPLIED, offset: 0 });
+    f.receive(3, RequestPiece { index: APPLIED, offset: 0 });
     assert_eq!(f.last_message(), Offer { index: APPLIED + 1, term: TERM });
 }
 
@@ -84,7 +84,7 @@ fn log_is_retained_for_the_oldest_transfer_until_it_ends() {
     f.run(|group, view, out| group.take_work(view, Work { lacking: vec![1], ..Work::default() }, out));
     f.expect(&["Offer to 1 at m1"]);
     for (index, needed) in [(APPLIED + 1, APPLIED), (APPLIED, APPLIED + 1)] {
-        f.receive(3, Supplied { index });
+        f.receive(3, CheckpointInstalled { index });
         assert_eq!(f.group.transfer.oldest_needed_index(), Some(needed));
     }
     assert_eq!(f.raft.calls(), ["supplied 3: true"]);
@@ -98,7 +98,7 @@ fn receiving(setup: Setup) -> Fixture {
     setup(&mut f);
     f.receive(1, Offer { index: 50, term: TERM });
     f.disk(Err(DiskError::NotFound));
-    f.expect(&["Info", "remove checkpoint.copy", "Next to 1 at m1"]);
+    f.expect(&["Info", "remove checkpoint.copy", "RequestPiece to 1 at m1"]);
     f
 }
 
@@ -115,12 +115,12 @@ fn pieces_are_written_in_order_and_the_checkpoint_is_durable_before_recovery() {
     f.complete_disk();
     piece(&mut f, 50, 3, "de");
     f.complete_disk();
-    assert_eq!(f.last_message(), Next { index: 50, offset: 5 });
+    assert_eq!(f.last_message(), RequestPiece { index: 50, offset: 5 });
     piece(&mut f, 50, 5, "");
     assert!(!f.group.transfer.is_replacing_directory());
     f.complete_disk();
     f.run(|group, view, out| group.advance_transfers(view, false, out));
-    let next = "Next to 1 at m1";
+    let next = "RequestPiece to 1 at m1";
     f.expect(&[
         "write checkpoint.copy at 0",
         next,
@@ -138,8 +138,8 @@ fn pieces_are_written_in_order_and_the_checkpoint_is_durable_before_recovery() {
     assert!(!f.group.transfer.is_replacing_directory() && !f.group.runs_raft());
     f.run(RaftNode::start_raft);
     f.run(RaftNode::start_raft);
-    f.expect(&["Supplied to 1 at m1"]);
-    assert_eq!(f.last_message(), Supplied { index: 50 });
+    f.expect(&["CheckpointInstalled to 1 at m1"]);
+    assert_eq!(f.last_message(), CheckpointInstalled { index: 50 });
 }
 
 #[test]
@@ -205,15 +205,16 @@ fn offer_replaces_only_a_transfer_that_has_not_begun_or_has_stalled() {
 
 #[test]
 fn offer_is_declined_if_the_log_has_it_and_ignored_if_the_logs_have_diverged() {
-    let (declined, taken): (&[_], &[_]) = (&["Supplied to 1 at m1"], &["Info", "remove checkpoint.copy"]);
+    let (declined, taken): (&[_], &[_]) =
+        (&["CheckpointInstalled to 1 at m1"], &["Info", "remove checkpoint.copy"]);
     let rows: &[(Setup, u64, u64, &[&str])] = &[
         (|_| {}, APPLIED, TERM - 1, declined),
         (|f| f.raft_status(|raft_status| raft_status.end.1 = 50), 50, TERM, declined),
         (|f| f.raft_status(|raft_status| raft_status.end.1 = 50), 50, TERM + 1, taken),
         (Fixture::await_copy, APPLIED, TERM, taken),
         (|f| f.raft_status(|raft_status| raft_status.diverged_from = DIVERGED), 50, TERM, &[]),
-        (|f| f.report(1, |status| status.lacks = true), 50, TERM, &[]),
-        (|f| f.report(3, |status| status.lacks = true), 50, TERM, taken),
+        (|f| f.report(1, |status| status.lacks_committed = true), 50, TERM, &[]),
+        (|f| f.report(3, |status| status.lacks_committed = true), 50, TERM, taken),
     ];
     for (row, (setup, index, term, expected)) in rows.iter().enumerate() {
         let mut f = Fixture::follower();
@@ -238,7 +239,7 @@ fn disk_error_ends_the_transfer_and_removes_a_file_that_may_have_been_renamed() 
         assert_eq!(f.actions(), removal.into_iter().chain(["Alarm".into()]).collect::<Vec<_>>());
         f.receive(1, Offer { index: 50, term: TERM });
         f.complete_disk();
-        f.expect(&["Info", "remove checkpoint.copy", "Next to 1 at m1"]);
+        f.expect(&["Info", "remove checkpoint.copy", "RequestPiece to 1 at m1"]);
     }
 }
 

@@ -312,7 +312,10 @@ fn moved_cold_files_are_pending_and_no_mixed_chunk_is_offered_while_a_step_is_be
     f.packed_files("/mixed", 100);
     f.rig.set_class("/mixed0", Some(StorageClass::Hot), 0);
     f.run(2_000);
-    assert_eq!((f.rig.master.leader.class_scan.mixed_class_chunks().count(), f.rig.status().mixed_chunks), (1, 0));
+    assert_eq!(
+        (f.rig.master.leader.class_scan.mixed_class_chunks().count(), f.rig.status().mixed_chunks),
+        (1, 0)
+    );
     f.skip(18_000);
     assert_eq!(f.rig.status().mixed_chunks, 1);
 }

@@ -49,7 +49,12 @@ fn retry_that_outlasts_its_floor_is_rejected_by_its_age() {
         let at = rig.master.cx.wall.at(rig.now);
         for client in generation << 16..(generation + 1) << 16 {
             let origin = Some((ClientId(client), RequestId(1)));
-            rig.master.cx.catalog.apply(&Command { origin, at, change: Change::RecordTime {}, client_time: None });
+            rig.master.cx.catalog.apply(&Command {
+                origin,
+                at,
+                change: Change::RecordTime {},
+                client_time: None,
+            });
         }
         assert_eq!(rig.master.catalog().outcome_of(ClientId(1), RequestId(1)).is_some(), generation == 1);
     }

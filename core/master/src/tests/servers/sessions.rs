@@ -55,7 +55,12 @@ fn each_capability_flag_enables_one_feature_and_paths_are_limited() {
         rig.message(conn(1), registration(1, knows, alloc::vec!["/disk".into(); 1_001]));
         assert_eq!(rig.status().servers[0].paths.len(), 1_000);
         let server = rig.master.cluster.servers.by_id(ServerId(1)).unwrap();
-        [server.reports_persisted_leader, server.checks_byte_ranges, server.can_reconstruct_shards, server.can_decode]
+        [
+            server.reports_persisted_leader,
+            server.checks_byte_ranges,
+            server.can_reconstruct_shards,
+            server.can_decode,
+        ]
     });
 }
 

@@ -29,7 +29,10 @@ fn only_records_after_the_checkpoint_are_replayed_and_count_as_growth() {
     let mut fixture = Fixture::with_records(5, ONE_SEGMENT).restarted();
     fixture.store_checkpoint(3, files::name);
     fixture.run();
-    assert_eq!((fixture.replayed(), fixture.log.bytes_since_checkpoint()), (vec![4, 5], 2 * RECORD_BYTES as u64));
+    assert_eq!(
+        (fixture.replayed(), fixture.log.bytes_since_checkpoint()),
+        (vec![4, 5], 2 * RECORD_BYTES as u64)
+    );
 }
 
 #[test]
