@@ -69,7 +69,7 @@ impl Catalog {
     }
 
     /// Whether the log is or was replicated to other masters.
-    pub fn has_masters(&self) -> bool {
+    pub fn was_ever_replicated(&self) -> bool {
         !self.masters.is_empty()
     }
 

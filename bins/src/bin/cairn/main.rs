@@ -35,7 +35,8 @@ use crate::connect::Connection;
 use crate::copy::{cat, get, put, server_copy, sync};
 use crate::logs::{append, tail};
 use crate::names::{
-    acl, attributes, class, edit, find, links, list, mkdir, remove, rename, show, snapshot, touch, trash,
+    acl, attributes, class, edit, find, follow_symlinks, list, mkdir, remove, rename, show, snapshot, touch,
+    trash,
 };
 use crate::operate::{
     df, doctor, drain, fsck, keys, masters, principals, quota, recover_log, restore, stats, status,
@@ -152,7 +153,7 @@ async fn dispatch(global: Global, mut command: Command) -> Result<()> {
     let stores_data = matches!(command, Command::Put(_) | Command::Sync(_) | Command::Append(_));
     let timeout = global.timeout.map(Duration::from_secs);
     let work = async {
-        interrupt::cancel_on_signal(links::resolve(&cluster, &mut command, global.literal)).await?;
+        interrupt::cancel_on_signal(follow_symlinks::resolve(&cluster, &mut command, global.literal)).await?;
         match command {
             Command::Put(args) => {
                 interrupt::notify_on_signal(|stop| put::put(&cluster, out, args, stop)).await
@@ -208,7 +209,7 @@ async fn client_command(
         Command::Write(args) => edit::write(cluster, out, args).await,
         Command::Mv(args) => rename::mv(cluster, out, args).await,
         Command::Rm(args) => remove::rm(cluster, out, args).await,
-        Command::Restore(args) => names::restore::restore(cluster, out, args).await,
+        Command::Restore(args) => names::undelete::restore(cluster, out, args).await,
         Command::Trash(args) => trash::trash(cluster, out, args).await,
         Command::Chmod(args) => attributes::chmod(cluster, out, args).await,
         Command::Chown(args) => attributes::chown(cluster, out, args).await,

@@ -44,7 +44,7 @@ fn next_call_goes_to_the_same_primary_while_its_location_is_valid() {
         fixture.serve_read(&next);
         assert_eq!(fixture.data(call), contents(11)[..8]);
         fixture.assert_idle();
-        fixture.advance(delay);
+        fixture.run_timers_for(delay);
         follow(&mut fixture, handle, offset);
         let sent = fixture.expect_one();
         assert_eq!(sent.to, to, "offset {offset} after {delay} ms");
@@ -118,7 +118,7 @@ fn master_is_polled_while_there_is_no_primary() {
 #[test]
 fn follower_outlasts_the_operation_deadline() {
     let (mut fixture, _, call, request) = locating();
-    fixture.advance(60_000);
+    fixture.run_timers_for(60_000);
     let last = fixture.take_sent().pop().unwrap();
     assert!(last.at == 60_000 && last.request() != request.request() && !fixture.results.contains_key(&call));
 }

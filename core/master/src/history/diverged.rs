@@ -40,7 +40,7 @@ impl LogAuthorityVotes {
         registration: &Registration,
     ) -> bool {
         let accepted = registration.last_leader_lineage.and_then(|lineage| lineage.accepted);
-        cx.catalog.has_masters()
+        cx.catalog.was_ever_replicated()
             && accepted > cx.catalog.adopted()
             && accepted.is_some_and(|accepted| raft.has_outlived(self.view(cx), accepted))
     }

@@ -43,7 +43,7 @@ impl LogAuthorityVotes {
             Phase::Starting if let Some(reason) = raft.membership.unusable_log_reason() => {
                 Err(MasterError::Unavailable(reason.to_string()))
             }
-            Phase::Starting if cx.catalog.has_masters() && !cx.log.is_recovering() => {
+            Phase::Starting if cx.catalog.was_ever_replicated() && !cx.log.is_recovering() => {
                 Err(MasterError::Unavailable(raft.leader_name(self.view(cx))))
             }
             Phase::Starting => {
@@ -98,7 +98,7 @@ impl LogAuthorityVotes {
     /// Returns the error for a request that arrives during a leader election or takeover, and `None` at other
     /// times.
     pub(crate) fn election_error(&self, cx: &Context, raft: &RaftNode) -> Option<MasterError> {
-        let may_lead = cx.catalog.has_masters()
+        let may_lead = cx.catalog.was_ever_replicated()
             && raft.membership.unusable_log_reason().is_none()
             && !cx.log.is_recovering();
         if cx.phase != Phase::Starting || !may_lead || cx.log.is_full() {

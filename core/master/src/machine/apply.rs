@@ -67,7 +67,7 @@ impl Master {
             self.cx.catalog = *catalog;
         }
         for (index, op, payload) in outcome.found.records {
-            let recovered = match self.cx.catalog.has_masters() {
+            let recovered = match self.cx.catalog.was_ever_replicated() {
                 true => self.restore(index, op, payload),
                 false => self.recover_record(index, op, &payload),
             };

@@ -158,7 +158,7 @@ impl Master {
                     }
                 }
             }
-            if self.cx.catalog.has_masters() && !self.raft.runs_raft() && !self.raft.accepts_backup {
+            if self.cx.catalog.was_ever_replicated() && !self.raft.runs_raft() && !self.raft.accepts_backup {
                 // This record makes the master part of a Raft group, which must commit the later records
                 // anew. No client has seen their outcome.
                 reached!("group.founded");

@@ -179,10 +179,13 @@ impl Master {
         self.raft.callers.on_server(now, registration.server);
         if self.cx.phase == Phase::Starting
             && self.raft.leader_term.is_none()
-            && (self.cx.catalog.has_masters() || self.raft.membership.awaited_checkpoint_reason().is_some())
+            && (self.cx.catalog.was_ever_replicated()
+                || self.raft.membership.awaited_checkpoint_reason().is_some())
         {
             // This master is not the leader, so the chunkserver tries the next one.
-            if registration.cluster == Some(self.cx.catalog.cluster()) && self.cx.catalog.has_masters() {
+            if registration.cluster == Some(self.cx.catalog.cluster())
+                && self.cx.catalog.was_ever_replicated()
+            {
                 let is_returning =
                     self.log_authority.comes_from_mistaken_history(&self.cx, &self.raft, &registration);
                 let position =

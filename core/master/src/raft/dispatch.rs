@@ -80,7 +80,8 @@ impl RaftNode {
         }
         // The master's id is read last. A response before that would carry an id that never existed.
         let runs_raft = self.membership.runs_raft || self.membership.accept_deadline.is_some();
-        let lacks_id = self.membership.unreadable.is_some() || view.catalog.has_masters() && !runs_raft;
+        let lacks_id =
+            self.membership.unreadable.is_some() || view.catalog.was_ever_replicated() && !runs_raft;
         if view.log.is_recovering() || lacks_id {
             return;
         }
@@ -138,7 +139,7 @@ impl RaftNode {
             PeerMessage::Overruled(their_position) if is_own && to == me => {
                 return self.on_acceptance_overruled(view, &address, their_position, out);
             }
-            PeerMessage::Raft(_) if is_own && !view.catalog.has_masters() => {
+            PeerMessage::Raft(_) if is_own && !view.catalog.was_ever_replicated() => {
                 return self.respond_to_former_peer(view, sender, out);
             }
             // The group that this master left still writes to its old id. It must not take this master in as a successor.
@@ -157,7 +158,7 @@ impl RaftNode {
             PeerMessage::HasOwnLog => return self.on_invited(view, sender, false, out),
             PeerMessage::Invite => {
                 // The operator may have used another address for a master that is already in the group.
-                let is_member = cluster == view.catalog.cluster() && view.catalog.has_masters();
+                let is_member = cluster == view.catalog.cluster() && view.catalog.was_ever_replicated();
                 let is_member = is_member && (!is_non_member || self.has_same_history(view, from));
                 let peer_message = if is_member { PeerMessage::CanJoin } else { PeerMessage::HasOwnLog };
                 return self.reply(view, sender, peer_message, out);
@@ -234,7 +235,7 @@ impl RaftNode {
     /// Returns whether this master leads a Raft group that does not include `master`.
     fn is_foreign(&self, view: View<'_>, master: u64) -> bool {
         self.leader_term.is_some()
-            && view.catalog.has_masters()
+            && view.catalog.was_ever_replicated()
             && !view.catalog.masters().contains_key(&master)
     }
 
@@ -280,5 +281,7 @@ impl RaftNode {
 
 /// Returns whether the cluster has never been used.
 fn is_unused(catalog: &Catalog) -> bool {
-    !catalog.has_masters() && catalog.places().next().is_none() && catalog.counts() == Counts::default()
+    !catalog.was_ever_replicated()
+        && catalog.places().next().is_none()
+        && catalog.counts() == Counts::default()
 }

@@ -67,7 +67,7 @@ impl RaftNode {
         let Some(invite) = self.membership.invites.first_mut() else { return };
         if can_join {
             invite.responder = Some((sender.id, sender.address.clone()));
-            if !view.catalog.has_masters() && !self.membership.is_founding {
+            if !view.catalog.was_ever_replicated() && !self.membership.is_founding {
                 // This master is about to become a voter, so its id and vote must be durable first.
                 self.membership.is_founding = true;
                 self.ballot = Ballot { term: 1, vote: 0 };
@@ -85,7 +85,7 @@ impl RaftNode {
     /// Continues after this master's id has become durable.
     pub(super) fn on_vote_written(&mut self, view: View<'_>) {
         self.on_id_persisted();
-        if core::mem::take(&mut self.membership.is_founding) && !view.catalog.has_masters() {
+        if core::mem::take(&mut self.membership.is_founding) && !view.catalog.was_ever_replicated() {
             let Membership { me, address, .. } = &self.membership;
             let master = *me;
             let address = address.clone();
@@ -97,7 +97,7 @@ impl RaftNode {
     /// one. `is_ready` is set once this master has started leading.
     pub(crate) fn advance_membership(&mut self, view: View<'_>, is_ready: bool, out: &mut Actions) {
         self.request_to_join(view, out);
-        if self.leader_term.is_none() || !view.catalog.has_masters() || !is_ready {
+        if self.leader_term.is_none() || !view.catalog.was_ever_replicated() || !is_ready {
             return;
         }
         self.raise_feature_level(view);
@@ -353,7 +353,7 @@ impl RaftNode {
             full: view.log.is_full(),
             feature_level: Some(levels::LATEST),
         };
-        if !view.catalog.has_masters() {
+        if !view.catalog.was_ever_replicated() {
             return Vec::from([own]);
         }
         let progress = self.consensus.progress();

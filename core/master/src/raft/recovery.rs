@@ -62,7 +62,7 @@ impl RaftNode {
         if self.install_or_remove_checkpoint(view, out) {
             return;
         }
-        match view.catalog.has_masters() {
+        match view.catalog.was_ever_replicated() {
             true => self.votes.read(out),
             false => out.push(Action::StartSingleMaster),
         }

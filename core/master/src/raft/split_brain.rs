@@ -291,7 +291,7 @@ impl RaftNode {
         reached!("group.overruled");
         let reason = self.describe_split_brain(view, address, their_position);
         out.note(Level::Alarm, reason.clone());
-        if !view.catalog.has_masters() {
+        if !view.catalog.was_ever_replicated() {
             return out.halt(reason, false);
         }
         self.split_brain_state.rival = Some((address.clone(), their_position));

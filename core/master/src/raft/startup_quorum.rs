@@ -236,7 +236,7 @@ impl RaftNode {
     pub(crate) fn master_ahead(&self, view: View<'_>) -> Option<(&Address, LogPosition)> {
         // In a Raft group, only objections from its own members count.
         let counts =
-            |master: u64| !view.catalog.has_masters() || view.catalog.masters().contains_key(&master);
+            |master: u64| !view.catalog.was_ever_replicated() || view.catalog.masters().contains_key(&master);
         let own = (self.membership.me, self.consensus.raft_status().term);
         let mut others = self.startup.peer_statuses.recent(view.now).filter(|(master, ..)| counts(*master));
         others.find_map(|(_, address, status)| {

@@ -19,8 +19,8 @@ use super::options::Options;
 use super::preserve::mode_without_acl;
 use crate::args::{ConcatArgs, CpArgs};
 use crate::modes::{creation_mode, new_file_mode};
-use crate::names::links::link_target;
-use crate::names::scratch::ScratchPaths;
+use crate::names::follow_symlinks::link_target;
+use crate::names::scratch_class::ScratchPaths;
 use crate::names::snapshot;
 use crate::paths::{
     base_name, check_target, contents_of, join, resolve_destination, stat_if_exists, without_slash,

@@ -26,7 +26,7 @@ use crate::args::SyncArgs;
 use crate::interrupt::Stop;
 use crate::modes::new_directory_mode;
 use crate::names::pattern::Excluded;
-use crate::names::scratch::ScratchPaths;
+use crate::names::scratch_class::ScratchPaths;
 use crate::names::snapshot;
 use crate::paths::{join, parent};
 use crate::tally::Tally;

@@ -12,7 +12,7 @@ use runtime_real::config::as_time;
 use runtime_real::status::{Health, cold_json, health};
 use serde_json::{Value, json};
 
-use super::class_fallback;
+use super::class_wait_fallback;
 use crate::args::ClassCommand;
 use crate::operate::cold;
 use crate::tally::for_each_operand;
@@ -62,8 +62,8 @@ pub(crate) async fn class(
             }
             for path in &paths.all {
                 match wait_until_stored(cluster, out, path, deadline).await {
-                    Err(error) if class_fallback::is_unsupported(&error) => {
-                        return class_fallback::wait_for_cluster(cluster, timeout).await;
+                    Err(error) if class_wait_fallback::is_unsupported(&error) => {
+                        return class_wait_fallback::wait_for_cluster(cluster, timeout).await;
                     }
                     result => result?,
                 }

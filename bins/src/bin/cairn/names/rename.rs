@@ -10,8 +10,8 @@ use cairn_core::message::{FileKind, MasterRequest};
 use runtime_real::client::Cluster;
 use serde_json::json;
 
-use super::links;
-use super::scratch::ScratchPaths;
+use super::follow_symlinks;
+use super::scratch_class::ScratchPaths;
 use crate::args::MvArgs;
 use crate::paths::{base_name, check_target, resolve_destination, without_slash};
 use crate::tally::for_each_operand;
@@ -54,7 +54,7 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
 async fn replace(cluster: &Cluster, from: &str, to: &str) -> Result<()> {
     let source = cluster.stat(from).await?;
     if source.kind == FileKind::Link {
-        links::link_target(cluster, from, to).await?;
+        follow_symlinks::link_target(cluster, from, to).await?;
     }
     if source.directory {
         // Only this request replaces an empty directory. If it fails, the next one reports the usual error.

@@ -10,7 +10,7 @@ use cairn_core::time::UnixMs;
 use runtime_real::client::{Cluster, Difference, DifferenceKind, Schedule};
 use serde_json::json;
 
-use super::scratch::ScratchPaths;
+use super::scratch_class::ScratchPaths;
 use crate::args::SnapshotCommand;
 use crate::paths::{join, without_slash};
 use crate::tally::for_each_operand;

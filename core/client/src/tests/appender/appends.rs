@@ -153,7 +153,7 @@ fn exclusive_writer_opens_at_the_fenced_length_and_releases_the_file_on_close() 
         let release = Request(MasterRequest::ReleaseTail { file: NODE, term: TERM });
         assert_eq!(fixture.placed(1, 1, 10), [appended(1, 520), release.clone()]);
         assert_eq!(fixture.call(3, FLUSH), [done(3)]);
-        assert_eq!(fixture.advance(59_999), []);
+        assert_eq!(fixture.run_timers_for(59_999), []);
         let expected = result.clone().map_or_else(|reason| error(2, reason), |_| done(2));
         assert_eq!(fixture.respond_to(release, result), [expected]);
         fixture.assert_released();

@@ -78,7 +78,7 @@ fn lost_connection_is_reopened_once_per_batch_before_the_tail_is_sealed() {
     assert_eq!(fixture.after(10), [batch(1, 1, 0..10)]);
     assert_eq!(fixture.placed(1, 1, 10), [appended(1, 500), batch(1, 2, 0..5)]);
     // The append timeout does not interrupt the pause.
-    assert_eq!(fixture.advance(3_995), []);
+    assert_eq!(fixture.run_timers_for(3_995), []);
     assert_eq!(fixture.disconnect(PRIMARY), [Join(1)]);
     assert_eq!(fixture.after(10), [batch(1, 2, 0..5)]);
     assert_eq!(fixture.disconnect(PRIMARY), sealing(1));
@@ -123,9 +123,9 @@ fn unacknowledged_batch_ends_the_tail_after_the_append_timeout() {
     for (quorum, avoid) in [(2, &[1][..]), (3, &[1, 2, 3])] {
         let mut fixture = opened(status());
         fixture.call(1, append(0..10));
-        assert_eq!(fixture.advance(1_000), []);
+        assert_eq!(fixture.run_timers_for(1_000), []);
         fixture.respond(MasterReply::Tail { grant: Grant { quorum, ..grant(1, 100) }, offset: 500 });
-        assert_eq!(fixture.advance(1_000), []);
+        assert_eq!(fixture.run_timers_for(1_000), []);
         assert_eq!(fixture.call(2, append(0..5)), []);
         assert_eq!(fixture.after(3_000), sealing(1));
         assert_eq!(fixture.respond(tail_end(&fixture, 1, None)), [open_tail(avoid)]);

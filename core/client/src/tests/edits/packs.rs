@@ -299,7 +299,7 @@ fn edit_waits_only_for_older_edits_of_its_file_in_other_packs() {
 fn pack_is_kept_alive_while_it_has_edits_and_ends_when_idle() {
     let keep = [Request(MasterRequest::KeepUpload { upload: UploadId(PACK) })];
     let mut fixture = with_pack(100);
-    assert_eq!(fixture.advance(2_000), []);
+    assert_eq!(fixture.run_timers_for(2_000), []);
     assert_eq!(fixture.call(2, truncate(1, 5)), [truncations(PACK, &[(1, 5)])]);
     assert_eq!(fixture.after(3_000), keep);
     assert_eq!(fixture.after(3_000), keep);

@@ -78,7 +78,7 @@ fn second_file_opens_a_pack_for_the_later_ones() {
     assert_eq!(fixture.call(2, create(PATH)), [begin_pack(), begin_upload()]);
     assert_eq!(fixture.call(3, create(PATH)), [begin_upload()]);
     assert_eq!(fixture.respond_to(begin_pack(), Ok(pack(PACK, 100))), []);
-    assert_eq!(fixture.advance(4_000), []);
+    assert_eq!(fixture.run_timers_for(4_000), []);
     assert_eq!(fixture.call(4, create(PATH)), [stat("/dir"), check(PATH)]);
     assert_eq!(fixture.after(5_000), [end_pack(PACK)], "a new file counts as a use of the pack");
 }

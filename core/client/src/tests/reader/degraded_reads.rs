@@ -100,7 +100,7 @@ fn failed_shard_is_replaced_by_one_other() {
 fn late_shard_is_hedged_with_another_at_the_measured_latency() {
     let (mut fixture, _, call) = degraded(&stripe(&[5]), 0);
     let [first_shard, second_shard, _] = fixture.expect_sent();
-    fixture.advance(10);
+    fixture.run_timers_for(10);
     [first_shard, second_shard].iter().for_each(|sent| fixture.serve_read(sent));
     let (spare, _) = fixture.wait_for_message();
     assert_eq!((spare.at, spare.range()), (50, (5, 0, 16)));
@@ -156,9 +156,9 @@ fn server_that_was_overtaken_is_avoided_until_it_delivers() {
         let (mut fixture, handle) = Fixture::reading(&stripe(&[5]));
         let call = fixture.read(handle, 0, 16);
         let direct = fixture.expect_one();
-        fixture.advance(49);
+        fixture.run_timers_for(49);
         fixture.expect_none();
-        fixture.advance(1);
+        fixture.run_timers_for(1);
         fixture.expect_sent::<3>().iter().for_each(|sent| fixture.serve_read(sent));
         assert_eq!(fixture.data(call), contents(1)[..16]);
         fixture.assert_idle();
@@ -203,7 +203,7 @@ fn decode_requests_are_hedged_by_their_own_average_latency() {
     for (latency, expected) in [(None, 100), (Some(0), 10), (Some(30), 120), (Some(90), 250)] {
         let (mut fixture, handle, _) = degraded(&with_decoders(true), 0);
         if let Some(latency) = latency {
-            fixture.advance(latency);
+            fixture.run_timers_for(latency);
             let sent = fixture.expect_one();
             fixture.serve_read(&sent);
             fixture.read(handle, 0, 16);

@@ -32,9 +32,9 @@ fn failed_read_goes_to_another_replica_at_once_and_a_faulty_server_is_avoided_fo
         assert_eq!(fixture.data(call), contents(10)[..8], "{name}");
         assert_eq!(fixture.metric("cairn_client_read_failovers"), 1, "{name}");
         fixture.assert_idle();
-        fixture.advance(9_999);
+        fixture.run_timers_for(9_999);
         assert_eq!(fixture.preferred_servers(handle, 0).contains(&first.to), !is_avoided, "{name}");
-        fixture.advance(1);
+        fixture.run_timers_for(1);
         assert_eq!(fixture.preferred_servers(handle, 0), ["s1", "s2"], "{name}");
     }
 }
@@ -127,7 +127,7 @@ fn one_location_request_serves_all_waiting_pieces_and_leaves_the_others_alone() 
 /// Runs a read until it fails, with a master that always returns `plan` and servers that are always busy.
 fn fail_at_the_deadline(plan: &FilePlan) -> (Fixture, ClientError) {
     let (mut fixture, handle) = Fixture::reading(plan);
-    fixture.advance(1_000);
+    fixture.run_timers_for(1_000);
     let call = fixture.read(handle, 0, 8);
     while !fixture.results.contains_key(&call) {
         match fixture.wait_for_message().0 {
@@ -217,9 +217,9 @@ fn silent_replica_is_retried_after_each_timeout_and_reconnected_after_half_the_d
     let (mut fixture, handle) = Fixture::reading_with(config, &plan);
     fixture.read(handle, 0, 8);
     fixture.expect_one();
-    fixture.advance(4_999);
+    fixture.run_timers_for(4_999);
     assert_eq!(fixture.metric("cairn_client_read_failovers"), 0);
-    fixture.advance(1);
+    fixture.run_timers_for(1);
     assert_eq!(
         (fixture.metric("cairn_client_read_failovers"), fixture.table_size("suspect servers")),
         (1, 1)
@@ -228,7 +228,7 @@ fn silent_replica_is_retried_after_each_timeout_and_reconnected_after_half_the_d
     let (request, _) = fixture.wait_for_message();
     fixture.locate(&request, &plan);
     let second = fixture.expect_one();
-    fixture.advance(5_000);
+    fixture.run_timers_for(5_000);
     assert_eq!(fixture.closed, [second.at + 5_000]);
 }
 
@@ -263,7 +263,7 @@ fn deadline_restarts_when_the_call_or_its_server_makes_progress() {
         unrelated.file = FileId(0);
         fixture.start(ClientRequest::Fetch(unrelated));
         sent.extend(fixture.take_sent());
-        fixture.advance(1_000);
+        fixture.run_timers_for(1_000);
         fixture.serve_read(&sent[served]);
         fixture.run_until(|fixture| fixture.results.contains_key(&call));
         assert_eq!(fixture.elapsed_ms(), deadline, "after {:?}", sent[served]);

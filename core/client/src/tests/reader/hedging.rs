@@ -39,7 +39,7 @@ fn hedging_delay_is_four_times_the_average_latency_within_limits() {
         let (mut fixture, handle) = Fixture::reading(&plan(&[&[1, 2], &[9]]));
         for latency in latencies {
             fixture.read(handle, EXTENT, 1);
-            fixture.advance(*latency);
+            fixture.run_timers_for(*latency);
             let sent = fixture.expect_one();
             fixture.serve_read(&sent);
         }
@@ -55,7 +55,7 @@ fn hedging_delay_is_four_times_the_average_latency_within_limits() {
 fn hedged_twice() -> (Fixture, HandleId, CallId, [Sent; 3]) {
     let (mut fixture, handle) = Fixture::reading(&plan(&[&[1, 2, 3]]));
     let call = fixture.read(handle, 0, 8);
-    fixture.advance(1_000);
+    fixture.run_timers_for(1_000);
     let sent = fixture.expect_sent();
     assert_eq!(sent.each_ref().map(|sent| sent.at), [0, 50, 100]);
     (fixture, handle, call, sent)
@@ -71,9 +71,9 @@ fn first_response_wins_and_the_servers_that_it_overtook_are_avoided_for_one_time
         sent.iter().for_each(|late| fixture.serve_read(late));
         let mut trusted: Vec<&str> = sent[winner..].iter().map(|sent| &*sent.to).collect();
         trusted.sort_unstable();
-        fixture.advance(4_999);
+        fixture.run_timers_for(4_999);
         assert_eq!(fixture.preferred_servers(handle, 0), trusted);
-        fixture.advance(1);
+        fixture.run_timers_for(1);
         assert_eq!(fixture.preferred_servers(handle, 0), ["s1", "s2", "s3"]);
         assert_eq!(fixture.table_size("suspect servers"), 0);
     }
@@ -84,7 +84,7 @@ fn failed_read_is_replaced_at_once_only_if_no_punctual_read_remains() {
     for (failing, delay) in [(0, 50), (1, 0)] {
         let (mut fixture, handle) = Fixture::reading(&plan(&[&[1, 2, 3]]));
         fixture.read(handle, 0, 8);
-        fixture.advance(50);
+        fixture.run_timers_for(50);
         let sent: [Sent; 2] = fixture.expect_sent();
         fixture.reject_read(&sent[failing], busy());
         let (third, waited) = fixture.wait_for_message();
@@ -102,7 +102,7 @@ fn many_reads() -> (Fixture, HandleId, Vec<Sent>) {
     (0..12).for_each(|offset| _ = fixture.read(handle, offset, 1));
     let sent = fixture.take_sent();
     assert!(sent.iter().all(|sent| sent.to == "s1"));
-    fixture.advance(50);
+    fixture.run_timers_for(50);
     fixture.expect_sent::<8>();
     (fixture, handle, sent)
 }
@@ -114,14 +114,14 @@ fn times(sent: &[Sent]) -> Vec<u64> {
 #[test]
 fn hedging_beyond_the_budget_waits_until_the_server_has_been_silent() {
     let (mut fixture, ..) = many_reads();
-    fixture.advance(1_000);
+    fixture.run_timers_for(1_000);
     assert_eq!(times(&fixture.take_sent()), [250; 4]);
 
     let (mut fixture, _, sent) = many_reads();
-    fixture.advance(50);
+    fixture.run_timers_for(50);
     // The average latency is now 100 ms, so silence begins after 400 ms.
     fixture.serve_read(&sent[0]);
-    fixture.advance(1_000);
+    fixture.run_timers_for(1_000);
     assert_eq!(times(&fixture.take_sent()), [650; 4]);
 }
 
@@ -131,7 +131,7 @@ fn reads_on_a_suspect_server_are_hedged_without_a_budget() {
     fixture.read(handle, EXTENT, 1);
     let failing = fixture.expect_one();
     fixture.reject_read(&failing, not_ready());
-    fixture.advance(50);
+    fixture.run_timers_for(50);
     let hedges: Vec<Sent> = fixture.take_sent().into_iter().filter(|sent| sent.to == "s2").collect();
     assert_eq!(times(&hedges), [100; 4]);
 }
@@ -145,7 +145,7 @@ fn ten_successful_reads_earn_one_hedged_read() {
             let sent = fixture.expect_one();
             fixture.serve_read(&sent);
         }
-        fixture.advance(100);
+        fixture.run_timers_for(100);
         assert_eq!(fixture.take_sent().len(), hedges, "after {successes} reads");
     }
 }
@@ -156,7 +156,7 @@ fn unused_budget_does_not_accumulate() {
     fixture.preferred_servers(handle, 0);
     (0..12).for_each(|offset| _ = fixture.read(handle, offset, 1));
     fixture.expect_sent::<12>();
-    fixture.advance(100);
+    fixture.run_timers_for(100);
     fixture.expect_sent::<8>();
 }
 
@@ -164,7 +164,7 @@ fn unused_budget_does_not_accumulate() {
 fn reads_without_an_alternative_do_not_use_the_budget() {
     let (mut fixture, handle) = Fixture::reading(&plan(&[&[1, 2], &[9]]));
     (0..12).for_each(|offset| _ = fixture.read(handle, EXTENT + offset, 1));
-    fixture.advance(100);
+    fixture.run_timers_for(100);
     fixture.expect_sent::<12>();
     fixture.read(handle, 0, 1);
     fixture.expect_one();

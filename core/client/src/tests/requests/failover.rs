@@ -62,7 +62,7 @@ impl FakeMasters {
         self.finish(call)
     }
 
-    fn advance(&mut self, ms: u64) {
+    fn run_timers_for(&mut self, ms: u64) {
         (0..ms).for_each(|_| self.step());
     }
 
@@ -115,10 +115,10 @@ fn follower_redirects_the_client_without_delay() {
 fn silent_leader_delays_calls_only_until_the_next_election() {
     let mut masters = FakeMasters::new();
     masters.call_and_wait();
-    masters.advance(3_000);
+    masters.run_timers_for(3_000);
     masters.silent.push("m1");
     let calls: Vec<CallId> = (0..50).map(|_| masters.start()).collect();
-    masters.advance(1_500);
+    masters.run_timers_for(1_500);
     let copies = masters.contacted.len() - 51;
     assert!(
         (1..6).contains(&copies),
@@ -136,7 +136,7 @@ fn slow_response_from_the_leader_is_accepted() {
     masters.call_and_wait();
     masters.silent.push("m1");
     let call = masters.start();
-    masters.advance(4_000);
+    masters.run_timers_for(4_000);
     masters.silent.clear();
     let request = RequestId(2);
     let message = Message::MasterReply { request, result: Ok(MasterReply::Done) };
@@ -149,7 +149,7 @@ fn client_survives_replacement_of_all_configured_masters() {
     let mut masters = FakeMasters::new();
     masters.advertised = addresses(&["m3", "m4"]);
     masters.call_and_wait();
-    masters.advance(6_000);
+    masters.run_timers_for(6_000);
     masters.call_and_wait();
     masters.stopped = Vec::from(["m1", "m2", "m3"]);
     masters.elect("m4");

@@ -158,17 +158,17 @@ fn outdated_is_returned_only_when_every_master_has_been_tried() {
 #[test]
 fn other_masters_are_probed_in_turn_while_one_is_silent() {
     let (mut fixture, ..) = started();
-    fixture.advance(500);
+    fixture.run_timers_for(500);
     fixture.start(stat());
-    fixture.advance(1_250);
+    fixture.run_timers_for(1_250);
     assert_eq!(
         schedule(&fixture.take_sent()),
         [(500, "m1"), (1_000, "m2"), (1_250, "m3"), (1_500, "m2"), (1_750, "m3")]
     );
     assert_eq!(fixture.metric("cairn_client_requests_resent"), 4);
-    fixture.advance(3_249);
+    fixture.run_timers_for(3_249);
     fixture.take_sent();
-    fixture.advance(1);
+    fixture.run_timers_for(1);
     assert_eq!(schedule(&fixture.take_sent())[0], (5_000, "m2"), "the timeout moves the request");
     fixture.start(stat());
     assert_eq!(fixture.expect_one().to, "m2");
@@ -179,11 +179,11 @@ fn master_is_silent_only_from_its_last_response_or_first_unanswered_request() {
     let (mut fixture, _, first) = started();
     fixture.start(stat());
     let second = fixture.expect_one();
-    fixture.advance(800);
+    fixture.run_timers_for(800);
     fixture.reply(&second, Ok(MasterReply::Done));
     assert_eq!(fixture.wait_for_message().0.at, 1_800);
     fixture.reply(&first, Ok(MasterReply::Done));
-    fixture.advance(2_000);
+    fixture.run_timers_for(2_000);
     fixture.start(stat());
     assert_eq!(fixture.expect_one().to, "m1");
     assert_eq!(fixture.wait_for_message().1, 1_000);
@@ -212,7 +212,7 @@ fn rejection_by_a_probed_master_does_not_disturb_the_request() {
 #[test]
 fn redirect_to_a_silent_master_is_not_followed() {
     let (mut fixture, _, _) = started();
-    fixture.advance(5_000);
+    fixture.run_timers_for(5_000);
     let moved = fixture.take_sent().pop().unwrap();
     fixture.reply(&moved, Err(redirect("m1")));
     let (retry, waited) = fixture.wait_for_message();
@@ -259,7 +259,7 @@ fn queued_change_times_out_unsent_or_takes_the_place_of_one_that_timed_out() {
     );
     let calls: Vec<CallId> = (0..49).map(|_| fixture.start(chmod())).collect();
     fixture.expect_sent::<48>();
-    fixture.advance(1);
+    fixture.run_timers_for(1);
     let later = fixture.start(chmod());
     let (sent, _) = fixture.wait_for_message();
     assert_eq!(sent.at, 1_000);
@@ -280,7 +280,7 @@ fn list_of_masters_is_refreshed_every_minute_or_hourly_if_the_master_does_not_su
         let mut fixture = Fixture::with_masters(ClientConfig::default(), &["m1"]);
         fixture.sees_refreshes = true;
         for (delay, refreshes) in [(0, 0), (4_999, 0), (1, 1), (interval - 1, 0), (1, 1)] {
-            fixture.advance(delay);
+            fixture.run_timers_for(delay);
             fixture.start(stat());
             let request = fixture.expect_one();
             fixture.reply(&request, Ok(MasterReply::Done));
@@ -300,7 +300,7 @@ fn changes_carry_the_time_of_a_client_that_has_a_clock() {
             at_zero: UnixNs::from_nanos(1_000_000_007 - i128::from(START.0)),
             is_precise,
         });
-        fixture.advance(2);
+        fixture.run_timers_for(2);
         fixture.start(chmod());
         fixture.start(stat());
         let times = fixture.expect_sent().map(|sent| match sent.message {
@@ -324,7 +324,7 @@ fn unset_storage_options_come_from_the_configuration() {
 #[test]
 fn retry_carries_its_age_and_ends_when_the_master_has_forgotten_the_outcome() {
     let mut fixture = Fixture::with_masters(ClientConfig::default(), &["m1"]);
-    fixture.advance(7);
+    fixture.run_timers_for(7);
     let call = fixture.start(chmod());
     assert!(matches!(fixture.expect_one().message, Message::MasterRequest { age_ms: 0, .. }));
     let (retry, waited) = fixture.wait_for_message();

@@ -32,7 +32,7 @@ fn permitted_staleness_never_reaches_back_before_the_clients_own_change() {
     assert_eq!(stale_ms(&complete(&mut fixture, stat())), 2_000);
     assert_eq!(stale_ms(&complete(&mut fixture, chmod())), 0);
     for (delay, expected) in [(0, 1), (700, 700), (700, 1_400), (700, 2_000)] {
-        fixture.advance(delay);
+        fixture.run_timers_for(delay);
         assert_eq!(stale_ms(&complete(&mut fixture, stat())), expected);
     }
     assert_eq!(oldest_response(&mut fixture), None);
@@ -69,11 +69,11 @@ fn newest_catalog_serves_for_thirty_seconds_and_its_age_is_reported() {
     let fallback = find_fallback_master(&mut fixture);
     fixture.reply(&fallback, Ok(MasterReply::Done));
     assert_eq!(oldest_response(&mut fixture).map(|age| age.abs_diff(10_000 + fallback.at) <= 1), Some(true));
-    fixture.advance(31_498 - fixture.elapsed_ms());
+    fixture.run_timers_for(31_498 - fixture.elapsed_ms());
     let last = complete(&mut fixture, stat());
     assert_eq!((&*last.to, stale_ms(&last)), ("m2", UNBOUNDED_STALENESS));
     assert!(oldest_response(&mut fixture) >= Some(41_497));
-    fixture.advance(2);
+    fixture.run_timers_for(2);
     find_fallback_master(&mut fixture);
 }
 
@@ -89,7 +89,7 @@ fn fallback_ends_when_a_leader_responds_or_its_master_fails() {
         },
         |fixture| {
             fixture.start(stat());
-            fixture.advance(5_000);
+            fixture.run_timers_for(5_000);
             fixture.take_sent();
         },
     ];

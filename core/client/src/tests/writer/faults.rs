@@ -77,13 +77,13 @@ fn append_timeout_runs_from_the_oldest_record_or_the_last_commit() {
     ];
     for (event, remaining_ms) in events {
         let mut fixture = writing(32);
-        assert_eq!(fixture.advance(1_000), []);
+        assert_eq!(fixture.run_timers_for(1_000), []);
         event(&mut fixture);
         assert_eq!(fixture.after(remaining_ms), [WARN, seal(1, None)]);
     }
     let mut fixture = writing(10);
     commit(&mut fixture, 1, 10);
-    assert_eq!(fixture.advance(58_000), []);
+    assert_eq!(fixture.run_timers_for(58_000), []);
     fixture.call(2, write(10..20));
     assert_eq!(fixture.after(2_000), [Request(MasterRequest::KeepUpload { upload: UPLOAD })]);
     assert_eq!(fixture.after(2_000), [WARN, seal(1, None)]);

@@ -222,7 +222,7 @@ fn upload_is_kept_alive_one_interval_after_its_last_request() {
     let mut fixture = created(Cluster::config());
     assert_eq!(fixture.after(60_000), [KEEP_UPLOAD]);
     assert_eq!(fixture.reject(denied()), []);
-    assert_eq!(fixture.advance(10_000), []);
+    assert_eq!(fixture.run_timers_for(10_000), []);
     assert_eq!(fixture.call(1, write(0..10)), [done(1), open_chunk(0, &[])]);
     fixture.respond(granted(1, 100));
     commit(&mut fixture, 1, 10);

@@ -34,9 +34,9 @@ impl RaftNode {
         let has_unconfirmed_votes =
             with_status(false).next().is_some() || confirmed_voters * 2 <= view.catalog.voters();
         // No other master confirms one that continues alone after `--accept-backup`.
-        let is_alone = !view.catalog.has_masters() && view.catalog.term() > 0;
-        let needs_servers =
-            is_alone || view.catalog.has_masters() && has_absent_voter && has_unconfirmed_votes;
+        let continues_without_group = !view.catalog.was_ever_replicated() && view.catalog.term() > 0;
+        let needs_servers = continues_without_group
+            || view.catalog.was_ever_replicated() && has_absent_voter && has_unconfirmed_votes;
         self.startup.recorded_by = needs_servers.then(BTreeSet::new);
         self.startup.leader_since = view.now;
         self.startup.server_reports.clear();
@@ -87,7 +87,7 @@ impl RaftNode {
         let recorded_by = self.startup.recorded_by.as_ref()?;
         let known = view.catalog.places().count();
         let is_late = view.now >= self.startup.leader_since + ms(view.config.dead_after_ms);
-        if !view.catalog.has_masters() && is_late && !recorded_by.is_empty() {
+        if !view.catalog.was_ever_replicated() && is_late && !recorded_by.is_empty() {
             return None;
         }
         let count = view.catalog.places().filter(|(server, _)| recorded_by.contains(server)).count();

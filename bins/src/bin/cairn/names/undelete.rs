@@ -8,7 +8,7 @@ use cairn_core::id::TrashId;
 use runtime_real::client::Cluster;
 use serde_json::json;
 
-use super::scratch::ScratchPaths;
+use super::scratch_class::ScratchPaths;
 use super::trash::list_trash;
 use crate::args::RestoreArgs;
 use crate::paths::{base_name, join, resolve_destination};

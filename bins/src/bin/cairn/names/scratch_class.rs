@@ -10,7 +10,7 @@ use cairn_core::error::{ClientError, MasterError};
 use runtime_real::client::{ClassProgress, Cluster, StorageClass};
 
 use super::class::poll_progress;
-use super::class_fallback;
+use super::class_wait_fallback;
 use crate::paths::join;
 
 /// The paths with the class `scratch`, whose data is only in memory. Data that is moved or copied out of them
@@ -95,8 +95,8 @@ impl ScratchPaths<'_> {
             Ok(page.in_memory == 0)
         };
         let progress = poll_progress(self.cluster, to, is_page_done).await;
-        if progress.as_ref().is_err_and(class_fallback::is_unsupported) {
-            return class_fallback::warn_unconfirmed(self.out, to);
+        if progress.as_ref().is_err_and(class_wait_fallback::is_unsupported) {
+            return class_wait_fallback::warn_unconfirmed(self.out, to);
         }
         match progress
             .map_err(|error| error.context(format!("{to}: exists, but is not yet safe from power loss")))?
