@@ -34,7 +34,7 @@ def two_pods_share_a_volume() -> None:
         claim("shared")
         start_pod("ann", "shared", runAsUser=1001, runAsGroup=1001, fsGroup=2000)
         start_pod("bob", "shared", runAsUser=1002, runAsGroup=1002, fsGroup=2000)
-        run(*shell("ann", "umask 007; mkdir /data/team; echo ann > /data/team/file; umask 077; echo own > /data/private"))
+        run(*shell("ann", "cd /data; umask 022; mkdir team; echo ann > team/file; echo own > private; chmod 600 private"))
         run(*shell("bob", "echo bob >> /data/team/file"))
         require(run(*shell("ann", "cat /data/team/file")) == "ann\nbob\n", "the pods see different files")
         require(run(*shell("bob", "stat -c %u:%g /data/team/file")) == "1001:2000\n", "the file has other owners")

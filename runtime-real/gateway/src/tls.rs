@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::DEFAULT_CIPHER_SUITES;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -158,7 +160,10 @@ impl PemFiles {
         let key = PrivateKeyDer::from_pem_slice(&read_pem(&self.key)?);
         let key = key.map_err(|_| TlsError::NoKey(self.key.clone()))?;
         self.check_validity_period(&chain[0])?;
-        let config = ServerConfig::builder_with_provider(cairn_trust::provider())
+        // The cluster's own connections use only two suites of TLS 1.3.
+        let mut provider = CryptoProvider::clone(&cairn_trust::provider());
+        provider.cipher_suites = DEFAULT_CIPHER_SUITES.to_vec();
+        let config = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.clone(), key));
         let mut config = config.map_err(|error| self.explain(error))?;

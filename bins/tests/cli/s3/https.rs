@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::DEFAULT_CIPHER_SUITES;
 use rustls::pki_types::CertificateDer;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, SupportedProtocolVersion};
@@ -37,8 +39,10 @@ impl Pair {
     ) -> std::io::Result<TlsStream> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::clone(self.0.cert.der())).unwrap();
+        let mut provider = CryptoProvider::clone(&cairn_trust::provider());
+        provider.cipher_suites = DEFAULT_CIPHER_SUITES.to_vec();
         let config =
-            ClientConfig::builder_with_provider(cairn_trust::provider()).with_protocol_versions(&[version]);
+            ClientConfig::builder_with_provider(Arc::new(provider)).with_protocol_versions(&[version]);
         let config = config.unwrap().with_root_certificates(roots).with_no_client_auth();
         let mut connection =
             ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();

@@ -56,11 +56,17 @@ metadata:
 {{- if or (eq $wanted "true") (and (eq $wanted "auto") $installed) }}true{{ end }}
 {{- end }}
 
-{{/* Not empty on OpenShift. `helm upgrade --reuse-values` leaves values unset that the installed chart lacked. */}}
+{{/*
+Not empty on OpenShift. `helm upgrade --reuse-values` leaves values unset that the installed chart lacked.
+Masters that already run as a fixed user keep it, because their disks belong to that user.
+*/}}
 {{- define "cairn.openShift" -}}
 {{- $wanted := toString .Values.openShift }}
-{{- $installed := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
-{{- if or (eq $wanted "true") (and (ne $wanted "false") $installed) }}true{{ end }}
+{{- if eq $wanted "true" }}true
+{{- else if and (ne $wanted "false") (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+  {{- $masters := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-master" (include "cairn.name" .)) }}
+  {{- if ne (dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $masters | int) 65534 }}true{{ end }}
+{{- end }}
 {{- end }}
 
 {{/* The host part of an address that listens on all interfaces. */}}
@@ -85,6 +91,11 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
   {{- $anti := $affinity.podAntiAffinity | default dict }}
   {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
   {{- $_ := set $affinity "podAntiAffinity" (set $anti $required (append (get $anti $required | default list) $term)) }}
+{{- end }}
+{{- if and (eq $component "gateway") (not $affinity) }}
+  {{- /* A spread constraint turns off the scheduler's own spreading over nodes. */}}
+  {{- $preference := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
+  {{- $affinity = dict "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list $preference)) }}
 {{- end }}
 {{- $spread := $own.topologySpreadConstraints }}
 {{- if and (or $isServer (eq $component "gateway")) (not (hasKey $own "topologySpreadConstraints")) }}
