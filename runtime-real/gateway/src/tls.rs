@@ -49,7 +49,7 @@ pub enum TlsError {
     #[error("the certificate in {0:?} is not valid yet; check this machine's clock")]
     NotValidYet(PathBuf),
     #[error(
-        "cannot use {certificate:?} with {key:?}: {error}; an X.509 v3 certificate with an RSA, ECDSA or Ed25519 key is required"
+        "cannot use {certificate:?} with {key:?}: {error}; an X.509 v3 certificate with an RSA, P-256, P-384 or Ed25519 key is required"
     )]
     Unsupported { certificate: PathBuf, key: PathBuf, error: rustls::Error },
 }
