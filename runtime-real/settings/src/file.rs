@@ -8,7 +8,7 @@ use cairn_core_types::config::{CHUNK_UNIT, MAX_CHUNK_BYTES, SettingError};
 use serde::de::DeserializeOwned;
 
 use super::reader::{self, Findings, OutOfRange, Quoted};
-use super::tree::{Content, Node, Problem, problem};
+use super::tree::{Content, LineError, Node, problem};
 use super::values::Kind;
 use super::{ChunkserverOptions, ClientOptions, ConfigError, MasterOptions, keys, text, tree};
 
@@ -31,7 +31,7 @@ pub(super) fn parse<T: Settings>(file: &Path, bytes: &[u8]) -> Result<T, ConfigE
     tree::parse(&text).and_then(|root| settings(&root)).map_err(|problem| parse_error(problem.to_string()))
 }
 
-fn settings<T: Settings>(root: &Node) -> Result<T, Problem> {
+fn settings<T: Settings>(root: &Node) -> Result<T, LineError> {
     let others = [
         ("a master's settings", reader::keys::<MasterOptions>()),
         ("a chunkserver's settings", reader::keys::<ChunkserverOptions>()),
@@ -50,7 +50,7 @@ fn settings<T: Settings>(root: &Node) -> Result<T, Problem> {
 
 /// `secure` and `closed` are one setting, and serde rejects a field that is given twice. If the file has both and they agree, this returns the
 /// file without `secure`.
-fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Problem> {
+fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, LineError> {
     let given = |key| entry(root, key).filter(|entry| !matches!(entry.value.content, Content::Empty));
     let (Some(closed), Some(secure), Content::Section(entries)) =
         (given("closed"), given("secure"), &root.content)
@@ -70,7 +70,7 @@ fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, Problem> {
 
 /// Builds the error for a number that does not fit its type. Validation saw the clamped value, and may have
 /// reported narrower limits.
-fn out_of_range(out_of_range_value: &OutOfRange, validation_error: Option<SettingError>) -> Problem {
+fn out_of_range(out_of_range_value: &OutOfRange, validation_error: Option<SettingError>) -> LineError {
     let key = out_of_range_value.key.rsplit('.').next().unwrap_or(&out_of_range_value.key);
     let permitted = match validation_error {
         Some(SettingError::Range { setting, min, max, .. }) if setting == key => permitted(key, min, max),
@@ -94,7 +94,7 @@ fn permitted(key: &str, min: u64, max: u64) -> String {
 }
 
 /// Adds the line number and the written value to a validation error.
-fn in_file(root: &Node, error: &SettingError) -> Problem {
+fn in_file(root: &Node, error: &SettingError) -> LineError {
     let setting = match error {
         SettingError::Range { setting, .. }
         | SettingError::ChunkBytes { setting, .. }

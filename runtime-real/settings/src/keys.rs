@@ -1,13 +1,13 @@
 //! Detects unknown configuration keys, and suggests the intended one.
 
-use super::tree::{Content, Node, Problem, problem};
+use super::tree::{Content, LineError, Node, problem};
 
 /// The valid keys of each section, by section name. The top level has an empty name.
 pub(super) type KnownKeys = Vec<(String, &'static [&'static str])>;
 
 /// Rejects the first unknown key. `others` has the keys of the other roles, each with a description for the
 /// hint.
-pub(super) fn check(root: &Node, known: &KnownKeys, others: &[(&str, KnownKeys)]) -> Result<(), Problem> {
+pub(super) fn check(root: &Node, known: &KnownKeys, others: &[(&str, KnownKeys)]) -> Result<(), LineError> {
     check_section(root, "", known, others)
 }
 
@@ -16,7 +16,7 @@ fn check_section(
     section: &str,
     known: &KnownKeys,
     others: &[(&str, KnownKeys)],
-) -> Result<(), Problem> {
+) -> Result<(), LineError> {
     let (Some(keys), Content::Section(entries)) = (keys_of(known, section), &node.content) else {
         return Ok(());
     };

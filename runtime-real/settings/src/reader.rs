@@ -10,7 +10,7 @@ use serde::de::value::{SeqDeserializer, StrDeserializer};
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::tree::{Content, Entry, Node, Problem, problem};
+use super::tree::{Content, Entry, LineError, Node, problem};
 use super::values::{self, Kind, NumberError};
 
 /// The key of a daemon's data directories, which is special in two ways. Paths may contain commas. An empty
@@ -18,15 +18,15 @@ use super::values::{self, Kind, NumberError};
 /// did not name.
 const DATA_KEY: &str = "data";
 
-impl serde::de::Error for Problem {
+impl serde::de::Error for LineError {
     fn custom<T: std::fmt::Display>(message: T) -> Self {
         problem(0, message.to_string())
     }
 }
 
-impl std::error::Error for Problem {}
+impl std::error::Error for LineError {}
 
-impl std::fmt::Display for Problem {
+impl std::fmt::Display for LineError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.line {
             0 => f.write_str(&self.what),
@@ -56,12 +56,12 @@ pub(super) struct Findings {
 }
 
 /// Deserializes a struct from the parsed file.
-pub(super) fn read<T: DeserializeOwned>(root: &Node, findings: &Findings) -> Result<T, Problem> {
+pub(super) fn read<T: DeserializeOwned>(root: &Node, findings: &Findings) -> Result<T, LineError> {
     T::deserialize(Value { node: root, key: "", section: "", findings })
 }
 
 /// Reads a top-level entry as a boolean.
-pub(super) fn flag(entry: &Entry) -> Result<bool, Problem> {
+pub(super) fn flag(entry: &Entry) -> Result<bool, LineError> {
     let value = Value { node: &entry.value, key: &entry.key, section: "", findings: &Findings::default() };
     serde::Deserialize::deserialize(value)
 }
@@ -87,12 +87,12 @@ impl Value<'_> {
         if self.section.is_empty() { self.key.to_owned() } else { format!("{}.{}", self.section, self.key) }
     }
 
-    fn invalid(&self, what: impl std::fmt::Display) -> Problem {
+    fn invalid(&self, what: impl std::fmt::Display) -> LineError {
         problem(self.node.line, format!("{}: {what}", self.name()))
     }
 
     /// Returns the value as text. `usage` is the hint for a value that is a list or a section.
-    fn text(&self, usage: &str) -> Result<&str, Problem> {
+    fn text(&self, usage: &str) -> Result<&str, LineError> {
         match &self.node.content {
             Content::Text(text) => Ok(text),
             Content::Empty => Ok(""),
@@ -103,7 +103,7 @@ impl Value<'_> {
         }
     }
 
-    fn number(&self, max: u64) -> Result<u64, Problem> {
+    fn number(&self, max: u64) -> Result<u64, LineError> {
         let kind = Kind::of(self.key);
         let text = self.text("give one number")?;
         let out_of_range = |substitute| {
@@ -124,7 +124,7 @@ impl Value<'_> {
     }
 
     /// Returns the entries of a list, which may also be written as a single string.
-    fn list(&self) -> Result<Vec<String>, Problem> {
+    fn list(&self) -> Result<Vec<String>, LineError> {
         let is_path = self.key == DATA_KEY;
         let mut values = Vec::new();
         let mut add = |text: &str, is_scalar: bool| {
@@ -169,7 +169,7 @@ impl Value<'_> {
         Ok(values)
     }
 
-    fn entries(&self) -> Result<&[Entry], Problem> {
+    fn entries(&self) -> Result<&[Entry], LineError> {
         match &self.node.content {
             Content::Section(entries) => Ok(entries),
             Content::Empty => Ok(&[]),
@@ -202,7 +202,7 @@ impl std::fmt::Display for Quoted<'_> {
 
 macro_rules! numbers {
     ($($method:ident $visit:ident $type:ident;)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, LineError> {
             let number = self.number($type::MAX.into())?;
             visitor.$visit($type::try_from(number).unwrap_or($type::MAX))
         })*
@@ -210,14 +210,14 @@ macro_rules! numbers {
 }
 
 impl<'de> Deserializer<'de> for Value<'_> {
-    type Error = Problem;
+    type Error = LineError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, LineError> {
         let text = self.text("give one value")?;
         visitor.visit_str(if self.key == DATA_KEY { text } else { text.trim() })
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, LineError> {
         let text = self.text("give yes or no")?;
         let boolean = values::boolean(text);
         visitor.visit_bool(boolean.ok_or_else(|| {
@@ -232,7 +232,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
         deserialize_u64 visit_u64 u64;
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, LineError> {
         visitor.visit_some(self)
     }
 
@@ -240,14 +240,14 @@ impl<'de> Deserializer<'de> for Value<'_> {
         self,
         _name: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Problem> {
+    ) -> Result<V::Value, LineError> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, LineError> {
         // Entries are deserialized as plain strings, so add the key and line to their errors.
         let entries = SeqDeserializer::new(self.list()?.into_iter());
-        visitor.visit_seq(entries).map_err(|problem: Problem| self.invalid(problem))
+        visitor.visit_seq(entries).map_err(|problem: LineError| self.invalid(problem))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -255,7 +255,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
         _name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Problem> {
+    ) -> Result<V::Value, LineError> {
         let text = self.text("give one word")?;
         let intended = variants.iter().find(|word| word.eq_ignore_ascii_case(text.trim()));
         let intended = intended.ok_or_else(|| {
@@ -273,7 +273,7 @@ impl<'de> Deserializer<'de> for Value<'_> {
         _name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Problem> {
+    ) -> Result<V::Value, LineError> {
         self.findings.keys.borrow_mut().push((self.key.to_owned(), fields));
         let entries = self.entries()?.iter();
         visitor.visit_map(Entries { entries, value: None, section: self.key, findings: self.findings })
@@ -294,9 +294,9 @@ struct Entries<'a> {
 }
 
 impl<'de> MapAccess<'de> for Entries<'_> {
-    type Error = Problem;
+    type Error = LineError;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Problem> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, LineError> {
         self.value = None;
         for entry in self.entries.by_ref() {
             if !matches!(entry.value.content, Content::Empty) {
@@ -314,7 +314,7 @@ impl<'de> MapAccess<'de> for Entries<'_> {
         key.map(|key| seed.deserialize(key)).transpose()
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Problem> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, LineError> {
         let Some(entry) = self.value.take() else {
             return Err(problem(0, "a value was requested before its key"));
         };

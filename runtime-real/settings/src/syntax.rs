@@ -2,10 +2,10 @@
 
 use granit_parser::{ErrorKind, ScanError};
 
-use super::tree::{Problem, problem};
+use super::tree::{LineError, problem};
 
 /// Converts a parser error in `text` into a message for the user.
-pub(super) fn explain(text: &str, error: &ScanError) -> Problem {
+pub(super) fn explain(text: &str, error: &ScanError) -> LineError {
     let at = error.marker().line().max(1);
     let lines: Vec<&str> = text.lines().collect();
     let line = |number: usize| lines.get(number - 1).copied().unwrap_or_default();
@@ -25,7 +25,7 @@ pub(super) fn explain(text: &str, error: &ScanError) -> Problem {
 }
 
 /// Builds the error for a file that consists of a single string.
-pub(super) fn no_settings(line: usize, text: &str) -> Problem {
+pub(super) fn no_settings(line: usize, text: &str) -> LineError {
     let remedy = remedy_for_line(text).unwrap_or_else(|| {
         let text = super::reader::Quoted(text);
         format!("{text} is not a setting; settings are written `key: value`, one per line")

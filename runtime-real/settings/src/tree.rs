@@ -17,15 +17,15 @@ const MAX_MERGED: usize = 10_000;
 
 /// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Problem {
+pub(super) struct LineError {
     /// The line number, or 0 if unknown.
     pub(super) line: usize,
     /// The problem and its remedy.
     pub(super) what: String,
 }
 
-pub(super) fn problem(line: usize, what: impl Into<String>) -> Problem {
-    Problem { line, what: what.into() }
+pub(super) fn problem(line: usize, what: impl Into<String>) -> LineError {
+    LineError { line, what: what.into() }
 }
 
 /// A value in the tree.
@@ -54,7 +54,7 @@ pub(super) struct Entry {
 }
 
 impl Node {
-    pub(super) fn new(line: usize, content: Content) -> Result<Rc<Node>, Problem> {
+    pub(super) fn new(line: usize, content: Content) -> Result<Rc<Node>, LineError> {
         let child_depth = match &content {
             Content::Empty | Content::Text(_) => None,
             Content::List(list) => list.iter().map(|node| node.depth).max(),
@@ -95,7 +95,7 @@ struct Builder {
 }
 
 /// Parses a file, which may have only one non-empty document.
-pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Problem> {
+pub(super) fn parse(text: &Text) -> Result<Rc<Node>, LineError> {
     let options = granit_parser::options! {
         emit_comments: false, flow_nesting_limit: MAX_DEPTH, block_nesting_limit: MAX_DEPTH,
     };
@@ -127,7 +127,7 @@ pub(super) fn parse(text: &Text) -> Result<Rc<Node>, Problem> {
 }
 
 impl Builder {
-    fn on_event(&mut self, event: Event<'_>, line: usize) -> Result<(), Problem> {
+    fn on_event(&mut self, event: Event<'_>, line: usize) -> Result<(), LineError> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 self.check(&text, line)?;
@@ -163,7 +163,7 @@ impl Builder {
         Ok(())
     }
 
-    fn check(&self, text: &str, line: usize) -> Result<(), Problem> {
+    fn check(&self, text: &str, line: usize) -> Result<(), LineError> {
         if self.is_lossy && text.contains(char::REPLACEMENT_CHARACTER) {
             return Err(problem(
                 line,
@@ -173,7 +173,7 @@ impl Builder {
         Ok(())
     }
 
-    fn value(&mut self, node: Rc<Node>, anchor: usize) -> Result<(), Problem> {
+    fn value(&mut self, node: Rc<Node>, anchor: usize) -> Result<(), LineError> {
         if anchor != 0 {
             self.anchors.insert(anchor, node.clone());
         }
@@ -198,7 +198,7 @@ impl Builder {
     }
 
     /// Adds the entries merged with `<<`. The section's own entries take precedence, then earlier merges.
-    fn merge(&mut self, mut entries: Vec<Entry>, merged: &[Rc<Node>]) -> Result<Vec<Entry>, Problem> {
+    fn merge(&mut self, mut entries: Vec<Entry>, merged: &[Rc<Node>]) -> Result<Vec<Entry>, LineError> {
         let mut seen: HashMap<String, usize> = HashMap::new();
         for entry in &entries {
             if let Some(first) = seen.insert(entry.key.clone(), entry.line) {
@@ -231,7 +231,7 @@ impl Builder {
 
 /// Returns whether the tag is `!!str`. Rejects the tags of other programs (`!include`, `!env`), which would
 /// otherwise be silently ignored.
-fn has_string_tag(tag: Option<&Tag>, line: usize) -> Result<bool, Problem> {
+fn has_string_tag(tag: Option<&Tag>, line: usize) -> Result<bool, LineError> {
     match tag {
         None => Ok(false),
         Some(tag) if tag.is_yaml_core_schema() => Ok(tag.core_suffix() == Some("str")),
