@@ -193,7 +193,7 @@ pub fn disk_result(result: &DiskResult) -> String {
         Ok(DiskOk::Done) => "done".into(),
         Ok(DiskOk::Data(data)) => format!("at={} len={}", data.offset, data.len()),
         Ok(DiskOk::Entries(entries)) => format!("entries={}", entries.len()),
-        Ok(DiskOk::Stamp(stamp)) => format!("stamp={stamp:?}"),
+        Ok(DiskOk::DirectoryStamp(stamp)) => format!("stamp={stamp:?}"),
         Ok(DiskOk::Space { free, .. }) => format!("free={free}"),
         Err(error) => format!("error: {error}"),
     }

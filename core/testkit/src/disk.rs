@@ -90,7 +90,7 @@ impl MemoryDisk {
                 self.names.entry((path.volume, alloc::format!("{}/", path.name))).or_insert(0);
             }
             DiskRequest::List(path) => return Ok(DiskOk::Entries(self.list(path))),
-            DiskRequest::Stamp(_) => return Ok(DiskOk::Stamp(None)),
+            DiskRequest::DirectoryStamp(_) => return Ok(DiskOk::DirectoryStamp(None)),
             DiskRequest::Read { path, offset, length } => {
                 let file = self.file(path)?;
                 let start = (*offset as usize).min(file.cached.len());

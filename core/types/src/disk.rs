@@ -48,8 +48,8 @@ pub enum DiskRequest {
     MakeDir(DiskPath),
     /// Lists a directory's entries, in no particular order. → [`DiskOk::Entries`]
     List(DiskPath),
-    /// Returns a stamp of the last change to a directory's entries. → [`DiskOk::Stamp`]
-    Stamp(DiskPath),
+    /// Returns a stamp of the last change to a directory's entries. → [`DiskOk::DirectoryStamp`]
+    DirectoryStamp(DiskPath),
     /// Reads up to `length` bytes at `offset`, fewer at the end of the file. → [`DiskOk::Data`], whose payload has CRCs
     /// computed by the runtime for each 64 KiB block.
     Read {
@@ -104,7 +104,7 @@ impl DiskRequest {
         match self {
             DiskRequest::MakeDir(path)
             | DiskRequest::List(path)
-            | DiskRequest::Stamp(path)
+            | DiskRequest::DirectoryStamp(path)
             | DiskRequest::Sync(path)
             | DiskRequest::Remove(path)
             | DiskRequest::SyncDir(path)
@@ -152,7 +152,7 @@ pub enum DiskOk {
     Entries(Vec<Entry>),
     /// A number that stays the same until an entry of the directory is created, renamed or removed. `None`
     /// shortly after a change, while a further change could still get the same number.
-    Stamp(Option<u64>),
+    DirectoryStamp(Option<u64>),
     /// The bytes that were read.
     Data(Payload),
     /// The capacity of the file system.

@@ -41,7 +41,7 @@ impl Display for DiskRequest {
         match self {
             DiskRequest::MakeDir(path) => write!(f, "MakeDir {path}"),
             DiskRequest::List(path) => write!(f, "List {path}"),
-            DiskRequest::Stamp(path) => write!(f, "Stamp {path}"),
+            DiskRequest::DirectoryStamp(path) => write!(f, "Stamp {path}"),
             DiskRequest::Read { path, offset, length } => write!(f, "Read {path} at={offset} len={length}"),
             DiskRequest::Write { path, offset, data, create } => {
                 let length: usize = data.iter().map(|bytes| bytes.len()).sum();
@@ -63,7 +63,7 @@ impl Display for DiskLine<'_> {
         match self.0 {
             Ok(DiskOk::Done) => f.write_str("ok"),
             Ok(DiskOk::Entries(entries)) => write!(f, "ok entries={}", entries.len()),
-            Ok(DiskOk::Stamp(stamp)) => write!(f, "ok stamp={stamp:?}"),
+            Ok(DiskOk::DirectoryStamp(stamp)) => write!(f, "ok stamp={stamp:?}"),
             Ok(DiskOk::Data(payload)) => write!(f, "ok at={} len={}", payload.offset, payload.len()),
             Ok(DiskOk::Space { total, free, .. }) => write!(f, "ok total={total} free={free}"),
             Err(error) => write!(f, "error={error:?}"),

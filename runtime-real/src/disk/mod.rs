@@ -177,7 +177,7 @@ fn volume_of(request: &DiskRequest) -> u16 {
         DiskRequest::Space { volume } | DiskRequest::SyncAll { volume } => return *volume,
         DiskRequest::MakeDir(path)
         | DiskRequest::List(path)
-        | DiskRequest::Stamp(path)
+        | DiskRequest::DirectoryStamp(path)
         | DiskRequest::Read { path, .. }
         | DiskRequest::Write { path, .. }
         | DiskRequest::Sync(path)

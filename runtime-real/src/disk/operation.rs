@@ -71,7 +71,7 @@ fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest, hint: DiskHin
     match request {
         DiskRequest::MakeDir(path) => make_dir(files, &path.name).map(done),
         DiskRequest::List(path) => list(files, path),
-        DiskRequest::Stamp(path) => stamp(files, path),
+        DiskRequest::DirectoryStamp(path) => stamp(files, path),
         DiskRequest::Read { path, offset, length } => read(files, pool, path, *offset, *length, hint),
         DiskRequest::Write { path, offset, data, create } => {
             let file = files.open(&path.name, *create)?;
@@ -159,7 +159,7 @@ fn stamp(files: &Files, path: &DiskPath) -> io::Result<DiskOk> {
     let is_settled = UNIX_EPOCH
         .elapsed()
         .is_ok_and(|now| now.checked_sub(changed).is_some_and(|age| age > Duration::from_secs(2)));
-    Ok(DiskOk::Stamp(is_settled.then_some(changed.as_nanos() as u64)))
+    Ok(DiskOk::DirectoryStamp(is_settled.then_some(changed.as_nanos() as u64)))
 }
 
 fn read(

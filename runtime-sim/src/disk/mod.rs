@@ -97,7 +97,10 @@ impl IoError {
 
     /// Returns whether the failure left the disk as it was.
     pub fn is_read(&self) -> bool {
-        matches!(self.request, DiskRequest::Read { .. } | DiskRequest::List(_) | DiskRequest::Stamp(_))
+        matches!(
+            self.request,
+            DiskRequest::Read { .. } | DiskRequest::List(_) | DiskRequest::DirectoryStamp(_)
+        )
     }
 }
 

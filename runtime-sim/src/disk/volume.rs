@@ -91,7 +91,7 @@ impl Volume {
         match request {
             DiskRequest::MakeDir(path) => self.make_dir(&path.name),
             DiskRequest::List(path) => self.list(&path.name, context.rng),
-            DiskRequest::Stamp(path) => self.stamp(&path.name),
+            DiskRequest::DirectoryStamp(path) => self.stamp(&path.name),
             DiskRequest::Read { path, offset, length } => self.read(&path.name, offset, length),
             DiskRequest::Write { path, offset, data, create } => self.write(&path.name, offset, data, create),
             DiskRequest::Sync(path) => {
@@ -135,7 +135,7 @@ impl Volume {
             }
         }
         let errors_per_million = match request {
-            DiskRequest::Read { .. } | DiskRequest::List(_) | DiskRequest::Stamp(_) => {
+            DiskRequest::Read { .. } | DiskRequest::List(_) | DiskRequest::DirectoryStamp(_) => {
                 self.faults.read_errors_per_million
             }
             DiskRequest::Sync(_) | DiskRequest::SyncDir(_) | DiskRequest::SyncAll { .. } => {
@@ -251,7 +251,7 @@ impl Volume {
         if !self.is_dir(name) {
             return Err(DiskError::NotFound);
         }
-        Ok(DiskOk::Stamp(Some(self.stamps.get(name).copied().unwrap_or(0))))
+        Ok(DiskOk::DirectoryStamp(Some(self.stamps.get(name).copied().unwrap_or(0))))
     }
 
     /// Returns the entries of a directory, in order.

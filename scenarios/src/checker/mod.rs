@@ -24,9 +24,9 @@ pub use crate::workload::checker::{durability, health, namespace, permissions};
 pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
     ack_durability::watch(cluster, violations);
     alarms::watch(cluster, violations);
-    counted_replicas::watch(cluster, violations);
+    counted_only_if_reported::watch(cluster, violations);
     claims::watch(cluster, violations);
-    commits::watch(cluster, violations);
+    seal_covers_commits::watch(cluster, violations);
     committed::watch(cluster, violations);
     drops::watch(cluster, violations);
     batch_headers::watch(cluster, violations);
@@ -40,7 +40,7 @@ pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
     one_log::watch(cluster, violations);
     one_primary::watch(cluster, violations);
     placement::watch(cluster, violations);
-    primaries::watch(cluster, violations);
+    primary_leases::watch(cluster, violations);
     durable_votes::watch(cluster, violations);
     purges::watch(cluster, violations);
     quarantine::watch(cluster, violations);
@@ -48,11 +48,11 @@ pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
     leader_disk::watch(cluster, violations);
     seal_basis::watch(cluster, violations);
     serves_all::watch(cluster, violations);
-    sessions::watch(cluster, violations);
+    unique_session_ids::watch(cluster, violations);
     tokens::watch(cluster, violations);
     usage::watch(cluster, violations);
     versions::watch(cluster, violations);
-    votes::watch(cluster, violations);
+    vote_durability::watch(cluster, violations);
     master_recovery::watch(cluster, violations);
     quorums::watch(cluster, violations);
     references::watch(cluster, violations);

@@ -80,7 +80,10 @@ impl Run {
                 EventDetails::DiskCompleted { result: Ok(_), .. },
                 Some(EventDetails::DiskStarted { request, .. }),
             ) => {
-                matches!(**request, DiskRequest::Stamp(_) | DiskRequest::Space { .. } | DiskRequest::List(_))
+                matches!(
+                    **request,
+                    DiskRequest::DirectoryStamp(_) | DiskRequest::Space { .. } | DiskRequest::List(_)
+                )
             }
             (EventDetails::Received { .. }, Some(EventDetails::Sent { message, .. })) => matches!(
                 **message,

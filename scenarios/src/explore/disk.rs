@@ -128,7 +128,7 @@ impl Disk {
         match request {
             DiskRequest::Read { .. }
             | DiskRequest::List(_)
-            | DiskRequest::Stamp(_)
+            | DiskRequest::DirectoryStamp(_)
             | DiskRequest::Space { .. } => true,
             DiskRequest::MakeDir(path) => self.names.contains_key(&path.name),
             DiskRequest::Remove(path) => self.id(&path.name).is_err(),
@@ -141,7 +141,7 @@ impl Disk {
         match request {
             DiskRequest::MakeDir(path) => self.make_directory(&path.name),
             DiskRequest::List(path) => return self.list(&path.name),
-            DiskRequest::Stamp(_) => return Ok(DiskOk::Stamp(None)),
+            DiskRequest::DirectoryStamp(_) => return Ok(DiskOk::DirectoryStamp(None)),
             DiskRequest::Read { path, offset, length } => {
                 let file = self.file(&path.name)?;
                 let start = (*offset as usize).min(file.cached.len());

@@ -2,7 +2,7 @@
 
 use cairn_core::client::FileEdit;
 use cairn_core::id::FileId;
-use scenarios::checker::{commits, seal_basis, votes};
+use scenarios::checker::{seal_basis, seal_covers_commits, vote_durability};
 use scenarios::operator::recover_log;
 
 use super::*;
@@ -16,7 +16,7 @@ fn run_on(servers: usize, scenario: impl AsyncFnOnce(Fixture) + Send + 'static) 
     shape.chunkserver.tail_idle_ms = 20_000;
     run_scenario_on(71, shape, true, async move |fixture| {
         let violations = Violations::default();
-        for watch in [commits::watch, seal_basis::watch, votes::watch] {
+        for watch in [seal_covers_commits::watch, seal_basis::watch, vote_durability::watch] {
             watch(&fixture.cluster, &violations);
         }
         // The checkers must see the registrations.

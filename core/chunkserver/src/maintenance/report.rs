@@ -119,7 +119,7 @@ impl Reports {
                     let Ok(dir) = u8::from_str_radix(&entry.name, 16) else { continue };
                     scan.in_flight += 1;
                     let continuation = Continuation::ReportStamp(ScanTarget { scan: id, volume, dir });
-                    cx.out.disk(DiskRequest::Stamp(directory(volume, dir)), continuation);
+                    cx.out.disk(DiskRequest::DirectoryStamp(directory(volume, dir)), continuation);
                 }
             }
             (Ok(DiskOk::Entries(entries)), Some(_)) => {
@@ -158,7 +158,7 @@ impl Reports {
             return invariant_violated!(cx.out, "scan {id} ended before its disk operations");
         };
         let dir_key = (volume, dir);
-        if let Ok(DiskOk::Stamp(Some(stamp))) = result {
+        if let Ok(DiskOk::DirectoryStamp(Some(stamp))) = result {
             if self.complete_dirs.get(&dir_key) == Some(&stamp) {
                 scan.unchanged.insert(dir_key);
                 scan.in_flight -= 1;

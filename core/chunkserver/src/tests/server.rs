@@ -55,7 +55,7 @@ impl Event {
     /// Whether this is a disk operation other than a listing or a measurement.
     fn is_operation(&self) -> bool {
         let Effect::Disk { request, .. } = &self.effect else { return false };
-        !matches!(request, DiskRequest::List(_) | DiskRequest::Stamp(_) | DiskRequest::Space { .. })
+        !matches!(request, DiskRequest::List(_) | DiskRequest::DirectoryStamp(_) | DiskRequest::Space { .. })
     }
 
     fn as_fetch(&self) -> Option<Fetch> {
@@ -217,7 +217,9 @@ impl Server {
     fn execute(&mut self, op: OpId, request: &DiskRequest, event: &str) {
         let result = match self.failures.iter().position(|(prefix, _)| event.starts_with(prefix)) {
             Some(at) => Err(self.failures.remove(at).1),
-            None if matches!(request, DiskRequest::Stamp(_)) => Ok(DiskOk::Stamp(self.stamp)),
+            None if matches!(request, DiskRequest::DirectoryStamp(_)) => {
+                Ok(DiskOk::DirectoryStamp(self.stamp))
+            }
             None => self.disk.perform(request),
         };
         self.inputs.push_back(Input::DiskDone { op, result });

@@ -107,7 +107,7 @@ pub(super) fn disk_event(request: &DiskRequest) -> String {
         DiskRequest::Read { offset, length, .. } => with_range("read", *offset, u64::from(*length)),
         DiskRequest::MakeDir(_) => format!("mkdir {path}"),
         DiskRequest::List(_) => format!("list {path}"),
-        DiskRequest::Stamp(_) => format!("stamp {path}"),
+        DiskRequest::DirectoryStamp(_) => format!("stamp {path}"),
         DiskRequest::Sync(_) | DiskRequest::SyncDir(_) => format!("sync {path}"),
         DiskRequest::Truncate { length, .. } => format!("truncate {path} {length}"),
         DiskRequest::Rename { from, to } => format!("rename {} {}", short_path(from), short_path(to)),

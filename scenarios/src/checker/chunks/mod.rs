@@ -2,21 +2,21 @@
 
 pub mod ack_durability;
 pub mod classes;
-pub mod commits;
-pub mod counted_replicas;
+pub mod counted_only_if_reported;
+mod decode_tickets;
 pub mod drops;
 pub(crate) mod grants;
 pub mod identical;
 pub mod leaks;
 pub mod one_primary;
 pub mod placement;
-pub mod primaries;
+pub mod primary_leases;
 mod registered;
 pub mod replication;
 pub mod seal_basis;
-pub mod sessions;
+pub mod seal_covers_commits;
 pub mod stripes;
-mod tickets;
 pub mod tokens;
+pub mod unique_session_ids;
 pub mod versions;
-pub mod votes;
+pub mod vote_durability;

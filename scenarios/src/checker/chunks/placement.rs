@@ -19,7 +19,7 @@ use crate::violation::Violations;
 
 pub(super) const NAME: &str = "placement";
 
-/// Checks every grant and copy order. Drops are checked in `counted_replicas`, which knows the servers' reports.
+/// Checks every grant and copy order. Drops are checked in `counted_only_if_reported`, which knows the servers' reports.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     watch_orders(cluster, violations.clone());
     let cluster_handle = cluster.clone();

@@ -19,7 +19,7 @@ use cairn_core::message::{
 };
 use cairn_core::time::{Span, Time};
 
-use super::tickets::Tickets;
+use super::decode_tickets::Tickets;
 use crate::cluster::{Cluster, lock};
 use crate::violation::Violations;
 

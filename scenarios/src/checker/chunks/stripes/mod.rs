@@ -1,6 +1,6 @@
 //! Checks erasure-coded stripes (invariants 70 to 72): parity matches the data byte for byte, each shard has
 //! its own server, no unneeded shard is retained, and no stripe is dissolved before its chunks are replicated
-//! again. `counted_replicas` checks whether a replica may be dropped.
+//! again. `counted_only_if_reported` checks whether a replica may be dropped.
 
 pub mod losses;
 pub mod shrinking;
