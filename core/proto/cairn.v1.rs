@@ -1549,6 +1549,333 @@ pub struct CompactionReport {
     #[prost(bool, tag = "3")]
     pub is_complete: bool,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetFeedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Absent to disable the feed.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<FeedSettings>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedSettings {
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    /// The group that may read the feed, besides root.
+    #[prost(string, optional, tag = "2")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListFeedsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListFeedsReply {
+    #[prost(oneof = "list_feeds_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<list_feeds_reply::Outcome>,
+}
+/// Nested message and enum types in `ListFeedsReply`.
+pub mod list_feeds_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Feeds(super::Feeds),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Feeds {
+    #[prost(message, repeated, tag = "1")]
+    pub feeds: ::prost::alloc::vec::Vec<FeedStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedStatus {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<FeedSettings>,
+    #[prost(uint64, tag = "3")]
+    pub used_bytes: u64,
+    #[prost(message, optional, tag = "4")]
+    pub oldest: ::core::option::Option<FeedCursor>,
+    #[prost(message, optional, tag = "5")]
+    pub newest: ::core::option::Option<FeedCursor>,
+}
+/// A position between two events.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedCursor {
+    #[prost(uint64, tag = "1")]
+    pub generation: u64,
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadFeedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub start: ::core::option::Option<FeedStart>,
+    /// With 0, the reply only states the position of `start`.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedStart {
+    #[prost(oneof = "feed_start::Body", tags = "1, 2, 3")]
+    pub body: ::core::option::Option<feed_start::Body>,
+}
+/// Nested message and enum types in `FeedStart`.
+pub mod feed_start {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "1")]
+        Oldest(super::Empty),
+        #[prost(message, tag = "2")]
+        Now(super::Empty),
+        #[prost(message, tag = "3")]
+        Cursor(super::FeedCursor),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadFeedReply {
+    #[prost(oneof = "read_feed_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<read_feed_reply::Outcome>,
+}
+/// Nested message and enum types in `ReadFeedReply`.
+pub mod read_feed_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        FeedPage(super::FeedPage),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FeedPage {
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<FeedEvent>,
+    #[prost(message, optional, tag = "2")]
+    pub next: ::core::option::Option<FeedCursor>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedEvent {
+    /// The position after this event.
+    #[prost(message, optional, tag = "1")]
+    pub cursor: ::core::option::Option<FeedCursor>,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(enumeration = "FeedEventKind", tag = "3")]
+    pub kind: i32,
+    /// Relative to the directory, and empty for the directory itself.
+    #[prost(string, tag = "4")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "5")]
+    pub old_path: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub action: ::core::option::Option<StandbyAction>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyAction {
+    #[prost(oneof = "standby_action::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub body: ::core::option::Option<standby_action::Body>,
+}
+/// Nested message and enum types in `StandbyAction`.
+pub mod standby_action {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Begin {
+        /// Absent for the first copy.
+        #[prost(string, optional, tag = "1")]
+        pub base: ::core::option::Option<::prost::alloc::string::String>,
+        #[prost(string, tag = "2")]
+        pub next: ::prost::alloc::string::String,
+        #[prost(bool, tag = "3")]
+        pub rewind: bool,
+    }
+    /// The totals of the source's snapshot.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Commit {
+        #[prost(uint64, tag = "1")]
+        pub bytes: u64,
+        #[prost(uint64, tag = "2")]
+        pub files: u64,
+        #[prost(uint64, tag = "3")]
+        pub directories: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "1")]
+        Create(super::Empty),
+        #[prost(message, tag = "2")]
+        Demote(super::Empty),
+        #[prost(message, tag = "3")]
+        Claim(super::Empty),
+        #[prost(message, tag = "4")]
+        Begin(Begin),
+        #[prost(message, tag = "5")]
+        Mark(super::MirrorProgress),
+        #[prost(message, tag = "6")]
+        Commit(Commit),
+        #[prost(message, tag = "7")]
+        Promote(super::Empty),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListStandbysRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StandbyReply {
+    #[prost(oneof = "standby_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<standby_reply::Outcome>,
+}
+/// Nested message and enum types in `StandbyReply`.
+pub mod standby_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Standbys(super::Standbys),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Standbys {
+    #[prost(uint64, tag = "1")]
+    pub cluster: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub standbys: ::prost::alloc::vec::Vec<StandbyStatus>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyStatus {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub directory: u64,
+    /// The name of the snapshot that readers see.
+    #[prost(string, tag = "3")]
+    pub published: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub as_of: u64,
+    #[prost(uint64, tag = "5")]
+    pub lag_ms: u64,
+    #[prost(uint64, optional, tag = "6")]
+    pub token: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "7")]
+    pub cycle: ::core::option::Option<MirrorCycle>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorCycle {
+    #[prost(string, optional, tag = "1")]
+    pub base: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub next: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub began: u64,
+    #[prost(message, optional, tag = "4")]
+    pub progress: ::core::option::Option<MirrorProgress>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorProgress {
+    #[prost(string, tag = "1")]
+    pub finished_path: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub entries: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListChangedNodesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// The names of two snapshots.
+    #[prost(string, tag = "3")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "5")]
+    pub position: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListChangedNodesReply {
+    #[prost(oneof = "list_changed_nodes_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<list_changed_nodes_reply::Outcome>,
+}
+/// Nested message and enum types in `ListChangedNodesReply`.
+pub mod list_changed_nodes_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        ChangedNodes(super::ChangedNodes),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangedNodes {
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<ChangedNode>,
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub next: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangedNode {
+    #[prost(string, optional, tag = "1")]
+    pub old_path: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "2")]
+    pub new_path: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "3")]
+    pub linked_file: ::core::option::Option<u64>,
+    #[prost(bool, tag = "4")]
+    pub keeps_content: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListHardLinksRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+    #[prost(uint64, optional, tag = "3")]
+    pub after: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListHardLinksReply {
+    #[prost(oneof = "list_hard_links_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<list_hard_links_reply::Outcome>,
+}
+/// Nested message and enum types in `ListHardLinksReply`.
+pub mod list_hard_links_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        HardLinks(super::HardLinks),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HardLinks {
+    #[prost(string, repeated, tag = "1")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "2")]
+    pub next: ::core::option::Option<u64>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpaceStatus {
     #[prost(uint64, tag = "1")]
@@ -4504,7 +4831,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -4692,6 +5019,20 @@ pub mod master_request {
         FreeRetained(super::FreeRetainedRequest),
         #[prost(message, tag = "225")]
         NextCompaction(super::NextCompactionRequest),
+        #[prost(message, tag = "250")]
+        SetFeed(super::SetFeedRequest),
+        #[prost(message, tag = "251")]
+        ListFeeds(super::ListFeedsRequest),
+        #[prost(message, tag = "252")]
+        ReadFeed(super::ReadFeedRequest),
+        #[prost(message, tag = "253")]
+        Standby(super::StandbyRequest),
+        #[prost(message, tag = "254")]
+        ListStandbys(super::ListStandbysRequest),
+        #[prost(message, tag = "255")]
+        ListChangedNodes(super::ListChangedNodesRequest),
+        #[prost(message, tag = "256")]
+        ListHardLinks(super::ListHardLinksRequest),
     }
 }
 /// Any successful reply.
@@ -4699,7 +5040,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 30, 32, 33, 34, 180, 181, 182"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 30, 32, 33, 34, 180, 181, 182"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -4775,6 +5116,16 @@ pub mod master_reply {
         LogRecovery(super::LogRecovery),
         #[prost(message, tag = "222")]
         Compaction(super::CompactionTask),
+        #[prost(message, tag = "250")]
+        Feeds(super::Feeds),
+        #[prost(message, tag = "251")]
+        FeedPage(super::FeedPage),
+        #[prost(message, tag = "252")]
+        Standbys(super::Standbys),
+        #[prost(message, tag = "253")]
+        ChangedNodes(super::ChangedNodes),
+        #[prost(message, tag = "254")]
+        HardLinks(super::HardLinks),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]
@@ -4964,6 +5315,48 @@ impl DifferenceKind {
         }
     }
 }
+/// Treat an unknown kind as a rescan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FeedEventKind {
+    Unspecified = 0,
+    Create = 1,
+    Write = 2,
+    Attributes = 3,
+    Rename = 4,
+    Delete = 5,
+    Rescan = 6,
+}
+impl FeedEventKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FEED_EVENT_KIND_UNSPECIFIED",
+            Self::Create => "FEED_EVENT_KIND_CREATE",
+            Self::Write => "FEED_EVENT_KIND_WRITE",
+            Self::Attributes => "FEED_EVENT_KIND_ATTRIBUTES",
+            Self::Rename => "FEED_EVENT_KIND_RENAME",
+            Self::Delete => "FEED_EVENT_KIND_DELETE",
+            Self::Rescan => "FEED_EVENT_KIND_RESCAN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FEED_EVENT_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "FEED_EVENT_KIND_CREATE" => Some(Self::Create),
+            "FEED_EVENT_KIND_WRITE" => Some(Self::Write),
+            "FEED_EVENT_KIND_ATTRIBUTES" => Some(Self::Attributes),
+            "FEED_EVENT_KIND_RENAME" => Some(Self::Rename),
+            "FEED_EVENT_KIND_DELETE" => Some(Self::Delete),
+            "FEED_EVENT_KIND_RESCAN" => Some(Self::Rescan),
+            _ => None,
+        }
+    }
+}
 /// The role of a principal in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -5018,6 +5411,9 @@ pub enum ErrorReason {
     QuotaExceeded = 12,
     UsageUnknown = 13,
     OutcomeUnknown = 16,
+    CursorExpired = 17,
+    StandbyDiverged = 18,
+    MirrorFenced = 19,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -5041,6 +5437,9 @@ impl ErrorReason {
             Self::QuotaExceeded => "ERROR_REASON_QUOTA_EXCEEDED",
             Self::UsageUnknown => "ERROR_REASON_USAGE_UNKNOWN",
             Self::OutcomeUnknown => "ERROR_REASON_OUTCOME_UNKNOWN",
+            Self::CursorExpired => "ERROR_REASON_CURSOR_EXPIRED",
+            Self::StandbyDiverged => "ERROR_REASON_STANDBY_DIVERGED",
+            Self::MirrorFenced => "ERROR_REASON_MIRROR_FENCED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -5061,6 +5460,9 @@ impl ErrorReason {
             "ERROR_REASON_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
             "ERROR_REASON_USAGE_UNKNOWN" => Some(Self::UsageUnknown),
             "ERROR_REASON_OUTCOME_UNKNOWN" => Some(Self::OutcomeUnknown),
+            "ERROR_REASON_CURSOR_EXPIRED" => Some(Self::CursorExpired),
+            "ERROR_REASON_STANDBY_DIVERGED" => Some(Self::StandbyDiverged),
+            "ERROR_REASON_MIRROR_FENCED" => Some(Self::MirrorFenced),
             _ => None,
         }
     }

@@ -7,6 +7,7 @@ use super::Catalog;
 use super::apply::Plan;
 use super::names::node::{Kind, Node};
 use super::names::permission;
+use crate::names::namespace::journal::NodeChange;
 use cairn_core_types::access::acl::Acl;
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
@@ -104,6 +105,7 @@ impl Catalog {
                 plan.default.map(|acl| (acl.mode, self.namespace.acls.intern(acl.extended.as_ref(), user)));
         }
         self.namespace.put(plan.file, &Node { acls, mode, ..node });
+        self.namespace.journal.note(plan.file, NodeChange::AttributesSet);
         self.namespace.touch(plan.file, at);
         MasterReply::Status(self.status_for(
             plan.identity,

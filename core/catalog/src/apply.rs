@@ -80,7 +80,9 @@ impl Catalog {
         // Classes do not apply in the trash, so a restored file may have missed a change.
         let is_restore = matches!(plan, Plan::Restore(_));
         self.update_floor(change, &plan);
+        let recording = self.begin_feed_events(&plan);
         let reply = self.commit(plan, at, events);
+        self.finish_feed_events(recording, at);
         if let Some((node, class_before)) = moved
             && (is_restore || class_before != class_of(self, node))
         {
@@ -94,6 +96,12 @@ impl Catalog {
             self.raise_targets_of_moved(*pack, edits, results, events);
         }
         Ok(reply)
+    }
+
+    /// Invalidates the cursors and tokens that the abandoned log of an accepted backup has issued.
+    fn forget_abandoned_history(&mut self, at: UnixMs) {
+        self.feeds.renew_generations(self.unique_to_record(at));
+        self.standbys.revoke_tokens();
     }
 
     /// Returns the node that `plan` relocates, if that may change its storage class.
@@ -143,6 +151,7 @@ impl Catalog {
                 self.uploads.skip(skip);
                 self.skip_generations(drawn.unwrap_or(at.0));
                 self.history.adopt(at);
+                self.forget_abandoned_history(at);
                 self.newly_accepted = self.rules.level >= levels::CLUSTER_HEALTH;
                 // The voters of the abandoned log lose their membership.
                 self.masters.clear();
@@ -158,6 +167,8 @@ impl Catalog {
             }
             Plan::Recount(nodes) => self.namespace.recount(nodes),
             Plan::SetQuota(directory, limits) => self.quotas.set(directory, limits),
+            Plan::SetFeed(directory, settings) => self.commit_set_feed(directory, settings, at),
+            Plan::Standby(plan) => return self.commit_standby(*plan, at, events),
             Plan::SetAcl(plan) => return self.commit_set_acl(&plan, at),
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),
             Plan::Attributes(plan) => self.commit_attributes(&plan, at),

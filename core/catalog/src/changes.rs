@@ -12,6 +12,7 @@ use super::names::path::Path;
 use super::names::permission::{self, EXECUTE, WRITE};
 use super::names::trash::{Deleted, NEVER};
 use crate::command::Change;
+use crate::names::namespace::journal::NodeChange;
 use cairn_core_types::access::acl::NodeKind;
 use cairn_core_types::config::MAX_PATH_BYTES;
 use cairn_core_types::error::{Denial, MasterError, Reason};
@@ -31,7 +32,7 @@ const SETGID_BIT: u16 = 0o2000;
 const OWNER_WRITE_EXECUTE: u16 = 0o300;
 
 /// A chain of directories to create, each inside the previous one.
-pub(super) struct Mkdir<'a> {
+pub(crate) struct Mkdir<'a> {
     identity: &'a Identity,
     pub(super) parent: FileId,
     pub(super) names: Vec<&'a str>,
@@ -271,6 +272,7 @@ impl Catalog {
         node.mode = plan.mode.unwrap_or(node.mode);
         node.modified = plan.modified.unwrap_or(node.modified);
         node.changed = if self.supports_mounts() { Some(self.namespace.clock.time(at)) } else { None };
+        self.namespace.journal.note(plan.node, NodeChange::AttributesSet);
         self.namespace.put(plan.node, &node);
     }
 

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::classes::Classes;
 use super::dedup::Dedup;
 use super::delegations::{Allowances, Delegations, Revoked};
+use super::feeds::Feeds;
 use super::files::ages::Ages;
 use super::files::chunks::ChunkTable;
 use super::files::packs::Packs;
@@ -25,6 +26,7 @@ use super::principals::Principals;
 use super::quotas::Quotas;
 use super::servers::ServerLocations;
 use super::snapshots::{Generations, Ledger, Snapshots};
+use super::standbys::Standbys;
 use super::{Catalog, EarlyDeletions, Rules};
 use crate::tree::Tree;
 use crate::tree::image::Image;
@@ -45,6 +47,7 @@ use cairn_core_types::time::UnixMs;
 ///   delegation exists.
 /// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
 /// - 10: [`UnconfirmedReleases`], the floors of evicted clients, and the count of early deletions. Written from level 8.
+/// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are any.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -133,6 +136,9 @@ impl Catalog {
         if self.image_version() >= 10 {
             rest.extend(codec::encode(&(&self.unconfirmed, &self.dedup.evicted, self.early_deletions)));
         }
+        if self.image_version() >= 11 {
+            rest.extend(codec::encode(&(&self.feeds, &self.standbys)));
+        }
         let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
         let (stored, stripes) = (&self.classes.stored, &self.chunks.stripes.rows);
@@ -160,12 +166,14 @@ impl Catalog {
         let mut trees: Vec<Tree> = trees[..count].iter().copied().cloned().collect();
         let shares = self.has_snapshots();
         trees.extend(self.snapshots.trees());
+        trees.extend(self.feeds.trees());
         Image { trees, shares, rest }
     }
 
     /// The format version of [`Catalog::image`].
     pub fn image_version(&self) -> u32 {
         match self.has_members() {
+            _ if !self.feeds.is_empty() || !self.standbys.is_empty() => 11,
             _ if self.rules.level >= levels::DURABILITY => 10,
             _ if self.rules.level >= levels::QUOTAS => 9,
             _ if self.has_cold() || !self.delegations.is_empty() => 8,
@@ -206,7 +214,7 @@ impl Catalog {
             trees.insert(trees.len().min(TREES - 2), Tree::default());
             trees.insert(trees.len().min(TREES - 1), Tree::default());
         }
-        let snapshot_trees = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
+        let mut snapshot_trees = if trees.len() > TREES { trees.split_off(TREES) } else { Vec::new() };
         let [nodes, entries, extents, chunk_rows, metadata, contents, links, stored, stripes, floors, acls] =
             <[_; TREES]>::try_from(trees).ok()?;
         let mut pack_fields = (Packs::new(), 0, Locks::default(), Version6Fields::default());
@@ -217,6 +225,7 @@ impl Catalog {
         let mut limits = Limits::default();
         let (mut unconfirmed, mut evicted) = (UnconfirmedReleases::default(), None);
         let mut early_deletions = EarlyDeletions::default();
+        let (mut feeds, mut standbys) = <(Feeds, Standbys)>::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -270,6 +279,9 @@ impl Catalog {
                 let base: Version9;
                 if version == 9 {
                     base = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                } else if version == 11 {
+                    (base, unconfirmed, evicted, early_deletions, feeds, standbys) =
+                        codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else {
                     (base, unconfirmed, evicted, early_deletions) =
                         codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
@@ -312,6 +324,7 @@ impl Catalog {
         (classes.floors.0, snapshots.generations) = (floors, generations);
         let (cursor, cursors, quotas, allowances) = limits;
         (namespace.lengths.cursor, namespace.acls.0) = (cursor, acls);
+        feeds.take_trees(&mut snapshot_trees)?;
         snapshots.take_trees(snapshot_trees, cursors, &namespace)?;
         let ((cluster, epoch, applied, latest, rules), term, masters, principals) = head;
         chunks.snapshot_only.now = applied;
@@ -344,6 +357,8 @@ impl Catalog {
             quotas,
             classes,
             snapshots,
+            feeds,
+            standbys,
             memory_only,
             range_tokens,
             newly_accepted: false,

@@ -19,6 +19,7 @@ mod delegations;
 mod digest;
 mod drain;
 mod exchange;
+mod feeds;
 mod files;
 mod garbage;
 mod history;
@@ -37,6 +38,7 @@ mod read;
 mod reclaim;
 mod servers;
 mod snapshots;
+mod standbys;
 mod times;
 pub mod tree;
 mod unnamed;
@@ -215,6 +217,8 @@ pub struct Catalog {
     range_tokens: bool,
     classes: Classes,
     snapshots: Snapshots,
+    feeds: feeds::Feeds,
+    standbys: standbys::Standbys,
     /// All chunkservers store data only in memory.
     memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not store it.
@@ -346,6 +350,16 @@ impl Catalog {
         if self.rules.level >= cairn_core_types::levels::DURABILITY {
             (&self.unconfirmed, self.early_deletions).hash(&mut hasher);
         }
+        if !self.feeds.is_empty() || !self.standbys.is_empty() {
+            (&self.feeds, &self.standbys).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+
+    /// Returns a number that no other record yields, in this cluster or another, even after a backup was restored.
+    fn unique_to_record(&self, at: UnixMs) -> u64 {
+        let mut hasher = Digest::default();
+        (self.cluster, self.epoch, self.applied, at).hash(&mut hasher);
         hasher.finish()
     }
 }

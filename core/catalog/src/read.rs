@@ -55,12 +55,14 @@ impl Catalog {
     pub(super) fn status_for(&self, identity: &Identity, id: FileId, node: &Node, path: &str) -> FileStatus {
         let mut status = self.status(id, node, path);
         redact_if_unreadable(identity, &mut status);
+        self.show_published(identity, &mut status);
         status
     }
 
     fn stat_from_root(&self, identity: &Identity, path: &str) -> Result<FileStatus, MasterError> {
         let path = Path::parse(path)?;
-        if let Some(target) = self.resolve_in_snapshot(identity, &path)? {
+        let is_standby = self.standby_on(&path).is_some_and(|(_, depth)| depth == path.parts().len());
+        if !is_standby && let Some(target) = self.resolve_in_snapshot(identity, &path)? {
             return Ok(self.snapshot_node_status(identity, &target, path.text()));
         }
         let (id, node) = self.namespace.find(identity, &path)?;
@@ -107,6 +109,7 @@ impl Catalog {
                 let (mut page, more) = self.namespace.page(id, after, limit);
                 for status in &mut page {
                     redact_if_unreadable(identity, status);
+                    self.show_published(identity, status);
                     status.mark_growing_if(self.tails.chunk(status.node).is_some());
                 }
                 Ok((page, more))

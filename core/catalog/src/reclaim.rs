@@ -52,6 +52,7 @@ impl Catalog {
             self.erase_xattrs(cursor);
             self.classes.erase(cursor);
             self.snapshots.erase(cursor);
+            self.feeds.erase(cursor);
             self.quotas.set(cursor, QuotaLimits::default());
             cursor = self.namespace.erase(cursor);
             if let Some(file) = file {

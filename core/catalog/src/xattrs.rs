@@ -8,6 +8,7 @@ use super::Catalog;
 use super::apply::Plan;
 use super::names::permission::READ;
 use super::snapshots::lookup::Located;
+use crate::names::namespace::journal::NodeChange;
 use crate::tree::number::{key, take_key};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
@@ -63,6 +64,8 @@ impl Catalog {
 
     /// Returns all extended attributes of a file or directory.
     pub fn xattrs(&self, identity: &Identity, file: FileId) -> Result<Vec<Xattr>, MasterError> {
+        let file =
+            self.published_snapshot(identity, file).map_or(file, |number| self.id_in_snapshot(number, file));
         if self.list_of_snapshots(identity, file)?.is_some() {
             return Ok(Vec::new());
         }
@@ -117,6 +120,7 @@ impl Catalog {
             Some(value) => drop(self.namespace.metadata.insert(&xattr_key(file, name), value)),
             None => drop(self.namespace.metadata.remove(&xattr_key(file, name))),
         }
+        self.namespace.journal.note(file, NodeChange::AttributesSet);
         self.namespace.touch(file, at);
     }
 

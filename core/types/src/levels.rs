@@ -120,6 +120,9 @@ pub const SMALL_FILE_EDITS: u32 = 7;
 /// A file that overwrites another one can keep its attributes.
 pub const DURABILITY: u32 = 8;
 
+/// Adds change feeds and standbys. Only root changes the snapshots of mirrors.
+pub const MIRRORING: u32 = 8;
+
 /// The level of this release.
 pub const LATEST: u32 = DURABILITY;
 

@@ -117,4 +117,6 @@ pub(crate) enum Plan<'a> {
     Exchange([changes::Rename<'a>; 2]),
     MakeUnnamed(&'a Identity, Box<Change>),
     Holds(&'a Identity, FileId, &'a [Hold], &'a [FileId]),
+    SetFeed(FileId, Option<&'a cairn_core_types::message::FeedSettings>),
+    Standby(Box<crate::standbys::StandbyPlan<'a>>),
 }

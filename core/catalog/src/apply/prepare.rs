@@ -34,7 +34,12 @@ impl Catalog {
             path,
             if matches!(change, Change::MakeNode { .. }) { "" } else { second_path },
         ])?;
+        self.check_standby_rules(change)?;
         match change {
+            Change::SetFeed { identity, path, settings } => {
+                self.prepare_set_feed(identity, path, settings.as_ref())
+            }
+            Change::Standby { identity, path, action } => self.prepare_standby(identity, path, action),
             Change::Format { cluster } => self.prepare_format(*cluster),
             Change::Start {} => Ok(Plan::Start),
             Change::Adopt {} => Ok(Plan::AcceptBackup(None)),

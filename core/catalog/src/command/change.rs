@@ -37,7 +37,7 @@ use cairn_core_types::levels;
 use cairn_core_types::log::MAX_RECORD;
 use cairn_core_types::message::{
     DelegatedChange, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, NodeAcls, Period,
-    QuotaLimits, Replaces, Schedule, Step, StorageOptions, WriterMark,
+    QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageOptions, WriterMark,
 };
 use cairn_core_types::time::{UnixMs, UnixNs};
 
@@ -992,4 +992,32 @@ changes! {
         trash_entries: u64,
         snapshots: u64,
     } => { level: DURABILITY, user: None, paths: ["", ""], limits: [], touches: [] }
+    /// See [`cairn_core_types::message::MasterRequest::SetFeed`].
+    110 = SetFeed {
+        identity: Identity,
+        path: String,
+        settings: Option<cairn_core_types::message::FeedSettings>,
+    } => {
+        level: MIRRORING,
+        user: Some(identity),
+        paths: [path, ""],
+        limits: [Limit::Principals(&mut settings.iter().flat_map(|settings| &settings.group))],
+        touches: [Touch::Path(path)],
+    }
+    /// See [`cairn_core_types::message::MasterRequest::Standby`].
+    111 = Standby {
+        identity: Identity,
+        path: String,
+        action: StandbyAction,
+    } => {
+        level: MIRRORING,
+        user: Some(identity),
+        paths: [path, ""],
+        limits: match action {
+            StandbyAction::Begin { base, next, .. } => [base.as_deref().unwrap_or(""), next],
+            StandbyAction::Mark(progress) => [progress.finished_path.as_str(), ""],
+            _ => ["", ""],
+        }.map(Limit::Text),
+        touches: [Touch::TreeAt(path)],
+    }
 }

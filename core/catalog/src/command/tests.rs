@@ -316,6 +316,20 @@ fn examples() -> Vec<Change> {
         },
         Change::Reject { response: vec![1, 2] },
         Change::CountEarlyDeletion { trash_entries: 3, snapshots: 4 },
+        Change::SetFeed {
+            identity: user(),
+            path: "/d".into(),
+            settings: Some(cairn_core_types::message::FeedSettings { bytes: 4096, group: Some("g".into()) }),
+        },
+        Change::Standby {
+            identity: user(),
+            path: "/d".into(),
+            action: cairn_core_types::message::StandbyAction::Begin {
+                base: Some("b".into()),
+                next: "n".into(),
+                rewind: true,
+            },
+        },
     ]
 }
 
@@ -416,6 +430,8 @@ fn every_record_matches_its_golden_bytes() {
     105 00cc0000000000000001000000000000007500000000000000000800000000000000010000000000000009000000000000000101000000000000000a00000000000000
     106 00cc0000000000000002000000000000000102
     107 00cc0000000000000003000000000000000400000000000000
+    110 00cc00000000000000010000000000000075010000000000000001000000000000006702000000000000002f6401001000000000000001010000000000000067
+    111 00cc00000000000000010000000000000075010000000000000001000000000000006702000000000000002f64030000000101000000000000006201000000000000006e01
     ");
 }
 
@@ -435,7 +451,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
         42..=50 | 53..=55 | 59..=60 => Some(5),
         51 | 56..=58 | 64..=70 | 75..=77 => Some(6),
         79..=83 | 100 | 102..=106 => Some(7),
-        107 => Some(8),
+        107 | 110..=111 => Some(8),
         _ => None,
     };
     for op in 0..=u8::MAX {

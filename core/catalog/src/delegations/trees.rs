@@ -53,6 +53,7 @@ impl Catalog {
             && self.holder_above(top).is_none()
             && !self.overlaps_revoked(top)
             && !self.has_snapshots_below(top)
+            && !self.is_in_working_tree(top)
             && self.list_delegable_tree(plan.identity, top).is_some_and(|below| self.may_delegate_under_rules(plan, top, &below));
         if may_delegate { Ok(()) } else { Err(not_delegated()) }
     }

@@ -14,6 +14,7 @@ use super::packs::PACK_MODE;
 use crate::apply::Plan;
 use crate::changes::{Discard, NewAttributes};
 use crate::names::namespace::NOWHERE;
+use crate::names::namespace::journal::NodeChange;
 use crate::names::node::{Kind, Node};
 use crate::names::path::Path;
 use crate::names::search_permission::redact_if_unreadable;
@@ -270,6 +271,7 @@ impl Catalog {
         for extent in &new {
             self.chunks.share(extent.chunk, id, extent.length);
         }
+        self.namespace.journal.note(id, NodeChange::Written);
         self.raise_targets(id, &new, events);
         let removed = removed.into_iter().map(|extent| (extent.chunk, Owner::File(id), extent.length));
         self.release(removed.collect(), false, events);
@@ -352,6 +354,7 @@ impl Catalog {
         let done =
             Edited::Done { offset: file.length, length: file.length, content: file.content.unwrap_or(id) };
         let changed = changed.filter(|changed| *changed > modified);
+        self.namespace.journal.note(id, NodeChange::Written);
         self.namespace.put(id, &Node { modified, changed, ..node });
         Ok(done)
     }

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use crate::apply::Plan;
 use crate::changes::{Rename, RenameArgs, Retention};
 use crate::files::edits::EditFiles;
+use crate::names::namespace::journal::NodeChange;
 use crate::names::namespace::{Attributes, NOWHERE};
 use crate::names::node::Node;
 use crate::names::path::Path;
@@ -155,6 +156,7 @@ impl Catalog {
             let Attributes { group, mode, acls, .. } = self.new_file_attributes(plan.by, node.parent, mode);
             self.namespace.put(plan.node, &Node { group, mode, acls, ..node });
         }
+        self.namespace.journal.note(plan.node, NodeChange::AttributesSet);
         match plan.notes.is_empty() {
             true => self.namespace.metadata.remove(&key(plan.node.0)),
             false => self.namespace.metadata.insert(&key(plan.node.0), plan.notes.as_bytes()),

@@ -13,6 +13,7 @@ use super::chunks::{ChunkState, OpenChunk, Owner};
 use super::file::{Contents, Extent, File};
 use super::uploads::check_options;
 use crate::apply::Plan;
+use crate::names::namespace::journal::NodeChange;
 use crate::names::namespace::{EntrySlot, ROOT};
 use crate::names::node::Node;
 use crate::names::path::Path;
@@ -291,6 +292,7 @@ impl Catalog {
         let chunk = self.chunks.grant(open, goal, Owner::File(file), self.packs.contains(&file));
         self.tails.files.entry(file).or_default().chunk = Some(chunk);
         self.track_referenced_end(chunk);
+        self.namespace.journal.note(file, NodeChange::Written);
         events.push(Event::ChunkGranted(chunk));
         self.tail_reply(file, chunk).expect("the chunk was just granted")
     }
@@ -317,6 +319,7 @@ impl Catalog {
     ) -> MasterReply {
         let &SealTail { chunk, version, length, crc, marks, modified } = plan;
         let sealed = self.chunks.seal(chunk, length, crc);
+        self.namespace.journal.note(file, NodeChange::Written);
         events.push(Event::ChunkSealed(sealed));
         let offset = self.length_of(file);
         if let Some(tail) = self.tails.files.get_mut(&file) {

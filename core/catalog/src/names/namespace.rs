@@ -6,6 +6,7 @@
 
 mod changes;
 mod clock;
+pub(crate) mod journal;
 mod lengths;
 mod status;
 
@@ -82,6 +83,8 @@ pub(crate) struct Namespace {
     #[serde(skip)]
     pub(crate) clock: clock::Clock,
     #[serde(skip)]
+    pub(crate) journal: journal::Journal,
+    #[serde(skip)]
     pub(crate) lengths: lengths::Lengths,
     #[serde(skip)]
     pub(crate) acls: AclTable,
@@ -117,6 +120,7 @@ impl Default for Namespace {
             names,
             next,
             clock: Default::default(),
+            journal: Default::default(),
             lengths: Default::default(),
             acls: AclTable::default(),
         };
@@ -140,6 +144,7 @@ impl Namespace {
             names,
             next,
             clock: Default::default(),
+            journal: Default::default(),
             lengths: Default::default(),
             acls: other.acls.clone(),
         }
@@ -367,7 +372,18 @@ impl Namespace {
 
     /// Iterates over a file's hard links. A file that was never linked has none.
     pub(crate) fn links_of(&self, file: FileId) -> impl Iterator<Item = FileId> + '_ {
-        let mut rows = self.links.from(&key(file.0));
+        self.links_after(file, None)
+    }
+
+    /// Like `links_of`, from the link after `after` on.
+    pub(crate) fn links_after(
+        &self,
+        file: FileId,
+        after: Option<FileId>,
+    ) -> impl Iterator<Item = FileId> + '_ {
+        let first =
+            after.map_or_else(|| key(file.0), |after| link_key(file, FileId(after.0.saturating_add(1))));
+        let mut rows = self.links.from(&first);
         core::iter::from_fn(move || {
             let (mut key, _) = rows.next()?;
             if take_key(&mut key)? != file.0 {

@@ -62,6 +62,9 @@ impl Catalog {
         while let Some(directory) = self.namespace.node(parent) {
             self.namespace.require(identity, &directory, EXECUTE, "").map_err(|_| denied())?;
             (top, parent) = (parent, directory.parent);
+            if self.hides_working_tree(identity, top) {
+                return Err(missing());
+            }
         }
         if top == ROOT || self.packs.contains(&top) {
             return Ok(false);

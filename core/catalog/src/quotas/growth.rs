@@ -146,6 +146,7 @@ impl Catalog {
                     growth.apply(*parent, Delta { appendable: 1, ..Delta::default() });
                 }
             }
+            Plan::Snapshot(_, name, _) if self.is_mirror_snapshot(name) => return Ok(()),
             Plan::Snapshot(directory, ..)
             | Plan::ScheduledSnapshot(directory, ..)
             | Plan::TemporarySnapshot(directory, ..) => {

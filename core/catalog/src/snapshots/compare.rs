@@ -17,6 +17,16 @@ pub(super) struct ChangedNodeScan {
 }
 
 impl ChangedNodeScan {
+    /// Continues at a [`ChangedNodeScan::position`]. Any bytes are valid, and none mean the start.
+    pub(super) fn resume(position: &[u8]) -> ChangedNodeScan {
+        let (finished_tables, from) = position.split_first().unwrap_or((&0, &[]));
+        ChangedNodeScan { finished_tables: usize::from(*finished_tables), from: from.into() }
+    }
+
+    pub(super) fn position(&self) -> Vec<u8> {
+        [&[self.finished_tables as u8], &self.from[..]].concat()
+    }
+
     /// Examines about `budget` rows, and calls `visit` for every differing node, possibly more than once.
     /// Returns whether the scan is finished. Directory entries and extents need no scan, because they change
     /// together with their nodes.

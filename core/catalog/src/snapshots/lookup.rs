@@ -14,7 +14,8 @@ use crate::names::search_permission::redact_if_unreadable;
 use crate::read::PageRange;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{FileStatus, Identity};
+use cairn_core_types::levels;
+use cairn_core_types::message::{FileStatus, Identity, MIRROR_SNAPSHOT_PREFIX};
 
 const SNAPSHOT_BIT: u32 = FileId::SNAPSHOT_BIT;
 
@@ -46,8 +47,30 @@ impl Catalog {
             (self.id_in_snapshot(number, status.id), self.id_in_snapshot(number, status.node));
     }
 
-    /// Resolves a path that passes through a `.snapshot` directory. Returns `None` for any other path.
+    /// Resolves a path that passes through a standby or a `.snapshot` directory. Returns `None` for any other path.
     pub(crate) fn resolve_in_snapshot(
+        &self,
+        identity: &Identity,
+        path: &Path<'_>,
+    ) -> Result<Option<SnapshotTarget<'_>>, MasterError> {
+        let published = self.standby_on(path).and_then(|(standby, depth)| {
+            let number = self.published_snapshot(identity, standby)?;
+            Some((number, self.snapshot_namespace(number)?, depth))
+        });
+        let Some((number, namespace, depth)) = published else {
+            return self.resolve_in_named_snapshot(identity, path);
+        };
+        let standby = self.namespace.descend(identity, path, depth)?;
+        match namespace.find_below(identity, standby, path, depth) {
+            Ok((id, node)) => Ok(Some(SnapshotTarget::Found { number, namespace, id, node })),
+            Err(error @ MasterError::NotFound(_)) => {
+                self.resolve_in_named_snapshot(identity, path)?.map(Some).ok_or(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn resolve_in_named_snapshot(
         &self,
         identity: &Identity,
         path: &Path<'_>,
@@ -75,7 +98,32 @@ impl Catalog {
         Ok(Some(SnapshotTarget::Found { number, namespace, id, node }))
     }
 
-    pub(super) fn snapshot_namespace(&self, number: u16) -> Option<&Namespace> {
+    /// Returns the name of a snapshot, or nothing if it does not exist.
+    pub(crate) fn snapshot_name(&self, number: u16) -> &str {
+        self.snapshots.all.get(&number).map_or("", |snapshot| &snapshot.name)
+    }
+
+    pub(crate) fn has_snapshot_named(&self, directory: FileId, name: &str) -> bool {
+        self.snapshots.number_of(directory, name).is_some()
+    }
+
+    pub(crate) fn is_mirror_snapshot(&self, name: &str) -> bool {
+        name.starts_with(MIRROR_SNAPSHOT_PREFIX) && self.has_level(levels::MIRRORING)
+    }
+
+    pub(crate) fn has_room_for_snapshot(&self) -> bool {
+        self.snapshots.all.len() < super::MAX_SNAPSHOTS
+    }
+
+    pub(crate) fn is_snapshot_empty(&self, number: u16) -> bool {
+        let Some(Snapshot { directory, namespace: Some(namespace), .. }) = self.snapshots.all.get(&number)
+        else {
+            return false;
+        };
+        namespace.last_entry(*directory).is_none()
+    }
+
+    pub(crate) fn snapshot_namespace(&self, number: u16) -> Option<&Namespace> {
         self.snapshots.all.get(&number)?.namespace.as_deref()
     }
 
@@ -106,7 +154,10 @@ impl Catalog {
         let snapshot = self.snapshots.all.get(&number).ok_or_else(missing)?;
         self.check_ancestors(identity, snapshot.directory)?;
         let directory = self.namespace.node(snapshot.directory).ok_or_else(missing)?;
-        self.namespace.require(identity, &directory, READ | EXECUTE, &id.to_string())?;
+        // The files of a standby are reached by their ordinary paths, without listing `.snapshot`.
+        if !(self.standbys.contains(snapshot.directory) && self.is_mirror_snapshot(&snapshot.name)) {
+            self.namespace.require(identity, &directory, READ | EXECUTE, &id.to_string())?;
+        }
         let file_id = namespace.file_of_content(file_id).unwrap_or(file_id);
         let node = namespace.node(file_id).ok_or_else(missing)?;
         let mut links = namespace.links_of(file_id).peekable();

@@ -4,6 +4,7 @@
 //! A chunk that only snapshots may need stays in the chunk table without references
 //! ([`super::files::snapshot_only`]), until the leader's garbage collection has found it in no snapshot.
 
+mod changed_nodes;
 mod compare;
 mod diff;
 mod extent_scan;
@@ -46,6 +47,7 @@ pub(super) use generations::Generations;
 pub use holders::Holders;
 pub use restorable::{Restorable, RestorableScan};
 pub(super) use restore::{RestoreArgs, SnapshotRestore};
+pub(super) use schedule::format_second;
 use temporary::TemporarySnapshot;
 pub(super) use temporary::TemporarySnapshotArgs;
 
@@ -275,7 +277,12 @@ impl Catalog {
     }
 
     /// Checks that `identity` may take a snapshot `name` of `path`, and returns the directory.
-    fn check_new_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<FileId, MasterError> {
+    pub(super) fn check_new_snapshot(
+        &self,
+        identity: &Identity,
+        path: &str,
+        name: &str,
+    ) -> Result<FileId, MasterError> {
         let parsed = Path::parse(path)?;
         check_name(name)?;
         let (id, node) = self.namespace.find(identity, &parsed)?;
@@ -357,7 +364,12 @@ impl Catalog {
     }
 
     /// Returns the number of a snapshot of a directory that `identity` owns.
-    fn own_snapshot(&self, identity: &Identity, path: &str, name: &str) -> Result<u16, MasterError> {
+    pub(super) fn own_snapshot(
+        &self,
+        identity: &Identity,
+        path: &str,
+        name: &str,
+    ) -> Result<u16, MasterError> {
         let (id, _) = self.find_owned(identity, path)?;
         self.snapshots
             .number_of(id, name)
@@ -407,6 +419,11 @@ impl Catalog {
         let below = self.snapshots.all.iter().filter(|(_, snapshot)| self.is_below(snapshot.directory, id));
         let mut numbers = Vec::new();
         for (number, Snapshot { directory, .. }) in below {
+            let is_reserved =
+                self.is_mirror_snapshot(self.snapshot_name(*number)) && !permission::is_root(identity);
+            if is_reserved {
+                return Err(MasterError::denied(self.visible_name_of(identity, *directory), Denial::Root));
+            }
             if !self.namespace.owns(identity, &self.namespace.existing_node(*directory)) {
                 return Err(MasterError::denied(
                     self.visible_name_of(identity, *directory),

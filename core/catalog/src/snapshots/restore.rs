@@ -59,7 +59,8 @@ pub(crate) struct SnapshotRestore<'a> {
     pub(crate) top: FileId,
     path: &'a str,
     frozen: Arc<Namespace>,
-    keep_as: &'a str,
+    /// The name of a snapshot of the state before the restore.
+    keep_as: Option<&'a str>,
     undelete_ms: u64,
     discards: Vec<(FileId, String)>,
     /// Entries of the snapshot to recreate, with their subtrees.
@@ -71,6 +72,11 @@ pub(crate) struct SnapshotRestore<'a> {
 }
 
 impl SnapshotRestore<'_> {
+    /// Whether the directory already equals the snapshot.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entry_count == 0 && self.resets.is_empty()
+    }
+
     /// Returns what the restore creates and discards.
     pub(crate) fn growth(&self, catalog: &Catalog) -> Growth {
         let mut growth = Growth::default();
@@ -125,11 +131,22 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let RestoreArgs { path, name, keep_as, undelete_ms } = args;
         let number = self.own_snapshot(identity, path, name)?;
-        let top = self.check_new_snapshot(identity, path, keep_as)?;
-        let frozen = self.snapshots.all[&number]
-            .namespace
-            .clone()
-            .ok_or_else(|| MasterError::NotFound(name.into()))?;
+        self.check_new_snapshot(identity, path, keep_as)?;
+        let plan = self.plan_rollback(identity, path, number)?;
+        Ok(Plan::RestoreSnapshot(SnapshotRestore { keep_as: Some(keep_as), undelete_ms, ..plan }))
+    }
+
+    /// Plans a restore of snapshot `number` that keeps nothing of the present state.
+    pub(crate) fn plan_rollback<'a>(
+        &self,
+        identity: &'a Identity,
+        path: &'a str,
+        number: u16,
+    ) -> Result<SnapshotRestore<'a>, MasterError> {
+        let snapshot = &self.snapshots.all[&number];
+        let top = snapshot.directory;
+        let frozen =
+            snapshot.namespace.clone().ok_or_else(|| MasterError::NotFound(snapshot.name.clone()))?;
         let scope =
             Scope { differing: self.differing_entries(&frozen, top), pinned: self.pinned_directories() };
         let (discards, recreations, resets) = Default::default();
@@ -138,8 +155,8 @@ impl Catalog {
             top,
             path,
             frozen,
-            keep_as,
-            undelete_ms,
+            keep_as: None,
+            undelete_ms: 0,
             discards,
             recreations,
             resets,
@@ -159,7 +176,7 @@ impl Catalog {
                 )));
             }
         }
-        Ok(Plan::RestoreSnapshot(plan))
+        Ok(plan)
     }
 
     /// Returns the entries below `top`, in the snapshot or the live state, at or below which anything
@@ -287,7 +304,9 @@ impl Catalog {
     ) {
         let SnapshotRestore { identity: by, top, frozen, undelete_ms, mut recreations, mut resets, .. } =
             plan;
-        self.commit_snapshot(top, plan.keep_as, false, at);
+        if let Some(name) = plan.keep_as {
+            self.commit_snapshot(top, name, false, at);
+        }
         for (node, path) in plan.discards {
             self.commit_discard(&Discard::new(node, &path, by, undelete_ms), at);
         }

@@ -221,6 +221,13 @@ impl Catalog {
     }
 }
 
+/// Formats a time as `2026-12-23T050709Z`.
+pub(crate) fn format_second(at: UnixMs) -> String {
+    let seconds = at.0 / 1_000;
+    let (hours, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    format!("{}T{:02}{minute:02}{second:02}Z", day_and_hour(hours, false), hours % 24)
+}
+
 /// Formats a number of hours since 1970 as `2026-12-23`, followed by `T05Z` if `with_hour` is set.
 fn day_and_hour(hours: u64, with_hour: bool) -> String {
     // Years start in March here, so that the leap day comes last.

@@ -1,14 +1,11 @@
 //! Reads extents from their chunks, and moves them into a pack.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::future::{Future, poll_fn};
-use core::pin::Pin;
-use core::task::Poll;
 
 use super::{Cleaned, unexpected};
+use crate::join::join_all;
 use crate::{Caller, ClientRequest, ClientResponse, FileEdit, concatenate};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{ChunkId, FileId};
@@ -138,23 +135,4 @@ pub(super) async fn commit_all<C: Caller>(
         }
     }
     Ok(())
-}
-
-/// Runs the futures concurrently and returns their outputs in order.
-async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let mut slots: Vec<Result<Pin<Box<F>>, F::Output>> = futures.map(|future| Ok(Box::pin(future))).collect();
-    poll_fn(|cx| {
-        let mut is_done = true;
-        for slot in &mut slots {
-            if let Ok(future) = slot {
-                match future.as_mut().poll(cx) {
-                    Poll::Ready(output) => *slot = Err(output),
-                    Poll::Pending => is_done = false,
-                }
-            }
-        }
-        if is_done { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    slots.into_iter().filter_map(Result::err).collect()
 }

@@ -148,6 +148,23 @@ impl Master {
             MasterRequest::StatFileSystem { file } => {
                 self.report().file_system_status(identity, file).map(MasterReply::FileSystem)
             }
+            MasterRequest::ListFeeds => {
+                Ok(MasterReply::Feeds { feeds: self.cx.catalog.list_feeds(identity) })
+            }
+            MasterRequest::ReadFeed { path, start, limit } => {
+                self.cx.catalog.read_feed(identity, &path, start, limit).map(MasterReply::FeedPage)
+            }
+            MasterRequest::ListStandbys => {
+                self.cx.catalog.require_root(identity)?;
+                let standbys = self.cx.catalog.list_standbys(self.cx.wall.at(now));
+                Ok(MasterReply::Standbys { cluster: self.cx.catalog.cluster(), standbys })
+            }
+            MasterRequest::ListChangedNodes { path, from, to, position } => {
+                self.cx.catalog.list_changed_nodes(identity, &path, [&from, &to], &position)
+            }
+            MasterRequest::ListHardLinks { file, after } => {
+                self.cx.catalog.list_hard_links(identity, file, after)
+            }
             MasterRequest::Xattrs { file } => {
                 Ok(MasterReply::Xattrs { attributes: self.cx.catalog.xattrs(identity, file)? })
             }

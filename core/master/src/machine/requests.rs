@@ -24,7 +24,9 @@ use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{Address, ChunkId, ClientId, TrashId};
-use cairn_core_types::message::{CompactionReport, CompactionTask, MasterReply, MasterRequest};
+use cairn_core_types::message::{
+    CompactionReport, CompactionTask, MasterReply, MasterRequest, StandbyAction,
+};
 use cairn_core_types::reached;
 use cairn_core_types::requests::Source;
 use cairn_core_types::time::UnixNs;
@@ -302,6 +304,7 @@ impl Master {
         let snapshot_request = match body {
             MasterRequest::CreateSnapshot { .. }
             | MasterRequest::BorrowSnapshot { .. }
+            | MasterRequest::Standby { action: StandbyAction::Demote, .. }
             | MasterRequest::RestoreSnapshot { .. } => Some(body.clone()),
             _ => None,
         };

@@ -5,7 +5,9 @@ use cairn_core_catalog::{Catalog, resolve_options};
 use cairn_core_types::access::Sha256Digest;
 use cairn_core_types::config::MasterConfig;
 use cairn_core_types::levels;
-use cairn_core_types::message::{Identity, Keeping, MasterRequest, StorageClass, StorageOptions};
+use cairn_core_types::message::{
+    FencingToken, Identity, Keeping, MasterRequest, StorageClass, StorageOptions,
+};
 
 /// The default number of replicas for class `scratch`, which need not be durable.
 pub(crate) const SCRATCH_REPLICAS: u8 = 2;
@@ -39,7 +41,8 @@ pub(crate) fn to_change(
     body: MasterRequest,
 ) -> Result<Change, MasterRequest> {
     let identity = identity.clone();
-    let undelete_ms = config.undelete_ms;
+    // The snapshots of a standby keep what its mirror replaces.
+    let undelete_ms = if FencingToken::of(&identity).is_some() { 0 } else { config.undelete_ms };
     let or_default = |replicas| if replicas == 0 { config.replication } else { replicas };
     Ok(match body {
         MasterRequest::Mkdir { path, parents, mode } => Change::Mkdir { identity, path, parents, mode },
@@ -169,6 +172,8 @@ pub(crate) fn to_change(
         }
         MasterRequest::Link { file, to } => Change::Link { identity, file, to },
         MasterRequest::SetLock { holder, file, lock } => Change::SetLock { identity, holder, file, lock },
+        MasterRequest::SetFeed { path, settings } => Change::SetFeed { identity, path, settings },
+        MasterRequest::Standby { path, action } => Change::Standby { identity, path, action },
         // `read_catalog` handles these.
         read @ (MasterRequest::List { .. }
         | MasterRequest::Stat { .. }
@@ -192,6 +197,11 @@ pub(crate) fn to_change(
         | MasterRequest::CheckClass { .. }
         | MasterRequest::Usage { .. }
         | MasterRequest::ListQuotas { .. }
+        | MasterRequest::ListFeeds
+        | MasterRequest::ReadFeed { .. }
+        | MasterRequest::ListStandbys
+        | MasterRequest::ListChangedNodes { .. }
+        | MasterRequest::ListHardLinks { .. }
         | MasterRequest::StatFileSystem { .. }
         | MasterRequest::ListMembers { .. }
         | MasterRequest::ListStrays { .. }

@@ -98,8 +98,8 @@ impl SnapshotJobs {
             Some(Wait::Cooldown(_)) => {
                 "sealing the logs below the directory took too long, so their writers resume first"
             }
-            // Data appended to that tail before the restore is applied would be in neither state.
-            None if matches!(change, Change::RestoreSnapshot { .. })
+            // Data appended to that tail before a restore or demotion is applied would be in no snapshot.
+            None if matches!(change, Change::RestoreSnapshot { .. } | Change::Standby { .. })
                 && directory.is_some_and(|id| opens_tail_below(cx, raft, id)) =>
             {
                 "a log below the directory is just being opened"
@@ -244,6 +244,7 @@ fn directory_of(cx: &Context, change: &Change) -> Option<FileId> {
         Change::ScheduledSnapshot { directory, .. } => Some(*directory),
         Change::Snapshot { path, .. }
         | Change::BorrowSnapshot { path, .. }
+        | Change::Standby { path, .. }
         | Change::RestoreSnapshot { path, .. } => cx.catalog.file_at(path),
         _ => None,
     }
@@ -255,6 +256,7 @@ fn awaits_proposal(cx: &Context, raft: &RaftNode, change: &Change) -> bool {
         Change::ScheduledSnapshot { directory, .. } => cx.catalog.path_of(*directory),
         Change::Snapshot { path, .. }
         | Change::BorrowSnapshot { path, .. }
+        | Change::Standby { path, .. }
         | Change::RestoreSnapshot { path, .. } => Some(path.clone()),
         _ => return pending::affects_deletion(&cx.catalog, raft, change),
     };

@@ -1,6 +1,7 @@
 //! The master's metrics.
 
 use super::Report;
+use super::mirrors::put_mirror_metrics;
 use super::quotas::put_quota_metrics;
 use super::risk::put_risk_metrics;
 use cairn_core_types::message::Medium;
@@ -202,6 +203,7 @@ impl Report<'_> {
             put(&mut metrics, *kind, name, help, *value);
         }
         if !self.raft.follows(self.cx.now) {
+            put_mirror_metrics(&mut metrics, &self.cx.catalog.list_standbys(self.cx.wall.at(self.cx.now)));
             put_risk_metrics(&mut metrics, &status);
             put_quota_metrics(&mut metrics, &self.cx.catalog);
         }

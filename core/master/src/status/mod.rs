@@ -3,6 +3,7 @@
 pub(super) mod backlog;
 mod fsck;
 mod metrics;
+mod mirrors;
 mod quotas;
 mod risk;
 

@@ -79,6 +79,7 @@ causes! {
         displayed "root, to change the owner";
     CreateDevice => (Some(Reason::NotOwner), "root, to create a device node");
     SetQuota => (Some(Reason::NotOwner), "root, to change a quota");
+    ReadFeed => (None, "root, or membership of the feed's group");
     RestoreForeignFiles => (Some(Reason::NotOwner), "root, since what belongs to other users would change")
         displayed "root, because the restore would change files of other users";
     ListAllPaths => (Some(Reason::NotOwner), "root, since paths of all users are told")

@@ -46,10 +46,19 @@ pub enum Reason {
     UsageUnknown,
     /// The master no longer knows whether it executed this request, so retrying it cannot succeed.
     OutcomeUnknown,
+    /// The feed no longer has the events after this cursor, so the consumer must scan the directory again.
+    CursorExpired,
+    /// The standby has changes that its source lacks.
+    StandbyDiverged,
+    /// Another mirror process has claimed the standby, or an operator has promoted it.
+    MirrorFenced,
 }
 
 /// For each reason of an invalid argument: its released ending, and the ending that is displayed instead.
-const ENDINGS: [(Reason, &str, &str); 10] = [
+const ENDINGS: [(Reason, &str, &str); 13] = [
+    (Reason::CursorExpired, RESCAN_ADVICE, RESCAN_ADVICE),
+    (Reason::StandbyDiverged, REWIND_ADVICE, REWIND_ADVICE),
+    (Reason::MirrorFenced, FENCED, FENCED),
     (Reason::QuotaExceeded, QUOTA_ADVICE, QUOTA_ADVICE),
     (Reason::UsageUnknown, ": its usage has not been counted", ": its usage has not been counted"),
     (
@@ -86,6 +95,9 @@ const ENDINGS: [(Reason, &str, &str); 10] = [
     ),
 ];
 pub(super) const QUOTA_ADVICE: &str = "; delete something there, or ask for a higher quota";
+const RESCAN_ADVICE: &str = "; take a new cursor, and then scan the directory again";
+const REWIND_ADVICE: &str = "; `--rewind` keeps them in a snapshot, and continues";
+const FENCED: &str = ": another mirror has taken over the standby, or it was promoted or moved";
 const OUTCOME_UNKNOWN: &str = "the request is too old to tell whether it was executed";
 const IN_TRASH: &str = " in the trash";
 const LEADER: (&str, &str) = ("the master at ", " leads");

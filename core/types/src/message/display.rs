@@ -136,6 +136,17 @@ impl Display for MasterReply {
             }
             MasterReply::FileSystem(status) => write!(f, "FileSystem available={}", status.available_bytes),
             MasterReply::FeatureLevel { level } => write!(f, "FeatureLevel {level}"),
+            MasterReply::Feeds { feeds } => write!(f, "Feeds count={}", feeds.len()),
+            MasterReply::FeedPage(page) => {
+                write!(f, "FeedPage count={} next={}", page.events.len(), page.next)
+            }
+            MasterReply::Standbys { standbys, .. } => write!(f, "Standbys count={}", standbys.len()),
+            MasterReply::ChangedNodes { nodes, next } => {
+                write!(f, "ChangedNodes count={} more={}", nodes.len(), next.is_some())
+            }
+            MasterReply::HardLinks { paths, next } => {
+                write!(f, "HardLinks count={} more={}", paths.len(), next.is_some())
+            }
             MasterReply::Compaction(task) => {
                 write!(f, "Compaction task={} dead={:?} keep={}", task.id, task.dead_percent, task.keep)
             }

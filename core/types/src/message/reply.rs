@@ -203,4 +203,32 @@ pub enum MasterReply {
     LogRecovery(super::LogRecovery),
     /// The next task of the leader's compactor.
     Compaction(super::CompactionTask),
+    /// The feeds that the caller may read.
+    Feeds {
+        /// The feeds, ordered by the id of their directory.
+        feeds: Vec<super::FeedStatus>,
+    },
+    /// Events of a feed.
+    FeedPage(super::FeedPage),
+    /// The state of standbys.
+    Standbys {
+        /// The id of this cluster.
+        cluster: crate::id::ClusterId,
+        /// The standbys, ordered by the id of their directory.
+        standbys: Vec<super::StandbyStatus>,
+    },
+    /// A page of the nodes that differ between two snapshots. It may be empty.
+    ChangedNodes {
+        /// The nodes. One may be listed twice.
+        nodes: Vec<super::ChangedNode>,
+        /// Continue here; `None` at the end.
+        next: Option<Vec<u8>>,
+    },
+    /// A page of a file's names.
+    HardLinks {
+        /// The paths, as in [`ChangedNode`](super::ChangedNode).
+        paths: Vec<String>,
+        /// Continue after this one; `None` at the end.
+        next: Option<FileId>,
+    },
 }

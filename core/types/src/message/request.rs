@@ -1247,6 +1247,88 @@ requests! { $
         rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [],
     }
+    /// Enables, changes or disables the change feed of a directory (root only). → [`MasterReply::Done`]
+    SetFeed {
+        /// The path of the directory.
+        path: String,
+        /// `None` disables the feed, and drops its events.
+        settings: Option<super::FeedSettings>,
+    } => {
+        rpc: SetFeed(SetFeedRequest) -> DrainReply, drain_reply { Done },
+        line: ("SetFeed path={path:?} settings={settings:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
+    /// Lists the feeds that the caller may read. → [`MasterReply::Feeds`]
+    ListFeeds => {
+        rpc: ListFeeds(ListFeedsRequest) -> ListFeedsReply, list_feeds_reply { Feeds },
+        line: ("ListFeeds"),
+        rules: READ,
+        paths: [],
+    }
+    /// Reads events of a feed, without waiting for any. Fails with [`Reason::CursorExpired`](crate::error::Reason::CursorExpired)
+    /// if events after the cursor are gone. → [`MasterReply::FeedPage`]
+    ReadFeed {
+        /// The path of the directory.
+        path: String,
+        /// Where to begin.
+        start: super::FeedStart,
+        /// At most 1,000 events. With 0, the response only states the position of `start`.
+        limit: u32,
+    } => {
+        rpc: ReadFeed(ReadFeedRequest) -> ReadFeedReply, read_feed_reply { FeedPage },
+        line: ("ReadFeed path={path:?} start={start:?} limit={limit}"),
+        rules: READ,
+        paths: [path],
+    }
+    /// Changes the state of a standby (root only). → [`MasterReply::Standbys`] with that standby, or with none once it is promoted
+    Standby {
+        /// The path of the directory.
+        path: String,
+        /// What to do.
+        action: super::StandbyAction,
+    } => {
+        rpc: Standby(StandbyRequest) -> StandbyReply, standby_reply { Standbys },
+        line: ("Standby path={path:?} action={action:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
+    /// Lists all standbys (root only). → [`MasterReply::Standbys`]
+    ListStandbys => {
+        rpc: ListStandbys(ListStandbysRequest) -> StandbyReply, standby_reply { Standbys },
+        line: ("ListStandbys"),
+        rules: READ,
+        paths: [],
+    }
+    /// Lists the nodes that differ between two snapshots of a directory, in no particular order (root only). Nodes below a new
+    /// directory may be omitted. → [`MasterReply::ChangedNodes`]
+    ListChangedNodes {
+        /// The path of the directory.
+        path: String,
+        /// The name of the older snapshot.
+        from: String,
+        /// The name of the newer snapshot.
+        to: String,
+        /// The `next` of the previous page, or nothing.
+        position: Vec<u8>,
+    } => {
+        rpc: ListChangedNodes(ListChangedNodesRequest) -> ListChangedNodesReply, list_changed_nodes_reply { ChangedNodes },
+        line: ("ListChangedNodes path={path:?} from={from:?} to={to:?}"),
+        rules: READ,
+        paths: [path],
+    }
+    /// Lists the names that a file of a snapshot has within that snapshot (root only). → [`MasterReply::HardLinks`]
+    ListHardLinks {
+        /// The file's id in the snapshot.
+        file: FileId,
+        /// The `next` of the previous page.
+        after: Option<FileId>,
+    } => {
+        rpc: ListHardLinks(ListHardLinksRequest) -> ListHardLinksReply, list_hard_links_reply { HardLinks },
+        line: ("ListHardLinks id={}", file.0),
+        rules: READ,
+        paths: [],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

@@ -1,5 +1,6 @@
 //! Creates, moves, changes and erases nodes, and keeps the totals of their ancestor directories up to date.
 
+use super::journal::{Name, NodeChange};
 use super::{Attributes, EntrySlot, NOWHERE, Namespace, entry_key, link_key};
 use crate::files::file::{Contents, Extent, Extents, File};
 use crate::names::node::{Directory, Kind, Node, Weight};
@@ -22,8 +23,11 @@ impl Namespace {
             let first = EntrySlot::vacant(node.parent, node.name.clone());
             let directory = node.parent;
             let Node { modified, changed, .. } = self.existing_node(directory);
+            // The name stays, so feeds have nothing to report.
+            let journal = core::mem::take(&mut self.journal);
             self.detach(file, at);
             self.create_link(file, first, at);
+            self.journal = journal;
             if self.clock.has_posix_ctime {
                 self.put(directory, &Node { modified, changed, ..self.existing_node(directory) });
             }
@@ -118,6 +122,8 @@ impl Namespace {
         put(&mut row, id.0);
         let is_new = self.entries.insert(&entry_key(parent, &name), &row);
         invariant!(is_new && node.parent == NOWHERE, "{id} is attached twice, or under a name that is taken");
+        let has_entries = node.directory().is_some_and(|directory| directory.entries > 0);
+        self.journal.note(id, NodeChange::Attached { to: Name { parent, name: name.clone() }, has_entries });
         (node.parent, node.name) = (parent, name);
         self.count_link(&node, 1);
         self.put(id, &node);
@@ -143,6 +149,7 @@ impl Namespace {
         let (parent, weight) = (node.parent, self.weight_of(id, &node));
         let was_present = self.entries.remove(&entry_key(parent, &node.name));
         invariant!(was_present, "{id} is not in its directory {parent}");
+        self.journal.note(id, NodeChange::Detached { from: Name { parent, name: node.name.clone() } });
         let mut parent_node = self.existing_node(parent);
         self.clock.on_entries_changed(&mut parent_node, at);
         if let Kind::Directory(directory) = &mut parent_node.kind {

@@ -21,7 +21,10 @@ plain_enum!(
         NotLeader,
         QuotaExceeded,
         UsageUnknown,
-        OutcomeUnknown
+        OutcomeUnknown,
+        CursorExpired,
+        StandbyDiverged,
+        MirrorFenced
     }
 );
 

@@ -7,11 +7,13 @@
 mod acl;
 mod envelope;
 mod error;
+mod feed;
 mod field;
 mod part;
 mod quota;
 mod rpc;
 mod session;
+mod standby;
 
 pub use envelope::{decode_control, decode_reply, encode_control, encode_reply};
 pub use rpc::{Rpc, request_from_proto, request_to_proto};

@@ -137,7 +137,11 @@ variants! {
     MasterReply = proto::MasterReply, proto::master_reply::Body;
     unit Done;
     value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress, Changed,
-        Usage, FileSystem, SmallFiles, LogRecovery, Compaction;
+        Usage, FileSystem, SmallFiles, LogRecovery, Compaction, FeedPage;
+    Feeds(proto::Feeds) { feeds }
+    Standbys(proto::Standbys) { cluster, standbys }
+    ChangedNodes(proto::ChangedNodes) { nodes, next }
+    HardLinks(proto::HardLinks) { paths, next }
     Quotas(proto::Quotas) { quotas, next }
     Renewed(proto::Renewed) { back, clock }
     FeatureLevel(proto::LogLevel) { level }

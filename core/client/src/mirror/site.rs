@@ -1,0 +1,165 @@
+//! Typed calls to one cluster of a mirror.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::{Endpoint, MirrorError, MirrorSnapshot, Result, Side};
+use crate::{Caller, ClientRequest, ClientResponse};
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{ClusterId, FileId};
+use cairn_core_types::message::{
+    FileStatus, Identity, MasterReply, MasterRequest, StandbyAction, StandbyStatus, Usage, Xattr,
+};
+
+pub(super) struct Site<'a, C> {
+    side: Side,
+    caller: &'a C,
+    pub(super) path: &'a str,
+    /// Carries the fencing token, once the standby is claimed.
+    pub(super) identity: Option<Identity>,
+}
+
+impl<'a, C> Site<'a, C> {
+    pub(super) fn new(side: Side, Endpoint { caller, path }: Endpoint<'a, C>) -> Self {
+        Site { side, caller, path, identity: None }
+    }
+
+    pub(super) fn in_snapshot(&self, name: &str, path: &str) -> String {
+        format!("{}/.snapshot/{name}{path}", self.path.trim_end_matches('/'))
+    }
+
+    pub(super) fn unexpected(&self, response: &dyn core::fmt::Debug) -> MirrorError {
+        let error = MasterError::Protocol(format!("unexpected response while mirroring: {response:?}"));
+        MirrorError::Request { side: self.side, error: error.into() }
+    }
+}
+
+impl<C: Caller> Site<'_, C> {
+    pub(super) async fn call(&self, request: ClientRequest) -> Result<ClientResponse> {
+        let request = match self.identity.clone() {
+            Some(identity) => ClientRequest::As { identity, request: Box::new(request) },
+            None => request,
+        };
+        self.caller.call(request).await.map_err(|error| MirrorError::Request { side: self.side, error })
+    }
+
+    pub(super) async fn master(&self, request: MasterRequest) -> Result<MasterReply> {
+        match self.call(ClientRequest::Master(request)).await? {
+            ClientResponse::Master(reply) => Ok(reply),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
+    pub(super) async fn status(&self, request: MasterRequest) -> Result<FileStatus> {
+        match self.master(request).await? {
+            MasterReply::Status(status) => Ok(status),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
+    /// Returns the status at `path`, if it exists. A vanished snapshot also yields `None`, but then no cycle can be
+    /// committed, because the commit needs that snapshot's totals.
+    pub(super) async fn find(&self, path: String) -> Result<Option<FileStatus>> {
+        match self.status(MasterRequest::Stat { path }).await {
+            Err(MirrorError::Request {
+                error: ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_)),
+                ..
+            }) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    pub(super) async fn list(
+        &self,
+        path: String,
+        after: Option<String>,
+        limit: u32,
+    ) -> Result<(Vec<FileStatus>, bool)> {
+        match self.master(MasterRequest::List { path, after, limit }).await? {
+            MasterReply::Entries { entries, more } => Ok((entries, more)),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
+    pub(super) async fn xattrs(&self, file: FileId) -> Result<Vec<Xattr>> {
+        match self.master(MasterRequest::Xattrs { file }).await? {
+            MasterReply::Xattrs { attributes } => Ok(attributes),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
+    pub(super) async fn usage(&self, path: String) -> Result<Usage> {
+        match self.master(MasterRequest::Usage { path }).await? {
+            MasterReply::Usage(usage) => Ok(usage),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
+    pub(super) async fn hard_links(&self, file: FileId) -> Result<Vec<String>> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            match self.master(MasterRequest::ListHardLinks { file, after }).await? {
+                MasterReply::HardLinks { paths, next } => {
+                    all.extend(paths);
+                    after = next;
+                }
+                other => return Err(self.unexpected(&other)),
+            }
+            if after.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+
+    pub(super) async fn require_level(&self, needed: u32) -> Result<()> {
+        match self.master(MasterRequest::FeatureLevel).await {
+            Ok(MasterReply::FeatureLevel { level }) if level >= needed => Ok(()),
+            Ok(_)
+            | Err(MirrorError::Request { error: ClientError::Master(MasterError::Protocol(_)), .. }) => {
+                Err(MirrorError::OldMasters(self.side))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) async fn standbys(&self) -> Result<(ClusterId, Vec<StandbyStatus>)> {
+        match self.master(MasterRequest::ListStandbys).await? {
+            MasterReply::Standbys { cluster, standbys } => Ok((cluster, standbys)),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
+    pub(super) async fn standby(&self, action: StandbyAction) -> Result<StandbyStatus> {
+        match self.master(MasterRequest::Standby { path: self.path.into(), action }).await? {
+            MasterReply::Standbys { mut standbys, .. } if standbys.len() == 1 => Ok(standbys.remove(0)),
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
+    /// Returns the snapshots of all mirrors of the directory, oldest first.
+    pub(super) async fn mirror_snapshots(&self) -> Result<Vec<MirrorSnapshot>> {
+        match self.master(MasterRequest::ListSnapshots { path: Some(self.path.into()) }).await? {
+            MasterReply::Snapshots { snapshots, .. } => {
+                let mut all = Vec::from_iter(
+                    snapshots.into_iter().filter_map(|snapshot| MirrorSnapshot::parse(snapshot.name)),
+                );
+                all.sort();
+                Ok(all)
+            }
+            other => Err(self.unexpected(&other)),
+        }
+    }
+
+    /// Ignores errors, because the next cycle deletes what is left.
+    pub(super) async fn delete_snapshots(&self, snapshots: Vec<MirrorSnapshot>) {
+        for MirrorSnapshot { name, .. } in snapshots {
+            if let Err(MirrorError::Request { error: ClientError::Timeout(_), .. }) =
+                self.master(MasterRequest::DeleteSnapshot { path: self.path.into(), name }).await
+            {
+                return;
+            }
+        }
+    }
+}
