@@ -5,8 +5,8 @@ use std::collections::{HashMap, VecDeque};
 use bytes::Bytes;
 use cairn_consensus::Member;
 use cairn_core_catalog::as_root;
-use cairn_core_master::{Master, MasterCall, MasterCallReply, MasterSetup};
-use cairn_core_types::config::MasterConfig;
+use cairn_core_master::{Master, MasterCall, MasterCallReply, MasterSetup, SessionQueue};
+
 use cairn_core_types::id::{Address, CallId, ClientId, ConnId, Peer, RequestId};
 use cairn_core_types::machine::{Effect, Effects, Input, Level, Machine, WakeReason};
 use cairn_core_types::message::{FromServer, MasterRequest, Message};
@@ -41,6 +41,7 @@ pub(crate) struct Host {
     pub(crate) disk: Disk,
     /// Whether it has answered a mount since it became the leader.
     pub(crate) is_serving: bool,
+    sessions: SessionQueue<ConnId>,
     mailbox: VecDeque<(Time, Mail)>,
     conns: HashMap<ConnId, Caller>,
     /// The connection to each other master.
@@ -59,7 +60,7 @@ impl Host {
     pub(crate) fn start(index: usize, files: Files, options: &Options, network: &mut Network) -> Host {
         let seed = index as u64 + 1;
         let master = Master::new(MasterSetup {
-            config: MasterConfig::default(),
+            config: options.config.clone(),
             seed,
             wall: WallClock { at_zero: CREATED },
             adopt: false,
@@ -76,6 +77,7 @@ impl Host {
             master,
             disk: Disk::new(files),
             is_serving: false,
+            sessions: SessionQueue::default(),
             mailbox: VecDeque::new(),
             conns: HashMap::new(),
             peers: HashMap::new(),
@@ -96,16 +98,41 @@ impl Host {
         self.master
     }
 
-    pub(crate) fn receive(&mut self, now: Time, mail: Mail) {
+    pub(crate) fn receive(&mut self, mail: Mail, network: &mut Network) {
         match mail {
             Mail::Opened(conn, caller) => _ = self.conns.insert(conn, caller),
-            mail => self.mailbox.push_back((now, mail)),
+            Mail::Session(conn, bytes) => self.receive_from_server(conn, bytes, network),
+            mail => {
+                if let Mail::Closed(conn) = &mail {
+                    self.sessions.remove(conn);
+                }
+                self.mailbox.push_back((network.now, mail));
+            }
         }
+    }
+
+    fn receive_from_server(&mut self, conn: ConnId, bytes: Bytes, network: &mut Network) {
+        // The daemon decodes on other threads, so this counts as its processor time but delays no step.
+        let (message, cost) = self.meter.measure(|| decode(bytes));
+        if self.master.is_ready() {
+            network.counts.steps.entry(("chunkserver", "decoding")).or_default().add(cost);
+        }
+        let was_busy = self.sessions.is_busy();
+        let admitted = self.sessions.push(conn, message);
+        self.admit(network.now, conn, admitted);
+        if self.sessions.is_busy() && !was_busy {
+            self.mailbox.push_back((network.now, Mail::Marker));
+        }
+    }
+
+    fn admit(&mut self, now: Time, conn: ConnId, messages: impl IntoIterator<Item = FromServer>) {
+        self.mailbox
+            .extend(messages.into_iter().map(|message| (now, Mail::Message(conn, Box::new(message.into())))));
     }
 
     pub(crate) fn poll(&mut self, number: u64, network: &mut Network) {
         let call = Input::Call { call: CallId(number), request: MasterCall::Metrics };
-        self.receive(network.now, Mail::Local(Box::new(call)));
+        self.receive(Mail::Local(Box::new(call)), network);
         if number.is_multiple_of(POLLS_PER_STATUS) {
             self.request_as_root(ClientId(0), MasterRequest::ClusterStatus, network);
         }
@@ -142,32 +169,33 @@ impl Host {
                 (now, Mail::Local(Box::new(Input::Wake)))
             }
         };
-        let conn = match mail {
-            Mail::Session(conn, _) | Mail::Message(conn, _) | Mail::Closed(conn) => Some(conn),
-            Mail::Opened(..) | Mail::Local(_) => None,
+        let (input, caller) = match mail {
+            Mail::Local(input) => (*input, None),
+            Mail::Message(conn, message) if let Some(caller) = self.conns.get(&conn) => {
+                (Input::Message { from: Peer::Conn(conn), message: *message }, Some(*caller))
+            }
+            Mail::Closed(conn) if let Some(caller) = self.conns.remove(&conn) => {
+                (Input::PeerLost { peer: Peer::Conn(conn) }, Some(caller))
+            }
+            Mail::Marker if let Some((conn, messages)) = self.sessions.release() => {
+                self.admit(now, conn, messages);
+                self.mailbox.push_back((now, Mail::Marker));
+                return Ok(());
+            }
+            // The master has closed the connection, or no session waits.
+            _ => return Ok(()),
         };
-        let caller = conn.and_then(|conn| self.conns.get(&conn).copied());
-        match (conn, &mail) {
-            (Some(_), _) if caller.is_none() => return Ok(()),
-            (Some(conn), Mail::Closed(_)) => _ = self.conns.remove(&conn),
-            _ => {}
-        }
 
-        let (was_leader, timer) = (self.master.is_ready(), self.wake.map_or("", |(_, reason)| reason));
-        let (kind, cost) = self.meter.measure(|| {
-            let input = to_input(mail)?;
-            let kind = kind_of(&input, caller, timer);
+        let was_leader = self.master.is_ready();
+        let kind = kind_of(&input, caller, self.wake.map_or("", |(_, reason)| reason));
+        let ((), cost) = self.meter.measure(|| {
             self.master.handle(now, input, &mut self.effects);
             self.wake = self.master.next_wake();
-            Result::Ok(kind)
         });
-        let (kind, duration) = (kind?, self.fixed_step.unwrap_or(cost.time));
+        let duration = self.fixed_step.unwrap_or(cost.time);
         self.busy_until = now + duration;
         self.is_serving &= self.master.is_ready();
 
-        if let (Some(conn), Some(Caller::Server(server)), REPORT_PAGE) = (conn, caller, kind) {
-            network.schedule(duration, Event::Server(server, ServerEvent::PageHandled(conn)));
-        }
         let answered = self.perform_effects(duration, network)?;
         if was_leader || self.master.is_ready() {
             let counts = &mut network.counts;
@@ -220,6 +248,7 @@ impl Host {
                     network.schedule(delay, Event::Master(peer, Mail::Message(conn, Box::new(message))));
                 }
                 Effect::Close { peer: Peer::Conn(conn) } => {
+                    self.sessions.remove(&conn);
                     if let Some(caller) = self.conns.remove(&conn) {
                         network.disconnect(delay, conn, caller);
                     }
@@ -247,24 +276,13 @@ impl Host {
     }
 }
 
-const REPORT_PAGE: Kind = ("chunkserver", "block report");
 const CLOSED: Kind = ("connection", "closed");
 
-fn to_input(mail: Mail) -> Result<Input<MasterCall>> {
-    Ok(match mail {
-        Mail::Session(conn, bytes) => {
-            Input::Message { from: Peer::Conn(conn), message: decode(bytes)?.into() }
-        }
-        Mail::Message(conn, message) => Input::Message { from: Peer::Conn(conn), message: *message },
-        Mail::Closed(conn) => Input::PeerLost { peer: Peer::Conn(conn) },
-        Mail::Local(input) => *input,
-        Mail::Opened(..) => unreachable!("`receive` handles it"),
-    })
-}
-
-fn decode(bytes: Bytes) -> Result<FromServer> {
-    let message = proto::FromServer::decode(bytes).map_err(|error| error.to_string())?;
-    Ok(control::from_server_from_proto(message).map_err(|error| error.to_string())?)
+fn decode(bytes: Bytes) -> FromServer {
+    let message = proto::FromServer::decode(bytes)
+        .ok()
+        .and_then(|message| control::from_server_from_proto(message).ok());
+    message.expect("the emulated chunkservers send valid messages")
 }
 
 fn kind_of(input: &Input<MasterCall>, caller: Option<Caller>, timer: WakeReason) -> Kind {
@@ -276,7 +294,7 @@ fn kind_of(input: &Input<MasterCall>, caller: Option<Caller>, timer: WakeReason)
         (Input::Message { .. }, Some(Caller::Mount(_, request))) => ("request", request),
         (Input::Message { message: Message::Masters(_), .. }, _) => ("master", "Raft message"),
         (Input::Message { message: Message::FromServer(message), .. }, _) => match message {
-            FromServer::BlockReport { .. } => REPORT_PAGE,
+            FromServer::ReportReady | FromServer::ReportPage { .. } => ("chunkserver", "block report"),
             FromServer::Register { .. } => ("chunkserver", "registration"),
             FromServer::Heartbeat { .. } => ("chunkserver", "heartbeat"),
             FromServer::CopyDone { .. } => ("chunkserver", "copy done"),

@@ -31,6 +31,8 @@ pub(crate) enum Mail {
     Opened(ConnId, Caller),
     /// An encoded message from a chunkserver.
     Session(ConnId, Bytes),
+    /// The master has handled the last message that the session queue released.
+    Marker,
     Message(ConnId, Box<Message>),
     Closed(ConnId),
     Local(Box<Input<MasterCall>>),
@@ -41,8 +43,6 @@ pub(crate) enum ServerEvent {
     Order(ConnId, Box<ToServer>),
     /// The time that an order takes has passed.
     OrderDone(ConnId, Box<ToServer>),
-    /// The master has handled a page of a block report, and reads the connection again.
-    PageHandled(ConnId),
     Closed(ConnId),
 }
 
@@ -77,7 +77,8 @@ pub(crate) struct Counts {
     pub(crate) report_entries: u64,
     pub(crate) copies_ordered: u64,
     pub(crate) copies_done: u64,
-    /// The most copies that one chunkserver received at once.
+    /// The most copies in flight at once, in the cluster and to one chunkserver.
+    pub(crate) max_copies: u64,
     pub(crate) max_copies_per_server: u64,
     pub(crate) drops: u64,
     /// Requests that failed permanently, and alarms, with the number of each.

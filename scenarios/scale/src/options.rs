@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use cairn_core_types::config::MasterConfig;
 use cairn_core_types::time::Span;
 
 use crate::Result;
@@ -45,6 +46,7 @@ pub(crate) struct Options {
     pub(crate) json: Option<PathBuf>,
     pub(crate) compare: Option<PathBuf>,
     pub(crate) is_verbose: bool,
+    pub(crate) config: MasterConfig,
     /// The virtual duration of every step, in place of its processor time. It makes a run deterministic.
     pub(crate) fixed_step: Option<Span>,
 }
@@ -66,6 +68,7 @@ impl Options {
             json: None,
             compare: None,
             is_verbose: false,
+            config: MasterConfig::default(),
             fixed_step: None,
         };
         let mut arguments = arguments.iter();

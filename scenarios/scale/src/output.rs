@@ -13,13 +13,18 @@ const NOTABLE_PERCENT: u64 = 3;
 const MAX_LISTED_ERRORS: usize = 5;
 
 /// Each goal's key, its description, and its highest acceptable value.
-const GOALS: [(&str, &str, f64); 7] = [
+const GOALS: [(&str, &str, f64); 8] = [
     ("longest_step_ms", "longest step of the leader, in ms", 50.0),
     ("idle_percent", "idle leader, in % of a core", 20.0),
     ("request_cost_ratio", "highest cost of a request, relative to --compare", 1.5),
     ("failover_elections", "failover: elections", 1.0),
     ("failover_needless_copies", "failover: needless copies", 0.0),
-    ("failover_seconds_until_readable", "failover: seconds until every file is readable", 30.0),
+    ("failover_longest_read_seconds", "failover: longest wait of a reader, in seconds", 30.0),
+    (
+        "failover_seconds_until_readable",
+        "failover: seconds until every file is readable without a lookup",
+        30.0,
+    ),
     ("repair_hours", "repair of 100 TB at 100 MB/s per stream, in hours (extrapolated)", 1.0),
 ];
 
@@ -55,8 +60,12 @@ pub(crate) fn print_phase(result: &PhaseResult) {
         milliseconds(counts.other_steps.longest)
     );
     println!(
-        "  {} report entries, {} copies (at most {} at once to one server), {} drops",
-        counts.report_entries, counts.copies_ordered, counts.max_copies_per_server, counts.drops
+        "  {} report entries, {} copies (at most {} at once, {} to one server), {} drops",
+        counts.report_entries,
+        counts.copies_ordered,
+        counts.max_copies,
+        counts.max_copies_per_server,
+        counts.drops
     );
     for (key, value) in figures {
         println!(
@@ -110,7 +119,8 @@ fn phase_to_json(result: &PhaseResult) -> Value {
         "report_entries": counts.report_entries,
         "copies": counts.copies_ordered,
         "max_copies_per_server": counts.max_copies_per_server,
-        "drops": counts.drops,
+        "max_copies": counts.max_copies,
+    "drops": counts.drops,
         "errors": counts.errors,
         "steps": steps.collect::<Map<_, _>>(),
         "requests": requests.collect::<Map<_, _>>(),
@@ -147,7 +157,8 @@ pub(crate) fn to_json(options: &Options, results: &Results, baseline: Option<&Va
             "request_cost_ratio": highest_ratio,
             "failover_elections": failover["seconds_until_leader"].as_f64().map(|_| &failover["elections"]),
             "failover_needless_copies": failover["copies"],
-            "failover_seconds_until_readable": failover["seconds_until_readable"],
+            "failover_longest_read_seconds": failover["seconds_until_readable"].as_f64().and(failover["longest_request_ms"].as_f64()).map(|ms| ms / 1e3),
+    "failover_seconds_until_readable": failover["seconds_until_readable"],
             "repair_hours": phases[Phase::LoseServer.name()]["extrapolated_hours_for_100_tb"],
         },
         "phases": phases,

@@ -1,7 +1,7 @@
 //! The phases of a run. Each one starts with the cluster that the previous one left.
 
 use cairn_core_master::Background;
-use cairn_core_types::config::{DEFAULT_CHUNK_BYTES, MasterConfig, ms};
+use cairn_core_types::config::{DEFAULT_CHUNK_BYTES, ms};
 use cairn_core_types::id::ClientId;
 use cairn_core_types::message::MasterRequest;
 use cairn_core_types::time::{Span, Time};
@@ -125,7 +125,7 @@ impl World<'_> {
         let readable = self.run_until_located(1)?;
         let located = if readable.is_some() { self.run_until_located(STORAGE.replication)? } else { None };
         let since = self.leader().and_then(|host| Background(&host.master).serving_since());
-        let grace_end = since.unwrap_or(started) + ms(MasterConfig::default().startup_grace_ms);
+        let grace_end = since.unwrap_or(started) + ms(self.options.config.startup_grace_ms);
         self.run_for(grace_end.since(self.network.now) + OBSERVATION)?;
         self.hosts.iter_mut().flatten().for_each(|host| host.disk.discard_checkpoints());
         Ok(vec![

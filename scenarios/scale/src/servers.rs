@@ -1,13 +1,13 @@
 //! An emulated chunkserver. It has the session timers of the real one, and answers orders after modelled delays.
 
-use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use cairn_core_types::id::{BootId, ChunkId, ConnId, ProcessId};
-use cairn_core_types::limits::REPLICAS_PER_REPORT_PAGE;
+
 use cairn_core_types::message::{
     CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, FromServer, Lineage, LogPosition, MAX_HEARTBEAT_INTERVAL,
-    Medium, Pace, RECONSTRUCTS, ReplicaReport, ReplicaState, ToServer, Traffic, VolumeCondition,
-    VolumeStatus, Vote,
+    Medium, PAGED_REPORTS, Pace, RECONSTRUCTS, ReplicaReport, ReplicaState, ToServer, Traffic,
+    VolumeCondition, VolumeStatus, Vote, answer_page_request,
 };
 use cairn_core_types::time::{Span, Time};
 use cairn_core_types::wire::control;
@@ -28,23 +28,13 @@ const FAST_RETRY_PERIOD: Span = Span::from_ms(10_000);
 const REGISTER_TIMEOUT: Span = Span::from_ms(5_000);
 const SILENCE_TIMEOUT: Span = Span::from_ms(15_000);
 
-/// What waits to be sent on a session's stream.
-enum Outgoing {
-    Message(Box<FromServer>),
-    /// The pages of a block report from this chunk on. Each is generated when the master is ready for it.
-    Report(u64, ChunkId),
-}
-
 struct Session {
     conn: ConnId,
     is_registered: bool,
-    queue: VecDeque<Outgoing>,
-    /// The master reads nothing more from the stream until it has handled a page.
-    is_page_in_flight: bool,
     deadline: Time,
     heartbeats: u64,
     acked: u64,
-    reports: u64,
+
     report_interval: Span,
     next_report: Time,
 }
@@ -103,21 +93,15 @@ impl Server {
     pub(crate) fn handle(&mut self, event: ServerEvent, network: &mut Network) {
         let current = self.session.as_ref().map(|session| session.conn);
         match event {
-            _ if !self.is_running => return,
+            _ if !self.is_running => {}
             ServerEvent::Timer if network.now == self.timer => self.on_timer(network),
             ServerEvent::Order(conn, order) if Some(conn) == current => self.on_order(conn, order, network),
             ServerEvent::OrderDone(conn, order) if Some(conn) == current => {
                 self.finish_order(*order, network)
             }
             ServerEvent::Closed(conn) if Some(conn) == current => self.disconnect(network),
-            ServerEvent::PageHandled(conn) => {
-                if let Some(session) = self.session.as_mut().filter(|session| session.conn == conn) {
-                    session.is_page_in_flight = false;
-                }
-            }
             _ => {}
         }
-        self.flush(network);
     }
 
     fn set_timer(&mut self, delay: Span, network: &mut Network) {
@@ -133,7 +117,7 @@ impl Server {
         let is_report_due = network.now >= session.next_report;
         self.send_heartbeat(network);
         if is_report_due {
-            self.start_report(network.now);
+            self.announce_report(network);
         }
     }
 
@@ -141,16 +125,15 @@ impl Server {
         self.session = Some(Session {
             conn: network.connect(self.master, Caller::Server(self.index)),
             is_registered: false,
-            queue: VecDeque::new(),
-            is_page_in_flight: false,
+
             deadline: Time::ZERO,
             heartbeats: 0,
             acked: 0,
-            reports: 0,
+
             report_interval: Span::ZERO,
             next_report: Time::ZERO,
         });
-        self.send(FromServer::Register {
+        let register = FromServer::Register {
             server: server_id(self.index),
             cluster: Some(CLUSTER),
             boot: BootId(1),
@@ -159,10 +142,11 @@ impl Server {
             rack: rack(self.index, self.racks),
             volumes: self.volumes(),
             obeyed: self.position,
-            knows: CONFIRMS_RUNS | CHECKS_BYTE_RANGES | RECONSTRUCTS | DECODES,
+            knows: CONFIRMS_RUNS | CHECKS_BYTE_RANGES | RECONSTRUCTS | DECODES | PAGED_REPORTS,
             paths: Vec::new(),
             lineage: self.lineage,
-        });
+        };
+        self.send(register, network);
         self.set_timer(REGISTER_TIMEOUT, network);
     }
 
@@ -195,7 +179,7 @@ impl Server {
         let Some(session) = &mut self.session else { return };
         session.heartbeats += 1;
         let (sequence, acked) = (session.heartbeats, session.acked);
-        self.send(FromServer::Heartbeat {
+        let heartbeat = FromServer::Heartbeat {
             sequence,
             acked,
             volumes: self.volumes(),
@@ -203,43 +187,25 @@ impl Server {
             traffic: Some(Traffic::default()),
             written: self.position.map(|position| position.run),
             pace: Some(Pace { answer_us: 300, sync_us: 2_000 }),
-        });
+        };
+        self.send(heartbeat, network);
         let longest = MAX_HEARTBEAT_INTERVAL.0;
         self.set_timer(Span(longest - longest / 100 * (sequence * 7 % 25)), network);
     }
 
-    fn start_report(&mut self, now: Time) {
+    fn announce_report(&mut self, network: &mut Network) {
         let Some(session) = &mut self.session else { return };
-        session.reports += 1;
-        session.next_report = now + session.report_interval;
-        session.queue.push_back(Outgoing::Report(session.reports, ChunkId(0)));
+        session.next_report = network.now + session.report_interval;
+        self.send(FromServer::ReportReady, network);
     }
 
-    fn send(&mut self, message: FromServer) {
-        if let Some(session) = &mut self.session {
-            session.queue.push_back(Outgoing::Message(Box::new(message)));
+    fn send(&self, message: FromServer, network: &mut Network) {
+        let Some(session) = &self.session else { return };
+        if let FromServer::ReportPage { replicas, .. } = &message {
+            network.counts.report_entries += replicas.len() as u64;
         }
-    }
-
-    fn flush(&mut self, network: &mut Network) {
-        let Some(session) = &mut self.session else { return };
-        while let Some(outgoing) = session.queue.pop_front_if(|_| !session.is_page_in_flight) {
-            let message = match outgoing {
-                Outgoing::Message(message) => *message,
-                Outgoing::Report(report, first) => {
-                    let mut rest = self.replicas.starting_at(first);
-                    let replicas: Vec<_> = rest.by_ref().take(REPLICAS_PER_REPORT_PAGE).collect();
-                    let next = rest.next().map(|replica| Outgoing::Report(report, replica.chunk));
-                    let last = next.is_none();
-                    next.into_iter().for_each(|next| session.queue.push_front(next));
-                    session.is_page_in_flight = true;
-                    network.counts.report_entries += replicas.len() as u64;
-                    FromServer::BlockReport { report, replicas, last }
-                }
-            };
-            let bytes = control::from_server_to_proto(&message).encode_to_vec();
-            network.send(self.master, Mail::Session(session.conn, bytes.into()));
-        }
+        let bytes = control::from_server_to_proto(&message).encode_to_vec();
+        network.send(self.master, Mail::Session(session.conn, bytes.into()));
     }
 
     fn on_order(&mut self, conn: ConnId, order: Box<ToServer>, network: &mut Network) {
@@ -251,7 +217,7 @@ impl Server {
                 session.is_registered = true;
                 session.report_interval = Span::from_ms(block_report_ms);
                 self.send_heartbeat(network);
-                return self.start_report(network.now);
+                return self.announce_report(network);
             }
             ToServer::HeartbeatAck { sequence, position, lineage, .. } => {
                 session.acked = sequence;
@@ -262,11 +228,13 @@ impl Server {
                 *network.counts.errors.entry(reason).or_default() += 1;
                 return self.disconnect(network);
             }
-            ToServer::RequestReport => return self.start_report(network.now),
+            ToServer::RequestReport => return self.announce_report(network),
             ToServer::Copy { sealed, .. } => {
                 self.copies_in_flight += 1;
                 let counts = &mut network.counts;
                 counts.copies_ordered += 1;
+                counts.max_copies =
+                    counts.max_copies.max(counts.copies_ordered.saturating_sub(counts.copies_done));
                 counts.max_copies_per_server = counts.max_copies_per_server.max(self.copies_in_flight);
                 Span(sealed.length * 1_000_000_000 / COPY_BYTES_PER_SECOND)
             }
@@ -277,6 +245,18 @@ impl Server {
 
     fn finish_order(&mut self, order: ToServer, network: &mut Network) {
         match order {
+            ToServer::RequestPage { report, first, ranges } => {
+                let replicas_in = |ids: RangeInclusive<ChunkId>| {
+                    self.replicas
+                        .starting_at(*ids.start())
+                        .take_while(move |replica| replica.chunk <= *ids.end())
+                };
+                self.send(answer_page_request(report, first, &ranges, replicas_in), network);
+            }
+            ToServer::FindReplicas { chunks } => {
+                let found = chunks.into_iter().filter_map(|chunk| self.replicas.get(chunk));
+                found.for_each(|replica| self.send(FromServer::ReplicaChanged(replica), network));
+            }
             ToServer::Fence { chunk, version, incarnation, .. } => {
                 let written = sealed_replica(sealed(chunk), incarnation.volume);
                 if self.replicas.get(chunk).is_none() {
@@ -284,30 +264,30 @@ impl Server {
                     self.replicas.set(chunk, Some(fenced));
                 }
                 let vote = Vote::Prefix { length: written.length, crc: written.crc };
-                self.send(FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() });
+                self.send(FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() }, network);
             }
             ToServer::Seal { sealed, .. } => {
                 if let Some(fenced) = self.replicas.get(sealed.chunk) {
-                    self.store(sealed_replica(sealed, fenced.volume));
+                    self.store(sealed_replica(sealed, fenced.volume), network);
                 }
             }
             ToServer::Copy { sealed, volume, .. } => {
                 self.copies_in_flight = self.copies_in_flight.saturating_sub(1);
                 network.counts.copies_done += 1;
-                self.store(sealed_replica(sealed, volume));
-                self.send(FromServer::CopyDone { target: sealed, error: None });
+                self.store(sealed_replica(sealed, volume), network);
+                self.send(FromServer::CopyDone { target: sealed, error: None }, network);
             }
             ToServer::Drop { chunk, version, .. } => {
                 network.counts.drops += 1;
                 self.replicas.set(chunk, None);
-                self.send(FromServer::DropDone { chunk, version, dropped: true });
+                self.send(FromServer::DropDone { chunk, version, dropped: true }, network);
             }
             order => *network.counts.errors.entry(format!("not emulated: {order}")).or_default() += 1,
         }
     }
 
-    fn store(&mut self, replica: ReplicaReport) {
+    fn store(&mut self, replica: ReplicaReport, network: &mut Network) {
         self.replicas.set(replica.chunk, Some(replica));
-        self.send(FromServer::ReplicaChanged(replica));
+        self.send(FromServer::ReplicaChanged(replica), network);
     }
 }

@@ -104,7 +104,7 @@ impl World<'_> {
         let network = &mut self.network;
         match event {
             Event::Master(index, mail) => match (&mut self.hosts[index], mail) {
-                (Some(host), mail) => host.receive(network.now, mail),
+                (Some(host), mail) => host.receive(mail, network),
                 (None, Mail::Opened(conn, caller)) => network.disconnect(LATENCY, conn, caller),
                 (None, _) => {}
             },
