@@ -54,7 +54,7 @@ impl Catalog {
         let conflicts = self.replay_conflicts(client, &command.change);
         let reply = self.execute(&command.change, command.at, &mut events);
         if reply.is_ok() {
-            self.revoked.forbid_replay(&conflicts);
+            self.revoked.forbid_replay(&conflicts, &mut self.namespace);
         }
         self.sample_chunk_age(command.at);
         if let Some((client, request)) = command.origin {

@@ -67,6 +67,8 @@ pub(crate) struct Files {
     /// closes.
     unlinked: Mutex<HashMap<u64, Unlinked>>,
     last_handle: AtomicU64,
+    /// Counts the handles that were added and removed.
+    changes: AtomicU64,
 }
 
 /// The arguments of [`Files::open`].
@@ -89,8 +91,13 @@ impl Handle {
 
 impl Files {
     pub(crate) fn new(writes: Arc<Writes>) -> Files {
-        let (handles, by_file, unlinked, last_handle) = Default::default();
-        Files { writes, handles, by_file, unlinked, last_handle }
+        let (handles, by_file, unlinked, last_handle, changes) = Default::default();
+        Files { writes, handles, by_file, unlinked, last_handle, changes }
+    }
+
+    /// Returns a number that changes after [`Files::handles`] has.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
     }
 
     /// Allocates a handle number.
@@ -130,6 +137,7 @@ impl Files {
             is_released: false.into(),
         });
         locked(&self.handles).insert(id, handle.clone());
+        self.changes.fetch_add(1, Ordering::Release);
         locked(&self.by_file).entry(number).or_default().push(handle.clone());
         Ok(handle)
     }
@@ -199,6 +207,7 @@ impl Files {
 
     pub(crate) fn close(&self, id: u64) {
         let Some(closed_handle) = locked(&self.handles).remove(&id) else { return };
+        self.changes.fetch_add(1, Ordering::Release);
         self.writes.step(|path| path.remove(FileId(closed_handle.file.number), id));
         let (number, mut by_file) = (closed_handle.file.number, locked(&self.by_file));
         let remaining = by_file.entry(number).or_default();

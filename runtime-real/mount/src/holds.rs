@@ -53,18 +53,31 @@ impl Holds {
 
     /// Keeps the holds up to date until the mount ends.
     pub(crate) async fn maintain(self: Arc<Self>, masters: Arc<Masters>, mut ended: Ended) {
+        // The value of `Files::changes` at which all open files were held. Until it changes, renewals suffice.
+        let mut settled_at = None;
         while tokio::time::timeout(UPDATE_INTERVAL, ended.wait_for(Option::is_some)).await.is_err() {
-            if masters.support_all_features()
-                && let Err(error) = self.update(HOLD_DELAY).await
-            {
+            let changes = self.files.changes();
+            if !masters.support_all_features() || settled_at == Some(changes) && self.renew().await.is_ok() {
+                continue;
+            }
+            let updated = self.update(HOLD_DELAY).await;
+            settled_at = matches!(updated, Ok(true)).then_some(changes);
+            if let Err(error) = updated {
                 tracing::warn!("cannot tell the master which files are open: {error}");
             }
         }
     }
 
+    async fn renew(&self) -> Result<()> {
+        for holder in self.holders.lock().await.iter_mut() {
+            holder.renew().await?;
+        }
+        Ok(())
+    }
+
     /// Holds all open files now, before a change that could take away the right to do so.
     pub(crate) async fn hold_all(&self) -> Result<()> {
-        self.update(Duration::ZERO).await
+        self.update(Duration::ZERO).await.map(drop)
     }
 
     /// Passes the holds on to a successor. With `should_hold_all`, first holds the files that were just opened.
@@ -92,7 +105,8 @@ impl Holds {
         ));
     }
 
-    async fn update(&self, delay: Duration) -> Result<()> {
+    /// Returns whether nothing is left to hold or to expire later.
+    async fn update(&self, delay: Duration) -> Result<bool> {
         let mut holders = self.holders.lock().await;
         let mut open: Vec<(Identity, HashMap<FileId, Use>)> =
             holders.iter().map(|holder| (holder.cluster.identity(), HashMap::new())).collect();
@@ -128,7 +142,8 @@ impl Holds {
             !holder.requested.is_empty()
                 || holder.pack.is_some_and(|(_, at)| at.elapsed() < 3 * KEEPALIVE_INTERVAL)
         });
-        updated
+        let are_all_due = open.iter().flat_map(|(_, files)| files.values()).all(|usage| usage.is_due);
+        updated.map(|()| are_all_due && holders.iter().all(|holder| !holder.requested.is_empty()))
     }
 }
 
@@ -150,6 +165,10 @@ impl Holder {
             let hold = hold.split_off(hold.len().saturating_sub(BATCH));
             self.send(hold, release.split_off(release.len().saturating_sub(BATCH))).await?;
         }
+        self.renew().await
+    }
+
+    async fn renew(&mut self) -> Result<()> {
         if let Some((holder, renewed)) = self.pack
             && !self.requested.is_empty()
             && renewed.elapsed() >= KEEPALIVE_INTERVAL

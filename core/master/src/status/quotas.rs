@@ -67,6 +67,8 @@ impl Report<'_> {
             cluster_bytes,
             cluster_free_bytes,
             cluster_inodes: counts.files + counts.directories,
+            cluster: self.cx.log.cluster(),
+            usable_servers: self.cluster.servers.usable().count() as u64,
         })
     }
 }
