@@ -1359,6 +1359,12 @@ pub struct FileSystemStatus {
     pub cluster_free_bytes: u64,
     #[prost(uint64, tag = "6")]
     pub cluster_inodes: u64,
+    /// The id of the cluster. Release 0.2.0 sends neither this nor the next field.
+    #[prost(fixed64, tag = "7")]
+    pub cluster: u64,
+    /// The chunkservers that are live and connected.
+    #[prost(uint64, tag = "8")]
+    pub usable_servers: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DirectoryUsage {

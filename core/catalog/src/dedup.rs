@@ -14,10 +14,13 @@ mod evicted;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
 use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use self::evicted::Evicted;
+use crate::record::Record;
+use crate::shared_map::SharedMap;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ClientId, RequestId};
 use cairn_core_types::message::{MasterReply, Message};
@@ -53,10 +56,10 @@ struct Window {
     outcomes: BTreeMap<RequestId, Box<[u8]>>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub struct Dedup {
-    clients: BTreeMap<ClientId, Window>,
-    by_use: BTreeMap<u64, ClientId>,
+    clients: SharedMap<ClientId, Arc<Window>>,
+    by_use: SharedMap<u64, ClientId>,
     /// The maximum number of clients in the table.
     max: u32,
     /// Present from feature level 8. A checkpoint stores it separately.
@@ -72,7 +75,14 @@ impl Default for Dedup {
 
 impl Dedup {
     pub fn new(max: u32) -> Dedup {
-        Dedup { clients: BTreeMap::new(), by_use: BTreeMap::new(), max, evicted: None }
+        Dedup { clients: SharedMap::default(), by_use: SharedMap::default(), max, evicted: None }
+    }
+
+    pub(super) fn write(&self, record: &mut Record) {
+        let Dedup { clients, by_use, max, evicted: _ } = self;
+        record.table(clients);
+        record.table(by_use);
+        record.value(max);
     }
 
     /// Sets the maximum number of clients, evicting any excess.
@@ -87,7 +97,7 @@ impl Dedup {
         {
             cairn_core_types::reached!("requests.client_forgotten");
             if let (Some(window), Some(evicted)) = (self.clients.remove(&idle_client), &mut self.evicted) {
-                evicted.insert(idle_client, window.outcomes.into_keys().fold(window.floor, Ord::max));
+                evicted.insert(idle_client, window.outcomes.keys().copied().fold(window.floor, Ord::max));
             }
         }
     }
@@ -118,10 +128,10 @@ impl Dedup {
 
     /// Records an outcome. `index` increases with each command and determines the LRU order.
     pub fn remember(&mut self, client: ClientId, request: RequestId, outcome: Outcome, index: u64) {
-        let window = self.clients.entry(client).or_insert_with(|| {
+        let window = Arc::make_mut(self.clients.get_or_insert_with(client, || {
             let floor = self.evicted.as_mut().and_then(|evicted| evicted.remove(client));
-            Window { floor: floor.unwrap_or_default(), ..Window::default() }
-        });
+            Arc::new(Window { floor: floor.unwrap_or_default(), ..Window::default() })
+        }));
         self.by_use.remove(&window.last_used);
         window.last_used = index;
         self.by_use.insert(window.last_used, client);
@@ -139,7 +149,7 @@ impl Hash for Dedup {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.by_use.hash(state);
         self.evicted.iter().for_each(|evicted| evicted.hash(state));
-        for (client, window) in &self.clients {
+        for (client, window) in self.clients.iter() {
             (client, window.floor).hash(state);
             for (request, outcome) in &window.outcomes {
                 (request, outcome).hash(state);
@@ -187,7 +197,7 @@ mod tests {
         assert_eq!(dedup.by_use.len(), 20);
         dedup.set_max_clients(2);
         assert_eq!(
-            dedup.clients.keys().copied().collect::<alloc::vec::Vec<_>>(),
+            dedup.clients.keys_in(..).copied().collect::<alloc::vec::Vec<_>>(),
             [ClientId(0), ClientId(9_999)]
         );
     }

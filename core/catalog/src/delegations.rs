@@ -6,6 +6,7 @@
 
 mod allowance;
 mod conflicts;
+mod directories;
 mod revoked;
 mod trees;
 
@@ -16,7 +17,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use self::directories::Directories;
 use super::apply::Plan;
+use super::names::namespace::{Mark, Namespace};
 use super::names::path::check_length;
 use super::names::permission;
 use super::times::is_plausible;
@@ -36,7 +39,7 @@ pub(super) use self::allowance::Allowances;
 pub(super) use self::revoked::Revoked;
 pub use self::trees::not_delegated;
 
-/// The maximum number of delegations. A change to an ancestor directory is checked against all of them.
+/// The maximum number of delegations. Beyond it, mounts send each change to the master.
 const MAX_DELEGATIONS: usize = 4_096;
 
 /// The minimum number of ids reserved for a holder. It also gets enough for four requests like its last one.
@@ -47,7 +50,7 @@ const MIN_RESERVED_IDS: u64 = 128;
 pub(super) struct Delegations {
     holders: BTreeMap<FileId, Holder>,
     /// The holder of each delegated directory.
-    delegated: BTreeMap<FileId, FileId>,
+    delegated: Directories,
 }
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -64,10 +67,15 @@ impl Delegations {
         self.holders.is_empty()
     }
 
+    /// Rebuilds the indexes that a checkpoint does not store.
+    pub(super) fn index(&mut self, namespace: &mut Namespace) {
+        self.delegated.index(namespace, Mark::Delegated);
+    }
+
     /// Removes the delegations of a pack that has ended.
-    pub(super) fn end(&mut self, pack: FileId) {
+    pub(super) fn end(&mut self, pack: FileId, namespace: &mut Namespace) {
         if self.holders.remove(&pack).is_some() {
-            self.delegated.retain(|_, holder| *holder != pack);
+            self.delegated.remove_holder(pack, namespace, Mark::Delegated);
         }
     }
 }
@@ -187,8 +195,8 @@ impl Catalog {
             _ => None,
         };
         directory.is_none_or(|directory| {
-            let held = self.delegations.delegated.iter().find(|(_, owner)| **owner == holder);
-            held.is_none_or(|(held, _)| self.pack_key(*held) == self.pack_key(directory))
+            let held = self.delegations.delegated.of(holder).next();
+            held.is_none_or(|held| self.pack_key(held) == self.pack_key(directory))
         })
     }
 
@@ -290,7 +298,7 @@ impl Catalog {
     }
 
     fn delegate(&mut self, plan: Steps<'_>, holder: FileId, status: FileStatus, at: UnixMs) -> MasterReply {
-        self.delegations.delegated.insert(status.node, holder);
+        self.delegations.delegated.insert(status.node, holder, &mut self.namespace, Mark::Delegated);
         let path = self.path_of(status.node).unwrap_or_default();
         let node = self.namespace.existing_node(status.node);
         let delegation = Delegation {

@@ -4,15 +4,16 @@
 //! A held file goes through the trash like any other. Only when reclaiming reaches it does it become an *orphan*: a trash entry of its own that expires
 //! with the last hold.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::Catalog;
 use super::apply::Plan;
 use super::names::namespace::NOWHERE;
 use super::names::permission::{self, READ, WRITE};
 use super::names::trash::{Deleted, NEVER};
+use super::record::Record;
+use super::shared_map::{SharedMap, SharedSet};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{FileId, TrashId};
 use cairn_core_types::message::{Hold, Identity, MasterReply};
@@ -20,14 +21,20 @@ use cairn_core_types::message::{Hold, Identity, MasterReply};
 /// The maximum number of holds of all clients, which bounds the master's memory.
 const MAX_HOLDS: usize = 4 << 20;
 
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Deserialize)]
 pub(super) struct Holds {
     /// The permission bits that each hold grants, keyed by file and holder.
-    by_file: BTreeMap<(FileId, FileId), u16>,
-    by_holder: BTreeSet<(FileId, FileId)>,
+    by_file: SharedMap<(FileId, FileId), u16>,
+    by_holder: SharedSet<(FileId, FileId)>,
 }
 
 impl Holds {
+    pub(super) fn write(&self, record: &mut Record) {
+        let Holds { by_file, by_holder } = self;
+        record.table(by_file);
+        record.table(by_holder);
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.by_file.is_empty()
     }
@@ -85,7 +92,7 @@ impl Catalog {
             match self.grantable(identity, file, is_writable) {
                 Some(bits) if self.holds.by_file.len() < MAX_HOLDS => {
                     self.holds.by_file.insert((file, holder), bits);
-                    self.holds.by_holder.insert((holder, file));
+                    self.holds.by_holder.insert((holder, file), ());
                 }
                 _ => refused.push(file),
             }
@@ -112,7 +119,7 @@ impl Catalog {
 
     fn release_hold(&mut self, holder: FileId, file: FileId) {
         self.holds.by_file.remove(&(file, holder));
-        if self.holds.by_holder.remove(&(holder, file))
+        if self.holds.by_holder.remove(&(holder, file)).is_some()
             && !self.is_held(file)
             && let Some((entry, _)) = self.trash.of_node(file).filter(|(_, deleted)| deleted.expires == NEVER)
         {
@@ -122,7 +129,7 @@ impl Catalog {
 
     /// Returns one of the files that a pack holds.
     pub(super) fn first_hold(&self, holder: FileId) -> Option<FileId> {
-        let mut holds = self.holds.by_holder.range((holder, FileId(0))..=(holder, FileId(u64::MAX)));
+        let mut holds = self.holds.by_holder.keys_in((holder, FileId(0))..=(holder, FileId(u64::MAX)));
         holds.next().map(|(_, file)| *file)
     }
 

@@ -23,6 +23,7 @@ use super::names::namespace::Namespace;
 use super::names::trash::Trash;
 use super::principals::Principals;
 use super::quotas::Quotas;
+use super::record::Record;
 use super::servers::ServerLocations;
 use super::snapshots::{Generations, Ledger, Snapshots};
 use super::{Catalog, EarlyDeletions, Rules};
@@ -84,52 +85,43 @@ const TREES: usize = 11;
 const MAX_DECODED_BYTES: usize = 1 << 40;
 
 impl Catalog {
-    /// Returns an image of the current state. This is cheap, however many files there are.
+    /// Returns an image of the current state. This is cheap, however many files and trash entries there are.
     pub fn image(&self) -> Image {
         let head = (self.cluster, self.epoch, self.applied, self.latest, self.rules);
-        let (term, masters) = (self.term, &self.masters);
         // The nesting of tuples does not affect the encoding.
-        let tables = (
-            &self.namespace,
-            &self.chunks,
-            &self.uploads,
-            &self.trash,
-            &self.tails,
-            &self.dedup,
-            &self.draining,
-            &self.history,
-            &self.places,
-        );
-        let mut rest = match self.has_members() {
-            _ if self.supports_mounts() => {
-                let version6_fields =
-                    (&self.classes, self.chunks.scratch, &self.snapshots, &self.chunks.snapshot_only);
-                let pack_fields = (&self.packs, self.chunks.dead_bytes, &self.locks, version6_fields);
-                codec::encode(&(head, term, masters, &self.principals, tables, pack_fields))
-            }
-            _ if self.supports_packs() => {
-                let pack_fields = (&self.packs, self.chunks.dead_bytes);
-                codec::encode(&(head, term, masters, &self.principals, tables, pack_fields))
-            }
-            true => codec::encode(&(head, term, masters, &self.principals, tables)),
-            false => codec::encode(&(head, term, masters, tables)),
-        };
+        let mut record = Record::default();
+        record.value(&(head, self.term, &self.masters));
+        if self.image_version() >= 4 {
+            record.value(&self.principals);
+        }
+        record.value(&self.namespace);
+        self.chunks.write(&mut record);
+        record.value(&self.uploads);
+        self.trash.write(&mut record);
+        self.tails.write(&mut record);
+        self.dedup.write(&mut record);
+        record.value(&(&self.draining, &self.history, &self.places));
+        if self.image_version() >= 5 {
+            record.value(&(&self.packs, self.chunks.dead_bytes));
+        }
+        if self.image_version() >= 6 {
+            self.locks.write(&mut record);
+            record.value(&(&self.classes, self.chunks.scratch, &self.snapshots));
+            self.chunks.snapshot_only.write(&mut record);
+        }
         if self.image_version() >= 7 {
-            rest.extend(codec::encode(&(&self.snapshots.ledger, self.memory_only, self.range_tokens)));
+            record.value(&(&self.snapshots.ledger, self.memory_only, self.range_tokens));
         }
         if self.image_version() >= 8 {
-            rest.extend(codec::encode(&(&self.classes.ages, &self.chunks.stripes, &self.delegations)));
+            record.value(&(&self.classes.ages, &self.chunks.stripes, &self.delegations));
         }
         if self.image_version() >= 9 {
-            rest.extend(codec::encode(&(&self.snapshots.generations, &self.revoked, &self.holds)));
+            record.value(&(&self.snapshots.generations, &self.revoked));
+            self.holds.write(&mut record);
             let cursors: Vec<FileId> = self.snapshots.recount_cursors().collect();
-            rest.extend(codec::encode(&(
-                self.namespace.lengths.cursor,
-                cursors,
-                &self.quotas,
-                &self.allowances,
-            )));
+            record.value(&(self.namespace.lengths.cursor, cursors, &self.quotas, &self.allowances));
         }
+        let Record { bytes: mut rest, tables } = record;
         if self.image_version() >= 10 {
             rest.extend(codec::encode(&(&self.unconfirmed, &self.dedup.evicted, self.early_deletions)));
         }
@@ -160,7 +152,7 @@ impl Catalog {
         let mut trees: Vec<Tree> = trees[..count].iter().copied().cloned().collect();
         let shares = self.has_snapshots();
         trees.extend(self.snapshots.trees());
-        Image { trees, shares, rest }
+        Image { trees, shares, rest, tables }
     }
 
     /// The format version of [`Catalog::image`].
@@ -179,7 +171,8 @@ impl Catalog {
 
     /// Rebuilds the catalog from a checkpoint image of format `version`. Returns `None` if this release
     /// cannot read it.
-    pub fn from_image(image: Image, version: u32) -> Option<Catalog> {
+    pub fn from_image(mut image: Image, version: u32) -> Option<Catalog> {
+        image.rest = image.tables.insert_into(image.rest);
         let mut trees = image.trees;
         if version < 3 {
             // No object metadata.
@@ -291,7 +284,7 @@ impl Catalog {
             mut chunks,
             uploads,
             mut trash,
-            tails,
+            mut tails,
             mut dedup,
             draining,
             history,
@@ -302,7 +295,7 @@ impl Catalog {
         (namespace.nodes, namespace.entries, namespace.extents.rows) = (nodes, entries, extents);
         (chunks.chunks, namespace.metadata, namespace.contents) = (chunk_rows, metadata, contents);
         namespace.links = links;
-        let (packs, locks, memory_only, range_tokens);
+        let (packs, mut locks, memory_only, range_tokens);
         let (mut classes, mut snapshots);
         (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.snapshot_only)) =
             pack_fields;
@@ -313,6 +306,11 @@ impl Catalog {
         let (cursor, cursors, quotas, allowances) = limits;
         (namespace.lengths.cursor, namespace.acls.0) = (cursor, acls);
         snapshots.take_trees(snapshot_trees, cursors, &namespace)?;
+        snapshots.index(&mut namespace);
+        tails.index(&mut namespace);
+        delegations.index(&mut namespace);
+        revoked.index(&mut namespace);
+        locks.index();
         let ((cluster, epoch, applied, latest, rules), term, masters, principals) = head;
         chunks.snapshot_only.now = applied;
         (rules.level <= levels::LATEST).then_some(Catalog {

@@ -27,7 +27,30 @@ impl Catalog {
         if let Some((id, references)) = references.first_key_value() {
             return Err(format!("{id} is not in the chunk table, but has {references:?}"));
         }
+        self.check_indexes()?;
         self.chunks.check_counters()
+    }
+
+    /// Compares the derived indexes with ones that are built afresh.
+    fn check_indexes(&self) -> Result<(), String> {
+        let mut namespace = self.namespace.without_marks();
+        let (mut tails, mut locks, mut snapshots) =
+            (self.tails.clone(), self.locks.clone(), self.snapshots.clone());
+        tails.index(&mut namespace);
+        locks.index();
+        snapshots.index(&mut namespace);
+        self.delegations.clone().index(&mut namespace);
+        self.revoked.clone().index(&mut namespace);
+        let indexes = [
+            ("open tails", tails.open == self.tails.open),
+            ("locks", locks.by_holder == self.locks.by_holder),
+            ("snapshots", snapshots.by_directory == self.snapshots.by_directory),
+            ("marked nodes", namespace.has_marks_of(&self.namespace)),
+        ];
+        match indexes.into_iter().find(|(_, is_equal)| !is_equal) {
+            Some((name, _)) => Err(format!("the index of {name} differs from its table")),
+            None => Ok(()),
+        }
     }
 
     fn count_references(&self) -> BTreeMap<ChunkId, References> {

@@ -4,13 +4,16 @@
 //! A lock's *holder* is one of the client's packs, which acts as a session: the client keeps renewing it, and
 //! the master releases its locks when it ends.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::Catalog;
 use super::apply::Plan;
+use super::derived::Derived;
+use super::record::Record;
+use super::shared_map::SharedMap;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
@@ -19,13 +22,33 @@ use cairn_core_types::message::{Identity, Lock, LockKind, MasterReply};
 /// The maximum number of locks on one file. Splitting a lock in two can add one more.
 const MAX_LOCKS: usize = 10_000;
 
-/// The locks of each locked file, each with the pack that holds it.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
-pub(super) struct Locks(BTreeMap<FileId, Vec<(FileId, Lock)>>);
+#[derive(Clone, Debug, Default, Hash, Deserialize)]
+pub(super) struct Locks {
+    /// The locks of each locked file, each with the pack that holds it.
+    by_file: SharedMap<FileId, Vec<(FileId, Lock)>>,
+    /// Each holder with each file on which it has a lock.
+    #[serde(skip)]
+    pub(super) by_holder: Derived<BTreeSet<(FileId, FileId)>>,
+}
 
 impl Locks {
+    pub(super) fn write(&self, record: &mut Record) {
+        record.table(&self.by_file);
+    }
+
+    /// Rebuilds the index that a checkpoint does not store.
+    pub(super) fn index(&mut self) {
+        let held =
+            self.by_file.iter().flat_map(|(file, locks)| locks.iter().map(|(holder, _)| (*holder, *file)));
+        *self.by_holder = held.collect();
+    }
+
     fn of(&self, file: FileId) -> &[(FileId, Lock)] {
-        self.0.get(&file).map_or(&[], Vec::as_slice)
+        self.by_file.get(&file).map_or(&[], Vec::as_slice)
+    }
+
+    fn first_file_of(&self, holder: FileId) -> Option<FileId> {
+        self.by_holder.range((holder, FileId(0))..=(holder, FileId(u64::MAX))).next().map(|(_, file)| *file)
     }
 
     fn conflict(&self, file: FileId, holder: FileId, wanted: &Lock) -> Option<Lock> {
@@ -41,43 +64,58 @@ impl Locks {
     }
 
     pub(super) fn is_locked(&self, file: FileId) -> bool {
-        self.0.contains_key(&file)
+        self.by_file.contains_key(&file)
     }
 
     pub(super) fn has_holder(&self, holder: FileId) -> bool {
-        self.0.values().flatten().any(|(lock_holder, _)| *lock_holder == holder)
+        self.first_file_of(holder).is_some()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_file.is_empty()
     }
 
     /// Sets `new`, replacing its owner's locks in that range.
     fn set(&mut self, file: FileId, holder: FileId, new: Lock) {
-        let mut locks = Vec::new();
-        for (lock_holder, lock) in self.of(file) {
-            let is_own = (*lock_holder, lock.owner) == (holder, new.owner) && lock.place.overlaps(&new.place);
-            let remaining_ranges =
-                if is_own { lock.place.without(&new.place) } else { Vec::from([lock.place]) };
-            locks.extend(
-                remaining_ranges.into_iter().map(|place| (*lock_holder, Lock { place, ..lock.clone() })),
-            );
+        let locks = self.by_file.get_or_insert_with(file, Vec::new);
+        let is_replaced = |(lock_holder, lock): &(FileId, Lock)| {
+            (*lock_holder, lock.owner) == (holder, new.owner) && lock.place.overlaps(&new.place)
+        };
+        // The order of the locks decides which conflict is reported, so what remains of a lock keeps its position.
+        let first = locks.iter().position(is_replaced).unwrap_or(locks.len());
+        for old in locks.split_off(first) {
+            if is_replaced(&old) {
+                let remaining_ranges = old.1.place.without(&new.place).into_iter();
+                locks.extend(remaining_ranges.map(|place| (holder, Lock { place, ..old.1.clone() })));
+            } else {
+                locks.push(old);
+            }
         }
         if new.kind != LockKind::Free {
             locks.push((holder, new));
         }
-        match locks.is_empty() {
-            true => drop(self.0.remove(&file)),
-            false => drop(self.0.insert(file, locks)),
-        }
+        self.update_index(file, holder);
     }
 
     /// Releases all locks of a holder.
     pub(super) fn end(&mut self, holder: FileId) {
-        self.0.retain(|_, locks| {
-            locks.retain(|(lock_holder, _)| *lock_holder != holder);
-            !locks.is_empty()
-        });
+        while let Some(file) = self.first_file_of(holder) {
+            if let Some(locks) = self.by_file.get_mut(&file) {
+                locks.retain(|(lock_holder, _)| *lock_holder != holder);
+            }
+            self.update_index(file, holder);
+        }
+    }
+
+    /// Follows a change of a holder's locks on a file, and removes the file with its last lock.
+    fn update_index(&mut self, file: FileId, holder: FileId) {
+        match self.of(file).iter().rev().any(|(lock_holder, _)| *lock_holder == holder) {
+            true => self.by_holder.insert((holder, file)),
+            false => self.by_holder.remove(&(holder, file)),
+        };
+        if self.of(file).is_empty() {
+            self.by_file.remove(&file);
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 
 use super::Catalog;
@@ -95,31 +96,26 @@ impl Catalog {
         Ok(Plan::SetQuota(id, limits))
     }
 
-    /// Returns the number of snapshots at or below each directory that has any.
-    fn snapshots_by_directory(&self) -> BTreeMap<FileId, u64> {
-        let mut counts = BTreeMap::new();
-        self.snapshots.directories().for_each(|directory| *counts.entry(directory).or_default() += 1);
-        self.namespace
-            .sum_upwards(counts, u64::saturating_add)
-            .into_iter()
-            .map(|(id, _, count)| (id, count))
-            .collect()
-    }
-
     /// Returns the state of each of `quotas` that is not in the trash, without its path.
     fn statuses(
         &self,
         quotas: impl Iterator<Item = (FileId, QuotaLimits)>,
     ) -> impl Iterator<Item = QuotaStatus> {
-        let snapshots = if self.quotas.is_empty() { BTreeMap::new() } else { self.snapshots_by_directory() };
-        quotas.filter(|(id, _)| self.namespace.top_of(*id) == Some(ROOT)).map(move |(directory, limits)| {
-            QuotaStatus {
+        // Most quotas are on siblings, such as home directories.
+        let mut live_parents = BTreeMap::new();
+        quotas.filter_map(move |(directory, limits)| {
+            let node = self.namespace.node(directory)?;
+            let is_live = directory == ROOT
+                || *live_parents
+                    .entry(node.parent)
+                    .or_insert_with(|| self.namespace.top_of(node.parent) == Some(ROOT));
+            is_live.then(|| QuotaStatus {
                 path: String::new(),
                 directory,
                 limits,
-                usage: self.counters(directory).unwrap_or_default(),
-                snapshots: snapshots.get(&directory).copied().unwrap_or(0),
-            }
+                usage: node.directory().map(|directory| directory.below.into()).unwrap_or_default(),
+                snapshots: self.snapshots_below(directory).count() as u64,
+            })
         })
     }
 
@@ -153,7 +149,9 @@ impl Catalog {
         identity: &Identity,
         after: Option<FileId>,
     ) -> (Vec<QuotaStatus>, Option<FileId>) {
-        let page: Vec<_> = self.quota_limits().filter(|(id, _)| Some(*id) > after).take(PAGE).collect();
+        let rest =
+            self.quotas.limits.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let page: Vec<_> = rest.map(|(id, limits)| (*id, *limits)).take(PAGE).collect();
         let next = page.get(PAGE - 1).map(|(id, _)| *id);
         (
             self.statuses(page.into_iter())

@@ -12,6 +12,7 @@ mod names;
 mod principals;
 mod quotas;
 mod records;
+mod scale;
 mod sessions;
 mod snapshots;
 mod usage;

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::Catalog;
-use super::names::namespace::ROOT;
+use super::names::namespace::{Mark, ROOT};
 use super::names::node::{Node, Weight};
 use super::names::path::Path;
 use super::names::permission::{EXECUTE, READ};
@@ -50,18 +50,26 @@ impl Catalog {
             }
             None => Weight { length: namespace.file_length(id), ..node.weight() },
         });
-        for (file, chunk) in self.tails_after(FileId(0)).filter(|_| is_live) {
-            let links = self.namespace.links_of(file).chain([file]);
-            let count = links.filter(|name| self.ancestry(*name).any(|above| above == id)).count() as u64;
-            usage.bytes = usage.bytes.saturating_add(tail_length(chunk) * count);
-            if let Some(file_node) =
-                self.namespace.node(file).filter(|_| self.ancestry(file).any(|above| above == id))
-            {
+        for (name, file, chunk) in self.names_with_tails_below(id).take_while(|_| is_live) {
+            usage.bytes = usage.bytes.saturating_add(tail_length(chunk));
+            // A hard link adds no disk space.
+            if let Some(file_node) = self.namespace.node(file).filter(|_| name == file) {
                 let replicas = file_node.file().map_or(0, |file| u64::from(file.options.replication));
                 usage.replicated_bytes = usage.replicated_bytes.saturating_add(tail_length(chunk) * replicas);
             }
         }
         Ok(usage)
+    }
+
+    /// Iterates over the names at or below `top` that lead to an open tail, each with its file and that tail.
+    pub(super) fn names_with_tails_below(
+        &self,
+        top: FileId,
+    ) -> impl Iterator<Item = (FileId, FileId, ChunkId)> {
+        self.namespace.marked_below(top, Mark::Tail).filter_map(|name| {
+            let file = self.namespace.link_target(name);
+            Some((name, file, self.tails.chunk(file)?))
+        })
     }
 
     /// Returns the open tails at or below `path`.

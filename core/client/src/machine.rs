@@ -25,7 +25,9 @@ use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, ClientId, FileId, HandleId, Peer};
 use cairn_core_types::machine::Effect;
 use cairn_core_types::machine::{Effects, Input, Machine, WakeReason};
-use cairn_core_types::message::{AppendMessage, Identity, MasterReply, MasterRequest, Message, ReadMessage};
+use cairn_core_types::message::{
+    AppendMessage, Edited, Identity, MasterReply, MasterRequest, Message, ReadMessage,
+};
 use cairn_core_types::rng::Rng;
 use cairn_core_types::stats::{MetricKind, Metrics, put};
 use cairn_core_types::time::Time;
@@ -333,10 +335,22 @@ impl Client {
             Origin::DirectoryKey(path) => self.on_directory_key(path, &result, effects),
             Origin::BeginPack(number) => self.on_pack_begun(number, result, effects),
             Origin::Flushed { pack, sent } => self.on_flushed(pack, sent, result, effects),
-            Origin::Edited(number) => self.on_edited(number, result, effects),
+            Origin::Edited(number) => {
+                self.remember_edited_contents(&result);
+                self.on_edited(number, result, effects);
+            }
             Origin::PackEnded(number) => self.on_pack_ended(number, result, effects),
             Origin::Masters => self.requests.on_masters(self.now, result),
             Origin::Ignored => {}
+        }
+    }
+
+    fn remember_edited_contents(&mut self, result: &Result<MasterReply, ClientError>) {
+        let Ok(MasterReply::Edited { edits }) = result else { return };
+        for edit in edits {
+            if let Edited::Done { content, .. } = edit {
+                self.sources.cache.on_edited(*content);
+            }
         }
     }
 

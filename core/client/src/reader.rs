@@ -137,7 +137,7 @@ impl ReadCall {
         }
         if self.retry_at.take().is_some() {
             if self.fixed_extents.is_none() {
-                return self.locate(cx);
+                return self.locate(cx, sources);
             }
             self.pieces.iter_mut().filter(|piece| piece.is_waiting()).for_each(|piece| piece.tried.clear());
         }
@@ -165,7 +165,7 @@ impl ReadCall {
                 return if self.fixed_extents.is_some() {
                     self.fail_stale(cx, sources)
                 } else {
-                    self.locate(cx)
+                    self.locate(cx, sources)
                 };
             };
             self.split_off_piece(cx, extent);
@@ -199,7 +199,7 @@ impl ReadCall {
             }
             Err(ClientError::Master(MasterError::Protocol(_))) if !self.locates_by_path => {
                 self.locates_by_path = true;
-                return self.locate(cx);
+                return self.locate(cx, sources);
             }
             // The opened contents are gone. "Not found" would be misleading, because the path may have
             // existed all along.
@@ -341,10 +341,10 @@ impl ReadCall {
             .unwrap_or(self.cursor)
     }
 
-    fn locate(&mut self, cx: &mut Context<'_>) {
+    fn locate(&mut self, cx: &mut Context<'_>, sources: &mut Sources) {
         let offset = self.first_needed_offset();
         self.locating = Some(offset);
-        let length = LOCATE_BYTES.max(self.end - offset);
+        let length = sources.cache.next_lookahead(self.file).max(self.end - offset);
         let body = if self.locates_by_path {
             MasterRequest::Locate { path: String::from(&*self.path), offset, length }
         } else {

@@ -42,6 +42,9 @@ const GAP_MARGIN: Span = Span::from_ms(2_000);
 const MAX_GAP: Span = Span::from_ms(5_000);
 /// Delegations need free space for this many chunks, in addition to what the holders may queue.
 const HEADROOM_CHUNKS: u64 = 4;
+/// How long a check of the free space serves further requests. It visits all chunkservers, and thousands of holders
+/// renew ten times a second. The reports that it reads are up to a heartbeat old anyway.
+const SPACE_CHECK_TTL: Span = Span::from_ms(20);
 /// The maximum number of recalls that `status` lists.
 const MAX_LISTED_RECALLS: usize = 100;
 
@@ -94,16 +97,27 @@ impl Availability {
     }
 }
 
+/// The result of a check of the free space, for writes with the default quorum.
+#[derive(Clone, Copy, Debug)]
+struct SpaceCheck {
+    at: Time,
+    /// The number of holders whose queues it has allowed for.
+    holders: usize,
+    has_room: bool,
+    is_out_of_space: bool,
+}
+
 /// The recalls in progress. The delegations themselves are in the catalog.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delegations {
     recalls: Recalls,
     availability: Availability,
+    space: Option<SpaceCheck>,
 }
 
 impl Hash for Delegations {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Delegations { recalls, availability: _ } = self;
+        let Delegations { recalls, availability: _, space: _ } = self;
         recalls.hash(state);
     }
 }
@@ -111,7 +125,7 @@ impl Hash for Delegations {
 impl Delegations {
     /// The state of a master that begins to lead.
     pub(crate) fn new(now: Time) -> Delegations {
-        Delegations { recalls: Recalls::new(), availability: Availability::new(now) }
+        Delegations { recalls: Recalls::new(), availability: Availability::new(now), space: None }
     }
 
     /// A holder has returned or lost its delegations.
@@ -131,6 +145,27 @@ impl Delegations {
         cx.now > self.availability.last_message + MAX_GAP.min(ms(cx.config.heartbeat_ms) + GAP_MARGIN)
     }
 
+    fn check_space(&mut self, cx: &Context, cluster: &Cluster) -> SpaceCheck {
+        let holders = cx.catalog.active_holders();
+        self.space.take_if(|check| cx.now >= check.at + SPACE_CHECK_TTL || check.holders < holders);
+        *self.space.get_or_insert_with(|| SpaceCheck {
+            at: cx.now,
+            holders,
+            has_room: has_room(cx, cluster, default_quorum(cx)),
+            is_out_of_space: is_out_of_space(cx, cluster),
+        })
+    }
+
+    fn may_delegate(&mut self, cx: &Context, cluster: &Cluster, quorum: u8) -> bool {
+        let shares_packs = !cx.catalog.has_members() || cx.catalog.has_range_tokens();
+        cx.catalog.rules().level >= levels::DELEGATIONS
+            && shares_packs
+            && match quorum == default_quorum(cx) {
+                true => self.check_space(cx, cluster).has_room,
+                false => has_room(cx, cluster, quorum),
+            }
+    }
+
     pub(super) fn on_changes(&mut self, env: &mut DelegationEnv<'_>, caller: Caller, args: ChangesArgs) {
         let DelegationEnv { cx, cluster, out, .. } = env;
         let ChangesArgs { holder, pack, first, steps, options } = args;
@@ -138,7 +173,9 @@ impl Delegations {
         if let [Step { change, .. }] = &steps[..]
             && matches!(change, DelegatedChange::Borrow { .. } | DelegatedChange::BorrowTree { .. })
         {
-            if may_delegate(cx, cluster, resolved.quorum) && cx.catalog.has_class_of_holder(holder, change) {
+            if self.may_delegate(cx, cluster, resolved.quorum)
+                && cx.catalog.has_class_of_holder(holder, change)
+            {
                 self.availability.last_lease = cx.now;
             } else if let DelegatedChange::Borrow { path, mode, .. } = change {
                 // The directory is created without a delegation.
@@ -181,10 +218,11 @@ impl Delegations {
         let DelegationEnv { cx, cluster, clients, .. } = env;
         cx.catalog.check_holder(&caller.identity, caller.key.client, holder)?;
         clients.touch_pack(holder, cx.now);
-        if is_out_of_space(cx, cluster) {
+        let space = self.check_space(cx, cluster);
+        if space.is_out_of_space {
             return Err(MasterError::NotEnoughServers { needed: default_quorum(cx), live: 0 });
         }
-        let is_space_scarce = cx.grace_is_over() && !has_room(cx, cluster, default_quorum(cx));
+        let is_space_scarce = cx.grace_is_over() && !space.has_room;
         let must_return = self.recalls.contains_key(&holder)
             || cx.catalog.is_revoked(holder)
             || is_space_scarce
@@ -287,11 +325,6 @@ impl Delegations {
         });
         described.take(MAX_LISTED_RECALLS).collect()
     }
-}
-
-fn may_delegate(cx: &Context, cluster: &Cluster, quorum: u8) -> bool {
-    let shares_packs = !cx.catalog.has_members() || cx.catalog.has_range_tokens();
-    cx.catalog.rules().level >= levels::DELEGATIONS && shares_packs && has_room(cx, cluster, quorum)
 }
 
 /// Whether the queues of all holders would fit. A mount acknowledges queued writes, so it must stop queueing before the cluster is full.

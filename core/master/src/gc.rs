@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::stripes::shards;
 use cairn_core_catalog::command::{Change, MAX_FREED, MAX_TARGET_CHANGES, TargetChange};
-use cairn_core_catalog::{Finder, GcPass, Holders, Space, Uses};
+use cairn_core_catalog::{Finder, GcPass, GcResults, Holders, Space, Uses};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ClientId, FileId};
@@ -288,15 +288,20 @@ impl GarbageCollector {
         };
         let budget = scan_budget(cx);
         let is_finished = match &mut job {
-            Job::GcPass(gc_pass) | Job::EstimateReclaimable(gc_pass) => gc_pass.step(&cx.catalog, budget),
+            Job::GcPass(gc_pass) => {
+                let is_finished = gc_pass.step(&cx.catalog, budget);
+                free_unneeded_chunks(gc_pass, env.out);
+                is_finished
+            }
+            Job::EstimateReclaimable(gc_pass) => gc_pass.step(&cx.catalog, budget),
             Job::FindExtents(finder) => finder.step(budget),
             Job::FindSnapshotHolders(holders) => holders.step(budget),
         };
         match job {
             job if !is_finished => self.job = Some(job),
-            Job::GcPass(gc_pass) => self.end_gc_pass(cx, &gc_pass, env.out),
+            Job::GcPass(gc_pass) => self.end_gc_pass(cx.now, gc_pass.results),
             Job::EstimateReclaimable(gc_pass) => {
-                let bytes = gc_pass.non_primary_bytes(&cx.catalog);
+                let bytes = gc_pass.results.non_primary_bytes;
                 let Some(PendingQuery { caller, subject: ScanQuery::Snapshots(_), .. }) =
                     self.queries.pop_front()
                 else {
@@ -388,15 +393,10 @@ impl GarbageCollector {
         Some(Job::GcPass(GcPass::new(&cx.catalog)))
     }
 
-    fn end_gc_pass(&mut self, cx: &Context, gc_pass: &GcPass, out: &mut Outbox) {
-        let catalog = &cx.catalog;
-        self.pass_ended = cx.now;
-        self.reclaimable_by_snapshot = gc_pass.alone(catalog);
-        self.uses = gc_pass.uses(catalog);
-        for chunks in gc_pass.unneeded(catalog).chunks(MAX_FREED) {
-            reached!("snapshots.freed");
-            out.propose(Change::FreeSnapshotChunks { chunks: chunks.to_vec(), since: gc_pass.since });
-        }
+    fn end_gc_pass(&mut self, now: Time, results: GcResults) {
+        self.pass_ended = now;
+        self.reclaimable_by_snapshot = results.alone;
+        self.uses = results.uses;
     }
 
     /// Builds the response from a finished search for extents, if a request is waiting for it.
@@ -433,6 +433,14 @@ impl GarbageCollector {
                 None
             }
         }
+    }
+}
+
+/// Frees the chunks that the last step of a pass has found to be unneeded.
+fn free_unneeded_chunks(gc_pass: &mut GcPass, out: &mut Outbox) {
+    for chunks in core::mem::take(&mut gc_pass.results.unneeded).chunks(MAX_FREED) {
+        reached!("snapshots.freed");
+        out.propose(Change::FreeSnapshotChunks { chunks: chunks.to_vec(), since: gc_pass.since });
     }
 }
 

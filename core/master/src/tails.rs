@@ -65,8 +65,8 @@ pub(crate) struct OpenTails {
     slow_below: ChunkId,
     /// Whether the open chunks of uploads must be checked for such a server.
     rechecks_uploads: bool,
-    /// Whether a primary has reported a length since the lengths were last compared with the quotas.
-    has_new_lengths: bool,
+    /// The tails whose primaries have reported a length since the lengths were last compared with the quotas.
+    newly_reported: BTreeSet<ChunkId>,
 }
 
 /// See [`cairn_core_types::message::FromServer::Measured`].
@@ -186,7 +186,7 @@ impl OpenTails {
         let reported = self.reported.entry(chunk).or_insert(ReportedLength { committed, modified });
         reported.committed = reported.committed.max(committed);
         reported.modified = reported.modified.max(modified);
-        self.has_new_lengths = true;
+        self.newly_reported.insert(chunk);
         if let Some(query) = self.length_queries.get_mut(&query_id) {
             query.pending_tails.remove(&chunk);
             if query.pending_tails.is_empty() {
@@ -198,6 +198,7 @@ impl OpenTails {
     /// Handles a tail that was sealed or removed. The catalog has its length from now on.
     pub(super) fn on_tail_sealed(&mut self, chunk: ChunkId, out: &mut Outbox) {
         self.reported.remove(&chunk);
+        self.newly_reported.remove(&chunk);
         self.stop_waiting_for_tail(chunk, out);
     }
 
@@ -348,12 +349,10 @@ impl OpenTails {
             let is_current = |chunk: &ChunkId| !cx.catalog.predates_accepted_backup(*chunk);
             slowed.filter(is_current).for_each(|chunk| out.request_seal(chunk));
         }
-        if core::mem::take(&mut self.has_new_lengths) {
+        let reported = core::mem::take(&mut self.newly_reported);
+        for chunk in cx.catalog.tails_over_quota(&reported, |chunk| self.committed(chunk)) {
             // The appenders then request a new tail, which a full quota denies.
-            cx.catalog
-                .tails_over_quota(|chunk| self.committed(chunk))
-                .into_iter()
-                .for_each(|chunk| out.request_seal(chunk));
+            out.request_seal(chunk);
         }
         if self.scan_cursor == FileId(0) {
             self.poll_below = ChunkId(0);
@@ -445,11 +444,10 @@ pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<Mas
 fn is_slowed_by_a_server(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     let slow: Vec<bool> = open.members.iter().map(|member| cluster.servers.is_slow(member.server)).collect();
-    let fast_servers =
-        cluster.servers.iter().filter(|(_, server)| server.is_usable() && !server.is_slow()).count();
+    let fast_servers = cluster.servers.iter().filter(|(_, server)| server.is_usable() && !server.is_slow());
     slow.first() == Some(&true)
         || slow.windows(2).any(|pair| pair == [true, false])
-        || slow.contains(&true) && fast_servers >= slow.len()
+        || slow.contains(&true) && fast_servers.take(slow.len()).count() == slow.len()
 }
 
 /// Returns whether a server of an open chunk is dead, has restarted, has lost the volume, or is draining.

@@ -2,6 +2,7 @@
 //! commands.
 
 mod args;
+mod cluster_summary;
 mod complete;
 mod connect;
 mod copy;

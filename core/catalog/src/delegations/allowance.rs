@@ -54,11 +54,7 @@ impl Catalog {
 
     /// Returns one of a holder's directories. All of them are under the same quotas.
     fn directory_of(&self, holder: FileId) -> Option<FileId> {
-        self.delegations
-            .delegated
-            .iter()
-            .find(|(_, owner)| **owner == holder)
-            .map(|(directory, _)| *directory)
+        self.delegations.delegated.of(holder).next()
     }
 
     /// Whether the quotas of a holder's directories have room for a full allowance.

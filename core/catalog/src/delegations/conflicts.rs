@@ -6,13 +6,14 @@
 //! because it first sends its queue and drops its cached state of those files. It changes names only through
 //! steps.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::directories::Directories;
 use crate::Catalog;
 use crate::command::{Change, Touch};
-use crate::names::namespace::ROOT;
+use crate::names::namespace::{Mark, ROOT};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ClientId, FileId};
 use cairn_core_types::message::{Edit, MasterRequest};
@@ -24,7 +25,9 @@ struct ConflictCheck<'a> {
     catalog: &'a Catalog,
     client: Option<ClientId>,
     /// The directories to check against, and their holders.
-    delegated: &'a BTreeMap<FileId, FileId>,
+    delegated: &'a Directories,
+    /// The mark that those directories have.
+    mark: Mark,
     touched: BTreeSet<FileId>,
 }
 
@@ -49,12 +52,8 @@ impl ConflictCheck<'_> {
     }
 
     fn tree(&mut self, id: FileId) {
-        let Catalog { namespace, .. } = self.catalog;
         self.file(id);
-        if namespace.node(id).is_some_and(|node| node.directory().is_some()) {
-            self.touched
-                .extend(self.delegated.keys().filter(|delegated| namespace.is_below(**delegated, id)));
-        }
+        self.touched.extend(self.catalog.namespace.marked_below(id, self.mark));
     }
 
     fn tree_at(&mut self, path: &str) {
@@ -67,9 +66,7 @@ impl ConflictCheck<'_> {
     /// A listing shows the entry count and times of each subdirectory, which queued changes in a delegated one alter.
     fn entries(&mut self, path: &str) {
         let Some(listed) = self.catalog.node_at(path) else { return };
-        let is_entry =
-            |id: &&FileId| self.catalog.namespace.node(**id).is_some_and(|node| node.parent == listed);
-        self.touched.extend(self.delegated.keys().filter(is_entry));
+        self.touched.extend(self.catalog.namespace.marked_entries(listed, self.mark));
     }
 
     /// Drops the conflicts found so far with delegations of the requesting client.
@@ -166,14 +163,13 @@ impl Catalog {
             .filter(|error| matches!(error, MasterError::PermissionDenied { path, .. } if is_outside(path)))
     }
 
-    /// Those of `directories` that a change of a client other than their holder's touches.
-    pub(super) fn touched_by_others(
+    /// The revoked directories that a change of a client other than their holder's touches.
+    pub(super) fn revoked_touched_by_others(
         &self,
-        directories: &BTreeMap<FileId, FileId>,
         client: Option<ClientId>,
         change: &Change,
     ) -> BTreeSet<FileId> {
-        self.touched(directories, client, |check| {
+        self.touched(&self.revoked.directories, Mark::Revoked, client, |check| {
             check.change(change);
             check.ignore_own_delegations();
         })
@@ -185,16 +181,18 @@ impl Catalog {
         collect: impl FnOnce(&mut ConflictCheck<'_>),
     ) -> BTreeSet<FileId> {
         let delegated = &self.delegations.delegated;
-        self.touched(delegated, client, collect).iter().map(|directory| delegated[directory]).collect()
+        let touched = self.touched(delegated, Mark::Delegated, client, collect);
+        touched.iter().filter_map(|directory| delegated.get(directory).copied()).collect()
     }
 
     fn touched(
         &self,
-        delegated: &BTreeMap<FileId, FileId>,
+        delegated: &Directories,
+        mark: Mark,
         client: Option<ClientId>,
         collect: impl FnOnce(&mut ConflictCheck<'_>),
     ) -> BTreeSet<FileId> {
-        let mut check = ConflictCheck { catalog: self, client, delegated, touched: BTreeSet::new() };
+        let mut check = ConflictCheck { catalog: self, client, delegated, mark, touched: BTreeSet::new() };
         if !delegated.is_empty() {
             collect(&mut check);
         }

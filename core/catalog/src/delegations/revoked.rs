@@ -9,7 +9,9 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::MAX_DELEGATIONS;
+use super::directories::Directories;
 use crate::command::Change;
+use crate::names::namespace::{Mark, Namespace};
 use crate::{Catalog, Event};
 use cairn_core_types::id::{ClientId, FileId};
 use cairn_core_types::message::{DelegatedChange, Edit, Step};
@@ -22,7 +24,7 @@ pub(crate) struct Revoked {
     /// For each holder, the first file id allocated after the revocation. Files from there on are other clients'.
     holders: BTreeMap<FileId, FileId>,
     /// Directories without a conflicting change, and their holders.
-    directories: BTreeMap<FileId, FileId>,
+    pub(super) directories: Directories,
 }
 
 impl Revoked {
@@ -34,22 +36,27 @@ impl Revoked {
         self.holders.len()
     }
 
-    pub(crate) fn end(&mut self, pack: FileId) {
+    /// Rebuilds the indexes that a checkpoint does not store.
+    pub(crate) fn index(&mut self, namespace: &mut Namespace) {
+        self.directories.index(namespace, Mark::Revoked);
+    }
+
+    pub(crate) fn end(&mut self, pack: FileId, namespace: &mut Namespace) {
         if self.holders.remove(&pack).is_some() {
-            self.directories.retain(|_, holder| *holder != pack);
+            self.directories.remove_holder(pack, namespace, Mark::Revoked);
         }
     }
 
-    pub(crate) fn forbid_replay(&mut self, directories: &BTreeSet<FileId>) {
+    pub(crate) fn forbid_replay(&mut self, directories: &BTreeSet<FileId>, namespace: &mut Namespace) {
         for directory in directories {
             reached!("delegations.replay_conflict");
-            self.directories.remove(directory);
+            self.directories.remove(*directory, namespace, Mark::Revoked);
         }
     }
 
     /// Iterates over the directories in which `holder` may replay steps.
     pub(super) fn directories_of(&self, holder: FileId) -> impl Iterator<Item = FileId> + '_ {
-        self.directories.iter().filter(move |(_, owner)| **owner == holder).map(|(directory, _)| *directory)
+        self.directories.of(holder)
     }
 
     /// Whether another client created a file after the revocation of `holder`.
@@ -73,14 +80,16 @@ impl Catalog {
         if !self.is_holder(holder) || self.is_revoked(holder) {
             return;
         }
-        // Every change of a tree is checked against all revoked directories, so their number is bounded.
+        // Revoked directories outlast their mounts by a day, so their number needs a bound of its own.
         if self.revoked.directories.len().max(self.revoked.len()) >= MAX_DELEGATIONS {
             return self.commit_end_pack(holder, at, events);
         }
         self.revoked.holders.insert(holder, self.namespace.reserve(0));
-        self.revoked
-            .directories
-            .extend(self.delegations.delegated.extract_if(.., |_, owner| *owner == holder));
+        for directory in
+            self.delegations.delegated.remove_holder(holder, &mut self.namespace, Mark::Delegated)
+        {
+            self.revoked.directories.insert(directory, holder, &mut self.namespace, Mark::Revoked);
+        }
     }
 
     /// Whether a node lies in a directory in which a revoked holder may still replay steps.
@@ -92,14 +101,16 @@ impl Catalog {
     pub(super) fn overlaps_revoked(&self, top: FileId) -> bool {
         let directories = &self.revoked.directories;
         self.ancestry(top).any(|id| directories.contains_key(&id))
-            || directories.keys().any(|directory| self.namespace.is_below(*directory, top))
+            || self.namespace.has_mark_below(top, Mark::Revoked)
     }
 
     /// The revoked directories in which a change, if it succeeds, rules out a replay. A holder's own client orders its requests itself.
     pub(crate) fn replay_conflicts(&self, client: Option<ClientId>, change: &Change) -> BTreeSet<FileId> {
         let directories = &self.revoked.directories;
-        let mut touched = self.touched_by_others(directories, client, change);
-        touched.retain(|directory| !self.spares_older_files(directories[directory], change));
+        let mut touched = self.revoked_touched_by_others(client, change);
+        touched.retain(|directory| {
+            directories.get(directory).is_some_and(|holder| !self.spares_older_files(*holder, change))
+        });
         touched
     }
 

@@ -8,17 +8,18 @@
 mod entry;
 
 use alloc::collections::BTreeMap;
-use alloc::collections::btree_map::Entry;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 pub use self::entry::{Chunk, ChunkState, OpenChunk, Owner};
 use crate::files::snapshot_only::SnapshotOnly;
 use crate::files::stripes::{ShardRole, Stripes, unowned_shard};
 use crate::id_skip::IdSkip;
+use crate::record::Record;
+use crate::shared_map::SharedMap;
 use crate::tree::Tree;
 use crate::tree::number::{key, put, put_each, take, take_key};
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, UploadId};
@@ -58,7 +59,7 @@ impl PartialChunk {
 }
 
 /// All referenced chunks, and the chunk id allocator.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Deserialize)]
 pub(crate) struct ChunkTable {
     #[serde(skip)]
     pub(crate) chunks: Tree,
@@ -72,7 +73,7 @@ pub(crate) struct ChunkTable {
     upload_bytes: u64,
     /// The files other than its owner that refer to a chunk, with their reference counts. Only chunks that
     /// copies share have entries.
-    sharers: BTreeMap<(ChunkId, FileId), u32>,
+    sharers: SharedMap<(ChunkId, FileId), u32>,
     /// The disk space that the references in `sharers` would take as separate chunks.
     shared_bytes: u64,
     /// Disk space of unreferenced bytes.
@@ -95,7 +96,7 @@ impl Default for ChunkTable {
             gaps: Vec::new(),
             open: BTreeMap::new(),
             upload_bytes: 0,
-            sharers: BTreeMap::new(),
+            sharers: SharedMap::default(),
             shared_bytes: 0,
             dead_bytes: 0,
             scratch: 0,
@@ -106,6 +107,13 @@ impl Default for ChunkTable {
 }
 
 impl ChunkTable {
+    /// Writes the fields that are decoded with the table. A checkpoint stores the others separately.
+    pub(crate) fn write(&self, record: &mut Record) {
+        record.value(&(self.next, &self.gaps, &self.open, self.upload_bytes));
+        record.table(&self.sharers);
+        record.value(&self.shared_bytes);
+    }
+
     pub(crate) fn chunk(&self, chunk: ChunkId) -> Option<Chunk> {
         self.read(chunk, self.chunks.get(&key(chunk.0))?)
     }
@@ -391,7 +399,7 @@ impl ChunkTable {
             }
             self.put(id, &chunk);
             self.shared_bytes += chunk.bytes();
-            *self.sharers.entry((id, file)).or_default() += 1;
+            *self.sharers.get_or_insert_with((id, file), || 0) += 1;
         }
     }
 
@@ -427,10 +435,10 @@ impl ChunkTable {
                 if sharer.is_none() {
                     chunk.owner = Owner::File(file);
                 }
-                if let Entry::Occupied(mut count) = self.sharers.entry((id, file)) {
-                    *count.get_mut() -= 1;
-                    if *count.get() == 0 {
-                        count.remove();
+                if let Some(count) = self.sharers.get_mut(&(id, file)) {
+                    *count -= 1;
+                    if *count == 0 {
+                        self.sharers.remove(&(id, file));
                     }
                 }
             }

@@ -140,8 +140,8 @@ impl Catalog {
         self.packs.remove(&pack);
         self.locks.end(pack);
         self.end_holds(pack);
-        self.delegations.end(pack);
-        self.revoked.end(pack);
+        self.delegations.end(pack, &mut self.namespace);
+        self.revoked.end(pack, &mut self.namespace);
         self.allowances.reset(pack);
         self.discard_hidden(pack, at, 0, 0);
         events.push(Event::PackGone(pack));

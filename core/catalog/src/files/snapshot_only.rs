@@ -1,21 +1,22 @@
 //! Snapshot-only chunks: no file refers to them, but a snapshot may need them. They stay in the chunk table
 //! without references until garbage collection frees them.
 
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
+use crate::record::Record;
+use crate::shared_map::SharedMap;
 use crate::{Catalog, Event};
 use cairn_core_types::id::ChunkId;
 
 /// The set of snapshot-only chunks.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct SnapshotOnly {
     /// Chunks from this id on are in no snapshot.
     pub(crate) before: ChunkId,
     /// For each chunk, the index of the record that removed its last reference.
-    pub(crate) chunks: BTreeMap<ChunkId, u64>,
+    pub(crate) chunks: SharedMap<ChunkId, u64>,
     /// The index of the latest record that may have made a chunk collectable.
     pub(crate) latest: u64,
     /// The disk space of these chunks.
@@ -28,6 +29,15 @@ pub(crate) struct SnapshotOnly {
     /// The index of the record that is being applied.
     #[serde(skip)]
     pub(crate) now: u64,
+}
+
+impl SnapshotOnly {
+    pub(crate) fn write(&self, record: &mut Record) {
+        let SnapshotOnly { before, chunks, latest, bytes, dead_bytes, changes: _, now: _ } = self;
+        record.value(before);
+        record.table(chunks);
+        record.value(&(latest, bytes, dead_bytes));
+    }
 }
 
 /// Omits the fields that a checkpoint does not store.

@@ -13,10 +13,13 @@ use super::chunks::{ChunkState, OpenChunk, Owner};
 use super::file::{Contents, Extent, File};
 use super::uploads::check_options;
 use crate::apply::Plan;
-use crate::names::namespace::{EntrySlot, ROOT};
+use crate::derived::Derived;
+use crate::names::namespace::{EntrySlot, Mark, Namespace, ROOT};
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::{self, READ, WRITE};
+use crate::record::Record;
+use crate::shared_map::SharedMap;
 use crate::{Catalog, Event};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ExclusiveWriter, FileId, WriterId};
@@ -53,17 +56,32 @@ struct SealedTail {
 }
 
 /// The append state of all files, and the recently sealed tails.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Deserialize)]
 pub(crate) struct Tails {
-    files: BTreeMap<FileId, Tail>,
+    files: SharedMap<FileId, Tail>,
     /// Keyed by chunk and the version under which it was open.
-    ended: BTreeMap<(ChunkId, ChunkVersion), SealedTail>,
+    ended: SharedMap<(ChunkId, ChunkVersion), SealedTail>,
+    /// The open tails. `files` also holds every file that ever had an exclusive writer.
+    #[serde(skip)]
+    pub(crate) open: Derived<BTreeMap<FileId, ChunkId>>,
 }
 
 impl Tails {
+    pub(crate) fn write(&self, record: &mut Record) {
+        let Tails { files, ended, open: _ } = self;
+        record.table(files);
+        record.table(ended);
+    }
+
+    /// Rebuilds the indexes that a checkpoint does not store.
+    pub(crate) fn index(&mut self, namespace: &mut Namespace) {
+        *self.open = self.files.iter().filter_map(|(file, tail)| Some((*file, tail.chunk?))).collect();
+        self.open.keys().for_each(|file| namespace.mark(*file, Mark::Tail));
+    }
+
     /// Returns the open tail of a file.
     pub(crate) fn chunk(&self, file: FileId) -> Option<ChunkId> {
-        self.files.get(&file)?.chunk
+        self.open.get(&file).copied()
     }
 
     /// Returns the exclusive writer that holds a file.
@@ -73,6 +91,7 @@ impl Tails {
 
     /// Removes the state of an erased file, and returns its open tail.
     pub(crate) fn erase(&mut self, file: FileId) -> Option<ChunkId> {
+        self.open.remove(&file);
         self.files.remove(&file)?.chunk
     }
 
@@ -80,7 +99,8 @@ impl Tails {
         let is_expired = |old: &SealedTail| old.at.0.saturating_add(SEALED_TAIL_TTL_MS) < ended.at.0;
         while self
             .ended
-            .first_key_value()
+            .iter()
+            .next()
             .is_some_and(|(_, old)| is_expired(old) || self.ended.len() >= MAX_SEALED_TAILS)
         {
             self.ended.pop_first();
@@ -117,8 +137,7 @@ pub(crate) struct CreateFile<'a> {
 impl Catalog {
     /// Iterates over the files after `after` that have an open tail, each with that tail.
     pub fn tails_after(&self, after: FileId) -> impl Iterator<Item = (FileId, ChunkId)> + '_ {
-        let rest = self.tails.files.range(FileId(after.0.saturating_add(1))..);
-        rest.filter_map(|(file, tail)| Some((*file, tail.chunk?)))
+        self.tails.open.range(FileId(after.0.saturating_add(1))..).map(|(file, chunk)| (*file, *chunk))
     }
 
     /// Returns a file's open tail, its version, and its offset in the file.
@@ -289,7 +308,9 @@ impl Catalog {
         let GrantTail { file, open, goal } = plan;
         invariant!(self.tails.chunk(file).is_none(), "{file} gets a second tail");
         let chunk = self.chunks.grant(open, goal, Owner::File(file), self.packs.contains(&file));
-        self.tails.files.entry(file).or_default().chunk = Some(chunk);
+        self.tails.files.get_or_insert_with(file, Tail::default).chunk = Some(chunk);
+        self.tails.open.insert(file, chunk);
+        self.namespace.mark(file, Mark::Tail);
         self.track_referenced_end(chunk);
         events.push(Event::ChunkGranted(chunk));
         self.tail_reply(file, chunk).expect("the chunk was just granted")
@@ -325,6 +346,8 @@ impl Catalog {
                 self.tails.files.remove(&file);
             }
         }
+        self.tails.open.remove(&file);
+        self.namespace.unmark(file, Mark::Tail);
         self.tails.end((chunk, version), SealedTail { sealed, offset, marks: marks.to_vec(), at });
         if length == 0 {
             self.release(Vec::from([(chunk, Owner::File(file), 0)]), false, events);
@@ -364,7 +387,7 @@ impl Catalog {
     }
 
     pub(crate) fn commit_take_tail(&mut self, file: FileId) -> MasterReply {
-        let tail = self.tails.files.entry(file).or_default();
+        let tail = self.tails.files.get_or_insert_with(file, Tail::default);
         tail.term.0 += 1;
         tail.is_taken = true;
         MasterReply::Taken(tail.term)

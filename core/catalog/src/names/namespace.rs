@@ -7,6 +7,7 @@
 mod changes;
 mod clock;
 mod lengths;
+mod marks;
 mod status;
 
 use alloc::string::String;
@@ -15,6 +16,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::changes::MAX_UNCOUNTED_LINKS;
+pub(crate) use self::marks::Mark;
 use super::acl_table::{AclNumbers, AclTable};
 use super::intern::{NameId, Names};
 use super::node::{Directory, Kind, Node, Weight};
@@ -85,6 +87,8 @@ pub(crate) struct Namespace {
     pub(crate) lengths: lengths::Lengths,
     #[serde(skip)]
     pub(crate) acls: AclTable,
+    #[serde(skip)]
+    marks: marks::Marks,
 }
 
 impl Default for Namespace {
@@ -119,6 +123,7 @@ impl Default for Namespace {
             clock: Default::default(),
             lengths: Default::default(),
             acls: AclTable::default(),
+            marks: Default::default(),
         };
         namespace.put(ROOT, &root);
         namespace
@@ -142,6 +147,7 @@ impl Namespace {
             clock: Default::default(),
             lengths: Default::default(),
             acls: other.acls.clone(),
+            marks: Default::default(),
         }
     }
 

@@ -4,7 +4,7 @@
 //! long periods in which no master ran. Correcting the clock, or starting a cluster after weeks of downtime,
 //! therefore does not expire restorable entries.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -12,6 +12,8 @@ use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 
 use super::intern::NameId;
+use crate::record::Record;
+use crate::shared_map::{SharedMap, SharedSet};
 use cairn_core_types::id::{FileId, TrashId};
 use cairn_core_types::invariant;
 use cairn_core_types::time::UnixMs;
@@ -79,13 +81,13 @@ impl Hash for Retained {
 }
 
 /// All trash entries, with an index for each kind of lookup.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Deserialize)]
 pub(crate) struct Trash {
-    entries: BTreeMap<TrashId, Deleted>,
-    by_expiry: BTreeSet<(UnixMs, TrashId)>,
-    by_user: BTreeSet<(NameId, TrashId)>,
-    by_path: BTreeSet<(Arc<str>, TrashId)>,
-    by_node: BTreeMap<FileId, TrashId>,
+    entries: SharedMap<TrashId, Deleted>,
+    by_expiry: SharedSet<(UnixMs, TrashId)>,
+    by_user: SharedSet<(NameId, TrashId)>,
+    by_path: SharedSet<(Arc<str>, TrashId)>,
+    by_node: SharedMap<FileId, TrashId>,
     last: TrashId,
     bytes: u64,
     /// The offset of the trash clock from the wall clock, in milliseconds.
@@ -95,6 +97,26 @@ pub(crate) struct Trash {
 }
 
 impl Trash {
+    pub(crate) fn write(&self, record: &mut Record) {
+        let Trash {
+            entries,
+            by_expiry,
+            by_user,
+            by_path,
+            by_node,
+            last,
+            bytes,
+            clock_offset_ms,
+            retained: _,
+        } = self;
+        record.table(entries);
+        record.table(by_expiry);
+        record.table(by_user);
+        record.table(by_path);
+        record.table(by_node);
+        record.value(&(last, bytes, clock_offset_ms));
+    }
+
     /// Builds the index that a checkpoint does not store.
     pub(crate) fn index_retained(&mut self) {
         self.entries.iter().for_each(|(id, deleted)| self.retained.add(*id, deleted));
@@ -143,10 +165,11 @@ impl Trash {
     pub(crate) fn insert(&mut self, deleted: Deleted) -> TrashId {
         let id = TrashId(self.last.0 + 1);
         self.last = id;
-        self.by_expiry.insert((deleted.expires, id));
+        self.by_expiry.insert((deleted.expires, id), ());
         if !deleted.is_purged {
-            self.by_user.extend([(deleted.by, id), (deleted.owner, id)]);
-            self.by_path.insert((deleted.path.clone(), id));
+            self.by_user.insert((deleted.by, id), ());
+            self.by_user.insert((deleted.owner, id), ());
+            self.by_path.insert((deleted.path.clone(), id), ());
         }
         let previous = self.by_node.insert(deleted.node, id);
         invariant!(previous.is_none(), "{} is in the trash twice", deleted.node);
@@ -170,7 +193,7 @@ impl Trash {
     pub(crate) fn deleted_from(&self, path: &str) -> impl Iterator<Item = (TrashId, &Deleted)> {
         let path: Arc<str> = Arc::from(path);
         self.by_path
-            .range((path.clone(), TrashId(0))..=(path, TrashId(u64::MAX)))
+            .keys_in((path.clone(), TrashId(0))..=(path, TrashId(u64::MAX)))
             .rev()
             .filter_map(|(_, id)| Some((*id, self.restorable(*id)?)))
     }
@@ -191,7 +214,7 @@ impl Trash {
         match user {
             Some(user) => {
                 let range = (Bound::Excluded((user, after)), Bound::Included((user, TrashId(u64::MAX))));
-                page_of(&mut self.by_user.range(range).map(|(_, id)| *id))
+                page_of(&mut self.by_user.keys_in(range).map(|(_, id)| *id))
             }
             None => {
                 let range = (Bound::Excluded(after), Bound::Unbounded);
@@ -202,7 +225,7 @@ impl Trash {
 
     /// Iterates over the entries in order of expiry, with their expiry times.
     pub(crate) fn by_expiry(&self) -> impl Iterator<Item = (UnixMs, TrashId)> {
-        self.by_expiry.range(..(NEVER, TrashId(0))).copied()
+        self.by_expiry.keys_in(..(NEVER, TrashId(0))).copied()
     }
 
     /// Iterates over the entries in order of deletion, with their deletion times. Omits unlinked files that
@@ -213,12 +236,12 @@ impl Trash {
     }
 
     pub(crate) fn last_expiry(&self) -> Option<UnixMs> {
-        self.by_expiry.range(..(NEVER, TrashId(0))).next_back().map(|(expires, _)| *expires)
+        self.by_expiry.keys_in(..(NEVER, TrashId(0))).next_back().map(|(expires, _)| *expires)
     }
 
     /// Returns when the newest entry was deleted.
     pub(crate) fn latest_deletion(&self) -> Option<UnixMs> {
-        self.entries.last_key_value().map(|(_, deleted)| deleted.since)
+        self.entries.iter().next_back().map(|(_, deleted)| deleted.since)
     }
 
     /// Expires an entry immediately and makes it unrestorable.
@@ -227,7 +250,7 @@ impl Trash {
         let (node, expires) = (deleted.reclaiming.unwrap_or(deleted.node), deleted.expires);
         (deleted.is_purged, deleted.expires) = (true, UnixMs(0));
         self.by_expiry.remove(&(expires, id));
-        self.by_expiry.insert((UnixMs(0), id));
+        self.by_expiry.insert((UnixMs(0), id), ());
         self.retained.remove(id);
         self.reclaim_at(id, node);
     }
@@ -307,7 +330,11 @@ mod tests {
         trash.purge(ids[0]);
         trash.purge(ids[1]);
         assert_eq!(sizes(&trash), [2, 1, 4, 4]);
-        assert_eq!(trash.entries[&ids[0]].reclaiming, Some(FileId(9)), "reclaiming continues where it was");
+        assert_eq!(
+            trash.entry(ids[0]).unwrap().reclaiming,
+            Some(FileId(9)),
+            "reclaiming continues where it was"
+        );
         for id in ids {
             trash.remove(id);
         }

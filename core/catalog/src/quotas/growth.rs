@@ -5,17 +5,17 @@
 //! Nothing is reserved. Acknowledged data is never rejected: the seal of a tail is not checked, and neither is a
 //! delegated step within its holder's allowance. A mount's buffered writes may exceed a limit by a fixed amount.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::apply::Plan;
 use crate::changes::Rename;
 use crate::command::Change;
-use crate::names::namespace::{EntrySlot, ROOT};
+use crate::names::namespace::{EntrySlot, Mark, ROOT};
 use crate::names::node::{Node, Weight};
 use crate::names::path::Path;
-use crate::{Catalog, Upload, as_root};
+use crate::{Catalog, Owner, Upload, as_root};
 use cairn_core_types::error::{MasterError, QuotaResource, QuotaViolation};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{Identity, QuotaLimits};
@@ -243,7 +243,7 @@ impl Catalog {
                     || arriving
                         .iter()
                         .filter(|node| brings_tail(node))
-                        .any(|node| !self.tails_below(*node).is_empty()));
+                        .any(|node| self.namespace.has_mark_below(*node, Mark::Tail)));
             let bytes = if gets_tail { delta.bytes.max(1) } else { delta.bytes };
             let resources = [
                 (QuotaResource::Inodes, limits.inodes, files + directories, delta.inodes),
@@ -279,8 +279,7 @@ impl Catalog {
 
     fn check_snapshot_quota(&self, identity: &Identity, top: FileId) -> Result<(), MasterError> {
         for (id, limit) in self.quotas_above(top).filter_map(|(id, limits)| Some((id, limits.snapshots?))) {
-            let used =
-                self.snapshots.directories().filter(|directory| self.is_below(*directory, id)).count() as u64;
+            let used = self.snapshots_below(id).count() as u64;
             if used >= limit {
                 let (directory, resource) = (self.quota_name(identity, id), QuotaResource::Snapshots);
                 return Err(QuotaViolation { directory, resource, used, limit, needs: 1 }.into());
@@ -289,28 +288,28 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the open tails in the trees whose byte limit is reached if each tail has its `committed` length.
-    pub fn tails_over_quota(&self, committed: impl Fn(ChunkId) -> u64) -> Vec<ChunkId> {
-        let mut trees: BTreeMap<FileId, (u64, Vec<ChunkId>)> = BTreeMap::new();
-        let tails = self.tails_after(FileId(0)).take_while(|_| !self.quotas.is_empty());
-        for (file, chunk) in tails.filter(|(_, chunk)| committed(*chunk) > 0) {
-            let parents = self
-                .namespace
-                .node(file)
-                .map(|node| self.namespace.parents_of(file, &node))
-                .unwrap_or_default();
-            for (id, _, link_count) in self.namespace.sum_upwards((*parents).clone(), u64::saturating_add) {
-                if self.quotas.contains(id) {
-                    let (bytes, chunks) = trees.entry(id).or_default();
-                    *bytes = bytes.saturating_add(committed(chunk) * link_count);
-                    chunks.push(chunk);
-                }
+    /// Returns the open tails in the trees whose byte limit is reached if each tail has its `committed` length. It
+    /// considers only the trees that contain one of the tails `reported`.
+    pub fn tails_over_quota(
+        &self,
+        reported: &BTreeSet<ChunkId>,
+        committed: impl Fn(ChunkId) -> u64,
+    ) -> Vec<ChunkId> {
+        let mut limited = BTreeMap::new();
+        for chunk in reported.iter().take_while(|_| !self.quotas.is_empty()) {
+            let Some(Owner::File(file)) = self.chunk(*chunk).map(|chunk| chunk.owner) else { continue };
+            let quotas = self.namespace.links_of(file).chain([file]).flat_map(|name| self.quotas_above(name));
+            limited.extend(quotas.filter_map(|(directory, limits)| Some((directory, limits.bytes?))));
+        }
+        let mut over_quota = BTreeSet::new();
+        for (directory, limit) in limited {
+            let tails: Vec<ChunkId> =
+                self.names_with_tails_below(directory).map(|(.., chunk)| chunk).collect();
+            let logged = self.counters(directory).unwrap_or_default().bytes;
+            if tails.iter().map(|chunk| committed(*chunk)).fold(logged, u64::saturating_add) >= limit {
+                over_quota.extend(tails.into_iter().filter(|chunk| committed(*chunk) > 0));
             }
         }
-        trees.retain(|id, (bytes, _)| {
-            let used = self.counters(*id).unwrap_or_default().bytes.saturating_add(*bytes);
-            self.quotas.limits[id].bytes.is_some_and(|limit| used >= limit)
-        });
-        trees.into_values().flat_map(|(_, chunks)| chunks).collect()
+        over_quota.into_iter().collect()
     }
 }

@@ -139,6 +139,11 @@ impl Ranges {
         before.is_some_and(|(_, end)| *end >= offset + length)
     }
 
+    /// Removes a range. Returns whether there was one.
+    pub(super) fn discard_one(&mut self) -> bool {
+        self.0.pop_first().is_some()
+    }
+
     pub(super) fn has_any_of(&self, chunk: ChunkId) -> bool {
         self.0.range((chunk, 0)..=(chunk, u32::MAX)).next().is_some()
     }

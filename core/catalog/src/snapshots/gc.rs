@@ -7,14 +7,19 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
+use core::ops::Bound;
 
 use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Ranges, Visited};
 use crate::Catalog;
 use crate::files::chunks::PartialChunk;
 use crate::files::file::Extent;
+use crate::shared_map::SharedMap;
 use crate::tree::Tree;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::levels;
+
+/// The cost of adding one chunk to the results, in rows scanned.
+const CHUNK_COST: usize = 4;
 
 /// Which snapshots need a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -38,6 +43,27 @@ struct Lookup {
     is_counted: bool,
 }
 
+/// What a pass is doing. After the first phase it empties its tables into the results, entry by entry.
+#[derive(Clone, Copy, Debug, PartialEq, Hash)]
+enum Phase {
+    Marking,
+    CountingLiveBytes,
+    FindingUnneeded { after: ChunkId },
+    AttributingToSnapshots,
+}
+
+/// The results of a pass, which are complete when it is finished.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct GcResults {
+    /// The snapshot-only chunks that no snapshot needs. Each may be freed as soon as it appears here.
+    pub unneeded: Vec<ChunkId>,
+    /// For each snapshot, the disk space of the snapshot-only chunks that it alone needs.
+    pub alone: BTreeMap<u16, u64>,
+    /// The disk space that only the non-primary versions need.
+    pub non_primary_bytes: u64,
+    pub uses: Uses,
+}
+
 /// A garbage collection pass in progress. Some versions of the files are *primary*, normally only the live
 /// state. They are checked first, and bytes that they need are not attributed to the others.
 #[derive(Clone, Debug)]
@@ -45,6 +71,8 @@ pub struct GcPass {
     /// The record index at which the pass began. Only chunks that have been snapshot-only since then are
     /// freed, so it is safe to copy a file out of a snapshot meanwhile.
     pub since: u64,
+    pub results: GcResults,
+    phase: Phase,
     scan: ExtentScan,
     visited: Visited,
     primary_versions: usize,
@@ -64,14 +92,23 @@ pub struct GcPass {
 impl Hash for GcPass {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.since, self.scan.versions.len(), &self.lookups, &self.bytes, &self.dependents).hash(state);
+        (self.phase, &self.results).hash(state);
     }
+}
+
+/// What a pass found out about a partially referenced chunk.
+#[derive(Clone, Copy, Debug, Hash)]
+struct ChunkUse {
+    /// The referenced bytes that the table had.
+    refs: u64,
+    live: u64,
+    dead_percent: u8,
 }
 
 /// The results of a pass for partially referenced chunks.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Uses {
-    /// For each chunk, the referenced bytes that the table had, and the live bytes.
-    chunks: BTreeMap<ChunkId, (u64, u64)>,
+    chunks: SharedMap<ChunkId, ChunkUse>,
     /// Signed corrections to the chunk table's figures for disk space that is shared by copies, needed only
     /// by snapshots, and dead.
     pub shared: i64,
@@ -94,7 +131,7 @@ impl Uses {
 #[cfg(test)]
 impl Uses {
     pub(crate) fn needed(&self) -> impl Iterator<Item = (ChunkId, u64)> + '_ {
-        self.chunks.iter().map(|(chunk, (_, needed))| (*chunk, *needed))
+        self.chunks.iter().map(|(chunk, found)| (*chunk, found.live))
     }
 }
 
@@ -114,6 +151,8 @@ impl GcPass {
     fn with(catalog: &Catalog, primary_versions: usize, scan: ExtentScan) -> GcPass {
         GcPass {
             since: catalog.applied(),
+            results: GcResults::default(),
+            phase: Phase::Marking,
             scan,
             visited: Visited::default(),
             primary_versions,
@@ -129,6 +168,22 @@ impl GcPass {
 
     /// Continues for about `budget` rows. Returns whether the pass is finished.
     pub fn step(&mut self, catalog: &Catalog, budget: usize) -> bool {
+        let mut cost = 0;
+        if self.phase == Phase::Marking {
+            if !self.mark(catalog, budget) {
+                return false;
+            }
+            self.phase = Phase::CountingLiveBytes;
+        }
+        while cost < budget {
+            let Some(spent) = self.evaluate_next(catalog) else { return true };
+            cost += spent;
+        }
+        false
+    }
+
+    /// Scans about `budget` rows. Returns whether all are scanned.
+    fn mark(&mut self, catalog: &Catalog, budget: usize) -> bool {
         let mut cost = 0;
         while cost < budget {
             cost += LOOKUP_COST;
@@ -202,62 +257,70 @@ impl GcPass {
         self.lookups.push(Lookup { location, next_version: next + 1, is_counted: is_counted || is_match });
     }
 
-    /// Returns the snapshot-only chunks that no snapshot needs. The pass must be finished.
-    pub fn unneeded(&self, catalog: &Catalog) -> Vec<ChunkId> {
-        let is_unneeded = |(chunk, released_at): &(ChunkId, u64)| {
-            *released_at <= self.since && !self.dependents.contains_key(chunk)
+    /// Adds one chunk to the results, or begins the next phase. Returns the cost, or `None` at the end.
+    fn evaluate_next(&mut self, catalog: &Catalog) -> Option<usize> {
+        match self.phase {
+            Phase::Marking | Phase::CountingLiveBytes => match self.bytes.pop_first() {
+                Some((chunk, live)) => self.count_use(catalog, chunk, live),
+                // Freeing millions of ranges at once would take too long.
+                None if self.ranges.discard_one() => return Some(1),
+                None => self.phase = Phase::FindingUnneeded { after: ChunkId(0) },
+            },
+            Phase::FindingUnneeded { after } => {
+                let mut rest =
+                    catalog.chunks.snapshot_only.chunks.range((Bound::Excluded(after), Bound::Unbounded));
+                let Some((chunk, released_at)) = rest.next() else {
+                    self.phase = Phase::AttributingToSnapshots;
+                    return Some(0);
+                };
+                self.phase = Phase::FindingUnneeded { after: *chunk };
+                if *released_at <= self.since && !self.dependents.contains_key(chunk) {
+                    self.results.unneeded.push(*chunk);
+                    // This also paces the records that free the chunks.
+                    return Some(LOOKUP_COST);
+                }
+            }
+            Phase::AttributingToSnapshots => {
+                if let (chunk, Dependents::One(number)) = self.dependents.pop_first()?
+                    && catalog.is_snapshot_only(chunk)
+                {
+                    let bytes = catalog.chunk(chunk).map_or(0, |chunk| chunk.bytes());
+                    *self.results.alone.entry(number).or_default() += bytes;
+                }
+            }
+        }
+        Some(CHUNK_COST)
+    }
+
+    fn count_use(&mut self, catalog: &Catalog, chunk: ChunkId, LiveBytes { primary, total }: LiveBytes) {
+        let GcResults { uses, non_primary_bytes, .. } = &mut self.results;
+        let entry = catalog.chunk(chunk);
+        *non_primary_bytes += (total - primary) * entry.as_ref().map_or(0, |entry| u64::from(entry.goal));
+        let Some(PartialChunk { refs, length, goal, owner }) = PartialChunk::of(&self.chunks, chunk) else {
+            return;
         };
-        catalog.snapshot_only_chunks().filter(is_unneeded).map(|(chunk, _)| chunk).collect()
-    }
-
-    /// Returns for each snapshot the disk space of the snapshot-only chunks that it alone needs.
-    pub fn alone(&self, catalog: &Catalog) -> BTreeMap<u16, u64> {
-        let mut frees = BTreeMap::new();
-        for (chunk, known) in self.dependents.iter().filter(|(chunk, _)| catalog.is_snapshot_only(**chunk)) {
-            if let Dependents::One(number) = known {
-                *frees.entry(*number).or_default() += catalog.chunk(*chunk).map_or(0, |chunk| chunk.bytes());
-            }
+        // A live pack refers to all of its chunks, but is not counted as usage.
+        if catalog.packs.contains(&owner) {
+            return;
         }
-        frees
-    }
-
-    /// Returns the disk space that only the non-primary versions need.
-    pub fn non_primary_bytes(&self, catalog: &Catalog) -> u64 {
-        let goal = |chunk| catalog.chunk(chunk).map_or(0, |chunk| u64::from(chunk.goal));
-        self.bytes.iter().map(|(chunk, LiveBytes { primary, total })| (total - primary) * goal(*chunk)).sum()
-    }
-
-    /// Returns the results for partially referenced chunks.
-    pub fn uses(&self, catalog: &Catalog) -> Uses {
-        let mut uses = Uses::default();
-        for (chunk, LiveBytes { primary, total }) in &self.bytes {
-            let Some(PartialChunk { refs, length, goal, owner }) = PartialChunk::of(&self.chunks, *chunk)
-            else {
-                continue;
-            };
-            // A live pack refers to all of its chunks, but is not counted as usage.
-            if catalog.packs.contains(&owner) {
-                continue;
-            }
-            uses.chunks.insert(*chunk, (refs, *total));
-            let dead = length.saturating_sub(*total);
-            uses.dead_by_tenths[(dead * 10 / length.max(1)) as usize] += dead;
-            if !catalog.chunk(*chunk).is_some_and(|entry| entry.is_encoded()) {
-                uses.replicated_dead += dead;
-                uses.replicated_live += total;
-            }
-            let on_disks = |more: u64, less: u64| (more as i64 - less as i64) * i64::from(goal);
-            if catalog.is_snapshot_only(*chunk) {
-                // The table attributes the whole chunk to snapshots.
-                uses.kept -= on_disks(length, *total);
-                uses.dead += on_disks(length, *total);
-                continue;
-            }
-            uses.shared += on_disks(refs, *primary);
-            uses.kept += on_disks(*total, *primary);
-            uses.dead += on_disks(length.saturating_sub(*total), length.saturating_sub(refs));
+        let dead = length.saturating_sub(total);
+        let dead_percent = (dead * 100 / length.max(1)) as u8;
+        uses.chunks.insert(chunk, ChunkUse { refs, live: total, dead_percent });
+        uses.dead_by_tenths[usize::from(dead_percent / 10)] += dead;
+        if !entry.is_some_and(|entry| entry.is_encoded()) {
+            uses.replicated_dead += dead;
+            uses.replicated_live += total;
         }
-        uses
+        let on_disks = |more: u64, less: u64| (more as i64 - less as i64) * i64::from(goal);
+        if catalog.is_snapshot_only(chunk) {
+            // The table attributes the whole chunk to snapshots.
+            uses.kept -= on_disks(length, total);
+            uses.dead += on_disks(length, total);
+            return;
+        }
+        uses.shared += on_disks(refs, primary);
+        uses.kept += on_disks(total, primary);
+        uses.dead += on_disks(dead, length.saturating_sub(refs));
     }
 
     /// Returns the number of extents and chunks that the pass is tracking.
@@ -285,7 +348,7 @@ impl Catalog {
             return 0;
         };
         let needed = match uses.chunks.get(&chunk) {
-            Some((before, needed)) if *before == refs => *needed,
+            Some(found) if found.refs == refs => found.live,
             // The chunk's references have changed since the last pass, and snapshots may need the released
             // bytes.
             _ if !self.is_after_snapshots(chunk) => length,
@@ -294,13 +357,17 @@ impl Catalog {
         length.saturating_sub(needed) * 100 / length.max(1)
     }
 
-    /// Returns the chunks from the last pass that are at least `percent` dead, each with its dead percentage.
+    /// Returns the chunks that were at least `percent` dead in the last pass and still are, each with its dead
+    /// percentage.
     pub fn mostly_dead(&self, uses: &Uses, percent: u8) -> BTreeMap<ChunkId, u8> {
         let may_move = |chunk: &&ChunkId| {
             self.has_level(levels::SNAPSHOT_MANAGEMENT) || self.is_after_snapshots(**chunk)
         };
-        let dead =
-            uses.chunks.keys().filter(may_move).map(|chunk| (*chunk, self.dead_percent(*chunk, uses) as u8));
+        let candidates = uses.chunks.iter().filter(|(_, found)| found.dead_percent >= percent.max(1));
+        let dead = candidates
+            .map(|(chunk, _)| chunk)
+            .filter(may_move)
+            .map(|chunk| (*chunk, self.dead_percent(*chunk, uses) as u8));
         dead.filter(|(_, dead)| *dead >= percent.max(1)).collect()
     }
 }

@@ -59,7 +59,7 @@ impl Catalog {
             return Ok(None);
         };
         let directory = self.namespace.descend(identity, path, depth)?;
-        let has_snapshots = self.snapshots.all.values().any(|snapshot| snapshot.directory == directory);
+        let has_snapshots = self.snapshots.of(directory).next().is_some();
         if !has_snapshots || self.namespace.entry(directory, SNAPSHOT_DIRECTORY).is_some() {
             return Ok(None);
         }
@@ -147,7 +147,7 @@ impl Catalog {
         let mut status = match target {
             SnapshotTarget::List(directory, node) => {
                 let mut status = self.namespace.status(*directory, node, path);
-                let all = self.snapshots.all.values().filter(|snapshot| snapshot.directory == *directory);
+                let all = self.snapshots.of(*directory).map(|(_, snapshot)| snapshot);
                 status.length = all.clone().count() as u64;
                 status.modified = all.map(|snapshot| snapshot.at).max().unwrap_or_default();
                 status.mode &= 0o555;
@@ -176,13 +176,12 @@ impl Catalog {
         let (mut page, more) = match target {
             SnapshotTarget::List(directory, _) => {
                 let status_of = |(number, snapshot): (&u16, &Snapshot)| {
-                    let namespace =
-                        snapshot.namespace.as_ref().filter(|_| snapshot.directory == directory)?;
+                    let namespace = snapshot.namespace.as_ref()?;
                     let mut status = namespace.status(directory, &namespace.node(directory)?, &snapshot.name);
                     self.to_snapshot_ids(*number, &mut status);
                     Some(status)
                 };
-                let mut all: Vec<FileStatus> = self.snapshots.all.iter().filter_map(status_of).collect();
+                let mut all: Vec<FileStatus> = self.snapshots.of(directory).filter_map(status_of).collect();
                 all.sort_by(|a, b| a.path.cmp(&b.path));
                 all.retain(|status| after.is_none_or(|after| &*status.path > after));
                 let more = all.len() > limit;

@@ -18,7 +18,7 @@ mod restore;
 mod schedule;
 mod temporary;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -29,7 +29,8 @@ use serde::{Deserialize, Serialize};
 use super::Catalog;
 use super::apply::Plan;
 use super::changes::Discard;
-use super::names::namespace::Namespace;
+use super::derived::Derived;
+use super::names::namespace::{Mark, Namespace};
 use super::names::node::Node;
 use super::names::path::Path;
 use super::names::permission;
@@ -41,7 +42,7 @@ use cairn_core_types::message::{Identity, Period, PeriodKind, Schedule, Schedule
 use cairn_core_types::time::UnixMs;
 pub use diff::Diff;
 pub use finder::Finder;
-pub use gc::{GcPass, Uses};
+pub use gc::{GcPass, GcResults, Uses};
 pub(super) use generations::Generations;
 pub use holders::Holders;
 pub use restorable::{Restorable, RestorableScan};
@@ -123,6 +124,9 @@ pub(super) struct Snapshots {
     pub(super) ledger: Ledger,
     #[serde(skip)]
     pub(super) generations: Generations,
+    /// The directory and number of each snapshot.
+    #[serde(skip)]
+    pub(super) by_directory: Derived<BTreeSet<(FileId, u16)>>,
 }
 
 /// Skips unused tables, so that logs of earlier feature levels keep their digests.
@@ -146,7 +150,9 @@ impl Snapshots {
     /// Removes the schedule of a node, if it has one.
     pub(super) fn erase(&mut self, id: FileId) {
         if self.schedules.remove(&id).is_some() {
-            self.ledger.last_scheduled.retain(|(directory, _), _| *directory != id);
+            for kind in schedule::KINDS {
+                self.ledger.last_scheduled.remove(&(id, kind));
+            }
         }
     }
 
@@ -155,10 +161,21 @@ impl Snapshots {
         self.all.values().map(|snapshot| snapshot.next_chunk).max().unwrap_or_default()
     }
 
+    /// Rebuilds the indexes that a checkpoint does not store.
+    pub(super) fn index(&mut self, namespace: &mut Namespace) {
+        *self.by_directory =
+            self.all.iter().map(|(number, snapshot)| (snapshot.directory, *number)).collect();
+        self.directories().for_each(|directory| namespace.mark(directory, Mark::Snapshots));
+    }
+
+    /// Iterates over the snapshots of a directory in the order of their numbers.
+    fn of(&self, directory: FileId) -> impl Iterator<Item = (&u16, &Snapshot)> + Clone {
+        let numbers = self.by_directory.range((directory, 0)..=(directory, u16::MAX));
+        numbers.filter_map(|(_, number)| self.all.get_key_value(number))
+    }
+
     fn number_of(&self, directory: FileId, name: &str) -> Option<u16> {
-        let matches =
-            |(_, snapshot): &(&u16, &Snapshot)| snapshot.directory == directory && snapshot.name == name;
-        self.all.iter().find(matches).map(|(number, _)| *number)
+        self.of(directory).find(|(_, snapshot)| snapshot.name == name).map(|(number, _)| *number)
     }
 
     /// Iterates over the directory of each snapshot.
@@ -223,7 +240,7 @@ impl Catalog {
             let Ok(parsed) = Path::parse(path) else { continue };
             let depth = parsed.parts().iter().position(|part| *part == SNAPSHOT_DIRECTORY).unwrap_or(0);
             let directory = self.namespace.descend(&root, &parsed, depth);
-            let has_snapshots = |id| self.snapshots.all.values().any(|snapshot| snapshot.directory == id);
+            let has_snapshots = |id| self.snapshots.of(id).next().is_some();
             if parsed.parts().get(depth) == Some(&SNAPSHOT_DIRECTORY)
                 && directory.is_ok_and(|id| {
                     has_snapshots(id) && self.namespace.entry(id, SNAPSHOT_DIRECTORY).is_none()
@@ -248,8 +265,8 @@ impl Catalog {
         if node.directory().is_none() {
             return Ok(());
         }
-        let is_below = |snapshot: &&Snapshot| self.is_below(snapshot.directory, id);
-        let Some(snapshot) = self.snapshots.all.values().find(is_below) else { return Ok(()) };
+        let first = self.snapshots_below(id).min_by_key(|(number, _)| **number);
+        let Some((_, snapshot)) = first else { return Ok(()) };
         let directory_name = self.visible_name_of(identity, snapshot.directory);
         let detail = format!("cannot delete {path} while {directory_name} has snapshots");
         Err(MasterError::invalid(Reason::HasSnapshots, detail))
@@ -257,10 +274,12 @@ impl Catalog {
 
     /// Whether any directory strictly below `id` has snapshots.
     pub(super) fn has_snapshots_below(&self, id: FileId) -> bool {
-        self.snapshots
-            .all
-            .values()
-            .any(|snapshot| snapshot.directory != id && self.is_below(snapshot.directory, id))
+        self.namespace.marked_below(id, Mark::Snapshots).any(|directory| directory != id)
+    }
+
+    /// Iterates over the snapshots of `id` and of the directories below it, in no particular order.
+    pub(super) fn snapshots_below(&self, id: FileId) -> impl Iterator<Item = (&u16, &Snapshot)> {
+        self.namespace.marked_below(id, Mark::Snapshots).flat_map(|directory| self.snapshots.of(directory))
     }
 
     pub(super) fn prepare_snapshot<'a>(
@@ -290,7 +309,7 @@ impl Catalog {
         if self.snapshots.number_of(id, name).is_some() {
             return Err(MasterError::AlreadyExists(format!("{path}/{SNAPSHOT_DIRECTORY}/{name}")));
         }
-        let count = self.snapshots.all.values().filter(|snapshot| snapshot.directory == id).count();
+        let count = self.snapshots.of(id).count();
         if count >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= MAX_SNAPSHOTS {
             let text = format!(
                 "{path} has {count} snapshots, and the cluster has {}; \
@@ -324,7 +343,7 @@ impl Catalog {
             .generations
             .assign(number, has_wrapped && self.rules.level >= levels::SNAPSHOT_GENERATIONS);
         self.snapshots.last = number;
-        let namespace = Some(Arc::new(self.namespace.clone()));
+        let namespace = Some(Arc::new(self.namespace.without_marks()));
         let next_chunk = self.chunks.next();
         let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, namespace };
         if self.has_level(levels::SNAPSHOT_MANAGEMENT) {
@@ -332,6 +351,8 @@ impl Catalog {
             self.snapshots.ledger.stamps.insert(number, stamp);
         }
         self.snapshots.all.insert(number, snapshot);
+        self.snapshots.by_directory.insert((directory, number));
+        self.namespace.mark(directory, Mark::Snapshots);
         self.chunks.snapshot_only.before = next_chunk;
         number
     }
@@ -404,7 +425,7 @@ impl Catalog {
         let (id, _) = self.removable(identity, &parsed)?;
         self.check_entries_removable(identity, id, path, recursive)?;
         let discard = Discard::new(id, path, identity, undelete_ms);
-        let below = self.snapshots.all.iter().filter(|(_, snapshot)| self.is_below(snapshot.directory, id));
+        let below: BTreeMap<&u16, &Snapshot> = self.snapshots_below(id).collect();
         let mut numbers = Vec::new();
         for (number, Snapshot { directory, .. }) in below {
             if !self.namespace.owns(identity, &self.namespace.existing_node(*directory)) {
@@ -438,7 +459,12 @@ impl Catalog {
     }
 
     pub(super) fn commit_drop_snapshot(&mut self, number: u16) {
-        self.snapshots.all.remove(&number);
+        if let Some(Snapshot { directory, .. }) = self.snapshots.all.remove(&number) {
+            self.snapshots.by_directory.remove(&(directory, number));
+            if self.snapshots.of(directory).next().is_none() {
+                self.namespace.unmark(directory, Mark::Snapshots);
+            }
+        }
         self.snapshots.generations.remove(number);
         self.snapshots.ledger.stamps.remove(&number);
         self.snapshots.ledger.detach_from_pack(number);
@@ -476,20 +502,25 @@ impl Catalog {
             };
             Some((record, status))
         };
-        let mut all: Vec<(u64, SnapshotStatus)> = self.snapshots.all.iter().filter_map(status).collect();
+        let mut all: Vec<(u64, SnapshotStatus)> = match only {
+            Some(directory) => self.snapshots.of(directory).filter_map(status).collect(),
+            None => self.snapshots.all.iter().filter_map(status).collect(),
+        };
         all.sort_by_key(|(record, snapshot)| (*record, snapshot.at));
         let all = all.into_iter().map(|(_, snapshot)| snapshot).collect();
         let schedule = |(id, schedule): (&FileId, &Schedule)| {
             Some(ScheduleStatus { path: visible_path(*id)?, schedule: *schedule })
         };
-        Ok((all, self.snapshots.schedules.iter().filter_map(schedule).collect()))
+        let directories = only.unwrap_or(FileId(0))..=only.unwrap_or(FileId(u64::MAX));
+        Ok((all, self.snapshots.schedules.range(directories).filter_map(schedule).collect()))
     }
 
     /// Returns the open tails below `directory`. They must be sealed for a snapshot to contain all
     /// acknowledged records.
     pub fn tails_below(&self, directory: FileId) -> Vec<ChunkId> {
-        let tails = self.tails_after(FileId(0));
-        tails.filter(|(file, _)| self.is_below(*file, directory)).map(|(_, chunk)| chunk).collect()
+        let names = self.namespace.marked_below(directory, Mark::Tail);
+        let files: BTreeSet<FileId> = names.map(|name| self.namespace.link_target(name)).collect();
+        files.into_iter().filter_map(|file| self.tails.chunk(file)).collect()
     }
 
     /// Whether a node is `directory` or lies below it, under any of its names.
@@ -505,11 +536,9 @@ impl Catalog {
     /// Whether a directory above `file` has a snapshot that is not older than `chunk`.
     pub(super) fn may_share_with_snapshot(&self, file: FileId, chunk: ChunkId) -> bool {
         let links = self.namespace.links_of(file).chain([file]);
-        let ancestors: Vec<FileId> = links.flat_map(|name| self.ancestry(name)).collect();
-        self.snapshots
-            .all
-            .values()
-            .any(|snapshot| chunk < snapshot.next_chunk && ancestors.contains(&snapshot.directory))
+        let mut snapshots =
+            links.flat_map(|name| self.ancestry(name)).flat_map(|above| self.snapshots.of(above));
+        snapshots.any(|(_, snapshot)| chunk < snapshot.next_chunk)
     }
 
     /// Whether a snapshot was taken after the record with this index.

@@ -253,8 +253,7 @@ impl Catalog {
             if let Some(obsolete) = existing {
                 plan.require(is_own && current.require_emptiable(identity, obsolete, "").is_ok())?;
                 if scope.pinned.contains(&obsolete) {
-                    let has_snapshot =
-                        self.snapshots.directories().any(|directory| self.is_below(directory, obsolete));
+                    let has_snapshot = self.snapshots_below(obsolete).next().is_some();
                     let obstacle = if has_snapshot { "snapshot" } else { "quota" };
                     return Err(MasterError::InvalidArgument(format!(
                         "{} would be deleted, but it or a directory below it has a {obstacle}; move it away first",

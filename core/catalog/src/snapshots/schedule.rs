@@ -123,9 +123,7 @@ impl Catalog {
         directory: FileId,
         kind: PeriodKind,
     ) -> impl Iterator<Item = (u64, Stamp, &Snapshot)> {
-        let of_directory =
-            self.snapshots.all.iter().filter(move |(_, snapshot)| snapshot.directory == directory);
-        of_directory.filter_map(move |(number, snapshot)| {
+        self.snapshots.of(directory).filter_map(move |(number, snapshot)| {
             let stamp = self.stamp(*number, snapshot);
             Some((stamp.period.filter(|period| period.kind == kind)?.number, stamp, snapshot))
         })
@@ -156,9 +154,7 @@ impl Catalog {
         let keep = retained_count(schedule, kind);
         let jump_threshold_ms = jump_threshold_ms(schedule);
         let present = Period::of(kind, now);
-        let has_room = self.snapshots.all.values().filter(|snapshot| snapshot.directory == directory).count()
-            + HEADROOM
-            <= MAX_PER_DIRECTORY;
+        let has_room = self.snapshots.of(directory).count() + HEADROOM <= MAX_PER_DIRECTORY;
         let retention_ms = u64::from(keep) * kind.ms();
         let is_young = |stamp: &Stamp| {
             keep > 0 && has_room && self.trash.time(now).0 < stamp.steady.0.saturating_add(retention_ms)

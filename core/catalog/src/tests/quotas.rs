@@ -193,7 +193,10 @@ fn a_seal_is_never_rejected_but_a_full_tree_gets_no_new_tail() {
     let mut fixture = Fixture::limited();
     let file = fixture.id_of("/q/f");
     let tail = fixture.open_tail("ann", file);
-    assert_eq!([9, 10].map(|length| fixture.catalog.tails_over_quota(|_| length)), [vec![], vec![tail]]);
+    assert_eq!(
+        [9, 10].map(|length| fixture.catalog.tails_over_quota(&[tail].into(), |_| length)),
+        [vec![], vec![tail]]
+    );
     fixture.seal_tail(tail, 4_096);
     assert_eq!(fixture.used("/q").0, 4_186);
     fixture.refused_for(BYTES, grant_tail("ann", file));

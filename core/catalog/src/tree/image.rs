@@ -19,6 +19,7 @@ use core::hash::{Hash, Hasher};
 
 use super::leaf::Leaf;
 use super::{Inner, Page, Tree, number};
+use crate::record::{DeferredTables, Progress};
 
 const HEADER_BYTES: usize = 9;
 const LEAF: u8 = 0;
@@ -26,6 +27,8 @@ const INNER: u8 = 1;
 const END: u8 = 2;
 /// Flag: the page may have several parents.
 const SHARED: u8 = 4;
+/// With each piece, the writer measures this many times as many bytes of the last page.
+const MEASURED_PIECES: usize = 4;
 
 /// The contents of an image file: trees, and opaque bytes.
 #[derive(Clone, Debug, Default, Hash)]
@@ -36,6 +39,8 @@ pub struct Image {
     pub shares: bool,
     /// Opaque bytes that only the caller interprets.
     pub rest: Vec<u8>,
+    /// Tables that the writer encodes into `rest`. An image that was read has none.
+    pub tables: DeferredTables,
 }
 
 /// An error from reading an image.
@@ -57,7 +62,17 @@ pub struct ImageWriter {
     path: Vec<Step>,
     roots: Vec<u64>,
     written: WrittenPages,
-    is_done: bool,
+    rest: Rest,
+}
+
+/// The progress with the opaque bytes. The header of their page has their length and checksum, so the writer
+/// encodes them twice rather than hold them in memory.
+#[derive(Clone, Copy, Debug, Hash)]
+enum Rest {
+    Measuring { at: Progress, length: u64, crc: u32 },
+    Measured { length: u64, crc: u32 },
+    Writing(Progress),
+    Written,
 }
 
 /// A page on the path, and the file offsets of its children written so far.
@@ -94,17 +109,22 @@ fn checksum(offset: u64, kind: u8, body: &[u8]) -> u32 {
 
 /// Appends a page to `out`, checksummed for file offset `at`.
 pub(super) fn put_page(out: &mut Vec<u8>, at: u64, kind: u8, body: &[u8]) {
-    out.extend_from_slice(&(body.len() as u32).to_le_bytes());
-    out.extend_from_slice(&checksum(at, kind, body).to_le_bytes());
-    out.push(kind);
+    put_header(out, body.len() as u64, checksum(at, kind, body), kind);
     out.extend_from_slice(body);
+}
+
+fn put_header(out: &mut Vec<u8>, body_bytes: u64, crc: u32, kind: u8) {
+    out.extend_from_slice(&(body_bytes as u32).to_le_bytes());
+    out.extend_from_slice(&crc.to_le_bytes());
+    out.push(kind);
 }
 
 impl ImageWriter {
     /// Creates a writer for an image that starts at file offset `offset`.
     pub fn new(offset: u64, image: Image) -> ImageWriter {
         let (path, roots, written) = (Vec::new(), Vec::new(), WrittenPages::default());
-        ImageWriter { offset, image, path, roots, written, is_done: false }
+        let rest = Rest::Measuring { at: Progress::default(), length: 0, crc: 0 };
+        ImageWriter { offset, image, path, roots, written, rest }
     }
 
     /// How long the file is so far.
@@ -112,14 +132,39 @@ impl ImageWriter {
         self.offset
     }
 
-    /// Returns the next piece, which has at least `min_bytes` bytes unless it is the last. Returns `None` at the
-    /// end.
+    /// Returns the next piece, which is not empty, or `None` at the end. The work is proportional to `min_bytes`. A
+    /// piece has at least that size, except for the last one and those that are returned while the end is measured.
     pub fn next_piece(&mut self, min_bytes: usize) -> Option<Vec<u8>> {
+        self.measure(min_bytes.saturating_mul(MEASURED_PIECES));
+        // An empty piece would end a transfer, so the pages of the trees must last until all is measured.
+        let min_bytes = if matches!(self.rest, Rest::Measuring { .. }) { 1 } else { min_bytes };
         let mut out = Vec::with_capacity(min_bytes + 8 * 1024);
-        while out.len() < min_bytes && !self.is_done {
-            self.step(&mut out);
+        while out.len() < min_bytes {
+            match &mut self.rest {
+                Rest::Measuring { .. } | Rest::Measured { .. } => self.step(&mut out),
+                Rest::Writing(at) => {
+                    let before = out.len();
+                    if self.image.tables.encode(&self.image.rest, at, min_bytes, &mut out) {
+                        self.rest = Rest::Written;
+                    }
+                    self.offset += (out.len() - before) as u64;
+                }
+                Rest::Written => break,
+            }
         }
         (!out.is_empty()).then_some(out)
+    }
+
+    /// Adds about `budget` more of the opaque bytes to their length and checksum.
+    fn measure(&mut self, budget: usize) {
+        let Rest::Measuring { mut at, length, crc } = self.rest else { return };
+        let mut bytes = Vec::new();
+        let is_complete = self.image.tables.encode(&self.image.rest, &mut at, budget, &mut bytes);
+        let mut hasher = crc32fast::Hasher::new_with_initial(crc);
+        hasher.update(&bytes);
+        let (length, crc) = (length + bytes.len() as u64, hasher.finalize());
+        self.rest =
+            if is_complete { Rest::Measured { length, crc } } else { Rest::Measuring { at, length, crc } };
     }
 
     fn step(&mut self, out: &mut Vec<u8>) {
@@ -163,16 +208,21 @@ impl ImageWriter {
         }
     }
 
+    /// Writes the last page up to the opaque bytes, once they are measured.
     fn end(&mut self, out: &mut Vec<u8>) {
+        let Rest::Measured { length, crc } = self.rest else { return self.measure(usize::MAX) };
         let mut body = Vec::new();
         number::put(&mut body, self.roots.len() as u64);
         for (tree, root) in self.image.trees.iter().zip(&self.roots) {
             number::put(&mut body, tree.len);
             number::put(&mut body, *root);
         }
-        body.append(&mut self.image.rest);
-        self.put(out, END, &body);
-        self.is_done = true;
+        let mut page_crc = crc32fast::Hasher::new_with_initial(checksum(self.offset, END, &body));
+        page_crc.combine(&crc32fast::Hasher::new_with_initial_len(crc, length));
+        put_header(out, body.len() as u64 + length, page_crc.finalize(), END);
+        out.extend_from_slice(&body);
+        self.offset += (HEADER_BYTES + body.len()) as u64;
+        self.rest = Rest::Writing(Progress::default());
     }
 
     fn put(&mut self, out: &mut Vec<u8>, kind: u8, body: &[u8]) -> u64 {
@@ -229,7 +279,7 @@ impl ImageReader {
     /// Takes the next bytes of the file.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), ImageError> {
         self.bytes.extend_from_slice(bytes);
-        let all = core::mem::take(&mut self.bytes);
+        let mut all = core::mem::take(&mut self.bytes);
         let mut rest = &all[..];
         while let Some((head, after)) = rest.split_first_chunk::<HEADER_BYTES>() {
             let [l0, l1, l2, l3, c0, c1, c2, c3, kind] = *head;
@@ -249,7 +299,10 @@ impl ImageReader {
             self.offset += (HEADER_BYTES + length) as u64;
             rest = after;
         }
-        self.bytes = rest.to_vec();
+        // The last page arrives in many pieces, and must not be copied for each of them.
+        let consumed = all.len() - rest.len();
+        all.drain(..consumed);
+        self.bytes = all;
         Ok(())
     }
 
@@ -312,7 +365,7 @@ impl ImageReader {
             trees.push(Tree { root: root.page, len });
         }
         let shares = !core::mem::take(&mut self.shared).is_empty();
-        Some(Image { trees, shares, rest: body.to_vec() })
+        Some(Image { trees, shares, rest: body.to_vec(), tables: DeferredTables::default() })
     }
 
     /// Returns the image after the whole file was fed.

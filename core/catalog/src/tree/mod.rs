@@ -32,6 +32,12 @@ const MAX_PAGE_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum number of children of an inner page.
 const CHILDREN: usize = if cfg!(test) { 4 } else { 128 };
 
+#[cfg(test)]
+std::thread_local! {
+    /// Counts the calls of [`Tree::get`], for tests that compare work.
+    pub(crate) static LOOKUPS: core::cell::Cell<u64> = const { core::cell::Cell::new(0) };
+}
+
 #[derive(Clone, Debug, Hash)]
 enum Page {
     Leaf(Leaf),
@@ -74,6 +80,8 @@ impl Tree {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        #[cfg(test)]
+        LOOKUPS.set(LOOKUPS.get() + 1);
         let mut page = &*self.root;
         loop {
             match page {

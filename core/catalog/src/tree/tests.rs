@@ -105,7 +105,7 @@ proptest! {
         length in any::<proptest::sample::Index>(),
     ) {
         let mut trees: Vec<Tree> = models.iter().map(tree).collect();
-        let mut writer = ImageWriter::new(7, Image { trees: trees.clone(), shares: false, rest: Vec::from(*b"rest") });
+        let mut writer = ImageWriter::new(7, Image { trees: trees.clone(), rest: Vec::from(*b"rest"), ..Image::default() });
         let mut file = Vec::new();
         while let Some(piece) = writer.next_piece(min_bytes) {
             file.extend(piece);

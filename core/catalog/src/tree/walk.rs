@@ -15,7 +15,7 @@ pub struct Walk {
     next_tree: usize,
     /// The ancestors of the next page, each with the index of its next child.
     ancestors: Vec<(Arc<Page>, usize)>,
-    /// The addresses of the visited pages.
+    /// The addresses of the visited pages that may have another parent.
     seen: BTreeSet<usize>,
 }
 
@@ -29,7 +29,8 @@ impl Walk {
     /// false if no leaf is left.
     pub fn next_page(&mut self, mut each: impl FnMut(usize, &[u8], &[u8])) -> bool {
         while let Some(page) = self.next() {
-            if !self.seen.insert(Arc::as_ptr(&page).addr()) {
+            // The parent has one reference, and `page` is another.
+            if Arc::strong_count(&page) > 2 && !self.seen.insert(Arc::as_ptr(&page).addr()) {
                 continue;
             }
             match &*page {

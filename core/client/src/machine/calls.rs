@@ -107,7 +107,8 @@ impl Client {
                 true
             }
             ClientRequest::OpenFile { file } => {
-                let body = MasterRequest::LocateFile { file, offset: 0, length: LOCATE_BYTES };
+                let length = self.sources.cache.next_lookahead(file);
+                let body = MasterRequest::LocateFile { file, offset: 0, length };
                 let path = Arc::from(format!("{file}"));
                 self.request_master(
                     requester.identity.clone(),

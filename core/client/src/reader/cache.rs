@@ -5,8 +5,14 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use super::LOCATE_BYTES;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{ExtentPlan, FilePlan};
+
+/// How many bytes the first request for the locations of contents that this client has just edited covers.
+const FIRST_LOOKAHEAD_BYTES: u64 = 16 << 10;
+/// The number of such contents that are remembered.
+const MAX_EDITED: usize = 1_024;
 
 /// A content id and the file offset at which an extent starts. The bytes under one id never change, but
 /// entries can still become outdated: compaction moves extents, and a file may have grown differently after
@@ -20,12 +26,31 @@ pub(crate) struct LocationCache {
 
     by_last_use: BTreeMap<u64, Key>,
     clock: u64,
+    /// The latest content ids that edits of this client have produced, each with the length of its next request.
+    edited: BTreeMap<FileId, u64>,
 }
 
 impl LocationCache {
     pub(super) fn new(capacity: u32) -> LocationCache {
         let capacity = (capacity as usize).max(1);
-        LocationCache { capacity, entries: BTreeMap::new(), by_last_use: BTreeMap::new(), clock: 0 }
+        let (entries, by_last_use, edited) = Default::default();
+        LocationCache { capacity, entries, by_last_use, clock: 0, edited }
+    }
+
+    /// Records that an edit of this client has produced a content id. The next edit will probably replace it
+    /// before most of its locations are used.
+    pub(crate) fn on_edited(&mut self, content: FileId) {
+        self.edited.entry(content).or_insert(FIRST_LOOKAHEAD_BYTES);
+        if self.edited.len() > MAX_EDITED {
+            self.edited.pop_first();
+        }
+    }
+
+    /// Returns for how many bytes to request locations. For freshly edited contents that doubles with each request,
+    /// so a few random reads locate little, and a scan needs few requests.
+    pub(crate) fn next_lookahead(&mut self, content: FileId) -> u64 {
+        let Some(bytes) = self.edited.get_mut(&content) else { return LOCATE_BYTES };
+        core::mem::replace(bytes, (*bytes * 2).min(LOCATE_BYTES))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -128,6 +153,16 @@ mod tests {
             .map(|at| cache.lookup(FileId(7), at).map(|extent| extent.chunk.chunk.0));
         assert_eq!(found, [None, None, Some(9), Some(9), None, None, Some(4)]);
         assert_eq!((cache.len(), cache.by_last_use.len()), (2, 2));
+    }
+
+    #[test]
+    fn lookahead_of_edited_contents_starts_small_and_doubles_up_to_the_usual_one() {
+        let mut cache = LocationCache::new(9);
+        (1..=MAX_EDITED as u64 + 1).for_each(|content| cache.on_edited(FileId(content)));
+        assert_eq!(cache.next_lookahead(FileId(1)), LOCATE_BYTES, "the oldest is forgotten");
+        let lengths: Vec<u64> = (0..100).map(|_| cache.next_lookahead(FileId(2))).collect();
+        assert_eq!([lengths[0], lengths[1], lengths[99]], [16 << 10, 32 << 10, LOCATE_BYTES]);
+        assert_eq!(cache.next_lookahead(FileId(3)), 16 << 10);
     }
 
     proptest! {

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use crate::id::FileId;
+use crate::id::{ClusterId, FileId};
 
 /// The totals of everything below a directory, or of one file. A file counts once for each of its names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -112,6 +112,12 @@ pub struct FileSystemStatus {
     pub cluster_free_bytes: u64,
     /// The number of files and directories in the cluster.
     pub cluster_inodes: u64,
+    /// The id of the cluster, or 0 if the master is of release 0.2.0, which reports neither this nor the next field.
+    #[serde(default)]
+    pub cluster: ClusterId,
+    /// The number of chunkservers that are live and connected.
+    #[serde(default)]
+    pub usable_servers: u64,
 }
 
 /// A directory and its usage.

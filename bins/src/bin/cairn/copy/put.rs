@@ -12,7 +12,6 @@ use cairn_core::error::ClientError;
 use cairn_core::message::FileStatus;
 use futures_util::future::join_all;
 use runtime_real::client::{Cluster, FileWriter};
-use runtime_real::status::usable;
 
 use super::claims::Claims;
 use super::copier::Copier;
@@ -22,6 +21,7 @@ use super::options::Options;
 use super::progress::FileProgress;
 use super::source::Source;
 use crate::args::PutArgs;
+use crate::cluster_summary::ClusterSummary;
 use crate::interrupt::{CLEANUP_TIMEOUT, Stop};
 use crate::modes::{new_directory_mode, new_file_mode};
 use crate::paths::{contents_of, is_directory, parent, without_slash};
@@ -179,7 +179,7 @@ impl Copier<'_> {
         if !identity.starts_with(b"CAIRNVOL") || identity.len() != 40 {
             return Ok(false);
         }
-        let cluster = self.cluster.status().await?.cluster;
+        let cluster = ClusterSummary::of(self.cluster).await?.id;
         Ok(identity[12..20] == cluster.0.to_le_bytes())
     }
 
@@ -229,7 +229,8 @@ impl Copier<'_> {
     /// Reports a stored file, and warns once if there are too few chunkservers for its replicas.
     pub(super) async fn report_stored(&self, status: &FileStatus) -> Result<()> {
         let requested = if status.length == 0 { 0 } else { usize::from(status.replication) };
-        let count_servers = || async { self.cluster.status().await.ok().map(|status| usable(&status)) };
+        let count_servers =
+            || async { ClusterSummary::of(self.cluster).await.ok().map(|summary| summary.usable_servers) };
         let usable_servers = self.usable_servers.get_or_init(count_servers).await.unwrap_or(requested);
         let missing_replicas = requested.saturating_sub(usable_servers);
         if missing_replicas > 0 && !self.has_warned_of_replicas.replace(true) {

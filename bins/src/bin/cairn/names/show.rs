@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::args::{ChecksumArgs, Paths};
+use crate::cluster_summary::ClusterSummary;
 use crate::names::class;
 use crate::operate::cold;
 use crate::tally::for_each_operand;
@@ -21,7 +22,7 @@ use crate::tally::for_each_operand;
 pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<()> {
     // Only the leader knows where chunks are.
     let is_stale = cluster.tuning().stale_ms > 0;
-    let cluster_id = if is_stale { ClusterId(0) } else { cluster.status().await?.cluster };
+    let cluster_id = if is_stale { ClusterId(0) } else { ClusterSummary::of(cluster).await?.id };
     let print_status = async |path: &String| {
         let status = cluster.stat(path).await?;
         let extents = if is_stale || status.directory || status.kind != FileKind::Regular {

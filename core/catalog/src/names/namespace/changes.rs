@@ -60,6 +60,7 @@ impl Namespace {
         let attributes = Attributes { owner, group, mode, acls: Default::default() };
         let name = self.create(slot, attributes, Kind::HardLink(file), at);
         self.links.insert(&link_key(file, name), &[]);
+        self.copy_marks(file, name);
     }
 
     /// Removes a hard link. Returns the file if that was its last name.
@@ -119,6 +120,7 @@ impl Namespace {
         let is_new = self.entries.insert(&entry_key(parent, &name), &row);
         invariant!(is_new && node.parent == NOWHERE, "{id} is attached twice, or under a name that is taken");
         (node.parent, node.name) = (parent, name);
+        self.attach_marks(id, parent);
         self.count_link(&node, 1);
         self.put(id, &node);
         let (weight, mut path_bytes) = (self.weight_of(id, &node), node.path_bound());
@@ -154,6 +156,7 @@ impl Namespace {
             directory.below.bytes -= weight.bytes;
             directory.below.length = directory.below.length.wrapping_sub(weight.length);
         });
+        self.detach_marks(id, parent);
         self.count_link(&node, -1);
         node.parent = NOWHERE;
         self.put(id, &node);
@@ -272,6 +275,7 @@ impl Namespace {
     pub(crate) fn erase(&mut self, id: FileId) -> FileId {
         let Some(node) = self.node(id) else { return NOWHERE };
         invariant!(node.directory().is_none_or(|directory| directory.entries == 0), "{id} is not empty");
+        self.erase_marks(id);
         self.nodes.remove(&key(id.0));
         self.metadata.remove(&key(id.0));
         if let Some(content) = node.file().and_then(|file| file.content) {

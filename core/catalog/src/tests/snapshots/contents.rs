@@ -187,7 +187,7 @@ impl Fixture {
     fn step_gc(&mut self, pass: &mut Option<GcPass>) {
         let mut running = pass.take().unwrap_or_else(|| GcPass::new(&self.catalog));
         if running.step(&self.catalog, 2) {
-            let (chunks, since) = (running.unneeded(&self.catalog), running.since);
+            let (chunks, since) = (running.results.unneeded, running.since);
             self.ok(Change::FreeSnapshotChunks { chunks, since });
         } else {
             *pass = Some(running);
@@ -198,7 +198,7 @@ impl Fixture {
     fn gc_pass(&self, expected: &SnapshotContents) -> Uses {
         let mut gc_pass = GcPass::new(&self.catalog);
         while !gc_pass.step(&self.catalog, 3) {}
-        let uses = gc_pass.uses(&self.catalog);
+        let uses = gc_pass.results.uses;
         let mut needed: BTreeMap<ChunkId, BTreeSet<u64>> = BTreeMap::new();
         let mut need = |chunk, at, length| needed.entry(chunk).or_default().extend(at..at + length);
         let mut next = FileId(1);

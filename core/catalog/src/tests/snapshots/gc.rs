@@ -43,7 +43,7 @@ impl Fixture {
     /// Returns the disk space that deleting these snapshots would free.
     fn freed_by(&self, names: &[&str]) -> u64 {
         let numbers: Vec<u16> = names.iter().map(|name| self.snapshot_number(name)).collect();
-        self.finished(GcPass::of_snapshots(&self.catalog, &numbers)).non_primary_bytes(&self.catalog)
+        self.finished(GcPass::of_snapshots(&self.catalog, &numbers)).results.non_primary_bytes
     }
 
     fn search_for(&self, chunk: ChunkId, max: usize) -> Finder {
@@ -83,8 +83,8 @@ fn snapshots_are_charged_for_the_chunks_that_nothing_else_needs() {
 
     let pass = fixture.finished(GcPass::new(&fixture.catalog));
     let alone = [("1", 30), ("2", 120)].map(|(name, bytes)| (fixture.snapshot_number(name), bytes));
-    assert_eq!(pass.alone(&fixture.catalog), BTreeMap::from(alone));
-    assert_eq!(pass.unneeded(&fixture.catalog), []);
+    assert_eq!(pass.results.alone, BTreeMap::from(alone));
+    assert_eq!(pass.results.unneeded, []);
     assert_eq!([&["1"][..], &["2"], &["1", "2"]].map(|names| fixture.freed_by(names)), [30, 120, 750]);
 }
 
@@ -92,7 +92,7 @@ fn snapshots_are_charged_for_the_chunks_that_nothing_else_needs() {
 fn pass_corrects_the_table_for_shared_retained_and_dead_bytes() {
     let (mut fixture, pack, chunk) = Fixture::with_packed_files();
     let usage = |fixture: &Fixture| {
-        let uses = fixture.finished(GcPass::new(&fixture.catalog)).uses(&fixture.catalog);
+        let uses = fixture.finished(GcPass::new(&fixture.catalog)).results.uses;
         (uses.shared, uses.kept, uses.dead, fixture.catalog.dead_percent(chunk, &uses))
     };
     assert_eq!(usage(&fixture), (0, 0, 0, 0), "the pack may still use the rest");
@@ -113,7 +113,7 @@ fn bytes_released_since_the_pass_are_dead_unless_a_snapshot_may_need_them() {
     for (has_snapshot, expected) in [(false, 70), (true, 0)] {
         let (mut fixture, pack, chunk) = Fixture::with_packed_files();
         fixture.purge_pack(pack);
-        let uses = fixture.finished(GcPass::new(&fixture.catalog)).uses(&fixture.catalog);
+        let uses = fixture.finished(GcPass::new(&fixture.catalog)).results.uses;
         assert_eq!([40, 41].map(|percent| fixture.catalog.mostly_dead(&uses, percent).len()), [1, 0]);
         if has_snapshot {
             fixture.ok(snapshot("ann", "/d", "1"));

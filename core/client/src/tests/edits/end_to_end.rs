@@ -51,6 +51,30 @@ fn dropping_edits(first_delivered_end: usize) -> Cluster {
 }
 
 #[test]
+fn reading_after_an_own_edit_locates_little_and_returns_all_bytes() {
+    let mut cluster = Cluster::healthy();
+    let data: Vec<u8> = (0..40_000_u32).map(|n| (n % 251) as u8).collect();
+    cluster.put("/f", &data, 1_000).unwrap();
+    let opened = cluster.call_and_wait(ClientRequest::Open { path: "/f".into() });
+    let Ok(ClientResponse::Opened { file, .. }) = opened else { panic!("{opened:?}") };
+    let locates = |cluster: &Cluster, bytes: u64| {
+        cluster.count(
+            |sent| matches!(body(sent), Some(MasterRequest::LocateFile { length, .. }) if *length == bytes),
+        )
+    };
+    cluster.call_and_wait(ClientRequest::OpenFile { file }).unwrap();
+    assert_eq!([locates(&cluster, 4 << 30), locates(&cluster, 16 << 10)], [1, 0]);
+
+    let edits = Vec::from([FileEdit::Write { offset: 0, data: Bytes::from_static(&[0]) }]);
+    let edit = ClientRequest::Edit { file, storage: (0, 0), pack_key: PackKey::default(), edits };
+    assert!(is_done(&cluster.call_and_wait(edit)));
+    let opened = cluster.call_and_wait(ClientRequest::OpenFile { file });
+    let Ok(ClientResponse::Opened { handle, .. }) = opened else { panic!("{opened:?}") };
+    assert_eq!([locates(&cluster, 4 << 30), locates(&cluster, 16 << 10)], [1, 1]);
+    assert_eq!(cluster.read(handle, 0, 40_000), Ok(data));
+}
+
+#[test]
 fn timed_out_edit_is_not_applied_when_it_arrives_late() {
     let mut cluster = dropping_edits(3);
     let older = cluster.call_and_wait(write(b"older"));

@@ -336,6 +336,8 @@ fn capacity_counts_only_live_servers_and_is_split_by_medium() {
         cluster_bytes: 6_000 * MIB,
         cluster_free_bytes: 5_820 * MIB,
         cluster_inodes: 1 + counts.directories,
+        cluster: f.rig.master.catalog().cluster(),
+        usable_servers: 3,
     };
     assert_eq!(f.rig.call(MasterRequest::StatFileSystem { file }), Ok(MasterReply::FileSystem(expected)));
 }

@@ -18,7 +18,9 @@ record!(
         available_bytes,
         cluster_bytes,
         cluster_free_bytes,
-        cluster_inodes
+        cluster_inodes,
+        cluster,
+        usable_servers
     }
 );
 record!(DirectoryUsage = proto::DirectoryUsage { path, usage });
