@@ -4110,7 +4110,10 @@ pub struct Lineage {
 /// Messages from a chunkserver to the master.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FromServer {
-    #[prost(oneof = "from_server::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12")]
+    #[prost(
+        oneof = "from_server::Body",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 230, 231"
+    )]
     pub body: ::core::option::Option<from_server::Body>,
 }
 /// Nested message and enum types in `FromServer`.
@@ -4135,7 +4138,7 @@ pub mod from_server {
         #[prost(message, optional, tag = "8")]
         pub obeyed: ::core::option::Option<super::LogPosition>,
         /// Capability bits. 1: confirms its last known leader's run in heartbeats. 4: checks the byte ranges of tokens.
-        /// 16: supports Derive, Try and Confirm.
+        /// 16: supports Derive, Try and Confirm. 512: supports RequestPage and FindReplicas.
         #[prost(uint32, tag = "9")]
         pub knows: u32,
         /// The paths of its volumes, for display.
@@ -4172,6 +4175,20 @@ pub mod from_server {
         pub replicas: ::prost::alloc::vec::Vec<super::ReplicaReport>,
         #[prost(bool, tag = "3")]
         pub last: bool,
+    }
+    /// Response to RequestPage. The ranges before `first` have the digests from the request.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct ReportPage {
+        #[prost(uint64, tag = "1")]
+        pub report: u64,
+        /// The start of the listed range. Absent if all ranges have the digests from the request.
+        #[prost(uint64, optional, tag = "2")]
+        pub first: ::core::option::Option<u64>,
+        /// The last chunk id that the response covers.
+        #[prost(uint64, tag = "3")]
+        pub last: u64,
+        #[prost(message, repeated, tag = "4")]
+        pub replicas: ::prost::alloc::vec::Vec<super::ReplicaReport>,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct FenceVote {
@@ -4270,14 +4287,28 @@ pub mod from_server {
         TurnedAway(TurnedAway),
         #[prost(message, tag = "12")]
         Checked(Checked),
+        /// The chunkserver has checked its disks, and the leader is to fetch a block report.
+        #[prost(message, tag = "230")]
+        ReportReady(super::Empty),
+        #[prost(message, tag = "231")]
+        ReportPage(ReportPage),
     }
+}
+/// A range of chunk ids that begins directly after the previous one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RangeDigest {
+    #[prost(uint64, tag = "1")]
+    pub last: u64,
+    /// The digest of the replicas that the leader knows in the range. Absent if it needs them listed.
+    #[prost(fixed64, optional, tag = "2")]
+    pub digest: ::core::option::Option<u64>,
 }
 /// Messages from the master to a chunkserver.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ToServer {
     #[prost(
         oneof = "to_server::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 17, 18, 230, 231"
     )]
     pub body: ::core::option::Option<to_server::Body>,
 }
@@ -4293,6 +4324,25 @@ pub mod to_server {
         pub heartbeat_ms: u64,
         #[prost(uint64, tag = "4")]
         pub block_report_ms: u64,
+        /// Whether the chunkserver is to send report_ready instead of BlockReport.
+        #[prost(bool, tag = "230")]
+        pub paged_reports: bool,
+    }
+    /// Compare the ranges with their digests, and list one page of the first one that differs.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct RequestPage {
+        #[prost(uint64, tag = "1")]
+        pub report: u64,
+        #[prost(uint64, tag = "2")]
+        pub first: u64,
+        #[prost(message, repeated, tag = "3")]
+        pub ranges: ::prost::alloc::vec::Vec<super::RangeDigest>,
+    }
+    /// Send replica_changed for each sealed or fenced replica of these chunks.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct FindReplicas {
+        #[prost(uint64, repeated, tag = "1")]
+        pub chunks: ::prost::alloc::vec::Vec<u64>,
     }
     /// Keys for verifying chunk access tokens. Sent only to an authenticated chunkserver.
     #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4486,6 +4536,10 @@ pub mod to_server {
         Try(Try),
         #[prost(message, tag = "18")]
         Confirm(Confirm),
+        #[prost(message, tag = "230")]
+        RequestPage(RequestPage),
+        #[prost(message, tag = "231")]
+        FindReplicas(FindReplicas),
     }
 }
 /// A token key, derived for one chunkserver.

@@ -5,6 +5,7 @@
 
 mod peer_messages;
 mod registrar;
+mod session_gate;
 #[cfg(test)]
 mod tests;
 mod unauthenticated;
@@ -43,6 +44,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 pub(crate) use self::registrar::Registrar;
+use self::session_gate::SessionGate;
 use crate::entrance::{self, Admitted, PortAuth};
 
 /// The maximum size of a client request in bytes. It is far below the limit for replies and reports, because
@@ -99,16 +101,19 @@ pub(crate) async fn serve(
             .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
+    let gate = SessionGate::new(inbox.clone());
     let calls = Calls { registrar, ..Calls::new(inbox) };
     let for_unauthenticated = Services {
         calls: calls.for_unauthenticated(),
+        // Unauthenticated peers do not share the queue of the chunkservers.
+        gate: SessionGate::new(calls.inbox.clone()),
         stop: stop.clone(),
         max_message_bytes: unauthenticated::REQUEST_BYTES,
     };
     let for_unauthenticated = for_unauthenticated.add_to(Routes::new(health_service.clone()), &SERVICES);
     let unauthenticated_server =
         unauthenticated::serve(connections(arrivals.unauthenticated), for_unauthenticated, stop.clone());
-    let services = Services { calls, stop: stop.clone(), max_message_bytes: MAX_CONTROL_BYTES };
+    let services = Services { calls, gate, stop: stop.clone(), max_message_bytes: MAX_CONTROL_BYTES };
     let routes = services.add_to(Routes::default().into_axum_router().merge(pages).into(), &SERVICES);
     let served = Server::builder()
         .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
@@ -169,6 +174,7 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 #[derive(Clone)]
 struct Services {
     calls: Calls,
+    gate: Arc<SessionGate>,
     stop: CancellationToken,
     /// The maximum size of a message from a chunkserver or another master.
     max_message_bytes: usize,
@@ -366,7 +372,7 @@ impl StreamingService<Bytes> for Services {
         let closed = cancel.clone().drop_guard();
         let inbox = self.calls.inbox.clone();
         let conn = Conn { id: inbox.new_conn(&caller, session_sink(queue, closed)), inbox };
-        tokio::spawn(receive(incoming, conn, cancel.clone()));
+        tokio::spawn(receive(incoming, conn, self.gate.clone(), cancel.clone()));
         // If the peer disconnects, this stream is dropped, which also ends the inbound direction.
         let cancel_on_drop = cancel.drop_guard();
         let stream = ReceiverStream::new(outgoing).map(move |message| {
@@ -395,34 +401,29 @@ fn from_server(bytes: Bytes) -> Result<FromServer, String> {
     control::from_server_from_proto(message).map_err(|error| error.to_string())
 }
 
-async fn receive(mut incoming: Streaming<Bytes>, conn: Conn, cancel: CancellationToken) {
+async fn receive(incoming: Streaming<Bytes>, conn: Conn, gate: Arc<SessionGate>, cancel: CancellationToken) {
     let _cancel_on_exit = cancel.clone().drop_guard();
+    tokio::select! {
+        biased;
+        () = cancel.cancelled() => {}
+        () = forward(incoming, conn.id, &gate) => {}
+    }
+    gate.close(conn.id);
+}
+
+/// Passes a session's messages to the gate until the stream ends.
+async fn forward(mut incoming: Streaming<Bytes>, conn: ConnId, gate: &Arc<SessionGate>) {
     loop {
-        let message = tokio::select! {
-            biased;
-            () = cancel.cancelled() => return,
-            message = incoming.message() => message,
-        };
-        match message {
-            Ok(Some(message)) => match from_server(message) {
-                Ok(message) => {
-                    let is_long = matches!(message, FromServer::BlockReport { .. });
-                    conn.inbox.message(Peer::Conn(conn.id), Message::FromServer(message));
-                    // A block report can have thousands of messages. Waiting after each lets other requests
-                    // in between, and applies backpressure to the sender.
-                    if is_long {
-                        let _ = conn.inbox.handled().await;
-                    }
-                }
-                Err(error) => {
-                    tracing::warn!("closing a chunkserver's session after a malformed message: {error}");
-                    return;
-                }
-            },
+        let message = match incoming.message().await {
+            Ok(Some(message)) => from_server(message),
             Ok(None) => return,
-            Err(status) => {
-                tracing::debug!("chunkserver's session ended: {status}");
-                return;
+            Err(status) => return tracing::debug!("chunkserver's session ended: {status}"),
+        };
+        match message.map(|message| gate.push(conn, message)) {
+            Ok(Some(resumed)) => drop(resumed.await),
+            Ok(None) => {}
+            Err(error) => {
+                return tracing::warn!("closing a chunkserver's session after a malformed message: {error}");
             }
         }
     }

@@ -36,7 +36,7 @@ pub(super) enum Event {
     /// Recovery has ended on all volumes, and at least one of them is usable.
     Recovered,
     /// The leader opened a session.
-    Registered { session: SessionId },
+    Registered { session: SessionId, paged_reports: bool },
     /// A heartbeat is to be sent now.
     HeartbeatDue,
     /// The periodic block report is to be started.

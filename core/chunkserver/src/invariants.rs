@@ -1,6 +1,7 @@
 //! The invariants that hold between any two inputs. Tests and the simulator check them after each input.
 
 use super::Chunkserver;
+use super::replica::totals::Totals;
 use cairn_core_types::id::ChunkId;
 
 /// The number of entries that are checked at each end of a table, which bounds the cost of a check.
@@ -22,6 +23,11 @@ impl Chunkserver {
             journal.check_invariants();
         }
         let replicas = &self.store.replicas;
+        if replicas.len() <= 2 * SAMPLE_SIZE {
+            let mut totals = Totals::default();
+            replicas.values().for_each(|replica| totals.add(replica));
+            assert_eq!(replicas.totals(), totals, "the totals do not match the replicas");
+        }
         for chunk in sample(replicas.keys()).chain(sample(replicas.open().iter())) {
             let replica = replicas.get(&chunk).unwrap_or_else(|| panic!("{chunk} is open without a replica"));
             replica.check_invariants(chunk);

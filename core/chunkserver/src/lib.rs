@@ -164,6 +164,12 @@ impl Chunkserver {
         }
     }
 
+    /// Sends whole block reports unasked, as chunkservers up to 0.2.0 do. For tests of mixed clusters.
+    pub fn without_paged_reports(mut self) -> Chunkserver {
+        self.session.disable_paged_reports();
+        self
+    }
+
     /// Uses a faster Galois field kernel for degraded reads.
     pub fn with_gf_kernel(mut self, gf_kernel: GfKernel) -> Chunkserver {
         self.cx.gf_kernel = gf_kernel;

@@ -11,8 +11,9 @@ use cairn_core_types::stats::{Metric, MetricKind, Metrics, put};
 impl Chunkserver {
     pub(super) fn metrics(&self) -> Metrics {
         let mut all = Metrics::new();
-        let count = |state| self.store.replicas.values().filter(|r| r.state() == state).count() as u64;
-        let bytes: u64 = self.store.replicas.values().map(|r| r.length).sum();
+        let totals = self.store.replicas.totals();
+        let count = |state| totals.count(state);
+        let bytes = totals.bytes;
         let gauge = MetricKind::Gauge;
         let counter = MetricKind::Counter;
         let jobs = self.jobs.len() as u64;

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::decode::Decodes;
 use super::event::{Event, Waiter};
+use super::maintenance::report::{PageRequest, find_replicas};
 use super::orders::Jobs;
 use super::orders::job::{JobContext, JobEvent};
 use super::read::ReadContext;
@@ -46,9 +47,9 @@ impl Chunkserver {
             Event::ReadFoundDamage { chunk, reason } => self.store.mark_damaged(&mut self.cx, chunk, &reason),
             Event::MasterFileRead(bytes) => self.session.restore(&bytes),
             Event::Recovered => self.session.open_session(&mut self.cx, &self.store, &mut self.guard),
-            Event::Registered { session } => {
+            Event::Registered { session, paged_reports } => {
                 self.pipelines.forget_earlier_sessions(session);
-                self.reports.reset_numbering();
+                self.reports.begin_session(paged_reports);
                 self.heartbeat();
                 self.reports.start_report(&mut self.cx, &mut self.store);
             }
@@ -66,6 +67,10 @@ impl Chunkserver {
         let Chunkserver { cx, store, quarantine, .. } = self;
         match order {
             ToServer::RequestReport => self.reports.start_report(cx, store),
+            ToServer::RequestPage { report, first, ranges } => {
+                self.reports.on_page_request(cx, store, PageRequest { report, first, ranges: &ranges })
+            }
+            ToServer::FindReplicas { chunks } => find_replicas(cx, store, &chunks),
             ToServer::EmptyQuarantine => quarantine.empty_quarantine(cx, store),
             ToServer::Verify { chunk, version } => self.scrubs.on_verify(cx, store, chunk, version),
             ToServer::Confirm { group, sealed } => store.on_confirm(cx, group, sealed),

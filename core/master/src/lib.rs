@@ -29,6 +29,7 @@ mod machine;
 mod raft;
 mod reads;
 mod repair;
+mod reports;
 mod requests;
 mod seal;
 mod servers;
@@ -58,6 +59,7 @@ pub use self::machine::background::{Background, CopyView, ReportedReplica, Serve
 use self::machine::leader::LeaderState;
 pub use self::raft::messages as peer_messages;
 use self::raft::{Membership, RaftNode};
+pub use self::reports::queue::SessionQueue;
 use self::requests::Clients;
 use self::servers::Registration;
 pub use self::space::EarlyDeletion;
@@ -263,6 +265,7 @@ impl Master {
             ("servers", self.cluster.servers.iter().count()),
             ("locations", self.cluster.locations.len()),
             ("unacknowledged drops", self.cluster.locations.unacknowledged_drops()),
+            ("block reports being fetched", self.leader.reports.len()),
             ("seals", self.leader.seals.len()),
             uploads,
             waiters,

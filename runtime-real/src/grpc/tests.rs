@@ -151,6 +151,7 @@ fn registered() -> Message {
         session: SessionId(1),
         heartbeat_ms: 1,
         block_report_ms: 2,
+        paged_reports: false,
     })
 }
 

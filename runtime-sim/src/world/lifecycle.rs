@@ -96,7 +96,9 @@ impl World {
         let closed = self.lock().options.members.is_some();
         self.start_machine(name, volumes, move |params| {
             let setup = params.chunkserver(&rack, volumes, config.clone(), masters.clone());
-            Chunkserver::new(ChunkserverSetup { closed, ..setup })
+            let chunkserver = Chunkserver::new(ChunkserverSetup { closed, ..setup });
+            // Some processes report as earlier releases do, as during a rolling upgrade.
+            if params.seed.is_multiple_of(4) { chunkserver.without_paged_reports() } else { chunkserver }
         });
     }
 

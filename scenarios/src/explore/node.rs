@@ -87,6 +87,8 @@ impl MachineFactory {
             certified: None,
             closed: false,
         })
+        // The round trips of paged reports would multiply the states, and locations are not explored.
+        .without_paged_reports()
     }
 }
 

@@ -60,7 +60,13 @@ impl ScriptedPeer {
             FromServer::Register { address, .. } => {
                 let session = SessionId(self.received.len() as u64 + 1);
                 self.servers.insert(address.clone(), (conn, report.clone(), session));
-                ToServer::Registered { cluster: CLUSTER, session, heartbeat_ms: 100, block_report_ms: 1_000 }
+                ToServer::Registered {
+                    cluster: CLUSTER,
+                    session,
+                    heartbeat_ms: 100,
+                    block_report_ms: 1_000,
+                    paged_reports: false,
+                }
             }
             FromServer::Heartbeat { sequence, .. } => ToServer::HeartbeatAck {
                 sequence: *sequence,

@@ -26,7 +26,7 @@ use cairn_core_types::machine::{Effect, Level};
 use cairn_core_types::masters::Masters;
 use cairn_core_types::message::{
     CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, FromServer, MAX_HEARTBEAT_INTERVAL, MIN_SLOW_SYNC_PERMILLE,
-    PROBES, Pace, RECONSTRUCTS, ToServer,
+    PAGED_REPORTS, PROBES, Pace, RECONSTRUCTS, ToServer,
 };
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
@@ -68,6 +68,7 @@ struct Registration {
     session: SessionId,
     heartbeat_ms: u64,
     block_report_ms: u64,
+    paged_reports: bool,
 }
 
 /// Another master that is tried while the current one is silent.
@@ -89,6 +90,8 @@ impl CandidateMaster {
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Session {
     phase: Phase,
+    /// The capability bits that registrations carry.
+    capabilities: u32,
     masters: Masters,
     /// The current master. `None` before the first registration.
     master: Option<Address>,
@@ -118,7 +121,12 @@ const MAX_REJECTIONS: u32 = 10;
 
 impl Session {
     pub(crate) fn new(masters: Vec<Address>) -> Session {
-        Session { masters: Masters::new(masters), ..Session::default() }
+        let capabilities = CONFIRMS_RUNS | CHECKS_BYTE_RANGES | RECONSTRUCTS | DECODES | PAGED_REPORTS;
+        Session { capabilities, masters: Masters::new(masters), ..Session::default() }
+    }
+
+    pub(crate) fn disable_paged_reports(&mut self) {
+        self.capabilities &= !PAGED_REPORTS;
     }
 
     /// Returns the time since which a response is outstanding and the master has sent nothing.
@@ -255,7 +263,7 @@ impl Session {
             rack: cx.setup.rack.clone(),
             volumes: store.volume_statuses(cx),
             obeyed: self.last_leader.position(),
-            knows: CONFIRMS_RUNS | CHECKS_BYTE_RANGES | RECONSTRUCTS | DECODES | flags,
+            knows: self.capabilities | flags,
             paths: cx.setup.paths.clone(),
             lineage: self.last_leader.lineage(),
         };
@@ -408,11 +416,11 @@ impl Session {
         message: ToServer,
     ) {
         match message {
-            ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms } => {
+            ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms, paged_reports } => {
                 self.on_registered(
                     cx,
                     guard,
-                    Registration { cluster, session, heartbeat_ms, block_report_ms },
+                    Registration { cluster, session, heartbeat_ms, block_report_ms, paged_reports },
                 );
             }
             ToServer::Refused { reason } => self.on_refused(cx, guard, reason),
@@ -465,7 +473,7 @@ impl Session {
     }
 
     fn on_registered(&mut self, cx: &mut Context, guard: &mut Guard, registration: Registration) {
-        let Registration { cluster, session, heartbeat_ms, block_report_ms } = registration;
+        let Registration { cluster, session, heartbeat_ms, block_report_ms, paged_reports } = registration;
         let registration_sent = match self.phase {
             Phase::Registering(registration_sent) => {
                 self.sequence = 0;
@@ -500,7 +508,7 @@ impl Session {
         self.declined = None;
         self.rejections = 0;
         cx.out.note(Level::Info, format!("registered with {cluster} as {}, {session}", cx.server));
-        cx.emit(Event::Registered { session });
+        cx.emit(Event::Registered { session, paged_reports });
     }
 
     /// Sends a heartbeat. `load` is the number of open replicas and reads in flight.

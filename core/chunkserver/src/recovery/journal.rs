@@ -192,6 +192,9 @@ impl Recovery {
     /// (rule 2) and its unsealed replicas are marked as damaged. Sealed replicas are still described by their
     /// sidecars.
     pub(super) fn journal_damaged(&mut self, env: &mut RecoveryContext, volume: u16, reason: &str) {
+        if self.reread_journaled_sidecars(env, volume, reason) {
+            return;
+        }
         reached!("recovery.damaged_journal");
         env.cx.counters.damaged_journals += 1;
         self.journal_was_damaged = true;

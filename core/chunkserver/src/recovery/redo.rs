@@ -8,7 +8,7 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use super::scan::{Phase, Recovery};
+use super::scan::{Phase, Recovery, lacks_checksums};
 use super::verify::is_sealed;
 use super::{RecoveryContext, start_disk_op};
 use crate::context::Context;
@@ -61,7 +61,11 @@ impl Recovery {
     fn redone_sidecar(&self, cluster: ClusterId, chunk: ChunkId) -> Option<Sidecar> {
         let replayed = self.replay.replicas.get(&chunk)?;
         let found = self.files.get(&chunk).filter(|found| is_sealed(found, Some(replayed)));
-        if let Some(sidecar) = found.and_then(|found| found.sidecar.clone()) {
+        if let Some(mut sidecar) = found.and_then(|found| found.sidecar.clone()) {
+            if lacks_checksums(&sidecar) {
+                // A sealed replica is redone only if the journal's checksums add up to the sidecar's.
+                sidecar.blocks = replayed.crcs.clone();
+            }
             return Some(sidecar);
         }
         let blocks = replayed.crcs.clone();

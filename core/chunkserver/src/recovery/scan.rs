@@ -78,6 +78,7 @@ pub(super) struct ChunkFiles {
     /// Length of the data file.
     pub(super) data: Option<u64>,
     pub(super) meta: bool,
+    /// Without its block checksums unless recovery needs them, because they take 4 KiB for a full chunk.
     pub(super) sidecar: Option<Sidecar>,
     /// Reading the sidecar failed with an error that may be transient.
     pub(super) unreadable: bool,
@@ -125,6 +126,8 @@ pub(crate) struct Recovery {
     pub(super) forgotten: Vec<ChunkId>,
     /// The journal was damaged, so files that it does not mention may still hold acknowledged data.
     pub(super) journal_was_damaged: bool,
+    /// Why the journal is damaged, while the sidecars that depended on it are read again.
+    pub(super) journal_damage: Option<String>,
     pub(super) verification: Option<Verification>,
     /// Replicas that were sealed only in the page cache of an earlier boot. Their data must be verified.
     pub(super) unverified: BTreeSet<ChunkId>,
@@ -342,6 +345,28 @@ impl Recovery {
         self.start_reads(env, volume);
     }
 
+    /// Starts to read the journaled sidecars again whose block checksums were discarded. Without the journal, they must be
+    /// rewritten and their data verified. Returns whether there are any.
+    pub(super) fn reread_journaled_sidecars(
+        &mut self,
+        env: &mut RecoveryContext,
+        volume: u16,
+        reason: &str,
+    ) -> bool {
+        for (chunk, found) in &mut self.files {
+            if found.sidecar.take_if(|sidecar| sidecar.journaled && lacks_checksums(sidecar)).is_some() {
+                self.queue.push(chunk.0);
+            }
+        }
+        if self.queue.is_empty() {
+            return false;
+        }
+        self.journal_damage = Some(reason.into());
+        self.phase = Phase::Sidecars;
+        self.start_reads(env, volume);
+        true
+    }
+
     fn on_quarantine_list(&mut self, env: &mut RecoveryContext, volume: u16, entries: &[Entry]) {
         let due = purge_due(env.cx);
         let cluster = env.store.volumes[volume].identity().cluster;
@@ -412,9 +437,13 @@ impl Recovery {
             }
         };
         match Sidecar::decode(&payload.bytes) {
-            Ok(sidecar) if sidecar.sealed.chunk == chunk => {
+            Ok(mut sidecar) if sidecar.sealed.chunk == chunk => {
                 if sidecar.cached_by().is_some_and(|boot| boot != cx.setup.boot) {
                     self.unverified.insert(chunk);
+                }
+                let is_verified = self.unverified.contains(&chunk) || self.duplicated.contains(&chunk);
+                if !is_verified && self.journal_damage.is_none() {
+                    sidecar.blocks = Vec::new();
                 }
                 found.sidecar = Some(sidecar);
             }
@@ -447,6 +476,9 @@ impl Recovery {
             self.phase = Phase::Restoring;
             self.plan_restores(env.store, volume);
             return self.run_script(env, volume);
+        }
+        if let Some(reason) = self.journal_damage.take() {
+            return self.journal_damaged(env, volume, &reason);
         }
         self.phase = Phase::Journal;
         match self.journal {
@@ -519,6 +551,11 @@ impl Recovery {
         self.install_recovered(env, volume);
         env.cx.out.disk(DiskRequest::Space { volume }, Continuation::Space { volume });
     }
+}
+
+/// Returns whether recovery has discarded a sidecar's block checksums.
+pub(super) fn lacks_checksums(sidecar: &Sidecar) -> bool {
+    sidecar.blocks.is_empty() && sidecar.sealed.length > 0
 }
 
 /// Returns the entries of a directory listing. A missing directory counts as empty.

@@ -8,6 +8,7 @@ pub(super) mod records;
 pub(super) mod replicas;
 pub mod sidecar;
 pub(super) mod tombstones;
+pub(super) mod totals;
 mod transitions;
 
 use alloc::boxed::Box;
@@ -23,7 +24,7 @@ use cairn_core_types::message::{Grant, ReplicaState, SealedChunk};
 /// A replica on one volume.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Replica {
-    /// Index of the volume.
+    /// Index of the volume. It never changes: a move replaces the replica.
     pub(super) volume: u16,
     /// The grant's version until sealed, then the sealed one.
     pub(super) version: ChunkVersion,

@@ -5,6 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::hash::{Hash, Hasher};
 use core::ops::Deref;
 
+use super::totals::Totals;
 use super::{Replica, Stored, Unsealed};
 use crate::context::Context;
 use crate::out::StreamId;
@@ -19,6 +20,12 @@ use cairn_core_types::message::{Grant, ReplicaState, SealedChunk};
 pub(crate) struct Replicas {
     all: BTreeMap<ChunkId, Replica>,
     touched: u64,
+    /// The volume, directory and id of each replica.
+    by_directory: BTreeSet<(u16, u8, ChunkId)>,
+    /// The sums over all replicas except `borrowed`.
+    totals: Totals,
+    /// The replica that `get_mut` returned last. Its caller may have changed it since.
+    borrowed: Option<ChunkId>,
     /// Chunks whose replica has a stream.
     open: BTreeSet<ChunkId>,
     /// The last generation that was allocated.
@@ -49,7 +56,43 @@ impl Deref for Replicas {
 impl Replicas {
     pub(crate) fn get_mut(&mut self, chunk: &ChunkId) -> Option<&mut Replica> {
         self.touched += 1;
-        self.all.get_mut(chunk)
+        if self.borrowed == Some(*chunk) {
+            return self.all.get_mut(chunk);
+        }
+        self.end_borrow();
+        let replica = self.all.get_mut(chunk)?;
+        self.totals.subtract(replica);
+        self.borrowed = Some(*chunk);
+        Some(replica)
+    }
+
+    fn end_borrow(&mut self) {
+        self.totals = self.totals();
+        self.borrowed = None;
+    }
+
+    /// Returns the sums over all replicas, without visiting them.
+    pub(crate) fn totals(&self) -> Totals {
+        let mut totals = self.totals;
+        if let Some(replica) = self.borrowed.and_then(|chunk| self.all.get(&chunk)) {
+            totals.add(replica);
+        }
+        totals
+    }
+
+    /// Returns the replicas of a volume whose ids have `dir` as their lowest byte.
+    pub(crate) fn in_directory(&self, volume: u16, dir: u8) -> impl Iterator<Item = (ChunkId, &Replica)> {
+        let keys = self.by_directory.range((volume, dir, ChunkId(0))..=(volume, dir, ChunkId(u64::MAX)));
+        keys.filter_map(|(.., chunk)| Some((*chunk, self.all.get(chunk)?)))
+    }
+
+    /// Returns the directories of a volume that have replicas.
+    pub(crate) fn directories(&self, volume: u16) -> impl Iterator<Item = u8> {
+        let first_from = move |dir| {
+            let (found, dir, _) = self.by_directory.range((volume, dir, ChunkId(0))..).next()?;
+            (*found == volume).then_some(*dir)
+        };
+        core::iter::successors(first_from(0), move |dir| first_from(dir.checked_add(1)?))
     }
 
     /// Returns a replica that must exist, because the caller has just found it or holds its lock. `None` is a violated
@@ -101,13 +144,19 @@ impl Replicas {
     }
 
     pub(crate) fn insert(&mut self, chunk: ChunkId, replica: Replica) {
-        self.touched += 1;
+        self.remove(&chunk);
+        self.totals.add(&replica);
+        self.by_directory.insert((replica.volume, chunk.0 as u8, chunk));
         self.all.insert(chunk, replica);
     }
 
     pub(crate) fn remove(&mut self, chunk: &ChunkId) {
         self.touched += 1;
-        self.all.remove(chunk);
+        self.end_borrow();
+        if let Some(replica) = self.all.remove(chunk) {
+            self.totals.subtract(&replica);
+            self.by_directory.remove(&(replica.volume, chunk.0 as u8, *chunk));
+        }
     }
 
     /// The chunks whose replicas have a write stream.
@@ -202,7 +251,7 @@ fn required<T>(cx: &mut Context, chunk: ChunkId, kind: &str, value: Option<T>) -
     value
 }
 
-/// Omits the change counter, which does not affect behavior.
+/// Omits the change counter and the derived fields, which do not affect behavior.
 impl Hash for Replicas {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.all, &self.open).hash(state);

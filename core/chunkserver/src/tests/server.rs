@@ -238,7 +238,13 @@ impl Server {
     pub(super) fn registered(&mut self) -> ToServer {
         self.session.0 += 1;
         let (session, block_report_ms) = (self.session, self.block_report_ms);
-        ToServer::Registered { cluster: CLUSTER, session, heartbeat_ms: 1_000, block_report_ms }
+        ToServer::Registered {
+            cluster: CLUSTER,
+            session,
+            heartbeat_ms: 1_000,
+            block_report_ms,
+            paged_reports: false,
+        }
     }
 
     pub(super) fn receive(&mut self, from: Peer, message: impl Into<Message>) {

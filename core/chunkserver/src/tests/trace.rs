@@ -147,6 +147,10 @@ fn master_event(to: &str, message: &FromServer) -> String {
                 replicas.iter().map(|replica| replica.chunk.0).collect::<Vec<_>>()
             )
         }
+        FromServer::ReportReady => "report ready".into(),
+        FromServer::ReportPage { report, replicas, .. } => {
+            format!("page {report} {:?}", replicas.iter().map(|replica| replica.chunk.0).collect::<Vec<_>>())
+        }
         FromServer::ReplicaChanged(replica) => {
             format!("replica {} {:?} {}", replica.chunk.0, replica.state, replica.version)
         }

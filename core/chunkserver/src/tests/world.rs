@@ -246,7 +246,13 @@ impl World {
                 let (heartbeat_ms, block_report_ms) = (1_000, 5_000);
                 self.order(
                     node,
-                    ToServer::Registered { cluster: CLUSTER, session, heartbeat_ms, block_report_ms },
+                    ToServer::Registered {
+                        cluster: CLUSTER,
+                        session,
+                        heartbeat_ms,
+                        block_report_ms,
+                        paged_reports: false,
+                    },
                 );
             }
             FromServer::Heartbeat { sequence, .. } if self.grants_leases => {

@@ -4,6 +4,7 @@
 
 pub(super) mod clock;
 pub(super) mod outbox;
+pub(super) mod timers;
 
 use alloc::format;
 use alloc::vec::Vec;

@@ -9,6 +9,7 @@
 //! of chunks that need attention agrees with it except for the chunks in `reindex_queue`: a server can hold
 //! millions, so they are reindexed in steps. Code that acts on the index must check the rows first.
 
+mod digests;
 mod holders;
 mod index;
 mod reports;
@@ -23,8 +24,9 @@ use alloc::vec::Vec;
 
 use smallvec::SmallVec;
 
+use self::digests::Digests;
 use self::index::{Health, Index};
-pub(super) use self::reports::BlockReportPart;
+pub(super) use self::reports::{BlockReportPart, PageOutcome};
 use self::rows::{Replicas, Row, Rows};
 use self::small_sort::sort_few;
 use cairn_core_catalog::Chunk;
@@ -108,6 +110,8 @@ struct ReportProgress {
     began_before_death: bool,
     /// Whether a complete report has been received.
     has_full_report: bool,
+    /// Whether the master fetches the server's reports. The server then builds each page when it sends it.
+    is_paged: bool,
 }
 
 /// The chunks to reindex after an event that affected a whole server.
@@ -125,6 +129,7 @@ pub(crate) struct Locations {
     rows: Rows,
     by_server: BTreeMap<ServerId, ChunkSet>,
     progress: BTreeMap<ServerId, ReportProgress>,
+    digests: Digests,
     /// Replicas with an unacknowledged drop order. They no longer count, even if the server reports them
     /// meanwhile.
     unacknowledged_drops: BTreeSet<(ServerId, ChunkId)>,
@@ -201,6 +206,7 @@ impl Locations {
     /// are unconfirmed until it reports them.
     pub(crate) fn new_session(&mut self, server: ServerId, has_volume: impl Fn(VolumeId) -> bool) {
         self.progress.insert(server, ReportProgress::default());
+        self.digests.forget(server);
         self.unacknowledged_drops.retain(|(owner, _)| *owner != server);
         if self.rows.new_session(server, has_volume) {
             self.queue_reindex(server, true);
@@ -218,6 +224,7 @@ impl Locations {
                 ..ReportProgress::default()
             };
         }
+        self.digests.forget(server);
         self.rows.server_died(server);
         self.queue_reindex(server, true);
         self.by_server.remove(&server);
@@ -371,7 +378,9 @@ impl Locations {
         self.index.set_scratch(chunk, is_scratch && health.is_readable());
         self.index.set_needs_cleanup(chunk, (has_bad || has_duplicate) && health != Health::Unindexed);
         self.index.set_needed(chunk, health, |server| rated.iter().any(|(_, r)| r.server == server));
-        self.rows.set(chunk, &Row { health, replicas });
+        let row = Row { health, replicas };
+        self.digests.update(&self.rows.get(chunk), &row);
+        self.rows.set(chunk, &row);
     }
 
     /// Queues a stripe for reassessment.

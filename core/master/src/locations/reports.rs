@@ -2,19 +2,23 @@
 
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use super::rows::{Replicas, Row};
 use super::{Expected, Locations, Replica, ReportProgress};
 use cairn_core_types::id::{ChunkId, ServerId};
-use cairn_core_types::message::ReplicaReport;
+use cairn_core_types::message::{END_OF_REPORT, RangeDigest, ReplicaReport, digest_of};
 use cairn_core_types::reached;
+
+/// The maximum number of replicas that one page removes by omitting them, which bounds the time for a page.
+pub(super) const MAX_OMISSIONS: usize = 10_000;
 
 /// The message in which a server has named replicas.
 #[derive(Clone, Copy)]
 struct ReportSource {
     server: ServerId,
-    /// See [`Replica::required_from_report`].
-    required_from_report: u64,
+    /// See [`Replica::required_from_report`]. `None` if every later page was built after this message.
+    required_from_report: Option<u64>,
     /// The number of the block report, if that lists all the server's replicas of the chunk.
     complete_in: Option<u64>,
 }
@@ -26,11 +30,29 @@ pub(crate) struct BlockReportPart<'a> {
     pub(crate) last: bool,
 }
 
+/// The result of applying a page of a block report.
+#[derive(Debug, Default)]
+pub(crate) struct PageOutcome {
+    /// The reported replicas that may need action.
+    pub(crate) to_examine: Vec<ReplicaReport>,
+    /// The page omitted too many replicas to remove them one by one. As after the server's death, its other replicas
+    /// no longer count either, and it must report again.
+    pub(crate) needs_new_report: bool,
+}
+
 impl Locations {
-    /// Records a replica that was reported outside a block report. A report that is already in progress need
-    /// not contain it.
+    /// Records a replica that its server has reported outside a block report.
+    pub(crate) fn set_reported(&mut self, server: ServerId, report: ReplicaReport, expected: Expected) {
+        if !self.progress.get(&server).is_some_and(|progress| progress.is_paged) {
+            return self.set(server, report, expected);
+        }
+        let source = ReportSource { server, required_from_report: None, complete_in: None };
+        self.record_replicas(source, &[report], |_| expected);
+    }
+
+    /// Records a replica that a block report need not contain if it is already in progress.
     pub(crate) fn set(&mut self, server: ServerId, report: ReplicaReport, expected: Expected) {
-        let required_from_report = self.progress.get(&server).map_or(0, |p| p.number).saturating_add(2);
+        let required_from_report = Some(self.progress.get(&server).map_or(0, |p| p.number).saturating_add(2));
         self.record_replicas(
             ReportSource { server, required_from_report, complete_in: None },
             &[report],
@@ -38,37 +60,79 @@ impl Locations {
         );
     }
 
-    /// Applies one part of a block report, which lists replicas in chunk order. Replicas that the report
-    /// omits are removed. Returns the reported replicas that may need action.
+    /// Starts a report that the master fetches, and returns its number.
+    pub(crate) fn begin_paged_report(&mut self, server: ServerId) -> u64 {
+        self.digests.merge_small_ranges(server);
+        let progress = self.progress.entry(server).or_default();
+        progress.number = progress.number.saturating_add(1);
+        progress.is_paged = true;
+        progress.number
+    }
+
+    /// Records that the pages and digests of one report have covered all chunk ids.
+    pub(crate) fn finish_paged_report(&mut self, server: ServerId) {
+        self.progress.entry(server).or_default().has_full_report = true;
+    }
+
+    /// Returns the ranges for a request of the page that begins at `first`.
+    pub(crate) fn known_ranges(&self, server: ServerId, first: ChunkId) -> Vec<RangeDigest> {
+        self.digests.ranges_from(server, first)
+    }
+
+    /// Applies one part of a block report that the server has sent unasked. Each part continues the previous one.
     pub(crate) fn report_part(
         &mut self,
         server: ServerId,
         part: BlockReportPart<'_>,
         expected: impl Fn(ChunkId) -> Expected,
-    ) -> Vec<ReplicaReport> {
-        let BlockReportPart { number, replicas, last } = part;
+    ) -> PageOutcome {
         let mut progress = self.progress.get(&server).copied().unwrap_or_default();
-        if progress.number != number {
+        if progress.number != part.number {
+            let number = part.number;
             progress = ReportProgress { number, reconciled_to: None, began_before_death: false, ..progress };
         }
-        progress.has_full_report |= last && !progress.began_before_death;
-        let mut replicas = Cow::Borrowed(replicas);
-        if !replicas.is_sorted_by_key(|replica| replica.chunk) {
-            replicas.to_mut().sort_by_key(|replica| replica.chunk);
-        }
-        let upto = if last { ChunkId(u64::MAX) } else { replicas.last().map_or(ChunkId(0), |r| r.chunk) };
+        progress.has_full_report |= part.last && !progress.began_before_death;
+        let highest = part.replicas.iter().map(|replica| replica.chunk).max().unwrap_or_default();
+        let upto = if part.last { END_OF_REPORT } else { highest };
         let from = progress.reconciled_to.map_or(ChunkId(0), |c| ChunkId(c.0.saturating_add(1)));
         progress.reconciled_to = Some(upto.max(progress.reconciled_to.unwrap_or_default()));
         self.progress.insert(server, progress);
-        let reconciles = from <= upto;
-        if reconciles {
-            let mut reported = replicas.iter().map(|replica| replica.chunk).peekable();
-            let is_omitted = |chunk: &ChunkId| {
-                while reported.next_if(|next| next < chunk).is_some() {}
-                reported.peek() != Some(chunk)
-            };
-            let known = self.by_server.get(&server).into_iter().flat_map(|chunks| chunks.from(from));
-            let omitted: Vec<ChunkId> = known.take_while(|chunk| *chunk <= upto).filter(is_omitted).collect();
+        let ids = from..=upto;
+        if self
+            .digests
+            .get(server, &ids)
+            .is_some_and(|known| known == digest_of(part.replicas.iter().copied()))
+        {
+            reached!("locations.page_unchanged");
+            return PageOutcome::default();
+        }
+        self.report_range(server, ids, part, expected)
+    }
+
+    /// Applies a page that lists all of a server's replicas with the chunk ids `ids`. Those that it omits are removed.
+    pub(crate) fn report_range(
+        &mut self,
+        server: ServerId,
+        ids: RangeInclusive<ChunkId>,
+        part: BlockReportPart<'_>,
+        expected: impl Fn(ChunkId) -> Expected,
+    ) -> PageOutcome {
+        let number = part.number;
+        let mut replicas = Cow::Borrowed(part.replicas);
+        if !replicas.is_sorted_by_key(|replica| replica.chunk) {
+            replicas.to_mut().sort_by_key(|replica| replica.chunk);
+        }
+        let mut outcome = PageOutcome::default();
+        if !ids.is_empty() {
+            let mut omitted = self.omitted(server, &ids, &replicas);
+            if omitted.len() > MAX_OMISSIONS {
+                self.server_died(server);
+                omitted.clear();
+                outcome.needs_new_report = true;
+            }
+            let held = self.by_server.get(&server).into_iter().flat_map(|chunks| chunks.from(*ids.start()));
+            let rows = held.take_while(|chunk| chunk <= ids.end()).map(|chunk| self.rows.get(chunk));
+            self.digests.define(server, &ids, rows);
             for chunk in omitted {
                 let is_retained = |r: &Replica| r.server != server || r.required_from_report > number;
                 if self.retain(server, chunk, expected(chunk), is_retained) {
@@ -76,18 +140,33 @@ impl Locations {
                 }
             }
         }
-        let mut to_examine = Vec::new();
         let source = ReportSource {
             server,
-            required_from_report: number.saturating_add(1),
-            complete_in: reconciles.then_some(number),
+            required_from_report: Some(number.saturating_add(1)),
+            complete_in: (!ids.is_empty()).then_some(number),
         };
         for reported in replicas.chunk_by(|a, b| a.chunk == b.chunk) {
             if self.record_replicas(source, reported, &expected) {
-                to_examine.extend_from_slice(reported);
+                outcome.to_examine.extend_from_slice(reported);
             }
         }
-        to_examine
+        outcome
+    }
+
+    /// Returns the server's known chunks among `ids` that `listed` lacks. It stops after [`MAX_OMISSIONS`] and one.
+    fn omitted(
+        &self,
+        server: ServerId,
+        ids: &RangeInclusive<ChunkId>,
+        listed: &[ReplicaReport],
+    ) -> Vec<ChunkId> {
+        let mut reported = listed.iter().map(|replica| replica.chunk).peekable();
+        let is_omitted = |chunk: &ChunkId| {
+            while reported.next_if(|next| next < chunk).is_some() {}
+            reported.peek() != Some(chunk)
+        };
+        let known = self.by_server.get(&server).into_iter().flat_map(|chunks| chunks.from(*ids.start()));
+        known.take_while(|chunk| chunk <= ids.end()).filter(is_omitted).take(MAX_OMISSIONS + 1).collect()
     }
 
     /// Records a server's replicas of one chunk. Returns whether the chunk may need action.
@@ -128,8 +207,8 @@ impl Locations {
         let ReportSource { server, required_from_report, complete_in } = source;
         let in_report = complete_in.is_some();
         let known = replicas.iter_mut().find(|r| r.server == server && r.report.volume == report.volume);
-        let required_from_report =
-            known.as_ref().map_or(0, |replica| replica.required_from_report).max(required_from_report);
+        let required_before = known.as_ref().map_or(0, |replica| replica.required_from_report);
+        let required_from_report = required_from_report.map_or(0, |number| number.max(required_before));
         let current_report = self.progress.get(&server).map_or(0, |progress| progress.number);
         // A replica from one report must be in the next. That is the default, stored as 0.
         let is_default = in_report && required_from_report <= current_report.saturating_add(1);

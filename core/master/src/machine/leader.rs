@@ -8,6 +8,8 @@ use crate::delegations::Delegations;
 use crate::deletion::ReplicaDeletion;
 use crate::gc::GarbageCollector;
 use crate::repair::Repair;
+use crate::reports::ReportFetches;
+use crate::reports::lookups::Lookups;
 use crate::seal::Seals;
 use crate::snapshots::SnapshotJobs;
 use crate::snapshots::diffs::Diffs;
@@ -22,6 +24,8 @@ use crate::tails::OpenTails;
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct LeaderState {
     pub(crate) delegations: Delegations,
+    pub(crate) reports: ReportFetches,
+    pub(crate) lookups: Lookups,
     pub(crate) repair: Repair,
     pub(crate) stripes: Stripes,
     pub(crate) assessment: Assessment,

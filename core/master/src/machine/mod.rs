@@ -116,6 +116,8 @@ impl Machine for Master {
             (log, "the log"),
             (self.raft.next_raft_tick(), "masters"),
             (self.leader.seals.next_wake(), "seal"),
+            (self.leader.reports.next_wake(), "block reports"),
+            (self.leader.lookups.next_wake(), "replicas for readers"),
             (self.cluster.servers.next_death(ms(self.cx.config.dead_after_ms)), "server silent"),
             (if_ready(Some(self.next_tick)), "background"),
             (if_ready(self.leader.class_scan.next_class_scan_step(&self.cx)), "classes"),
@@ -177,6 +179,8 @@ impl Master {
         audit(self.cx.access.summarize_suppressed(now), effects);
         self.tick_raft(effects);
         self.declare_silent_servers_dead(effects);
+        self.request_report_pages(effects);
+        self.run(effects, |master, out| master.leader.lookups.send_batch(now, &master.cluster, out));
         self.with_seals(effects, |seals, env| seals.advance_due_seals(env));
         if self.is_ready()
             && self.leader.class_scan.next_class_scan_step(&self.cx).is_some_and(|at| now >= at)

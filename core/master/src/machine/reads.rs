@@ -190,6 +190,7 @@ impl Master {
         plan: FilePlan,
         offset: u64,
     ) -> Result<FilePlan, MasterError> {
+        self.leader.lookups.want(&self.cx, &self.cluster, &plan);
         let env = LocateEnv {
             cx: &self.cx,
             cluster: &mut self.cluster,

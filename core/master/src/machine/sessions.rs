@@ -9,8 +9,7 @@ use crate::access::{Refusal, RegisteringServer};
 use crate::cluster::features;
 use crate::context::Phase;
 use crate::history::HistoryEnv;
-use crate::locations::BlockReportPart;
-use crate::locations::is_base;
+use crate::locations::{BlockReportPart, PageOutcome, is_base};
 use crate::raft::RecordedLeader;
 use crate::repair::CopyResult;
 use crate::seal::backup::predates_restore;
@@ -26,13 +25,15 @@ use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{
-    CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, DropReason, FromServer, PROBES, RECONSTRUCTS, ReplicaReport,
-    ReplicaState, ToServer,
+    CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, DropReason, END_OF_REPORT, FromServer, PAGED_REPORTS, PROBES,
+    RECONSTRUCTS, ReplicaReport, ReplicaState, ToServer,
 };
 use cairn_core_types::reached;
 
 /// The maximum number of volume paths stored per server, which is more than a chunkserver can have.
 const MAX_PATHS: usize = 1_000;
+/// The maximum number of servers that one step declares dead. The rest of a failed rack follows in the next steps.
+const MAX_DEATHS_PER_STEP: usize = 8;
 
 impl Master {
     pub(super) fn on_server_message(&mut self, from: Peer, message: FromServer, effects: &mut MasterEffects) {
@@ -69,6 +70,7 @@ impl Master {
                 checks_byte_ranges: knows & CHECKS_BYTE_RANGES != 0,
                 can_reconstruct_shards: knows & RECONSTRUCTS != 0,
                 can_decode: knows & DECODES != 0,
+                has_paged_reports: knows & PAGED_REPORTS != 0,
                 paths: paths.into_iter().take(MAX_PATHS).collect(),
             };
             return self.on_register(registration, effects);
@@ -101,13 +103,32 @@ impl Master {
             FromServer::BlockReport { report, replicas, last } => {
                 let expected = |chunk| self.cx.expected(chunk);
                 let part = BlockReportPart { number: report, replicas: &replicas, last };
-                let noteworthy = self.cluster.locations.report_part(server, part, expected);
-                for replica in &noteworthy {
-                    self.handle_reported_replica(server, replica, effects);
-                }
+                let outcome = self.cluster.locations.report_part(server, part, expected);
+                self.on_page_applied(server, outcome, effects);
                 if last {
                     self.run(effects, |master, out| master.log_authority.on_full_report(server, out));
                 }
+            }
+            FromServer::ReportReady => {
+                self.leader.reports.on_report_ready(&mut self.cluster.locations, server);
+                self.request_report_pages(effects);
+            }
+            FromServer::ReportPage { report, first, last, replicas } => {
+                // The page of an abandoned report is as current as any other message of the session.
+                if let Some(first) = first {
+                    let expected = |chunk| self.cx.expected(chunk);
+                    let part =
+                        BlockReportPart { number: report, replicas: &replicas, last: last == END_OF_REPORT };
+                    let outcome = self.cluster.locations.report_range(server, first..=last, part, expected);
+                    self.on_page_applied(server, outcome, effects);
+                } else {
+                    reached!("reports.ranges_unchanged");
+                }
+                if self.leader.reports.on_page(&mut self.cluster.locations, server, report, last) {
+                    self.leader.lookups.set_unreported(server, false);
+                    self.run(effects, |master, out| master.log_authority.on_full_report(server, out));
+                }
+                self.request_report_pages(effects);
             }
             FromServer::ReplicaChanged(replica) => self.on_replica_changed(server, &replica, effects),
             FromServer::Vote { chunk, version, incarnation, vote, marks } => {
@@ -254,6 +275,7 @@ impl Master {
                 }
                 let has_volume = |volume| registration.volumes.iter().any(|v| v.volume == volume);
                 self.cluster.locations.new_session(server, has_volume);
+                self.restart_reporting(server);
                 self.cluster.locations.set_draining(server, self.cx.catalog.is_draining(server));
                 self.cluster.locations.set_volumes(server, &registration.volumes);
                 self.forget_gone_servers(effects);
@@ -270,6 +292,7 @@ impl Master {
                         session,
                         heartbeat_ms: self.cx.config.heartbeat_ms,
                         block_report_ms: self.cx.config.block_report_ms,
+                        paged_reports: registration.has_paged_reports,
                     },
                 );
                 if let Some(keys) = self.cx.access.issue_keys(self.cx.now, server, &registration.peer) {
@@ -348,10 +371,42 @@ impl Master {
     fn on_revived(&mut self, server: ServerId, effects: &mut MasterEffects) {
         reached!("servers.revived");
         effects.note(Level::Info, format!("{server} is responding again"));
+        self.request_report(server, effects);
+        self.with_seals(effects, |seals, env| seals.on_server_returned(env, server));
+    }
+
+    /// Has a server report again, after the master has stopped counting its replicas.
+    fn request_report(&mut self, server: ServerId, effects: &mut MasterEffects) {
+        self.restart_reporting(server);
         if let Some(peer) = self.cluster.servers.peer(server) {
             effects.send(peer, ToServer::RequestReport);
         }
-        self.with_seals(effects, |seals, env| seals.on_server_returned(env, server));
+    }
+
+    /// Abandons the report that is being fetched from a server. Until its next one, lookups go to it if it is usable.
+    fn restart_reporting(&mut self, server: ServerId) {
+        self.leader.reports.abandon(server);
+        let known = self.cluster.servers.by_id(server);
+        self.leader
+            .lookups
+            .set_unreported(server, known.is_some_and(|known| known.is_usable() && known.has_paged_reports));
+    }
+
+    pub(super) fn request_report_pages(&mut self, effects: &mut MasterEffects) {
+        self.run(effects, |master, out| {
+            master.leader.reports.request_pages(master.cx.now, &master.cluster, out)
+        });
+    }
+
+    fn on_page_applied(&mut self, server: ServerId, outcome: PageOutcome, effects: &mut MasterEffects) {
+        for replica in &outcome.to_examine {
+            self.handle_reported_replica(server, replica, effects);
+        }
+        if outcome.needs_new_report {
+            effects
+                .note(Level::Warn, format!("{server} has lost many replicas: requesting a new block report"));
+            self.request_report(server, effects);
+        }
     }
 
     fn on_replica_changed(&mut self, server: ServerId, replica: &ReplicaReport, effects: &mut MasterEffects) {
@@ -371,7 +426,7 @@ impl Master {
             };
             effects.note(level, format!("{server} reports its replica of {} {description}", replica.chunk));
         }
-        self.cluster.locations.set(server, *replica, expected);
+        self.cluster.locations.set_reported(server, *replica, expected);
         self.handle_reported_replica(server, replica, effects);
     }
 
@@ -456,6 +511,7 @@ impl Master {
         self.leader.tails.on_peer_lost(peer);
         let Some(server) = self.cluster.servers.on_peer_lost(peer) else { return };
         effects.note(Level::Info, format!("connection to {server} lost"));
+        self.restart_reporting(server);
         self.leader.repair.fail_copies_to(&self.cx, server);
         self.run(effects, |master, out| master.leader.stripes.abort_encodings_on(&master.cx, server, out));
         if self.is_ready() {
@@ -466,10 +522,12 @@ impl Master {
 
     pub(super) fn declare_silent_servers_dead(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
-        let mut dead = self.cluster.servers.declare_dead(now, ms(self.cx.config.dead_after_ms));
+        let mut dead = self.cluster.servers.silent(now, ms(self.cx.config.dead_after_ms));
         // Process draining servers last, so that replicas on the other dead servers no longer count when
         // their drain is evaluated.
         dead.sort_by_key(|server| !self.cluster.remains_in_cluster(*server));
+        dead.truncate(MAX_DEATHS_PER_STEP);
+        dead.iter().for_each(|server| self.cluster.servers.declare_dead(*server));
         for &server in &dead {
             reached!("servers.dead");
             let is_drained = drain::is_drained(&self.cx, &self.cluster, &self.leader.stripes, server);
@@ -483,6 +541,7 @@ impl Master {
                 effects.note(Level::Warn, text);
             }
             self.cluster.locations.server_died(server);
+            self.restart_reporting(server);
             if is_drained {
                 self.cluster.locations.set_draining(server, false);
             }

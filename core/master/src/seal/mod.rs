@@ -7,6 +7,7 @@
 
 pub(super) mod backup;
 mod ballot;
+mod index;
 mod outcome;
 mod packs;
 pub(super) mod recovery;
@@ -17,6 +18,7 @@ pub(super) mod votes;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use self::index::TaskIndex;
 use self::task::{Continuation, Progress, SealTask, Waiter};
 use crate::caller::{Caller, Parked};
 use crate::cluster::Cluster;
@@ -58,6 +60,7 @@ pub(crate) struct SealTailArgs {
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Seals {
     tasks: BTreeMap<ChunkId, SealTask>,
+    index: TaskIndex,
 }
 
 impl Seals {
@@ -79,7 +82,7 @@ impl Seals {
     }
 
     pub(crate) fn next_wake(&self) -> Option<Time> {
-        self.tasks.values().map(|task| task.wake_at).min()
+        self.index.wakes.earliest()
     }
 
     pub(crate) fn waiting_peers(&self) -> impl Iterator<Item = Peer> {
@@ -87,20 +90,28 @@ impl Seals {
     }
 
     pub(crate) fn on_peer_lost(&mut self, peer: &Peer) {
-        for task in self.tasks.values_mut() {
-            task.waiters.retain(|waiter| waiter.caller.peer != *peer);
+        for chunk in self.index.remove_peer(peer) {
+            if let Some(task) = self.tasks.get_mut(&chunk) {
+                task.waiters.retain(|waiter| waiter.caller.peer != *peer);
+            }
         }
+    }
+
+    fn remove_task(&mut self, chunk: ChunkId) -> Option<SealTask> {
+        self.index.remove_task(chunk);
+        self.tasks.remove(&chunk)
     }
 
     /// Returns the task of a chunk, and creates it if necessary. `None` if the chunk is not open.
     fn open_task(&mut self, cx: &Context, chunk: ChunkId) -> Option<&mut SealTask> {
         let entry = cx.catalog.chunk(chunk)?;
         let grant = entry.open()?;
-        Some(
-            self.tasks
-                .entry(chunk)
-                .or_insert_with(|| SealTask::new(cx.now, chunk, entry.version, grant.clone())),
-        )
+        let task = self
+            .tasks
+            .entry(chunk)
+            .or_insert_with(|| SealTask::new(cx.now, chunk, entry.version, grant.clone()));
+        self.index.wakes.set(chunk, task.wake_at);
+        Some(task)
     }
 
     pub(super) fn on_seal_chunk(&mut self, env: &mut SealEnv<'_>, caller: Caller, args: SealChunkArgs) {
@@ -198,6 +209,7 @@ impl Seals {
         let Some(task) = self.tasks.get_mut(&chunk) else {
             return invariant_violated!(env.out, "a request waits for {chunk}, which is not being sealed");
         };
+        self.index.add_waiter(chunk, &caller.peer);
         // A retry keeps its original deadline. Otherwise the client would never learn that the quorum is
         // lost.
         let earlier_attempts = task.waiters.iter().filter(|waiter| waiter.caller.key == caller.key);
@@ -230,7 +242,9 @@ impl Seals {
 
     pub(super) fn advance_due_seals(&mut self, env: &mut SealEnv<'_>) {
         let now = env.cx.now;
-        for chunk in self.chunks_where(|task| now >= task.wake_at) {
+        let mut due: Vec<ChunkId> = self.index.wakes.due(|at| now >= at).collect();
+        due.sort_unstable();
+        for chunk in due {
             self.advance(env, chunk);
         }
     }
@@ -267,7 +281,9 @@ impl Seals {
             return invariant_violated!(env.out, "{chunk} has no seal to advance");
         };
         if task.advance(env) == Progress::Abandoned {
-            self.tasks.remove(&chunk);
+            self.remove_task(chunk);
+        } else {
+            self.index.wakes.set(chunk, task.wake_at);
         }
     }
 }

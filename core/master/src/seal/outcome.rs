@@ -109,7 +109,7 @@ impl Seals {
         let chunk = sealed.chunk;
         let expected = cx.expected(chunk);
         cluster.locations.refresh(chunk, expected);
-        let Some(task) = self.tasks.remove(&chunk) else { return };
+        let Some(task) = self.remove_task(chunk) else { return };
         let holders = task.proposed_holders.unwrap_or_default();
         for (slot, member) in task.grant.members.iter().enumerate() {
             cluster.servers.deduct_sealed_bytes(member.server, member.volume, chunk, sealed.length);
@@ -150,7 +150,7 @@ impl Seals {
 
     /// Fails the waiting requests, because the seal record was rejected or the chunk was removed.
     pub(crate) fn fail_seal(&mut self, chunk: ChunkId, error: &MasterError, out: &mut Outbox) {
-        for waiter in self.tasks.remove(&chunk).map(|task| task.waiters).unwrap_or_default() {
+        for waiter in self.remove_task(chunk).map(|task| task.waiters).unwrap_or_default() {
             reached!("seal.chunk_gone");
             fail_waiter(waiter, error.clone(), out);
         }

@@ -109,6 +109,7 @@ impl Seals {
                 reached!("seal.voter_damaged");
                 *vote = Some(Ballot::Void);
                 task.wake_at = Time::ZERO;
+                self.index.wakes.set(chunk, task.wake_at);
             }
         }
     }

@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 use self::reachability::QuorumDemand;
 use self::speed::Speed;
 use crate::context::outbox::Outbox;
+use crate::context::timers::Timers;
 use cairn_core_types::id::{
     Address, BootId, ChunkId, ClusterId, Durability, Peer, ProcessId, ServerId, SessionId, VolumeId,
 };
@@ -46,6 +47,8 @@ pub(super) struct Registration {
     pub(super) can_reconstruct_shards: bool,
     /// Whether it decodes for readers.
     pub(super) can_decode: bool,
+    /// Whether the master can fetch its block reports and look up single chunks.
+    pub(super) has_paged_reports: bool,
     /// The paths of its volumes.
     pub(super) paths: Vec<String>,
 }
@@ -67,6 +70,8 @@ pub(super) struct Server {
     pub(super) can_reconstruct_shards: bool,
     /// Whether it decodes for readers.
     pub(super) can_decode: bool,
+    /// Whether the master can fetch its block reports and look up single chunks.
+    pub(super) has_paged_reports: bool,
     /// The paths of its volumes.
     pub(super) paths: Vec<String>,
     /// The bytes reserved on each volume since the last heartbeat. They are already subtracted from its free
@@ -182,6 +187,8 @@ pub(super) enum Admission {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Servers {
     map: BTreeMap<ServerId, Server>,
+    /// The `last_heard` of each live server.
+    live_heard: Timers<ServerId>,
     /// The server whose session each connection carries. Other connections may only register.
     by_peer: BTreeMap<Peer, ServerId>,
     /// Registrations that wait because another process has the session.
@@ -293,6 +300,7 @@ impl Servers {
             checks_byte_ranges: request.checks_byte_ranges,
             can_reconstruct_shards: request.can_reconstruct_shards,
             can_decode: request.can_decode,
+            has_paged_reports: request.has_paged_reports,
             paths: request.paths,
             reserved: BTreeMap::new(),
             reported_before: ChunkId(0),
@@ -304,6 +312,7 @@ impl Servers {
             is_drained: false,
             liveness_check: None,
         };
+        self.live_heard.set(request.server, now);
         let replaced = self.map.insert(request.server, server).and_then(|old| old.peer);
         if let Some(peer) = &replaced {
             self.by_peer.remove(peer);
@@ -330,6 +339,7 @@ impl Servers {
         let Some(entry) = self.map.get_mut(&server).filter(|entry| !entry.live) else { return false };
         entry.live = true;
         entry.last_heard = now;
+        self.live_heard.set(server, now);
         true
     }
 
@@ -346,6 +356,9 @@ impl Servers {
         let Heartbeat { volumes, load, sequence, acked } = heartbeat;
         let entry = self.map.get_mut(&server)?;
         entry.last_heard = now;
+        if entry.live {
+            self.live_heard.set(server, now);
+        }
         entry.volumes = volumes;
         entry.reserved.clear();
         entry.reported_before = next_chunk;
@@ -402,16 +415,18 @@ impl Servers {
         !self.contenders.is_empty()
     }
 
-    /// Declares silent servers dead and returns them.
-    pub(super) fn declare_dead(&mut self, now: Time, dead_after: Span) -> Vec<ServerId> {
-        let mut dead = Vec::new();
-        for (id, server) in &mut self.map {
-            if server.live && now >= server.last_heard + dead_after {
-                server.live = false;
-                dead.push(*id);
-            }
+    /// Returns the live servers that have been silent for `dead_after`, ordered by id.
+    pub(super) fn silent(&self, now: Time, dead_after: Span) -> Vec<ServerId> {
+        let mut silent: Vec<ServerId> = self.live_heard.due(|heard| now >= heard + dead_after).collect();
+        silent.sort_unstable();
+        silent
+    }
+
+    pub(super) fn declare_dead(&mut self, server: ServerId) {
+        self.live_heard.remove(server);
+        if let Some(entry) = self.map.get_mut(&server) {
+            entry.live = false;
         }
-        dead
     }
 
     /// Marks a server that has just died as completely drained.
@@ -425,6 +440,9 @@ impl Servers {
     /// server now has because their disks were replaced. Returns their open connections for the caller to
     /// close, so that a server that is alive after all registers again.
     pub(super) fn forget_gone(&mut self) -> Vec<Peer> {
+        if self.live_heard.len() == self.map.len() {
+            return Vec::new();
+        }
         let live: BTreeSet<Address> =
             self.map.values().filter(|s| s.live).map(|s| s.address.clone()).collect();
         self.map.retain(|_, server| {
@@ -448,7 +466,7 @@ impl Servers {
 
     /// Returns when the next server will be declared dead if it stays silent.
     pub(super) fn next_death(&self, dead_after: Span) -> Option<Time> {
-        self.map.values().filter(|s| s.live).map(|s| s.last_heard + dead_after).min()
+        self.live_heard.earliest().map(|heard| heard + dead_after)
     }
 
     /// Releases the reservations on volumes that would have `floor` bytes free without them. Returns whether

@@ -21,6 +21,7 @@ fn registration(server: u64, peer: u64, process: u64, address: &str) -> Registra
         checks_byte_ranges: true,
         can_reconstruct_shards: true,
         can_decode: true,
+        has_paged_reports: false,
         paths: Vec::new(),
     }
 }
@@ -106,7 +107,8 @@ fn a_dead_server_is_forgotten_when_another_lives_at_its_address() {
             Heartbeat { volumes: Vec::new(), load: 0, sequence: 1, acked: 0 },
             ChunkId(0),
         );
-        assert_eq!(servers.declare_dead(Time(11), Span(10)), [ServerId(1)]);
+        assert_eq!(servers.silent(Time(11), Span(10)), [ServerId(1)]);
+        servers.declare_dead(ServerId(1));
         if !replaced_first {
             assert_eq!(servers.forget_gone(), []);
             assert_eq!(ids(&servers), [1, 2], "it was not replaced, so operators still see it");

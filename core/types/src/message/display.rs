@@ -171,6 +171,18 @@ impl Display for MasterReply {
     }
 }
 
+fn write_unsealed(f: &mut Formatter<'_>, replicas: &[super::ReplicaReport]) -> fmt::Result {
+    replicas.iter().filter(|replica| replica.state != ReplicaState::Sealed).try_for_each(|replica| {
+        write!(
+            f,
+            " {:?} {} len={}",
+            replica.state,
+            ChunkAtVersion(replica.chunk, replica.version),
+            replica.length
+        )
+    })
+}
+
 impl Display for FromServer {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
@@ -180,16 +192,21 @@ impl Display for FromServer {
             FromServer::Heartbeat { sequence, load, .. } => write!(f, "Heartbeat seq={sequence} load={load}"),
             FromServer::BlockReport { report, replicas, last } => {
                 write!(f, "BlockReport report={report} replicas={} last={last}", replicas.len())?;
-                let unsealed = replicas.iter().filter(|replica| replica.state != ReplicaState::Sealed);
-                unsealed.into_iter().try_for_each(|replica| {
-                    write!(
-                        f,
-                        " {:?} {} len={}",
-                        replica.state,
-                        ChunkAtVersion(replica.chunk, replica.version),
-                        replica.length
-                    )
-                })
+                write_unsealed(f, replicas)
+            }
+            FromServer::ReportReady => f.write_str("ReportReady"),
+            FromServer::ReportPage { report, first: None, last, .. } => {
+                write!(f, "ReportPage report={report} unchanged to={}", last.0)
+            }
+            FromServer::ReportPage { report, first: Some(first), last, replicas } => {
+                write!(
+                    f,
+                    "ReportPage report={report} from={} to={} replicas={}",
+                    first.0,
+                    last.0,
+                    replicas.len()
+                )?;
+                write_unsealed(f, replicas)
             }
             FromServer::ReplicaChanged(replica) => write!(
                 f,
@@ -233,6 +250,10 @@ impl Display for ToServer {
                 write!(f, "HeartbeatAck seq={sequence} lease_ms={lease_ms}")
             }
             ToServer::RequestReport => f.write_str("RequestReport"),
+            ToServer::RequestPage { report, first, ranges } => {
+                write!(f, "RequestPage report={report} from={} ranges={}", first.0, ranges.len())
+            }
+            ToServer::FindReplicas { chunks } => write!(f, "FindReplicas chunks={}", chunks.len()),
             ToServer::EmptyQuarantine => f.write_str("EmptyQuarantine"),
             ToServer::Fence { chunk, version, .. } => write!(f, "Fence {}", ChunkAtVersion(*chunk, *version)),
             ToServer::Complete { chunk, version, length, crc, sources, .. } => {

@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use super::{Pace, SealedChunk, Term, Traffic, VolumeStatus, WriterMark};
+use super::{Pace, RangeDigest, SealedChunk, Term, Traffic, VolumeStatus, WriterMark};
 use crate::access::{TokenKey, Tokens};
 use crate::id::{
     Address, BootId, ChunkId, ChunkVersion, ClusterId, Incarnation, ProcessId, ServerId, SessionId, VolumeId,
@@ -45,6 +45,8 @@ pub const RECONSTRUCTS: u32 = 16;
 pub const PROBES: u32 = 128;
 /// A bit of `knows`: the chunkserver accepts [`super::ReadMessage::Decode`].
 pub const DECODES: u32 = 256;
+/// A bit of `knows`: the chunkserver accepts [`ToServer::RequestPage`] and [`ToServer::FindReplicas`].
+pub const PAGED_REPORTS: u32 = 512;
 
 /// The maximum interval between heartbeats, which also serve to detect a silent master and a slow
 /// chunkserver.
@@ -101,7 +103,7 @@ pub enum FromServer {
         /// The latencies that the chunkserver measured, or `None` if it does not report them.
         pace: Option<Pace>,
     },
-    /// One page of a block report.
+    /// One page of a block report, in a session without paged reports.
     BlockReport {
         /// Counts upwards within the session. All pages of one report have the same number.
         report: u64,
@@ -185,6 +187,19 @@ pub enum FromServer {
         /// The error, if the check failed.
         error: Option<String>,
     },
+    /// The chunkserver has checked its disks, and the leader is to fetch a block report with [`ToServer::RequestPage`].
+    ReportReady,
+    /// The response to [`ToServer::RequestPage`]. The ranges before `first` have the digests from the request.
+    ReportPage {
+        /// The number from the request.
+        report: u64,
+        /// The start of the listed range, or `None` if all ranges have the digests from the request.
+        first: Option<ChunkId>,
+        /// The last chunk id that the response covers.
+        last: ChunkId,
+        /// All replicas from `first` to `last`, ordered by chunk id.
+        replicas: Vec<ReplicaReport>,
+    },
 }
 
 /// A replica as found on disk.
@@ -251,10 +266,12 @@ pub enum ToServer {
         cluster: ClusterId,
         /// Names this registration.
         session: SessionId,
-        /// How often to send heartbeats.
+        /// The longest interval between heartbeats; [`MAX_HEARTBEAT_INTERVAL`] also applies.
         heartbeat_ms: u64,
         /// How often to scan and report.
         block_report_ms: u64,
+        /// Whether the chunkserver is to send [`FromServer::ReportReady`] instead of [`FromServer::BlockReport`].
+        paged_reports: bool,
     },
     /// The token keys, sent after `Registered` and on each key rotation. Only authenticated chunkservers
     /// receive them.
@@ -414,6 +431,20 @@ pub enum ToServer {
         group: ChunkId,
         /// The chunk to confirm.
         sealed: SealedChunk,
+    },
+    /// Compare the ranges with their digests, and list one page of the first one that differs.
+    RequestPage {
+        /// Counts upwards within the session. All requests for one report have the same number.
+        report: u64,
+        /// The start of the first range.
+        first: ChunkId,
+        /// Consecutive ranges of chunk ids.
+        ranges: Vec<RangeDigest>,
+    },
+    /// Send `ReplicaChanged` for each sealed or fenced replica of these chunks. Readers are waiting for them.
+    FindReplicas {
+        /// The ids of the chunks.
+        chunks: Vec<ChunkId>,
     },
 }
 

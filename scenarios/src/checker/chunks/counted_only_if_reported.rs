@@ -5,7 +5,7 @@
 //! report on each of its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::{Arc, Mutex};
 
 use cairn_core::id::{ChunkId, Peer, ServerId, VolumeId};
@@ -86,6 +86,17 @@ impl ServerReports {
         self.reports.extract_if(chunk_keys, |_, latest| is_retracted(&latest.report)).for_each(drop);
     }
 
+    /// Handles a page that the master has fetched. It supersedes all earlier reports in its range. Returns the chunks
+    /// that it lists or omits.
+    fn report_range(&mut self, ids: RangeInclusive<ChunkId>, replicas: &[ReplicaReport]) -> Vec<ChunkId> {
+        let keys = (*ids.start(), VolumeId(0))..=(*ids.end(), VolumeId(u64::MAX));
+        let mut chunks: Vec<ChunkId> =
+            self.reports.extract_if(keys, |_, _| true).map(|((chunk, _), _)| chunk).collect();
+        replicas.iter().for_each(|report| self.record(*report, 0));
+        chunks.extend(replicas.iter().map(|replica| replica.chunk));
+        chunks
+    }
+
     /// Handles one part of a block report. Returns the chunks whose replicas it omits.
     fn report_part(&mut self, number: u64, replicas: &[ReplicaReport], last: bool) -> Vec<ChunkId> {
         if self.report != number {
@@ -134,6 +145,12 @@ impl State {
                 let omitted_chunks = reported.report_part(*report, replicas, *last);
                 self.touched.extend(omitted_chunks);
                 self.touched.extend(replicas.iter().map(|replica| replica.chunk));
+            }
+            FromServer::ReportPage { report, first, last, replicas } => {
+                reported.report = *report;
+                if let Some(first) = first {
+                    self.touched.extend(reported.report_range(*first..=*last, replicas));
+                }
             }
             FromServer::ReplicaChanged(report) => {
                 self.touched.insert(report.chunk);

@@ -1,6 +1,7 @@
 //! Checks that a file that an operator removed by hand is missing from the third block report at the latest
 //! (invariant 38). The first may have started earlier, and the second may have found the replica in use.
 
+use cairn_core::chunkserver::{Chunkserver, ReplicaView};
 use cairn_core::id::{ChunkId, ProcessId};
 use cairn_core::message::{FromServer, Message, ReplicaReport, ReplicaState};
 use runtime_sim::DamageKind;
@@ -48,8 +49,20 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
     let mut servers: PerNode<Server> = PerNode::default();
     cluster.world.observe_sends(move |_, node, process, _, message| {
+        let held;
         let (replicas, last) = match message {
             Message::FromServer(FromServer::BlockReport { replicas, last, .. }) => (&replicas[..], *last),
+            // The pages and digests that follow describe the replicas that the chunkserver believes it has.
+            Message::FromServer(FromServer::ReportReady) => {
+                let server = servers.of(node);
+                server.record_removals(&cluster_handle, node, process);
+                let reports = |machine: &Chunkserver| {
+                    let views = server.removed.iter().filter_map(|removed| machine.replica(removed.chunk));
+                    views.filter(|view| !view.is_moving).map(report_of).collect::<Vec<_>>()
+                };
+                held = cluster_handle.world.inspect(node, reports).unwrap_or_default();
+                (&held[..], true)
+            }
             Message::FromServer(FromServer::ReplicaChanged(report)) if !is_relied_on(report) => {
                 let server = servers.of(node);
                 server.record_removals(&cluster_handle, node, process);
@@ -82,6 +95,11 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
         }
     });
+}
+
+fn report_of(view: ReplicaView) -> ReplicaReport {
+    let ReplicaView { chunk, volume, version, staged: length, crc, state, .. } = view;
+    ReplicaReport { chunk, volume, version, length, crc, state }
 }
 
 /// Returns whether this report makes the master rely on the replica.

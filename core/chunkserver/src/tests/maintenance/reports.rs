@@ -1,7 +1,9 @@
 //! Block reports: which directories a scan lists, what it takes for damage, and what the master receives.
 
 use super::*;
+use crate::maintenance::scan::MAX_DIRS_IN_FLIGHT;
 use cairn_core_types::limits::REPLICAS_PER_REPORT_PAGE;
+use cairn_core_types::message::{END_OF_REPORT, RangeDigest};
 
 const VERDICTS: &[&str] = &["Alarm", "report"];
 
@@ -42,7 +44,7 @@ fn directory_is_listed_again_if_the_last_scan_could_not_check_all_its_replicas()
     let rows: [(&str, Step, &str); 4] = [
         ("open replica", |s| _ = s.write_alone(0x105, Durability::Sync, b"open"), "05"),
         ("running job", |s| s.copy(sealed(5, b"newer"), &["a"]), "05"),
-        ("failed listing", |s| s.fail_next("list chunks/06", io_error()), "05 06"),
+        ("failed listing", |s| s.fail_next("list chunks/06", io_error()), "06"),
         (
             "change during the scan",
             |s| {
@@ -159,6 +161,48 @@ fn long_report_is_split_into_pages_of_which_only_the_last_says_so() {
         _ => None,
     });
     assert_eq!(pages.skip(1).collect::<Vec<_>>(), [(1, 0, true), (1, page, false), (1, 1, true)]);
+}
+
+#[test]
+fn scan_lists_few_directories_at_a_time() {
+    let mut s = Server::new();
+    let dirs = 2 * MAX_DIRS_IN_FLIGHT;
+    (1..=dirs as u64).for_each(|chunk| s.store(chunk, b"bytes"));
+    s.clear();
+    s.hold("stamp");
+    s.order(ToServer::RequestReport);
+    assert_eq!(s.take(&["stamp"]).len(), MAX_DIRS_IN_FLIGHT);
+    s.release();
+    assert_eq!(s.take(&["list chunks/"]).len(), dirs);
+}
+
+#[test]
+fn replica_in_a_removed_directory_is_damaged() {
+    let mut s = Server::new();
+    s.store(5, b"bytes");
+    s.fail_next("list chunks", DiskError::NotFound);
+    s.order(ToServer::RequestReport);
+    assert_eq!(s.state(5), Some(ReplicaState::Damaged));
+}
+
+#[test]
+fn paged_session_announces_a_report_and_answers_requests_from_memory() {
+    let mut s = Server::new();
+    s.store(5, b"bytes");
+    s.store(6, b"bytes");
+    let mut registered = s.registered();
+    if let ToServer::Registered { paged_reports, .. } = &mut registered {
+        *paged_reports = true;
+    }
+    s.clear();
+    s.order(registered);
+    s.expect_only(&["report", "page"], &["report ready"]);
+    s.order(ToServer::FindReplicas { chunks: [4, 6].map(ChunkId).into() });
+    s.expect(&["replica 6 Sealed v2"]);
+    let ranges = Vec::from([RangeDigest { last: END_OF_REPORT, digest: None }]);
+    s.order(ToServer::RequestPage { report: 1, first: ChunkId(0), ranges });
+    let events = s.take(&["page", "heartbeat"]);
+    assert!(events.len() == 2 && events[0].1 == "page 1 [5, 6]", "{events:?}");
 }
 
 fn last_report(world: &World, node: usize) -> Vec<ReplicaReport> {

@@ -112,6 +112,7 @@ impl Masters {
                 session: SessionId(self.now.0),
                 heartbeat_ms: 3_000,
                 block_report_ms: 30_000,
+                paged_reports: false,
             },
             FromServer::Heartbeat { sequence, .. } => ToServer::HeartbeatAck {
                 sequence: *sequence,

@@ -124,6 +124,7 @@ fn rejection_by_a_candidate_shortens_the_wait_for_the_next() {
         session: SessionId(9),
         heartbeat_ms: 1,
         block_report_ms: 1,
+        paged_reports: false,
     };
     for response in
         [None, Some(declined("no")), Some(ToServer::Refused { reason: "no".into() }), Some(foreign)]
@@ -229,6 +230,7 @@ fn only_a_later_session_of_the_same_cluster_replaces_the_open_one() {
         session: SessionId(session),
         heartbeat_ms: 5_000,
         block_report_ms: 60_000,
+        paged_reports: false,
     };
     for (cluster, session) in [(CLUSTER, 1), (CLUSTER, 2), (ClusterId(9), 3)] {
         s.order(registered(cluster, session));
@@ -288,7 +290,10 @@ fn another_clusters_master_is_refused() {
     world.deliver_order(1, ToServer::Refused { reason: "another cluster".into() });
     assert!(world.nodes[1].halted.as_ref().unwrap().contains("another cluster"));
     let cluster = ClusterId(1);
-    world.deliver_order(0, ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms });
+    world.deliver_order(
+        0,
+        ToServer::Registered { cluster, session, heartbeat_ms, block_report_ms, paged_reports: false },
+    );
     assert!(world.nodes[0].halted.is_none(), "an unsolicited response changes nothing");
 }
 
@@ -299,8 +304,14 @@ fn later_session_wins_when_two_registrations_are_accepted() {
     let (first, heartbeat_ms, block_report_ms) = (session_of(&world), 1_000, 5_000);
     // The registration was repeated because the first one seemed lost or its response was late.
     let (cluster, later) = (world.nodes[0].machine.cluster(), SessionId(first.0 + 1));
-    world.deliver_order(0, ToServer::Registered { cluster, session: later, heartbeat_ms, block_report_ms });
+    world.deliver_order(
+        0,
+        ToServer::Registered { cluster, session: later, heartbeat_ms, block_report_ms, paged_reports: false },
+    );
     assert_eq!(session_of(&world), later);
-    world.deliver_order(0, ToServer::Registered { cluster, session: first, heartbeat_ms, block_report_ms });
+    world.deliver_order(
+        0,
+        ToServer::Registered { cluster, session: first, heartbeat_ms, block_report_ms, paged_reports: false },
+    );
     assert_eq!(session_of(&world), later);
 }

@@ -146,12 +146,12 @@ fn repeated_report_needs_action_only_for_unknown_chunks_and_bad_replicas() {
     let mut locations = stored(&[&[2], &[2]]);
     let replicas = [replica(3, 1, 2, GOOD), replica(1, 1, 2, GOOD), replica(2, 1, 1, ReplicaState::Open)];
     let to_examine = [1, 2].map(|number| {
-        let to_examine = locations.report_part(
+        let outcome = locations.report_part(
             ServerId(1),
             BlockReportPart { number, replicas: &replicas, last: true },
             known,
         );
-        to_examine.iter().map(|replica| replica.chunk.0).collect::<Vec<_>>()
+        outcome.to_examine.iter().map(|replica| replica.chunk.0).collect::<Vec<_>>()
     });
     assert_eq!(to_examine, [&[1, 2, 3][..], &[2, 3]]);
 }

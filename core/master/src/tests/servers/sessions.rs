@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn registration(server: u64, knows: u32, paths: Vec<String>) -> FromServer {
+pub(super) fn registration(server: u64, knows: u32, paths: Vec<String>) -> FromServer {
     let Server { address, volumes, .. } = Server::new(server, server);
     FromServer::Register {
         server: ServerId(server),
@@ -34,6 +34,7 @@ fn registration_returns_the_settings_and_is_logged_only_for_a_new_address_or_rac
             session: SessionId(u64::from(catalog.epoch()) << 32 | 2),
             heartbeat_ms: HEARTBEAT,
             block_report_ms: config().block_report_ms,
+            paged_reports: false,
         };
         assert_eq!(f.rig.orders(1), [expected]);
         assert_eq!(logged(&f.rig, "registered as"), [Level::Info; 2]);

@@ -1,16 +1,19 @@
 //! Protobuf conversions of the session messages between chunkserver and master.
 
-use super::{ConvertError, Wire, required, variants};
-use crate::message::{FromServer, ToServer};
+use super::{ConvertError, Wire, record, required, variants};
+use crate::message::{FromServer, RangeDigest, ToServer};
 use crate::wire::proto;
+
+record!(RangeDigest = proto::RangeDigest { last, digest });
 
 variants! {
     FromServer = proto::FromServer, proto::from_server::Body;
-    unit ;
+    unit ReportReady;
     value ReplicaChanged;
     Register(proto::from_server::Register) { server, cluster, boot, process, address, rack, volumes, obeyed, knows, paths, lineage }
     Heartbeat(proto::from_server::Heartbeat) { sequence, acked, volumes, load, traffic, written, pace }
     BlockReport(proto::from_server::BlockReport) { report, replicas, last }
+    ReportPage(proto::from_server::ReportPage) { report, first, last, replicas }
     Vote(proto::from_server::FenceVote) { chunk, version, incarnation, vote, marks }
     Measured(proto::from_server::Measured) { chunk, version, question, committed, idle_ms }
     Retire(proto::from_server::Retire) { chunk, version }
@@ -24,7 +27,7 @@ variants! {
     ToServer = proto::ToServer, proto::to_server::Body;
     unit RequestReport, EmptyQuarantine;
     value ;
-    Registered(proto::to_server::Registered) { cluster, session, heartbeat_ms, block_report_ms }
+    Registered(proto::to_server::Registered) { cluster, session, heartbeat_ms, block_report_ms, paged_reports }
     Keys(proto::to_server::Keys) { keys, closed }
     Refused(proto::to_server::Refused) { reason }
     Declined(proto::to_server::Declined) { reason }
@@ -37,6 +40,8 @@ variants! {
     Derive(proto::to_server::Derive) { sealed, is_new, terms, trailer, volume }
     Try(proto::to_server::Try) { group, sealed, terms }
     Confirm(proto::to_server::Confirm) { group, sealed }
+    RequestPage(proto::to_server::RequestPage) { report, first, ranges }
+    FindReplicas(proto::to_server::FindReplicas) { chunks }
     Verify(proto::to_server::Verify) { chunk, version }
     Drop(proto::to_server::Drop) { chunk, version, volume, reason }
 }

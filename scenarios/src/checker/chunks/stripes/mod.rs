@@ -39,7 +39,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         Message::FromServer(FromServer::ReplicaChanged(replica)) if replica.state == ReplicaState::Sealed => {
             lock(&holders_handle).entry(replica.chunk).or_default().insert(from.to_owned());
         }
-        Message::FromServer(FromServer::BlockReport { report: 1, replicas, .. }) => {
+        Message::FromServer(
+            FromServer::BlockReport { report: 1, replicas, .. }
+            | FromServer::ReportPage { report: 1, replicas, .. },
+        ) => {
             for replica in replicas {
                 lock(&holders_handle).entry(replica.chunk).or_default().insert(from.to_owned());
             }
