@@ -54,11 +54,11 @@
 
 # Timeouts, limits and defaults for new files.
 #tuning:
-# Interval between the heartbeats of a chunkserver.
+# Heartbeats are sent at this interval, but at least once a second, so that a chunkserver notices a failed leader. Several timeouts are multiples of it.
 #  heartbeat_ms: 3s
 # A chunkserver counts as dead after this time without a heartbeat. Must be longer than `heartbeat_ms`.
 #  dead_after_ms: 15s
-# Interval between block reports, in which a chunkserver lists its replicas.
+# Interval at which a chunkserver checks its files and the leader compares its list of replicas.
 #  block_report_ms: 30s
 # Time for which a chunkserver may commit writes after sending a heartbeat. From twice `heartbeat_ms` to twice `dead_after_ms`.
 #  lease_ms: 10s
