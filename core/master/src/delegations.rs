@@ -297,7 +297,7 @@ fn may_delegate(cx: &Context, cluster: &Cluster, quorum: u8) -> bool {
 /// Whether the queues of all holders would fit. A mount acknowledges queued writes, so it must stop queueing before the cluster is full.
 fn has_room(cx: &Context, cluster: &Cluster, servers: u8) -> bool {
     let replicas = cx.catalog.active_holders() * usize::from(cx.config.replication);
-    let queues = replicas.div_ceil(cluster.servers.usable().count().max(1)).max(1);
+    let queues = replicas.div_ceil(cluster.roster.usable().max(1)).max(1);
     let bytes = cx
         .config
         .chunk_bytes
@@ -311,7 +311,7 @@ fn default_quorum(cx: &Context) -> u8 {
 }
 
 fn has_write_quorum(cx: &Context, cluster: &Cluster) -> bool {
-    cluster.servers.usable().count() >= usize::from(default_quorum(cx))
+    cluster.roster.usable() >= usize::from(default_quorum(cx))
 }
 
 pub(super) fn is_out_of_space(cx: &Context, cluster: &Cluster) -> bool {

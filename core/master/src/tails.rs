@@ -445,11 +445,10 @@ pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<Mas
 fn is_slowed_by_a_server(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     let slow: Vec<bool> = open.members.iter().map(|member| cluster.servers.is_slow(member.server)).collect();
-    let fast_servers =
-        cluster.servers.iter().filter(|(_, server)| server.is_usable() && !server.is_slow()).count();
+    let mut fast_servers = cluster.servers.usable().filter(|(_, server)| !server.is_slow());
     slow.first() == Some(&true)
         || slow.windows(2).any(|pair| pair == [true, false])
-        || slow.contains(&true) && fast_servers >= slow.len()
+        || slow.contains(&true) && fast_servers.nth(slow.len() - 1).is_some()
 }
 
 /// Returns whether a server of an open chunk is dead, has restarted, has lost the volume, or is draining.

@@ -16,7 +16,7 @@ use alloc::string::{String, ToString};
 
 use self::events::audit;
 use self::requests::RequestTiming;
-use crate::balance::BalanceEnv;
+use crate::balance::{BalanceEnv, Balancer};
 use crate::caller::{Caller, RequestKey};
 use crate::compaction::targets::TargetEnv;
 use crate::context::Phase;
@@ -25,7 +25,6 @@ use crate::deletion::DeletionEnv;
 use crate::gc::GcEnv;
 use crate::log::checkpoint::CheckpointSource;
 use crate::raft::RaftNode;
-use crate::stripes::shards;
 use crate::{Master, MasterCall, MasterCallReply, MasterEffects};
 use cairn_core_catalog::command::Change;
 use cairn_core_types::config::ms;
@@ -121,6 +120,7 @@ impl Machine for Master {
             (if_ready(self.leader.class_scan.next_class_scan_step(&self.cx)), "classes"),
             (if_ready(self.leader.stripes.next_encoding_step(&self.cx)), "cold data"),
             (self.leader.assessment.next_stripes(), "groups"),
+            (if_ready(self.leader.balancer.next_scan()), "misplaced replicas"),
             (if_ready(self.leader.gc.next_gc_step()), "what is needed"),
             (self.leader.space.deleter.next_scan_step(), "restorable data"),
             (reindexing, "replicas of a server"),
@@ -198,6 +198,10 @@ impl Master {
         if self.is_ready() && now >= self.next_tick {
             self.background_step(effects);
         }
+        if self.is_ready() && self.leader.balancer.next_scan().is_some() {
+            let is_trusted = self.is_trusted();
+            self.with_balancer(effects, |balancer, env| balancer.step_scans(env, is_trusted));
+        }
     }
 
     fn background_step(&mut self, effects: &mut MasterEffects) {
@@ -213,6 +217,7 @@ impl Master {
         }
         self.cluster.update_memory_durability(&self.cx);
         self.leader.stripes.detect_layout_change(&self.cx, &self.cluster);
+        self.leader.repair.observe_servers(&self.cx, &self.cluster);
         self.leader.meters.measure(now, self.report().background_work());
         self.rotate_keys(effects);
         self.leader.delegations.suspend_recalls(&self.cx, &self.raft, &self.cluster);
@@ -238,16 +243,8 @@ impl Master {
         if self.cx.grace_is_over() && is_trusted {
             // This waits until all stripes are assessed, and the steps below queue more of them.
             self.forget_absent_drained_server(effects);
-            self.step_repairs(effects);
-            self.run(effects, |master, out| {
-                master.leader.balancer.step_moves(&mut BalanceEnv {
-                    cx: &master.cx,
-                    cluster: &mut master.cluster,
-                    repair: &mut master.leader.repair,
-                    stripes: &master.leader.stripes,
-                    out,
-                })
-            });
+            self.with_stripes(effects, |stripes, env| stripes.step_repairs(env));
+            self.with_balancer(effects, Balancer::step_moves);
             self.run(effects, |master, out| master.leader.stripes.expire_encodings(&master.cx, out));
             self.leader.stripes.queue_periodic_assessment(&self.cx, &mut self.cluster);
             self.step_encoding(effects);
@@ -416,35 +413,15 @@ impl Master {
         }
     }
 
-    /// Starts repairs, up to the concurrency limit.
-    fn step_repairs(&mut self, effects: &mut MasterEffects) {
-        self.run(effects, |master, out| master.leader.repair.expire_copies(&master.cx, out));
-        let limit = self.cx.config.repair_streams as usize;
-        let budget = self.cx.config.step_budget as usize;
-        self.with_stripes(effects, |stripes, env| stripes.reconstruct_requested(env));
-        let mut stripe_queue = self.leader.stripes.repair_round();
-        for chunk in self.leader.repair.round(&self.cluster.locations, budget.max(limit)) {
-            // Interleave stripes and replicated chunks, so that the data that survives the fewest failures is
-            // repaired first.
-            while let Some((_, stripe_id)) = stripe_queue.pop_if(|(tolerated_failures, _)| {
-                *tolerated_failures < self.cluster.good_replicas(&self.cx, chunk)
-            }) {
-                self.with_stripes(effects, |stripes, env| stripes.repair_stripe(env, stripe_id));
-            }
-            if self.leader.repair.in_flight() >= limit {
-                break;
-            }
-            let stripe = self.cx.expected(chunk).and_then(|(_, target)| target.sole_stripe());
-            if stripe.is_some_and(|stripe_id| shards::is_stripe_needed(&self.cx, stripe_id)) {
-                // The placement of a shard depends on the other shards, so stripe repair handles it.
-                continue;
-            }
-            self.run(effects, |master, out| {
-                master.leader.repair.repair_chunk(&master.cx, &mut master.cluster, chunk, out)
-            });
-        }
-        for (_, stripe_id) in stripe_queue.into_iter().rev() {
-            self.with_stripes(effects, |stripes, env| stripes.repair_stripe(env, stripe_id));
-        }
+    fn with_balancer(
+        &mut self,
+        effects: &mut MasterEffects,
+        step: impl FnOnce(&mut Balancer, &mut BalanceEnv<'_>),
+    ) {
+        self.run(effects, |Master { cx, cluster, leader, .. }, out| {
+            let env =
+                &mut BalanceEnv { cx, cluster, repair: &mut leader.repair, stripes: &leader.stripes, out };
+            step(&mut leader.balancer, env)
+        })
     }
 }

@@ -87,6 +87,7 @@ impl Master {
                 if let Some(peer) = self.cluster.servers.heartbeat(now, server, heartbeat, next_chunk) {
                     refuse_duplicate(server, peer, effects);
                 }
+                self.cluster.update_roster(server);
                 self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, effects);
                 if !self.log_authority.votes_against(server) {
                     let reports_persisted_leader = self
@@ -142,7 +143,7 @@ impl Master {
                 let has_succeeded = self
                     .run(effects, |master, out| master.leader.repair.on_copy_done(&master.cx, result, out));
                 if has_succeeded && self.cx.grace_is_over() {
-                    self.step_repairs(effects);
+                    self.with_stripes(effects, |stripes, env| stripes.continue_repairs(env));
                 }
             }
             FromServer::Checked { group, chunk, error } => self.with_stripes(effects, |stripes, env| {
@@ -256,6 +257,7 @@ impl Master {
                 self.cluster.locations.new_session(server, has_volume);
                 self.cluster.locations.set_draining(server, self.cx.catalog.is_draining(server));
                 self.cluster.locations.set_volumes(server, &registration.volumes);
+                self.cluster.update_roster(server);
                 self.forget_gone_servers(effects);
                 self.cluster.update_memory_durability(&self.cx);
                 self.leader.stripes.detect_layout_change(&self.cx, &self.cluster);
@@ -347,6 +349,7 @@ impl Master {
     /// Handles a message on the old connection of a server that was declared dead.
     fn on_revived(&mut self, server: ServerId, effects: &mut MasterEffects) {
         reached!("servers.revived");
+        self.cluster.update_roster(server);
         effects.note(Level::Info, format!("{server} is responding again"));
         if let Some(peer) = self.cluster.servers.peer(server) {
             effects.send(peer, ToServer::RequestReport);
@@ -455,6 +458,7 @@ impl Master {
         self.leader.seals.on_peer_lost(peer);
         self.leader.tails.on_peer_lost(peer);
         let Some(server) = self.cluster.servers.on_peer_lost(peer) else { return };
+        self.cluster.update_roster(server);
         effects.note(Level::Info, format!("connection to {server} lost"));
         self.leader.repair.fail_copies_to(&self.cx, server);
         self.run(effects, |master, out| master.leader.stripes.abort_encodings_on(&master.cx, server, out));
@@ -467,6 +471,7 @@ impl Master {
     pub(super) fn declare_silent_servers_dead(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
         let mut dead = self.cluster.servers.declare_dead(now, ms(self.cx.config.dead_after_ms));
+        dead.iter().for_each(|server| self.cluster.update_roster(*server));
         // Process draining servers last, so that replicas on the other dead servers no longer count when
         // their drain is evaluated.
         dead.sort_by_key(|server| !self.cluster.remains_in_cluster(*server));

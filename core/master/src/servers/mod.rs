@@ -6,6 +6,8 @@
 
 mod reachability;
 mod speed;
+#[cfg(test)]
+pub(crate) mod visits;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -211,6 +213,8 @@ impl Servers {
     }
 
     pub(super) fn by_id(&self, server: ServerId) -> Option<&Server> {
+        #[cfg(test)]
+        visits::record();
         self.map.get(&server)
     }
 
@@ -243,7 +247,11 @@ impl Servers {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ServerId, &Server)> {
-        self.map.iter().map(|(id, server)| (*id, server))
+        self.map.iter().map(|(id, server)| {
+            #[cfg(test)]
+            visits::record();
+            (*id, server)
+        })
     }
 
     /// Returns the servers that are live and connected.
