@@ -74,12 +74,12 @@
 #  trash_yields: yes
 # If that is not enough, also delete the oldest scheduled snapshots (`cairn snapshot keep`).
 #  snapshots_yield: yes
-# After a start, the time to wait for block reports before any repair or garbage collection.
+# After a start, the time to wait for block reports before any repair or garbage collection. Repair waits longer while reports are still arriving.
 #  startup_grace_ms: 20s
 # Delay before repairing a chunk that lacks a replica on a chunkserver that does not count as dead yet.
 #  repair_delay_ms: 5s
-# Maximum number of concurrent repair copies in the cluster.
-#  repair_streams: 16
+# Maximum number of concurrent repair copies in the cluster. With 0, it grows with the cluster: a quarter of `repair_streams_per_server` for each chunkserver, and at least 16.
+#  repair_streams: 0
 # Maximum number of concurrent repair copies to or from one chunkserver.
 #  repair_streams_per_server: 4
 # The master abandons a repair copy after this time without a response.

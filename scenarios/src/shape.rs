@@ -216,7 +216,7 @@ fn master(rng: &mut Rng, chunk_bytes: u64) -> MasterConfig {
         garbage_allowance_bytes: 8 * chunk_bytes,
         startup_grace_ms: 1_500 + rng.below(1_000),
         repair_delay_ms: 200 + rng.below(800),
-        repair_streams: 2 + rng.below(8) as u32,
+        repair_streams: [2, 3, 4, 5, 6, 7, 8, 0][rng.below(8) as usize],
         repair_streams_per_server: 1 + rng.below(4) as u32,
         repair_timeout_ms: 2_000 + rng.below(3_000),
         background_bytes_per_second: 4 << 20,

@@ -63,6 +63,17 @@ pub(crate) enum Conflict {
     Replicated,
 }
 
+/// The evaluation of the demands on shared chunks at the end of a round, which can take several steps.
+#[derive(Clone, Debug, Default, Hash)]
+struct RoundEnd {
+    /// The downgrade candidates of the previous round that have not been evaluated yet.
+    previous_candidates: BTreeMap<ChunkId, (Keeping, u64)>,
+    /// The conflicts found so far. They replace those of the previous round at the end.
+    conflicts: BTreeMap<ChunkId, Conflict>,
+    /// Whether the next round may find more, although this one has found nothing.
+    is_unsettled: bool,
+}
+
 /// The position and findings of the scan.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ClassScan {
@@ -77,6 +88,7 @@ pub(crate) struct ClassScan {
     /// Shared chunks that were stored better than any file required in the last round, each with the lower
     /// requirement and its referenced bytes.
     downgrade_candidates: BTreeMap<ChunkId, (Keeping, u64)>,
+    round_end: Option<RoundEnd>,
     predating: PredatingSnapshots,
     /// Files whose in-memory data is lost, with the time at which that was detected.
     lost: BTreeMap<FileId, Time>,
@@ -115,7 +127,8 @@ impl ClassScan {
         // The extent may have been the last one that a snapshot had in the chunk.
         self.predating.held.remove(&chunk);
         self.predating.unchecked.remove(&chunk);
-        if self.conflicts.remove(&chunk).is_some() {
+        let found = self.round_end.as_mut().and_then(|end| end.conflicts.remove(&chunk));
+        if self.conflicts.remove(&chunk).or(found).is_some() {
             self.wake();
         }
     }
@@ -190,6 +203,9 @@ impl ClassScan {
             self.predating.held.clear();
         }
         let (mut files, mut examined) = (Vec::new(), 0);
+        if self.round_end.is_some() {
+            return (files, self.end_round(catalog, budget));
+        }
         while examined < budget && files.len() < MAX_TARGET_CHANGES {
             let id = match self.next_prioritized(catalog) {
                 Some(Some(id)) => id,
@@ -200,7 +216,7 @@ impl ClassScan {
                 }
                 None => {
                     let Some(id) = catalog.node_after(self.next) else {
-                        return (files, self.end_round(catalog));
+                        return (files, self.end_round(catalog, budget));
                     };
                     self.next = FileId(id.0 + 1);
                     id
@@ -236,21 +252,22 @@ impl ClassScan {
         Some(None)
     }
 
-    /// Ends a round. Returns the shared chunks to downgrade: those for which two consecutive rounds found the
-    /// same lower requirement.
-    fn end_round(&mut self, catalog: &Catalog) -> Vec<TargetChange> {
-        self.next = FileId(0);
-        self.is_idle = !take(&mut self.has_found_work);
-        let previous_candidates = take(&mut self.downgrade_candidates);
-        let is_invalidated = take(&mut self.is_invalidated);
-        self.lost.retain(|file, _| !catalog.is_discarded(*file));
+    /// Evaluates up to `budget` demands, and ends the round if none remain. Returns the shared chunks to downgrade:
+    /// those for which two consecutive rounds found the same lower requirement.
+    fn end_round(&mut self, catalog: &Catalog, budget: usize) -> Vec<TargetChange> {
+        let mut end = self.round_end.take().unwrap_or_else(|| RoundEnd {
+            previous_candidates: take(&mut self.downgrade_candidates),
+            ..RoundEnd::default()
+        });
         let mut goals = Vec::new();
-        if is_invalidated {
+        if take(&mut self.is_invalidated) {
             self.demands.clear();
-            return goals;
+            self.downgrade_candidates.clear();
+            end.conflicts.clear();
         }
-        self.conflicts.clear();
-        for (id, users) in take(&mut self.demands) {
+        for _ in 0..budget {
+            let Some((id, users)) = self.demands.pop_first() else { break };
+            let previous_candidate = end.previous_candidates.remove(&id);
             let Some(chunk) =
                 catalog.chunk(id).filter(|chunk| chunk.is_partially_referenced && chunk.open().is_none())
             else {
@@ -258,11 +275,11 @@ impl ClassScan {
             };
             let Some(demand) = users.keeping() else { continue };
             if users.is_stale {
-                self.is_idle = false;
+                end.is_unsettled = true;
             } else if users.is_mixed() {
-                self.conflicts.insert(id, Conflict::Mixed);
+                end.conflicts.insert(id, Conflict::Mixed);
             } else if users.wants_cold && demand.class != StorageClass::Cold {
-                self.conflicts.insert(id, Conflict::Replicated);
+                end.conflicts.insert(id, Conflict::Replicated);
             }
             let Keeping { class, replicas } = chunk.keeping();
             let lower = Keeping { class: class.min(demand.class), replicas: replicas.min(demand.replicas) };
@@ -270,18 +287,25 @@ impl ClassScan {
                 continue;
             }
             let goal = TargetChange { chunk: id, refs: chunk.refs, keeping: lower };
-            if previous_candidates.get(&id) != Some(&(lower, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES
-            {
+            if previous_candidate != Some((lower, chunk.refs)) || goals.len() >= MAX_TARGET_CHANGES {
                 self.downgrade_candidates.insert(id, (lower, chunk.refs));
             } else if catalog.may_be_in_snapshot(id) {
                 match target_if_in_snapshot(lower, chunk.keeping()) {
                     keeping if keeping != chunk.keeping() => goals.push(TargetChange { keeping, ..goal }),
-                    _ => self.is_idle &= !self.predating.queue_for_search(goal),
+                    _ => end.is_unsettled |= self.predating.queue_for_search(goal),
                 }
             } else {
                 goals.push(goal);
             }
         }
+        if !self.demands.is_empty() {
+            self.round_end = Some(end);
+            return goals;
+        }
+        self.next = FileId(0);
+        self.is_idle = !take(&mut self.has_found_work) && !end.is_unsettled;
+        self.conflicts = end.conflicts;
+        self.lost.retain(|file, _| !catalog.is_discarded(*file));
         goals
     }
 
@@ -303,7 +327,8 @@ impl ClassScan {
             return;
         }
         let (.., lost) = cluster.replica_counts(cx);
-        let is_lost = (lost > 0).then_some(|chunk| cluster.is_lost_scratch(cx, chunk));
+        let is_lost = (lost > 0 && cluster.knows_all_replicas(cx))
+            .then_some(|chunk| cluster.is_unreadable_scratch(cx, chunk));
         let (files, chunks) = self.step(cx, is_lost);
         self.delete_lost(cx, cluster, out);
         if files.is_empty() && chunks.is_empty() {

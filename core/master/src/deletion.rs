@@ -27,15 +27,34 @@ use cairn_core_types::{invariant, invariant_violated, reached};
 const MAX_DROPS_PER_RECORD: usize = 256;
 /// The maximum number of trash entries that are freed with one log sync.
 const RECLAIM_BATCH: usize = 64;
+/// The maximum number of queued drops that are validated for one record, including those that are discarded.
+const MAX_EXAMINED_DROPS: usize = 8 * MAX_DROPS_PER_RECORD;
+
+/// Since when some chunks have had a surplus replica.
+#[derive(Clone, Debug, Default, Hash)]
+struct SurplusTimes {
+    since: BTreeMap<ChunkId, Time>,
+    cursor: ChunkId,
+}
+
+impl SurplusTimes {
+    /// Forgets the chunks of one page that no longer have a surplus. Millions have one after a rack returns.
+    fn prune(&mut self, budget: usize, has_surplus: impl Fn(ChunkId) -> bool) {
+        let mut chunks = self.since.range(self.cursor..).map(|(chunk, _)| *chunk);
+        let ended: Vec<ChunkId> = chunks.by_ref().take(budget).filter(|chunk| !has_surplus(*chunk)).collect();
+        self.cursor = chunks.next().unwrap_or_default();
+        ended.iter().for_each(|chunk| _ = self.since.remove(chunk));
+    }
+}
 
 /// The replicas that are waiting to be dropped.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ReplicaDeletion {
     queue: BTreeMap<(ChunkId, ServerId, VolumeId), ReplicaDrop>,
     /// Since when each chunk has been over-replicated.
-    over_replicated_chunks: BTreeMap<ChunkId, Time>,
+    over_replicated_chunks: SurplusTimes,
     /// Since when each chunk has had an unsealed replica that it does not need.
-    unsealed_surplus: BTreeMap<ChunkId, Time>,
+    unsealed_surplus: SurplusTimes,
     /// The cursor of the scan over over-replicated chunks.
     over_replicated_cursor: ChunkId,
     /// The cursor of the scan over chunks with stale or duplicate replicas.
@@ -61,8 +80,8 @@ impl ReplicaDeletion {
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 3] {
         [
             ("queued drops", self.queue.len()),
-            ("over-replicated chunks", self.over_replicated_chunks.len()),
-            ("chunks with unsealed surplus replicas", self.unsealed_surplus.len()),
+            ("over-replicated chunks", self.over_replicated_chunks.since.len()),
+            ("chunks with unsealed surplus replicas", self.unsealed_surplus.since.len()),
         ]
     }
 
@@ -120,7 +139,10 @@ impl ReplicaDeletion {
             return;
         }
         let mut drops = Vec::new();
-        while drops.len() < MAX_DROPS_PER_RECORD {
+        for _ in 0..MAX_EXAMINED_DROPS {
+            if drops.len() == MAX_DROPS_PER_RECORD {
+                break;
+            }
             let Some((_, drop)) = self.queue.pop_first() else { break };
             if may_drop(cx, cluster, repair, stripes, &drop) && !is_held(cx, drop.chunk) {
                 drops.push(drop);
@@ -166,7 +188,7 @@ impl ReplicaDeletion {
         let timeout = ms(cx.config.dead_after_ms);
         let budget = cx.config.step_budget as usize;
         let locations = &cluster.locations;
-        self.over_replicated_chunks.retain(|chunk, _| locations.index().is_over_replicated(*chunk));
+        self.over_replicated_chunks.prune(budget, |chunk| locations.index().is_over_replicated(chunk));
         let over_replicated_chunks: Vec<ChunkId> =
             locations.index().over_replicated_after(self.over_replicated_cursor).take(budget).collect();
         self.over_replicated_cursor = if over_replicated_chunks.len() < budget {
@@ -175,7 +197,7 @@ impl ReplicaDeletion {
             over_replicated_chunks[over_replicated_chunks.len() - 1]
         };
         for chunk in over_replicated_chunks {
-            let surplus_since = *self.over_replicated_chunks.entry(chunk).or_insert(cx.now);
+            let surplus_since = *self.over_replicated_chunks.since.entry(chunk).or_insert(cx.now);
             let replaced = repair.moves().source(chunk);
             let expected = cx.expected(chunk);
             let Some((_, target)) = expected else { continue };
@@ -198,7 +220,7 @@ impl ReplicaDeletion {
             };
             if let Some((source, _)) = good.iter().find(was_replaced).filter(is_surplus) {
                 self.queue(source.server, &source.report, DropReason::Excess);
-                self.over_replicated_chunks.insert(chunk, cx.now);
+                self.over_replicated_chunks.since.insert(chunk, cx.now);
                 continue;
             }
             let assigned =
@@ -225,7 +247,7 @@ impl ReplicaDeletion {
             if let Some((replica, _)) = victim {
                 reached!("collect.excess");
                 self.queue(replica.server, &replica.report, DropReason::Excess);
-                self.over_replicated_chunks.insert(chunk, cx.now);
+                self.over_replicated_chunks.since.insert(chunk, cx.now);
             }
         }
     }
@@ -235,7 +257,7 @@ impl ReplicaDeletion {
     /// instead, until they have been surplus for a while: a bad sector can make every attempt fail.
     fn queue_stale(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair, out: &mut Outbox) {
         let budget = cx.config.step_budget as usize;
-        self.unsealed_surplus.retain(|chunk, _| cluster.locations.index().needs_replica_cleanup(*chunk));
+        self.unsealed_surplus.prune(budget, |chunk| cluster.locations.index().needs_replica_cleanup(chunk));
         let needs_cleanup: Vec<ChunkId> =
             cluster.locations.index().needing_cleanup_after(self.cursor).take(budget).collect();
         self.cursor =
@@ -258,7 +280,7 @@ impl ReplicaDeletion {
                 let is_abandoned = is_sealable
                     && meets_target
                     && cx.now
-                        >= *self.unsealed_surplus.entry(chunk).or_insert(cx.now)
+                        >= *self.unsealed_surplus.since.entry(chunk).or_insert(cx.now)
                             + ms(cx.config.dead_after_ms);
                 if is_sealable && !is_abandoned {
                     cluster.servers.send(
@@ -317,7 +339,7 @@ impl ReplicaDeletion {
 
     /// Queues all replicas of a chunk that has left the catalog.
     pub(super) fn on_chunk_removed(&mut self, cluster: &mut Cluster, chunk: ChunkId, reason: DropReason) {
-        self.over_replicated_chunks.remove(&chunk);
+        self.over_replicated_chunks.since.remove(&chunk);
         for (_, replica) in cluster.locations.replicas(chunk, None) {
             self.queue(replica.server, &replica.report, reason);
         }

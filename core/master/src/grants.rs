@@ -5,8 +5,9 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::caller::{Caller, Parked};
+use crate::cluster::Cluster;
+use crate::cluster::candidates::Wanted;
 use crate::cluster::space_demand::Shortage;
-use crate::cluster::{Cluster, placement};
 use crate::context::outbox::{ComponentEvent, Outbox};
 use crate::context::{Context, RECONNECT_TIMEOUT};
 use crate::locations::small_sort::sort_few;
@@ -182,27 +183,23 @@ fn choose_replica_servers(
         false => (cx.config.min_free_bytes, Shortage::WriterBlocked),
     };
     let min_free_bytes = reserve.saturating_add(options.chunk_bytes);
-    let mut candidates = cluster.candidates_with(min_free_bytes, class, avoid, |_| true);
+    let wanted = Wanted { count: options.replication.into(), avoid, ..Wanted::one(min_free_bytes, class) };
+    let mut chosen = cluster.place(wanted, |_, _| true);
     // Reservations spread chunks over servers, but must not cause a rejection: most chunks use less than was
     // reserved.
-    if candidates.len() < usize::from(options.replication) && cluster.servers.release_reserved(min_free_bytes)
-    {
-        candidates = cluster.candidates_with(min_free_bytes, class, avoid, |_| true);
+    if chosen.len() < wanted.count && cluster.servers.release_reserved(min_free_bytes) {
+        chosen = cluster.place(wanted, |_, _| true);
     }
     // Do not create an under-replicated chunk just because some chunkservers are still contacting the
     // previous leader. If not even a quorum is available, wait until the absent servers count as dead.
-    let timeout = match candidates.len() < usize::from(options.quorum) {
+    let timeout = match chosen.len() < usize::from(options.quorum) {
         true => ms(cx.config.dead_after_ms),
         false => RECONNECT_TIMEOUT,
     };
-    let may_still_register = cx.catalog.voters() > 1 && cluster.absent(cx).next().is_some();
-    if candidates.len() < usize::from(options.replication)
-        && may_still_register
-        && cx.has_led_for_less_than(timeout)
-    {
+    let may_still_register = || cx.catalog.voters() > 1 && cluster.absent(cx).next().is_some();
+    if chosen.len() < wanted.count && cx.has_led_for_less_than(timeout) && may_still_register() {
         return Err(cx.awaiting_reports());
     }
-    let mut chosen = placement::choose(&candidates, usize::from(options.replication), &[], &mut cluster.rng);
     if chosen.len() < usize::from(options.quorum) {
         reached!("grants.not_enough_servers");
         cluster.record_space_demand(cx, options.chunk_bytes, options.quorum, shortage);

@@ -1,58 +1,70 @@
 //! A background scan for chunks that are in fewer racks than they could be.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use core::ops::Bound;
 
-use super::Balancer;
 use crate::cluster::Cluster;
 use crate::context::Context;
+use crate::locations::ChunkSet;
 use cairn_core_types::id::ChunkId;
 
 /// Chunks that were found to be in too few racks.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct FewRacks {
-    chunks: BTreeSet<ChunkId>,
-    /// The cursor of the scan over all chunks. `recheck_cursor` is that of the scan over `chunks`.
+    chunks: ChunkSet,
+    len: u64,
+    /// The last chunk that the scan over all chunks has examined.
     cursor: ChunkId,
+    /// The next of `chunks` to examine again.
     recheck_cursor: ChunkId,
+    /// The roster's count of rack changes at the last step.
+    rack_changes: u64,
+    /// The number of chunks to examine until the scan has made a full circle since the racks changed.
+    unexamined: u64,
 }
 
 impl FewRacks {
     pub(super) fn len(&self) -> u64 {
-        self.chunks.len() as u64
+        self.len
     }
-}
 
-impl Balancer {
-    /// Scans one page of all chunks and rechecks one page of known violations. Returns those of the latter
-    /// that are still in too few racks.
-    pub(super) fn find_few_racks(&mut self, cx: &Context, cluster: &Cluster) -> Vec<ChunkId> {
-        let budget = cx.config.step_budget as usize;
-        if cluster.servers.usable().map(|(_, server)| &server.rack).collect::<BTreeSet<_>>().len() < 2 {
-            self.racks = FewRacks::default();
-            return Vec::new();
+    /// Whether some chunks have not been examined by this leader since the racks last changed.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.unexamined > 0
+    }
+
+    /// Scans one page of all chunks.
+    pub(super) fn scan(&mut self, cx: &Context, cluster: &Cluster) {
+        if !cluster.roster.has_several_racks() {
+            *self = FewRacks::default();
+            return;
         }
-        let next = |page: &[ChunkId]| if page.len() < budget { ChunkId(0) } else { page[page.len() - 1] };
+        let (budget, changes) = (cx.config.step_budget as usize, cluster.roster.rack_changes());
+        if core::mem::replace(&mut self.rack_changes, changes) != changes {
+            self.unexamined = cx.catalog.counts().chunks;
+        }
         let page: Vec<ChunkId> =
-            cx.catalog.chunks_after(Some(self.racks.cursor)).take(budget).map(|(id, _)| id).collect();
-        let found: Vec<ChunkId> =
-            page.iter().copied().filter(|chunk| cluster.lacks_racks(cx, *chunk) > 0).collect();
-        let racks = &mut self.racks;
-        racks.cursor = next(&page);
-        racks.chunks.extend(found);
-        let page: Vec<ChunkId> = racks
-            .chunks
-            .range((Bound::Excluded(racks.recheck_cursor), Bound::Unbounded))
-            .take(budget)
-            .copied()
-            .collect();
-        racks.recheck_cursor = next(&page);
+            cx.catalog.chunks_after(Some(self.cursor)).take(budget).map(|(id, _)| id).collect();
+        self.cursor = page.get(budget - 1).copied().unwrap_or_default();
+        // An empty page counts too, because the chunks that remain to be examined may all have been deleted.
+        self.unexamined =
+            self.unexamined.saturating_sub(page.len().max(1) as u64).min(cx.catalog.counts().chunks);
+        for chunk in page {
+            if cluster.lacks_racks(cx, chunk) > 0 && !self.chunks.contains(chunk) {
+                self.chunks.insert(chunk);
+                self.len += 1;
+            }
+        }
+    }
+
+    /// Examines one page of the known violations again. Returns those that are still in too few racks.
+    pub(super) fn recheck(&mut self, cx: &Context, cluster: &Cluster) -> Vec<ChunkId> {
+        let budget = cx.config.step_budget as usize;
+        let page: Vec<ChunkId> = self.chunks.from(self.recheck_cursor).take(budget).collect();
+        self.recheck_cursor = page.get(budget - 1).map_or(ChunkId(0), |last| ChunkId(last.0 + 1));
         let (few, repaired): (Vec<ChunkId>, Vec<ChunkId>) =
             page.into_iter().partition(|chunk| cluster.lacks_racks(cx, *chunk) > 0);
-        for chunk in repaired {
-            self.racks.chunks.remove(&chunk);
-        }
+        self.len -= repaired.len() as u64;
+        repaired.into_iter().for_each(|chunk| self.chunks.remove(chunk));
         few
     }
 }

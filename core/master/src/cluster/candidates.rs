@@ -1,14 +1,47 @@
 //! Which chunkservers and volumes can take a new replica. `placement.rs` chooses among them.
 
 use alloc::collections::BTreeSet;
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::cell::LazyCell;
 
 use super::Cluster;
-use super::placement::{self, Candidate};
+use super::placement::{self, Candidate, Search};
 use crate::context::Context;
 use crate::servers::Server;
 use cairn_core_types::id::{ChunkId, ServerId, VolumeId};
 use cairn_core_types::message::{Medium, Member, StorageClass, VolumeCondition, VolumeStatus};
+use cairn_core_types::rng::Rng;
+
+/// The requirements for the servers of new replicas.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) count: usize,
+    /// The free bytes that a volume needs.
+    pub(crate) floor: u64,
+    pub(crate) class: StorageClass,
+    /// The racks of the existing replicas.
+    pub(crate) racks: &'a [String],
+    /// Servers that are used only if the others do not suffice.
+    pub(crate) avoid: &'a [ServerId],
+    pub(crate) needs_best_medium: bool,
+    pub(crate) allows_draining: bool,
+}
+
+impl Wanted<'_> {
+    /// One replica on a server that is not draining.
+    pub(crate) fn one(floor: u64, class: StorageClass) -> Self {
+        Wanted {
+            count: 1,
+            floor,
+            class,
+            racks: &[],
+            avoid: &[],
+            needs_best_medium: false,
+            allows_draining: false,
+        }
+    }
+}
 
 impl Cluster {
     pub(crate) fn member(&self, candidate: &Candidate) -> Option<Member> {
@@ -32,32 +65,28 @@ impl Cluster {
         others.find(|v| tier(v.medium, class, is_memory_durable).is_some()).map(|v| v.volume)
     }
 
-    /// Returns the non-draining servers that have a volume for `class` with `floor` bytes free. For each, one of the
-    /// best-suited volumes is drawn at random, weighted by free space.
-    pub(crate) fn candidates_with(
+    /// Chooses servers for new replicas. `accepts` is asked only about servers that have room. On each server, one of
+    /// the best-suited volumes is drawn at random, weighted by free space.
+    pub(crate) fn place(
         &mut self,
-        floor: u64,
-        class: StorageClass,
-        avoid: &[ServerId],
-        wanted: impl Fn(ServerId) -> bool,
+        wanted: Wanted<'_>,
+        accepts: impl Fn(ServerId, &Server) -> bool,
     ) -> Vec<Candidate> {
-        self.candidates_among(floor, class, avoid, |id, is_draining| !is_draining && wanted(id))
-    }
-
-    /// Like `candidates_with`, but `wanted` also learns whether a server is draining, and may accept it.
-    pub(crate) fn candidates_among(
-        &mut self,
-        floor: u64,
-        class: StorageClass,
-        avoid: &[ServerId],
-        wanted: impl Fn(ServerId, bool) -> bool,
-    ) -> Vec<Candidate> {
-        let is_memory_durable = self.locations.is_memory_durable();
-        let rng = &mut self.rng;
-        let index = self.locations.index();
-        let candidate = |(id, server): (ServerId, &Server)| {
-            let tier = |volume: &VolumeStatus| tier(volume.medium, class, is_memory_durable);
+        let Cluster { servers, locations, roster, rng, work, .. } = self;
+        let Wanted { floor, class, .. } = wanted;
+        let is_memory_durable = locations.is_memory_durable();
+        let is_good_enough = |tier: u8| tier == 0 || !wanted.needs_best_medium;
+        let tier = |volume: &VolumeStatus| tier(volume.medium, class, is_memory_durable);
+        let best_tier = |id: ServerId, server: &Server| {
             let best = writable_with_room(server, floor).filter_map(tier).min()?;
+            let is_eligible =
+                server.is_usable() && (wanted.allows_draining || !locations.index().is_draining(id));
+            (is_eligible && is_good_enough(best) && accepts(id, server)).then_some(best)
+        };
+        let mut candidate = |id: ServerId, rng: &mut Rng| {
+            *work += 1;
+            let server = servers.by_id(id)?;
+            let best = best_tier(id, server)?;
             let fit: Vec<_> =
                 writable_with_room(server, floor).filter(|volume| tier(volume) == Some(best)).collect();
             let volume = fit.get(placement::weighted(&fit, |v| (v.free_bytes >> 20) + 1, rng))?;
@@ -68,13 +97,52 @@ impl Cluster {
                 rack: server.rack.clone(),
                 free: volume.free_bytes,
                 load: server.load,
-                avoid: avoid.contains(&id),
+                avoid: wanted.avoid.contains(&id),
                 slow: server.is_slow(),
                 tier: best,
             })
         };
-        let is_eligible = |(id, _): &(ServerId, &Server)| wanted(*id, index.is_draining(*id));
-        self.servers.usable().filter(is_eligible).filter_map(candidate).collect()
+        // This visits all servers, but the chance that it is needed falls with their number.
+        let is_any_slow = LazyCell::new(|| {
+            servers.usable().any(|(id, server)| server.is_slow() && best_tier(id, server).is_some())
+        });
+        let mut pools = roster.pools(class, is_memory_durable);
+        pools.retain(|(tier, _)| is_good_enough(*tier));
+        let mut search =
+            Search { pools: &pools, floor, candidate: &mut candidate, is_any_slow: &|| *is_any_slow };
+        search.choose(wanted.count, wanted.racks, rng)
+    }
+
+    /// Returns whether any server can write to the medium that a class prefers.
+    pub(crate) fn has_best_medium(&self, class: StorageClass) -> bool {
+        self.roster.pools(class, false).first().is_some_and(|(_, pool)| !pool.servers.is_empty())
+    }
+
+    /// Returns the racks, each with its reachable servers that are not draining and have a volume for `class` with
+    /// `floor` bytes free. Servers and racks with several media can occur once for each.
+    pub(crate) fn racks_with_room(
+        &self,
+        class: StorageClass,
+        floor: u64,
+    ) -> impl Iterator<Item = (&str, impl Iterator<Item = (ServerId, &Server)>)> {
+        let is_memory_durable = self.locations.is_memory_durable();
+        let with_room = move |id: ServerId| {
+            let server = self.servers.by_id(id).filter(|server| server.is_usable())?;
+            let suits = |volume: &VolumeStatus| tier(volume.medium, class, is_memory_durable).is_some();
+            (self.remains_in_cluster(id) && writable_with_room(server, floor).any(suits))
+                .then_some((id, server))
+        };
+        let racks = self.roster.pools(class, is_memory_durable).into_iter().flat_map(|(_, pool)| &pool.racks);
+        racks.map(move |rack| (rack.name.as_str(), rack.with_room(floor).filter_map(with_room)))
+    }
+
+    /// Returns the servers of [`Cluster::racks_with_room`].
+    pub(crate) fn with_room(
+        &self,
+        class: StorageClass,
+        floor: u64,
+    ) -> impl Iterator<Item = (ServerId, &Server)> {
+        self.racks_with_room(class, floor).flat_map(|(_, servers)| servers)
     }
 
     /// Returns whether a reachable server could take a chunk if only it had more space.
@@ -115,33 +183,28 @@ impl Cluster {
             return false;
         };
         let Some(open) = entry.open() else { return false };
-        let has_room = |(id, server): &(ServerId, &Server)| {
-            self.remains_in_cluster(*id)
-                && self.fitting_volumes(cx, server, entry.class, open.capacity).next().is_some()
-        };
+        let servers = self.with_room(entry.class, cx.config.min_free_bytes.saturating_add(open.capacity));
         // Counted as placement does, so that the next chunk really has more members.
-        let addresses: BTreeSet<_> =
-            self.servers.usable().filter(has_room).map(|(_, server)| &server.address).collect();
-        addresses.len() > open.members.len()
+        count_distinct(servers.map(|(_, server)| &server.address), open.members.len() + 1)
+            > open.members.len()
     }
 
     /// Returns whether `replicas` servers could take a chunk of `bytes` now.
     pub(crate) fn could_place(&self, cx: &Context, bytes: u64, replicas: u8) -> bool {
-        self.servers_with_room(cx.config.min_free_bytes.saturating_add(bytes)) >= usize::from(replicas)
+        let servers = self.with_room(StorageClass::Standard, cx.config.min_free_bytes.saturating_add(bytes));
+        count_distinct(servers.map(|(id, _)| id), replicas.into()) == usize::from(replicas)
     }
 
     /// Counts the reachable servers that are not draining, and have a durable volume with `floor` bytes free.
     pub(crate) fn servers_with_room(&self, floor: u64) -> usize {
-        let is_memory_durable = self.locations.is_memory_durable();
-        let is_durable =
-            |volume: &VolumeStatus| tier(volume.medium, StorageClass::Standard, is_memory_durable).is_some();
-        self.servers
-            .usable()
-            .filter(|(id, server)| {
-                self.remains_in_cluster(*id) && writable_with_room(server, floor).any(is_durable)
-            })
-            .count()
+        count_distinct(self.with_room(StorageClass::Standard, floor).map(|(id, _)| id), usize::MAX)
     }
+}
+
+/// Counts distinct items, and takes no more from the iterator once there are `max`.
+pub(super) fn count_distinct<T: Ord>(items: impl Iterator<Item = T>, max: usize) -> usize {
+    let mut seen = BTreeSet::new();
+    items.map(|item| seen.insert(item)).filter(|is_new| *is_new).take(max).count()
 }
 
 /// Ranks a medium for a storage class. 0 is best, and `None` means unsuitable.

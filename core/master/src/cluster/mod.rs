@@ -1,16 +1,19 @@
 //! The chunkservers together with their replicas, and the queries that need both. Components that place or move data work on this.
 
+pub(super) mod budget;
 pub(super) mod candidates;
 pub(super) mod features;
 pub(super) mod placement;
+mod pool;
 pub(super) mod racks;
 pub(super) mod replicas;
+pub(super) mod roster;
 pub(super) mod space_demand;
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use core::hash::{Hash, Hasher};
 
+use self::roster::Roster;
 use self::space_demand::SpaceDemands;
 use crate::context::outbox::Outbox;
 use crate::context::{Context, Phase, RECONNECT_TIMEOUT};
@@ -30,16 +33,20 @@ pub(crate) struct Cluster {
     pub(crate) servers: Servers,
     /// The replicas that each chunkserver holds.
     pub(crate) locations: Locations,
+    pub(crate) roster: Roster,
     /// The source of the master's random choices, most of which are choices of chunkservers.
     pub(crate) rng: Rng,
     /// Whether an operator has told this leader that no chunkserver unknown to a restored backup will connect.
     pub(crate) is_restore_finished: bool,
     space_demands: SpaceDemands,
+    /// The work done so far: see [`budget`].
+    work: u64,
 }
 
 impl Hash for Cluster {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Cluster { servers, locations, rng: _, is_restore_finished, space_demands } = self;
+        let Cluster { servers, locations, roster: _, rng: _, is_restore_finished, space_demands, work: _ } =
+            self;
         (servers, locations, is_restore_finished, space_demands).hash(state);
     }
 }
@@ -49,9 +56,11 @@ impl Cluster {
         Cluster {
             servers: Servers::default(),
             locations: Locations::default(),
+            roster: Roster::default(),
             rng,
             is_restore_finished: false,
             space_demands: SpaceDemands::default(),
+            work: 0,
         }
     }
 
@@ -59,6 +68,7 @@ impl Cluster {
     pub(crate) fn reset(&mut self) {
         self.servers = Servers::default();
         self.locations = Locations::default();
+        self.roster = Roster::default();
         self.is_restore_finished = false;
         self.space_demands = SpaceDemands::default();
     }
@@ -132,10 +142,10 @@ impl Cluster {
     /// Fills in the current address of each replica. A server that has not registered since this master
     /// started gets a placeholder.
     pub(super) fn fill_addresses(&self, grant: &mut Grant) {
-        let known: BTreeMap<ServerId, Address> =
-            self.servers.iter().map(|(id, server)| (id, server.address.clone())).collect();
-        let address =
-            |member: &Member| known.get(&member.server).cloned().unwrap_or_else(|| Address::new("unknown"));
+        let address = |member: &Member| match self.servers.by_id(member.server) {
+            Some(server) => server.address.clone(),
+            None => Address::new("unknown"),
+        };
         grant.addresses = grant.members.iter().map(address).collect();
     }
 

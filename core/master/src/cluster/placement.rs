@@ -1,12 +1,23 @@
 //! Replica placement: a pure random choice, weighted by free space and load, that uses distinct addresses and
 //! spreads over racks.
+//!
+//! The search samples servers until it has a few that no other server can outrank. It therefore finds the same racks
+//! and media as a visit of all servers, but visits many only if few can take the replica.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::pool::{Pool, Rack, random_order};
 use super::racks::Spread;
 use cairn_core_types::id::{Address, ServerId, VolumeId};
 use cairn_core_types::rng::Rng;
+
+/// The number of equally ranked servers among which free space and load decide. It also bounds the share of new
+/// replicas that an empty server attracts, to this multiple of the average.
+const CHOICES: usize = 4;
+/// The number of servers that are drawn from a whole pool before its racks are searched one by one. Drawing racks
+/// first would overfill the small ones.
+const DRAWS: usize = 6;
 
 /// A server that could take a replica, and the volume that would hold it.
 #[derive(Clone, Debug, PartialEq, Hash)]
@@ -27,32 +38,109 @@ pub(crate) struct Candidate {
     pub(crate) tier: u8,
 }
 
-/// Picks up to `count` of the candidates, one after the other, each time from a rack with the fewest replicas so far
-/// (counting `existing_racks`), at random with weight `free / (load + 1)`.
-pub(crate) fn choose(
-    candidates: &[Candidate],
-    count: usize,
-    existing_racks: &[String],
-    rng: &mut Rng,
-) -> Vec<Candidate> {
-    let mut spread: Spread<'_> = existing_racks.iter().map(String::as_str).collect();
-    let mut remaining: Vec<&Candidate> = candidates.iter().collect();
-    let any_slow = remaining.iter().any(|candidate| candidate.slow);
-    let mut chosen: Vec<Candidate> = Vec::new();
-    while chosen.len() < count && !remaining.is_empty() {
-        // A writer whose pipeline has a slow server also blames that server's neighbours, so `avoid` ranks
-        // last if any server is slow.
-        let rank = |c: &Candidate| (c.avoid && !any_slow, spread.rack_load(&c.rack), c.tier, c.slow, c.avoid);
-        let best = remaining.iter().map(|c| rank(c)).min().unwrap_or_default();
-        let pool: Vec<usize> = (0..remaining.len()).filter(|&i| rank(remaining[i]) == best).collect();
-        let picked = remaining.remove(pool[weighted(&pool, |&i| weight(remaining[i]), rng)]);
-        spread.add(&picked.rack);
-        // A machine that returns with a blank disk is a new server, and the old one at that address may not
-        // be declared dead yet.
-        remaining.retain(|c| c.address != picked.address);
-        chosen.push(picked.clone());
+/// Lower is better: whether the server is avoided, the replicas in its rack, its tier, whether it is slow, and again
+/// whether it is avoided.
+type Rank = (bool, usize, u8, bool, bool);
+
+/// The servers to choose from.
+pub(super) struct Search<'a> {
+    /// Best first, each with the best tier of the servers that are in no earlier pool.
+    pub(super) pools: &'a [(u8, &'a Pool)],
+    /// The free bytes that a volume needs.
+    pub(super) floor: u64,
+    /// Returns a server's offer, if it can take the replica.
+    pub(super) candidate: &'a mut dyn FnMut(ServerId, &mut Rng) -> Option<Candidate>,
+    /// Whether any server that can take the replica is slow. Called only if an avoided server is sampled.
+    pub(super) is_any_slow: &'a dyn Fn() -> bool,
+}
+
+/// The best candidates so far for one replica.
+#[derive(Default)]
+struct Finalists {
+    rank: Rank,
+    candidates: Vec<Candidate>,
+}
+
+impl Finalists {
+    fn offer(&mut self, rank: Rank, candidate: Candidate) {
+        if self.candidates.is_empty() || rank < self.rank {
+            self.rank = rank;
+            self.candidates.clear();
+        }
+        if rank == self.rank && self.candidates.iter().all(|other| other.server != candidate.server) {
+            self.candidates.push(candidate);
+        }
     }
-    chosen
+
+    /// Whether the search can end, if no server that it has yet to visit ranks better than `bound`.
+    fn suffice(&self, bound: Rank) -> bool {
+        self.candidates.len() >= if self.rank < bound { 1 } else { CHOICES } && self.rank <= bound
+    }
+}
+
+impl Search<'_> {
+    /// Picks up to `count` servers, one after the other, each time from a rack with the fewest replicas so far
+    /// (counting `existing_racks`), at random with weight `free / (load + 1)`.
+    pub(super) fn choose(
+        &mut self,
+        count: usize,
+        existing_racks: &[String],
+        rng: &mut Rng,
+    ) -> Vec<Candidate> {
+        let mut chosen: Vec<Candidate> = Vec::new();
+        while chosen.len() < count {
+            let racks = existing_racks.iter().chain(chosen.iter().map(|picked| &picked.rack));
+            let mut finalists = self.finalists(&racks.map(String::as_str).collect(), &chosen, rng);
+            if finalists.is_empty() {
+                break;
+            }
+            let picked = weighted(&finalists, weight, rng);
+            chosen.push(finalists.swap_remove(picked));
+        }
+        chosen
+    }
+
+    /// Returns some of the best-ranked servers. It searches the racks and pools in the order of their best possible rank.
+    fn finalists(&mut self, spread: &Spread<'_>, chosen: &[Candidate], rng: &mut Rng) -> Vec<Candidate> {
+        let (pools, floor) = (self.pools, self.floor);
+        let mut finalists = Finalists::default();
+        let mut visit = |servers: &mut dyn Iterator<Item = &ServerId>, bound: Rank, rng: &mut Rng| {
+            while !finalists.suffice(bound)
+                && let Some(id) = servers.next()
+            {
+                // A machine that returns with a blank disk is a new server, and the old one at that address may not
+                // be declared dead yet.
+                let is_distinct = |c: &Candidate| chosen.iter().all(|picked| c.address != picked.address);
+                if let Some(c) = (self.candidate)(*id, rng).filter(is_distinct) {
+                    // A writer whose pipeline has a slow server also blames that server's neighbours, so `avoid`
+                    // ranks last if any server is slow.
+                    let is_avoided = c.avoid && !(self.is_any_slow)();
+                    finalists.offer((is_avoided, spread.rack_load(&c.rack), c.tier, c.slow, c.avoid), c);
+                }
+            }
+            finalists.suffice(bound)
+        };
+        'search: for rack_load in 0..=spread.max_load() {
+            for (tier, pool) in pools {
+                let bound = (false, rack_load, *tier, false, false);
+                let is_due = |rack: &&Rack| {
+                    spread.rack_load(&rack.name) == rack_load && rack.with_room(floor).next().is_some()
+                };
+                let mut racks = random_order(&pool.racks, rng).filter(is_due).peekable();
+                if racks.peek().is_some()
+                    && visit(&mut random_order(&pool.servers, rng).take(DRAWS), bound, rng)
+                {
+                    break 'search;
+                }
+                if pool.servers.len() > DRAWS
+                    && racks.any(|rack| visit(&mut random_order(&rack.servers, rng), bound, rng))
+                {
+                    break 'search;
+                }
+            }
+        }
+        finalists.candidates
+    }
 }
 
 /// Returns the free MiB per stream, plus 1 so that every candidate can be chosen.
@@ -81,6 +169,21 @@ mod tests {
     use alloc::format;
     use cairn_core_types::rng::Rng;
     use proptest::prelude::{any, prop_assert_eq, proptest};
+
+    fn choose(all: &[Candidate], count: usize, existing_racks: &[String], rng: &mut Rng) -> Vec<Candidate> {
+        let (mut best, mut any) = (Pool::default(), Pool::default());
+        for c in all {
+            best.update(c.server, None, (c.tier == 0).then_some((&c.rack, c.free)));
+            any.update(c.server, None, Some((&c.rack, c.free)));
+        }
+        let mut search = Search {
+            pools: &[(0, &best), (1, &any)],
+            floor: 0,
+            candidate: &mut |id, _| all.iter().find(|c| c.server == id).cloned(),
+            is_any_slow: &|| all.iter().any(|c| c.slow),
+        };
+        search.choose(count, existing_racks, rng)
+    }
 
     /// `server rack free-GiB load [avoid]` on each line.
     fn parse(table: &str) -> Vec<Candidate> {
@@ -145,7 +248,38 @@ mod tests {
         insta::assert_snapshot!(text.join("\n"));
     }
 
+    #[test]
+    fn racks_get_replicas_in_proportion_to_their_servers() {
+        let rack = |n: u64| if n < 10 { "small" } else { ["a", "b", "c"][n as usize % 3] };
+        let table: String = (0..100).map(|n| format!("{n} {} 10 0\n", rack(n))).collect();
+        let (candidates, rng) = (parse(&table), &mut Rng::new(1));
+        let in_small = (0..1_000).filter(|_| choose(&candidates, 1, &[], rng)[0].rack == "small").count();
+        assert!((70..130).contains(&in_small), "{in_small}");
+    }
+
     proptest! {
+        #[test]
+        fn sampling_finds_the_rank_that_a_visit_of_all_servers_finds(
+            servers in proptest::collection::vec((0_u8..5, 0_u8..8, 0_u8..4, 0_u8..12), 0..40),
+            existing in proptest::collection::vec(0_u8..5, 0..4),
+            seed in any::<u64>(),
+        ) {
+            let mut remaining: Vec<Candidate> = (0..).zip(&servers).map(|(i, (rack, tier, avoid, slow))| Candidate {
+                server: ServerId(i), address: Address::new(&format!("{i}")), volume: VolumeId(0),
+                rack: format!("r{rack}"), free: 1, load: 0, avoid: *avoid == 0, slow: *slow == 0, tier: (*tier > 0).into(),
+            }).collect();
+            let mut racks: Vec<String> = existing.iter().map(|rack| format!("r{rack}")).collect();
+            let any_slow = remaining.iter().any(|c| c.slow);
+            for picked in choose(&remaining, 8, &racks, &mut Rng::new(seed)) {
+                let load = |c: &Candidate| racks.iter().filter(|rack| **rack == c.rack).count();
+                let rank = |c: &Candidate| (c.avoid && !any_slow, load(c), c.tier, c.slow, c.avoid);
+                prop_assert_eq!(Some(rank(&picked)), remaining.iter().map(rank).min());
+                remaining.retain(|c| c.server != picked.server);
+                racks.push(picked.rack);
+            }
+            prop_assert_eq!(remaining.len(), servers.len().saturating_sub(8));
+        }
+
         #[test]
         fn servers_are_distinct_and_racks_spread(
             servers in proptest::collection::vec((0_u8..4, 0_u64..1 << 40, 0_u32..9, any::<bool>()), 0..12),

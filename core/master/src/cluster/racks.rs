@@ -4,11 +4,12 @@
 //! Racks can be added and servers can change racks. A background scan therefore finds chunks that violate the
 //! rule, and rebalancing moves their replicas.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Cluster;
+use super::candidates::count_distinct;
 use crate::context::Context;
 use cairn_core_types::id::{ChunkId, ServerId};
 
@@ -36,6 +37,11 @@ impl<'a> Spread<'a> {
         self.0.get(rack).copied().unwrap_or(0)
     }
 
+    /// Returns the highest number of replicas in one rack.
+    pub(crate) fn max_load(&self) -> usize {
+        self.0.values().copied().max().unwrap_or(0)
+    }
+
     /// Returns whether a replica in `rack` may be dropped. It may not if it is alone there while another rack
     /// has several.
     pub(crate) fn may_lose(&self, rack: &str) -> bool {
@@ -45,11 +51,10 @@ impl<'a> Spread<'a> {
     /// Returns how many more racks a chunk with this number of replicas could span, given the racks that have
     /// room.
     pub(crate) fn lacks<'b>(&self, replicas: usize, with_room: impl Iterator<Item = &'b str>) -> usize {
-        let max = replicas.saturating_sub(self.0.len());
-        if max == 0 {
-            return 0;
-        }
-        with_room.filter(|rack| self.rack_load(rack) == 0).collect::<BTreeSet<_>>().len().min(max)
+        count_distinct(
+            with_room.filter(|rack| self.rack_load(rack) == 0),
+            replicas.saturating_sub(self.0.len()),
+        )
     }
 }
 
@@ -73,12 +78,12 @@ impl Cluster {
         if good.len() < usize::from(target.replicas) {
             return 0;
         }
-        let with_room = self.servers.usable().filter(|(id, server)| {
-            self.remains_in_cluster(*id)
-                && self.fitting_volumes(cx, server, target.class, sealed.length).next().is_some()
-        });
         let spread: Spread<'_> = good.iter().map(|(_, rack)| *rack).collect();
-        spread.lacks(target.replicas.into(), with_room.map(|(_, server)| server.rack.as_str())) as u8
+        let with_room = self
+            .racks_with_room(target.class, cx.config.min_free_bytes.saturating_add(sealed.length))
+            .filter(|(rack, _)| spread.rack_load(rack) == 0)
+            .filter_map(|(rack, mut servers)| servers.next().map(|_| rack));
+        spread.lacks(target.replicas.into(), with_room) as u8
     }
 }
 

@@ -63,12 +63,19 @@ impl Cluster {
     /// Returns whether a `scratch` chunk is known to be lost. This requires all servers to be connected,
     /// since an absent one may still have it.
     pub(crate) fn is_lost_scratch(&self, cx: &Context, chunk: ChunkId) -> bool {
+        self.is_unreadable_scratch(cx, chunk) && self.knows_all_replicas(cx)
+    }
+
+    /// Returns whether a sealed `scratch` chunk has no known replica that can be read.
+    pub(crate) fn is_unreadable_scratch(&self, cx: &Context, chunk: ChunkId) -> bool {
         let is_scratch = |entry: &Chunk| entry.class == StorageClass::Scratch && entry.open().is_none();
         cx.catalog.chunk(chunk).as_ref().is_some_and(is_scratch)
-            && self.have_all_servers_reported(cx)
-            && self.servers.iter().all(|(_, server)| server.live && server.peer.is_some())
             && !self.locations.is_readable(chunk, cx.expected(chunk))
-            && self.locations.good(chunk, cx.expected(chunk)) == 0
+    }
+
+    /// Returns whether all servers are connected and have reported. This visits each of them.
+    pub(crate) fn knows_all_replicas(&self, cx: &Context) -> bool {
+        self.have_all_servers_reported(cx) && self.servers.iter().all(|(_, server)| server.is_usable())
     }
 
     /// Returns the live servers of an open chunk, primary first.

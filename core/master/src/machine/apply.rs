@@ -268,6 +268,7 @@ impl Master {
 
     fn on_drain(&mut self, server: ServerId, draining: bool, effects: &mut MasterEffects) {
         self.cluster.locations.set_draining(server, draining);
+        self.cluster.update_roster(server);
         self.leader.stripes.detect_layout_change(&self.cx, &self.cluster);
         let state = if draining { "is being drained for removal" } else { "is no longer being drained" };
         effects.note(Level::Info, format!("{server} {state}"));

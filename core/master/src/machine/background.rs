@@ -33,6 +33,8 @@ pub struct ServerView<'a> {
     pub rack: &'a str,
     pub is_connected: bool,
     pub is_draining: bool,
+    /// Whether it has sent a complete block report in its current session.
+    pub has_reported: bool,
     /// Its volumes, with the space that the master has reserved already subtracted.
     pub volumes: &'a [VolumeStatus],
 }
@@ -99,6 +101,7 @@ impl<'a> Background<'a> {
             rack: &server.rack,
             is_connected: server.peer.is_some(),
             is_draining: !cluster.remains_in_cluster(id),
+            has_reported: cluster.locations.has_reported_all(id),
             volumes: &server.volumes,
         })
         .collect()

@@ -4,23 +4,30 @@
 //! A copy counts only after its target reports that it was synced and read back (chunk protocol, rule 16). A
 //! copy that fails or times out is retried with other servers.
 
+mod limits;
 mod moves;
+mod queue;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cell::Cell;
 
 use smallvec::SmallVec;
 
+use self::limits::Doubts;
+pub(crate) use self::limits::{base_limit, max_repairs};
 use self::moves::Moves;
 pub(crate) use self::moves::{MoveOrder, PlannedMove};
+pub(crate) use self::queue::Position;
+use self::queue::{Obstacle, Queue};
 use crate::cluster::Cluster;
-use crate::cluster::placement;
+use crate::cluster::candidates::Wanted;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
+use crate::locations::Quality;
 use crate::locations::small_sort::sort_few;
-use crate::locations::{Locations, Quality};
 use crate::servers::Server;
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{Address, ChunkId, ServerId};
@@ -45,14 +52,31 @@ struct Copy {
 
 type Servers = SmallVec<[ServerId; 8]>;
 
+impl Copy {
+    /// Returns the servers on which this copy takes a stream, each once.
+    fn servers(&self, target: ServerId) -> Servers {
+        let mut servers = Servers::from_slice(&[target]);
+        for source in &self.sources {
+            if !servers.contains(source) {
+                servers.push(*source);
+            }
+        }
+        servers
+    }
+}
+
 /// The copies in flight, and the chunks and servers that are backing off after a failure.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Repair {
     copies: BTreeMap<(ChunkId, ServerId), Copy>,
+    /// The number of copies to or from each server that has any.
+    streams: BTreeMap<ServerId, usize>,
+    /// The number of copies that are not moves.
+    repairs: usize,
     delayed: BTreeMap<ChunkId, Time>,
     failed: BTreeMap<(ChunkId, ServerId), Time>,
-    /// The cursor of the rotation through the less endangered chunks.
-    cursor: (u8, ChunkId),
+    pub(crate) queue: Queue,
+    doubts: Doubts,
     moves: Moves,
     done: u64,
     errors: u64,
@@ -66,16 +90,42 @@ pub(crate) struct CopyResult {
 }
 
 impl Repair {
-    /// Returns the chunks for this step: the most endangered ones, and as many others in rotation, so that
-    /// chunks that cannot be repaired now do not starve the rest.
-    pub(crate) fn round(&mut self, locations: &Locations, budget: usize) -> Vec<ChunkId> {
-        let mut due: Vec<ChunkId> = locations.index().endangered().take(budget).collect();
-        let rotation: Vec<(u8, ChunkId)> =
-            locations.index().endangered_after(self.cursor).take(budget).collect();
-        self.cursor = if rotation.len() < budget { <_>::default() } else { rotation[rotation.len() - 1] };
-        due.extend(rotation.into_iter().map(|(_, chunk)| chunk));
-        due.retain(|chunk| !self.delayed.contains_key(chunk));
-        due
+    /// Observes which servers are absent or still reporting. The master calls this in every background step.
+    pub(crate) fn observe_servers(&mut self, cx: &Context, cluster: &Cluster) {
+        self.doubts.update(cx, cluster);
+    }
+
+    /// Returns whether this leader has stopped waiting for its first block reports.
+    pub(crate) fn has_reports(&self) -> bool {
+        self.doubts.has_reports
+    }
+
+    /// Returns whether the cluster's limit allows another repair. Data `is_critical` if one more failure loses it.
+    pub(crate) fn has_free_stream(&self, cx: &Context, cluster: &Cluster, is_critical: bool) -> bool {
+        let is_slowed = self.doubts.is_outage && !is_critical;
+        self.repairs < if is_slowed { base_limit(cx) } else { max_repairs(cx, cluster) }
+    }
+
+    fn add_copy(&mut self, chunk: ChunkId, target: ServerId, copy: Copy) {
+        let previous = self.remove_copy(chunk, target);
+        invariant!(previous.is_none() || copy.moves, "{target} is already receiving {chunk}");
+        for server in copy.servers(target) {
+            *self.streams.entry(server).or_default() += 1;
+        }
+        self.repairs += usize::from(!copy.moves);
+        self.copies.insert((chunk, target), copy);
+    }
+
+    fn remove_copy(&mut self, chunk: ChunkId, target: ServerId) -> Option<Copy> {
+        let copy = self.copies.remove(&(chunk, target))?;
+        for server in copy.servers(target) {
+            match self.streams.get_mut(&server) {
+                Some(streams @ 2..) => *streams -= 1,
+                _ => _ = self.streams.remove(&server),
+            }
+        }
+        self.repairs -= usize::from(!copy.moves);
+        Some(copy)
     }
 
     /// Postpones the repair of a chunk until `until`.
@@ -93,7 +143,7 @@ impl Repair {
 
     /// Returns the number of repairs in flight, excluding moves.
     pub(crate) fn in_flight(&self) -> usize {
-        self.copies.values().filter(|copy| !copy.moves).count()
+        self.repairs
     }
 
     /// Returns the targets of a chunk's copies in flight.
@@ -111,7 +161,7 @@ impl Repair {
         self.delayed.remove(&chunk);
         let targets: Vec<ServerId> = self.targets(chunk).collect();
         for target in targets {
-            self.copies.remove(&(chunk, target));
+            self.remove_copy(chunk, target);
         }
     }
 
@@ -132,20 +182,15 @@ impl Repair {
         sources: Vec<ServerId>,
         deadline: Time,
     ) {
-        let previous =
-            self.copies.insert((chunk, target), Copy { sources: sources.into(), deadline, moves: false });
-        invariant!(previous.is_none(), "{target} is already receiving {chunk}");
+        self.add_copy(chunk, target, Copy { sources: sources.into(), deadline, moves: false });
     }
 
     pub(super) fn streams(&self, server: ServerId) -> usize {
-        self.copies
-            .iter()
-            .filter(|((_, target), copy)| *target == server || copy.sources.contains(&server))
-            .count()
+        self.streams.get(&server).copied().unwrap_or(0)
     }
 
     fn fail(&mut self, now: Time, chunk: ChunkId, target: ServerId) {
-        if self.copies.remove(&(chunk, target)).is_some() {
+        if self.remove_copy(chunk, target).is_some() {
             self.errors += 1;
             self.failed.insert((chunk, target), now + AVOID_TTL);
             self.delayed.insert(chunk, now + RETRY_DELAY);
@@ -190,16 +235,37 @@ impl Repair {
         }
     }
 
+    /// Starts the copies that a chunk needs, and queues it if some have to wait for a stream.
     pub(super) fn repair_chunk(
         &mut self,
         cx: &Context,
         cluster: &mut Cluster,
-        chunk: ChunkId,
+        position: Position,
         out: &mut Outbox,
     ) {
-        let expected = cx.expected(chunk);
-        let Some((sealed, storage_target)) = expected else { return };
+        cluster.spend(1);
+        let obstacle = self.start_copies(cx, cluster, position, out);
+        self.queue.requeue(position, obstacle);
+    }
 
+    /// Removes a chunk from the queues, because its stripe repairs it.
+    pub(super) fn skip_chunk(&mut self, position: Position) {
+        self.queue.requeue(position, None);
+    }
+
+    /// Returns `None` if the chunk needs no further copy, or if a free stream would not help it.
+    fn start_copies(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        (good, chunk): Position,
+        out: &mut Outbox,
+    ) -> Option<Obstacle> {
+        if self.is_delayed(chunk) {
+            return None;
+        }
+        let expected = cx.expected(chunk);
+        let (sealed, storage_target) = expected?;
         let replicas = cluster.locations.replicas(chunk, expected);
         let mut holders = Servers::default();
         for (_, replica) in replicas.iter().filter(|(quality, _)| *quality != Quality::Bad) {
@@ -212,24 +278,14 @@ impl Repair {
         let targets: Servers = self.targets(chunk).filter(counts).collect();
         let wanted = usize::from(storage_target.replicas).saturating_sub(holders.len() + targets.len());
         if wanted == 0 {
-            return;
+            return None;
         }
-        let blocks_copy = |id: &ServerId| {
-            replicas
-                .iter()
-                .any(|found| found.1.server == *id && cluster.locations.blocks_copy(found, storage_target))
-        };
+        let is_critical = good <= 1;
+        if !self.has_free_stream(cx, cluster, is_critical) {
+            return Some(Obstacle::Streams);
+        }
         let has_any =
             |id: ServerId| replicas.iter().any(|(quality, r)| *quality != Quality::Bad && r.server == id);
-        let is_target = |id: &ServerId| self.targets(chunk).any(|target| target == *id);
-        let can_receive = |id: &ServerId| {
-            cluster.remains_in_cluster(*id) && !blocks_copy(id) && !is_target(id) && !self.is_busy(cx, *id)
-        };
-        let eligible: Servers = cluster.servers.usable().map(|(id, _)| id).filter(can_receive).collect();
-        // Return early: while servers are down, there may be many such chunks and no target for any of them.
-        if eligible.is_empty() {
-            return;
-        }
         let mut sources: Vec<(Quality, usize, ServerId, Address)> = replicas
             .iter()
             .filter(|(quality, _)| *quality != Quality::Bad)
@@ -237,20 +293,27 @@ impl Repair {
                 let server = cluster.servers.by_id(r.server).filter(|s| s.is_usable())?;
                 Some((*quality, self.streams(r.server), r.server, server.address.clone()))
             })
-            .filter(|(_, _, id, _)| !self.is_busy(cx, *id))
             .collect();
+        let busy: Servers =
+            sources.extract_if(.., |source| self.is_busy(cx, source.2)).map(|s| s.2).collect();
         cluster.rng.shuffle(&mut sources);
         sort_few(&mut sources, |(quality, streams, ..)| (*quality, *streams));
-        let Some(first_source) = sources.first().map(|s| s.2) else { return };
+        let Some(first_source) = sources.first().map(|s| s.2) else { return Some(Obstacle::Sources(busy)) };
+        let blocking = replicas.iter().filter(|found| cluster.locations.blocks_copy(found, storage_target));
+        let excluded: Servers =
+            blocking.map(|(_, replica)| replica.server).chain(self.targets(chunk)).collect();
+        let has_busy_target = Cell::new(false);
+        let can_receive = |id: ServerId, _: &Server| {
+            let is_possible = !excluded.contains(&id);
+            let is_busy = is_possible && self.is_busy(cx, id);
+            has_busy_target.set(has_busy_target.get() || is_busy);
+            is_possible && !is_busy
+        };
         let avoid: Vec<ServerId> = self.failed_for(chunk).collect();
-        let candidates = cluster.candidates_with(
-            cx.config.min_free_bytes.saturating_add(sealed.length),
-            storage_target.class,
-            &avoid,
-            |id| eligible.contains(&id),
-        );
         let racks = cluster.racks_of(holders.iter().chain(&targets).copied());
-        let chosen = placement::choose(&candidates, wanted, &racks, &mut cluster.rng);
+        let one = Wanted::one(cx.config.min_free_bytes.saturating_add(sealed.length), storage_target.class);
+        let chosen =
+            cluster.place(Wanted { count: wanted, racks: &racks, avoid: &avoid, ..one }, can_receive);
         let planned_racks: Vec<&String> =
             racks.iter().chain(chosen.iter().map(|target| &target.rack)).collect();
         let defers_last = !chosen.is_empty() && self.awaits_other_rack(cx, cluster, chunk, &planned_racks);
@@ -259,28 +322,25 @@ impl Repair {
         let addresses: Vec<Address> = sources.into_iter().map(|s| s.3).collect();
         for target in chosen.into_iter().take(count) {
             let Some(peer) = cluster.servers.peer(target.server) else {
-                return invariant_violated!(
-                    out,
-                    "{} was chosen for a copy, but is not connected",
-                    target.server
-                );
+                invariant_violated!(out, "{} was chosen for a copy, but is not connected", target.server);
+                return None;
             };
             // All these copies read from one source, so an earlier one may have taken its last stream.
-            if self.in_flight() >= cx.config.repair_streams as usize || self.is_busy(cx, first_source) {
-                return;
+            if !self.has_free_stream(cx, cluster, is_critical) || self.is_busy(cx, first_source) {
+                return Some(Obstacle::Streams);
             }
             reached!("repair.copy");
             self.moves.forget(chunk);
             let deadline = cx.now + ms(cx.config.repair_timeout_ms);
             let copy = Copy { sources: [first_source].into_iter().collect(), deadline, moves: false };
-            let previous = self.copies.insert((chunk, target.server), copy);
-            invariant!(previous.is_none(), "{} is already receiving {chunk}", target.server);
+            self.add_copy(chunk, target.server, copy);
             cluster.servers.reserve(target.server, target.volume, sealed.length);
             let sources = addresses.clone();
             let tokens = tokens.clone();
             let moves = has_any(target.server);
             out.send(peer, ToServer::Copy { sealed, sources, tokens, volume: target.volume, moves });
         }
+        (count < wanted && has_busy_target.get()).then_some(Obstacle::Streams)
     }
 
     /// Returns whether a server has reached its limit of concurrent copies.
@@ -297,9 +357,8 @@ impl Repair {
             self.fail(cx.now, chunk, server);
             return false;
         }
-        if self.copies.remove(&(chunk, server)).is_none() {
-            return false;
-        }
+        let Some(copy) = self.remove_copy(chunk, server) else { return false };
+        self.queue.on_copy_done(copy.servers(server));
         self.done += 1;
         true
     }
@@ -319,52 +378,14 @@ impl Repair {
     fn awaits_other_rack(&self, cx: &Context, cluster: &Cluster, chunk: ChunkId, racks: &[&String]) -> bool {
         let Some((sealed, storage_target)) = cx.expected(chunk) else { return false };
         let Some(&rack) = racks.first() else { return false };
-        let could_take = |(id, server): (ServerId, &Server)| {
-            server.rack != *rack
-                && cluster.remains_in_cluster(id)
-                && self.failed_for(chunk).all(|failed| failed != id)
-                && cluster.fitting_volumes(cx, server, storage_target.class, sealed.length).next().is_some()
-        };
+        let floor = cx.config.min_free_bytes.saturating_add(sealed.length);
+        let could_take = |(id, _): (ServerId, &Server)| self.failed_for(chunk).all(|failed| failed != id);
         storage_target.group.is_some()
             && storage_target.replicas > 1
             && racks.len() >= storage_target.replicas.into()
             && racks.iter().all(|other| *other == rack)
-            && cluster.servers.usable().any(could_take)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use alloc::collections::BTreeSet;
-
-    use crate::locations::StorageTarget;
-    use cairn_core_types::id::{ChunkVersion, VolumeId};
-    use cairn_core_types::message::{ReplicaReport, ReplicaState, SealedChunk, StorageClass};
-
-    #[test]
-    fn repair_rotation_reaches_every_under_replicated_chunk() {
-        let mut locations = Locations::default();
-        for chunk in (1..=10).map(ChunkId) {
-            let sealed = SealedChunk { chunk, version: ChunkVersion(2), length: 10, crc: 7 };
-            let replica = ReplicaReport {
-                chunk,
-                volume: VolumeId(1),
-                version: sealed.version,
-                length: sealed.length,
-                crc: sealed.crc,
-                state: ReplicaState::Sealed,
-            };
-            let storage_target = StorageTarget { replicas: 3, class: StorageClass::Standard, group: None };
-            locations.set(ServerId(1), replica, Some((sealed, storage_target)));
-        }
-        let mut repair = Repair::default();
-        let mut visited = BTreeSet::new();
-        for _ in 0..5 {
-            let round = repair.round(&locations, 2);
-            assert!(round.len() <= 4 && round.starts_with(&[ChunkId(1), ChunkId(2)]), "{round:?}");
-            visited.extend(round);
-        }
-        assert_eq!(visited.len(), 10);
+            && cluster
+                .racks_with_room(storage_target.class, floor)
+                .any(|(other, mut servers)| other != rack && servers.any(could_take))
     }
 }

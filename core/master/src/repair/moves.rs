@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::{Copy, Repair};
+use super::{Copy, Repair, max_repairs};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
@@ -14,8 +14,8 @@ use cairn_core_types::id::{Address, ChunkId, ServerId, VolumeId};
 use cairn_core_types::message::{SealedChunk, ToServer};
 use cairn_core_types::time::{Span, Time};
 
-/// The maximum number of moves in flight. The main limit is on their bytes, which lets many small chunks move
-/// at once.
+/// The maximum number of moves in flight, unless the cluster allows more of any size. The main limit is on their
+/// bytes, which lets many small chunks move at once.
 const MAX_MOVES: usize = 256;
 /// The number of heartbeats after which a disk's reported usage reflects a dropped replica.
 const USAGE_LAG_HEARTBEATS: u64 = 2;
@@ -60,6 +60,9 @@ pub(crate) struct Moves {
     /// Bytes that have left a volume but may not be reflected in its reported usage yet, with the time at
     /// which the entry expires.
     departed: Vec<(Time, VolumeId, u64)>,
+    /// The bytes of `moves`, and per volume those of `moves` and `departed`. Each background step recomputes both.
+    moving_bytes: u64,
+    leaving_bytes: BTreeMap<VolumeId, u64>,
     /// Total bytes for which moves were ordered.
     pub(super) moved: u64,
 }
@@ -89,16 +92,20 @@ impl Moves {
         self.moves.get(&chunk).map(|planned| (planned.from, planned.volume))
     }
 
-    /// Per volume, the bytes that are moving away, or have moved and may still be reported as used.
-    pub(crate) fn leaving_bytes(&self) -> BTreeMap<VolumeId, u64> {
-        let mut leaving: BTreeMap<VolumeId, u64> = BTreeMap::new();
+    /// The bytes that are moving off a volume, or have moved and may still be reported as used.
+    pub(crate) fn leaving_bytes(&self, volume: VolumeId) -> u64 {
+        self.leaving_bytes.get(&volume).copied().unwrap_or(0)
+    }
+
+    fn recount_bytes(&mut self) {
+        self.moving_bytes = self.moves.values().map(|planned| planned.bytes).fold(0, u64::saturating_add);
+        self.leaving_bytes.clear();
         let in_flight = self.moves.values().map(|planned| (planned.volume, planned.bytes));
         for (volume, bytes) in
             in_flight.chain(self.departed.iter().map(|(_, volume, bytes)| (*volume, *bytes)))
         {
-            *leaving.entry(volume).or_default() += bytes;
+            *self.leaving_bytes.entry(volume).or_default() += bytes;
         }
-        leaving
     }
 }
 
@@ -122,16 +129,15 @@ impl Repair {
             cx.now < planned.until && is_in_flight
         });
         moves.throttled_until.retain(|_, until| cx.now < *until);
+        moves.recount_bytes();
     }
 
-    /// Returns whether another move may start. A few moves of any size are allowed, and more while their
-    /// total is below one second of background bandwidth.
-    pub(crate) fn has_room_for_moves(&self, cx: &Context) -> bool {
-        let moves = &self.moves.moves;
-        let bytes = moves.values().map(|planned| planned.bytes).fold(0, u64::saturating_add);
-        let always_allowed = (cx.config.repair_streams as usize / 4).max(1);
-        moves.len() < always_allowed
-            || moves.len() < MAX_MOVES && bytes < cx.config.background_bytes_per_second
+    /// Returns whether another move may start. A quarter as many as repairs are allowed at any size, and more while
+    /// their total is below one second of background bandwidth.
+    pub(crate) fn has_room_for_moves(&self, cx: &Context, cluster: &Cluster) -> bool {
+        let Moves { moves, moving_bytes, .. } = &self.moves;
+        moves.len() < (max_repairs(cx, cluster) / 4).max(1)
+            || moves.len() < MAX_MOVES && *moving_bytes < cx.config.background_bytes_per_second
     }
 
     pub(crate) fn begin_move(
@@ -153,6 +159,8 @@ impl Repair {
         [from.server, to].into_iter().for_each(|end| self.charge_bandwidth(cx, end, sealed.length));
         let moves = &mut self.moves;
         moves.moved = moves.moved.saturating_add(sealed.length);
+        moves.moving_bytes = moves.moving_bytes.saturating_add(sealed.length);
+        *moves.leaving_bytes.entry(from.report.volume).or_default() += sealed.length;
         let timeout = cx.config.repair_timeout_ms.saturating_add(cx.config.dead_after_ms);
         let until = cx.now + Span::from_ms(timeout);
         moves.moves.insert(
@@ -203,8 +211,7 @@ impl Repair {
         let address = |id: &ServerId| Some(cluster.servers.by_id(*id)?.address.clone());
         let sources: Vec<Address> = holders.iter().filter_map(address).collect();
         let deadline = cx.now + ms(cx.config.repair_timeout_ms);
-        self.copies
-            .insert((chunk, target), Copy { sources: [source].into_iter().collect(), deadline, moves: true });
+        self.add_copy(chunk, target, Copy { sources: [source].into_iter().collect(), deadline, moves: true });
         cluster.servers.reserve(target, volume, sealed.length);
         let moves = holders.contains(&target);
         out.send(peer, ToServer::Copy { sealed, sources, tokens, volume, moves });

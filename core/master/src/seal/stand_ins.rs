@@ -7,7 +7,8 @@ use super::SealEnv;
 use super::ballot::Ballot;
 use super::task::{RESEND_INTERVAL, SealTask};
 use super::votes::{Prefix, class_of, crc_of, holders_of, is_completion_failing};
-use crate::cluster::{Cluster, placement};
+use crate::cluster::Cluster;
+use crate::cluster::candidates::Wanted;
 use crate::servers::Server;
 use cairn_core_types::id::ServerId;
 use cairn_core_types::message::Member;
@@ -62,16 +63,12 @@ impl SealTask {
         let SealEnv { cx, cluster, .. } = env;
         let current_servers: Vec<ServerId> = self.grant.members.iter().map(|member| member.server).collect();
         let min_free_bytes = cx.config.min_free_bytes.saturating_add(length);
-        let mut candidates =
-            cluster.candidates_among(min_free_bytes, class_of(cx, self.chunk), &current_servers, |id, _| {
-                !current_servers.contains(&id)
-            });
-        if candidates.iter().any(|candidate| cluster.remains_in_cluster(candidate.server)) {
-            candidates.retain(|candidate| cluster.remains_in_cluster(candidate.server));
-        }
         let racks = cluster.racks_of(current_servers.iter().copied());
-        let chosen = placement::choose(&candidates, 1, &racks, &mut cluster.rng);
-        let Some(member) = chosen.first().and_then(|candidate| cluster.member(candidate)) else {
+        let wanted = Wanted { racks: &racks, ..Wanted::one(min_free_bytes, class_of(cx, self.chunk)) };
+        let chosen = [false, true].into_iter().find_map(|allows_draining| {
+            cluster.place(Wanted { allows_draining, ..wanted }, |id, _| !current_servers.contains(&id)).pop()
+        });
+        let Some(member) = chosen.and_then(|candidate| cluster.member(&candidate)) else {
             self.add_new_incarnations(env);
             return self.restore_damaged(env, length);
         };

@@ -54,10 +54,7 @@ impl Report<'_> {
         file: FileId,
     ) -> Result<FileSystemStatus, MasterError> {
         let [bytes, inodes] = self.cx.catalog.capacities_for(identity, file)?;
-        let live = self.cluster.servers.iter().map(|(_, server)| server).filter(|server| server.live);
-        let (cluster_bytes, cluster_free_bytes) = live.fold((0_u64, 0_u64), |(total, free), server| {
-            (total.saturating_add(server.total_bytes()), free.saturating_add(server.free_bytes()))
-        });
+        let (cluster_bytes, cluster_free_bytes) = self.cluster.roster.space();
         let in_cluster = cluster_free_bytes / u64::from(self.cx.config.replication.max(1));
         let counts = self.cx.catalog.counts();
         Ok(FileSystemStatus {

@@ -3,10 +3,11 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use super::env::ReplicaView;
 use super::shards;
 use crate::cluster::Cluster;
 use crate::context::Context;
-use crate::locations::{Quality, Replica};
+use crate::locations::{Quality, Replica, StorageTarget};
 use crate::repair::Repair;
 use crate::servers::Server;
 use cairn_core_types::id::{ChunkId, ServerId};
@@ -25,40 +26,55 @@ pub struct CopyPlaces<'a> {
 
 /// Returns whether an under-replicated chunk is being copied or could be.
 pub(crate) fn has_repair_work(cx: &Context, cluster: &Cluster, repair: &Repair) -> bool {
-    let budget = cx.config.step_budget as usize;
-    let endangered: Vec<ChunkId> = cluster.locations.index().endangered().take(budget).collect();
+    let index = cluster.locations.index();
+    let has_target = |chunk: ChunkId| {
+        let Some((sealed, target)) = cx.expected(chunk) else { return false };
+        let floor = cx.config.min_free_bytes.saturating_add(sealed.length);
+        let (_, is_free) = taken_and_free(ReplicaView { cx, cluster, repair }, sealed, target);
+        cluster.with_room(target.class, floor).any(|(id, _)| is_free(id))
+    };
     repair.in_flight() > 0
-        || endangered.len() == budget
-        || endangered.into_iter().any(|chunk| !copy_places(cx, cluster, repair, chunk).free.is_empty())
+        || index.to_copy() >= cx.config.step_budget.into()
+        || index.endangered().any(has_target)
 }
 
-/// Returns the servers that have or are receiving a sealed chunk, and those that could take a copy now.
-pub(crate) fn copy_places<'a>(
-    cx: &Context,
-    cluster: &'a Cluster,
-    repair: &Repair,
-    chunk: ChunkId,
-) -> CopyPlaces<'a> {
-    let expected = cx.expected(chunk);
-    let Some((SealedChunk { length: bytes, .. }, target)) = expected else {
-        return CopyPlaces { taken: Vec::new(), free: Vec::new(), leaves: None };
-    };
-    let replicas = cluster.locations.replicas(chunk, expected);
+/// Returns the servers that have or are receiving a chunk, and a predicate for the others that may take a copy if
+/// they have room.
+fn taken_and_free(
+    view: ReplicaView<'_>,
+    sealed: SealedChunk,
+    target: StorageTarget,
+) -> (BTreeSet<ServerId>, impl Fn(ServerId) -> bool) {
+    let (ReplicaView { cx, cluster, repair }, chunk) = (view, sealed.chunk);
+    let replicas = cluster.locations.replicas(chunk, Some((sealed, target)));
     let holds = |(quality, r): &&(Quality, Replica)| {
         *quality != Quality::Bad && cluster.locations.is_durable_for(r, target)
     };
     let holders = replicas.iter().filter(holds).map(|(_, r)| r.server);
     let taken: BTreeSet<ServerId> =
         holders.chain(repair.targets(chunk)).filter(|id| cluster.remains_in_cluster(*id)).collect();
-    let failed: BTreeSet<ServerId> = repair.failed_for(chunk).collect();
-    let rack = |id: &ServerId| Some((*id, cluster.rack_of(*id)?));
+    let excluded: BTreeSet<ServerId> = taken.iter().copied().chain(repair.failed_for(chunk)).collect();
     let is_barred = shards::excluded_servers_for(cx, cluster, repair, chunk, target);
+    (taken, move |id| !excluded.contains(&id) && !repair.is_busy(cx, id) && !is_barred(id))
+}
+
+/// Returns the servers that have or are receiving a sealed chunk, and those that could take a copy now.
+/// This visits all servers, so that a checker does not depend on the roster.
+pub(crate) fn copy_places<'a>(
+    cx: &Context,
+    cluster: &'a Cluster,
+    repair: &Repair,
+    chunk: ChunkId,
+) -> CopyPlaces<'a> {
+    let Some((sealed, target)) = cx.expected(chunk) else {
+        return CopyPlaces { taken: Vec::new(), free: Vec::new(), leaves: None };
+    };
+    let (taken, is_free) = taken_and_free(ReplicaView { cx, cluster, repair }, sealed, target);
+    let rack = |id: &ServerId| Some((*id, cluster.rack_of(*id)?));
     let can_receive = |(id, server): &(ServerId, &Server)| {
-        let is_excluded =
-            taken.contains(id) || failed.contains(id) || repair.is_busy(cx, *id) || is_barred(*id);
-        !is_excluded
+        is_free(*id)
             && cluster.remains_in_cluster(*id)
-            && cluster.fitting_volumes(cx, server, target.class, bytes).next().is_some()
+            && cluster.fitting_volumes(cx, server, target.class, sealed.length).next().is_some()
     };
     let free =
         cluster.servers.usable().filter(can_receive).map(|(id, server)| (id, server.rack.as_str())).collect();

@@ -9,6 +9,7 @@ use core::ops::Bound;
 use super::env::ReplicaView;
 use super::placement::{ShardLocation, assign_servers, fits_racks, is_complete};
 use super::risk::{self, Layout, Tolerances};
+use super::schedule::STRIPES_PER_STEP;
 use super::select::code;
 use super::tolerance::guarantee;
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
@@ -23,8 +24,6 @@ use cairn_core_types::time::Time;
 
 /// The repair priority of stripes that are not urgent, or that have already lost data. It sorts last.
 const LOWEST_PRIORITY: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
-/// One repair step handles this many of the most endangered stripes, and as many others in rotation.
-const STRIPES_PER_STEP: usize = 32;
 /// The maximum number of shards that are queued for reconstruction on behalf of readers.
 const MAX_REQUESTED_SHARDS: usize = 256;
 
@@ -109,6 +108,10 @@ pub(super) struct Health {
     /// background scan over all stripes.
     cursor: (FaultTolerance, ChunkId),
     scan_cursor: ChunkId,
+    /// The cursor of the rotation through the stripes that are as endangered as the first.
+    urgent_cursor: ChunkId,
+    /// When a background step last looked for absent servers, and since when the latest of them was absent.
+    pub(super) absence: (Time, Option<Time>),
     /// Unavailable shards that readers are waiting for.
     pub(super) requested_shards: BTreeSet<ChunkId>,
     /// Whether every stripe has been assessed once since this master became the leader.
@@ -159,23 +162,26 @@ impl Health {
         );
     }
 
-    /// Returns the stripes for one repair step, each with the number of server failures that it survives. The
-    /// most endangered comes last.
-    pub(crate) fn round(&mut self) -> Vec<(u8, ChunkId)> {
-        let rotation: Vec<_> = self
-            .order
-            .range((Bound::Excluded(self.cursor), Bound::Unbounded))
-            .take(STRIPES_PER_STEP)
-            .collect();
-        self.cursor =
-            if rotation.len() < STRIPES_PER_STEP { <_>::default() } else { *rotation[STRIPES_PER_STEP - 1] };
+    /// Returns the stripes for one repair step, each with the number of server failures that it survives: the `count`
+    /// most endangered, as many that are equally endangered in rotation, and as many of all in rotation. The most
+    /// endangered comes last.
+    pub(super) fn round(&mut self, count: usize) -> Vec<(u8, ChunkId)> {
+        let Some(&(first, _)) = self.order.first() else { return Vec::new() };
+        let after =
+            |cursor| self.order.range((Bound::Excluded(cursor), Bound::Unbounded)).copied().take(count);
+        // The first stripes stay in place while they are being repaired, and the streams may suffice for many more.
+        let urgent: Vec<_> =
+            after((first, self.urgent_cursor)).take_while(|(priority, _)| *priority == first).collect();
+        let rotation: Vec<_> = after(self.cursor).collect();
+        self.urgent_cursor = urgent.get(count - 1).map_or(ChunkId(0), |(_, stripe_id)| *stripe_id);
+        self.cursor = rotation.get(count - 1).copied().unwrap_or_default();
         let mut all: BTreeSet<_> =
-            self.order.iter().take(STRIPES_PER_STEP).chain(rotation).copied().collect();
+            self.order.iter().copied().take(count).chain(urgent).chain(rotation).collect();
         // Their data takes the most space that it ever does, so they do not wait for the cursor.
         all.extend(
             self.finished
                 .iter()
-                .take(STRIPES_PER_STEP)
+                .take(count)
                 .filter_map(|stripe_id| Some((self.flagged.get(stripe_id)?.priority, *stripe_id))),
         );
         all.into_iter().rev().map(|(priority, stripe_id)| (priority.servers, stripe_id)).collect()

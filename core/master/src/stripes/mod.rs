@@ -1,8 +1,8 @@
 //! Erasure-coded stripes (`docs/internals/erasure-coding.md`).
 //!
 //! [`Stripes`] is the entry point for the rest of the master. `select.rs` chooses the chunks for new stripes,
-//! `encode.rs` orders their parity, `health.rs` tracks the stripes that need work, and `repair.rs` repairs
-//! them. They share the queries in `shards.rs`.
+//! `encode.rs` orders their parity, `health.rs` tracks the stripes that need work, `schedule.rs` decides
+//! their turn, and `repair.rs` repairs them. They share the queries in `shards.rs`.
 
 pub(super) mod assessment;
 pub(super) mod copy_places;
@@ -14,12 +14,12 @@ pub(super) mod placement;
 mod repair;
 mod restore;
 mod risk;
+mod schedule;
 pub(super) mod select;
 pub(super) mod shards;
 mod tolerance;
 
 use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
 
 use self::encode::Encoder;
 pub(super) use self::encode::ShardResponse;
@@ -100,11 +100,6 @@ impl Stripes {
     /// Whether the search for new stripes has nothing left to find.
     pub(crate) fn is_idle(&self) -> bool {
         self.encoder.round.is_idle()
-    }
-
-    /// The stripes for one repair step: see [`Health::round`].
-    pub(crate) fn repair_round(&mut self) -> Vec<(u8, ChunkId)> {
-        self.health.round()
     }
 
     /// A reader waits for a shard whose chunkserver is unreachable.

@@ -4,6 +4,7 @@
 //! A stripe that cannot be made complete is dissolved: its chunks get their replicas back, and only then is
 //! its parity deleted.
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -14,10 +15,10 @@ use super::restore::{self, Remedy, SAFE_TOLERANCE};
 use super::shards::Computation;
 use super::tolerance::on_fullest_server;
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
-use crate::cluster::placement;
+use crate::cluster::candidates::Wanted;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::repair::MoveOrder;
+use crate::repair::{MoveOrder, base_limit};
 use crate::servers::Server;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::parity_of;
@@ -26,6 +27,9 @@ use cairn_core_types::id::{ChunkId, ServerId, VolumeId};
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{SealedChunk, StorageClass, ToServer};
 use cairn_core_types::{invariant_violated, reached};
+
+/// The number of times that a shard's target is drawn before the shard waits for a busy one.
+const TARGET_DRAWS: usize = 3;
 
 /// The requirement on a shard's target server.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,7 +47,7 @@ enum TargetRule {
 impl Stripes {
     /// Reconstructs the shards that readers are waiting for, even though their servers are not yet declared
     /// dead.
-    pub(crate) fn reconstruct_requested(&mut self, env: &mut StripeEnv<'_>) {
+    pub(super) fn reconstruct_requested(&mut self, env: &mut StripeEnv<'_>) {
         let cx = env.cx;
         for chunk in core::mem::take(&mut self.health.requested_shards) {
             let Some((stripe_id, _)) = cx.catalog.chunk(chunk).and_then(|entry| entry.group) else {
@@ -55,13 +59,15 @@ impl Stripes {
                 .position(|shard| shard.id() == chunk && shards::sources(env.cluster, shard).is_empty())
             {
                 reached!("groups.asked_for");
-                reconstruct_shard(env, stripe_id, code, &shards, shard_index);
+                if env.repair.has_free_stream(cx, env.cluster, true) {
+                    reconstruct_shard(env, stripe_id, code, &shards, shard_index);
+                }
             }
         }
     }
 
     /// Starts the repairs that a stripe needs, as far as the throttles allow.
-    pub(crate) fn repair_stripe(&mut self, env: &mut StripeEnv<'_>, stripe_id: ChunkId) {
+    pub(super) fn repair_stripe(&mut self, env: &mut StripeEnv<'_>, stripe_id: ChunkId) {
         let cx = env.cx;
         let flagged = self.health.flagged.get(&stripe_id).copied();
         let Some((flagged, (code, shards))) = flagged.zip(shards::load_stripe(cx, stripe_id)) else { return };
@@ -76,7 +82,10 @@ impl Stripes {
                 .extend(shards.iter().filter(|shard| shard.is_dissolved).map(StripeShard::id));
             return self.end_stripe(cx, stripe_id, env.out);
         }
-        let awaits_servers = restore::awaits_servers_until(cx, env.cluster, since).is_some();
+        // A stripe that was degraded after the last look for absent servers waits for the next one.
+        let (observed_at, latest_absence) = self.health.absence;
+        let awaits_servers =
+            since > observed_at || restore::wait_for_absent(cx, latest_absence, since).is_some();
         if problems.lost > problems.recoverable {
             reached!("groups.broken");
             // The surviving shards have one copy each and no parity protection, so replicate them. But a long
@@ -97,7 +106,9 @@ impl Stripes {
             .collect();
         if is_endangered || !awaits_servers {
             for shard_index in lost {
-                reconstruct_shard(env, stripe_id, code, &shards, shard_index);
+                if env.repair.has_free_stream(cx, env.cluster, tolerance.servers == 0) {
+                    reconstruct_shard(env, stripe_id, code, &shards, shard_index);
+                }
             }
         }
         let remedy = self.remedy(env.view(), &flagged, code, &shards);
@@ -152,7 +163,7 @@ impl Stripes {
     ) {
         let ending = self.health.problems.dissolving as usize + self.encoder.ending.len();
         if shards.iter().any(|shard| shard.is_encoded)
-            && ending < cx.config.repair_streams as usize
+            && ending < base_limit(cx)
             && !cx.log.is_full()
             && self.encoder.ending.insert(stripe_id)
         {
@@ -211,36 +222,36 @@ fn choose_target(
     let blocking = shards::readable(env.cluster, shard)
         .filter(|found| env.cluster.locations.blocks_copy(found, shard.target));
     let holders: Vec<ServerId> = blocking.map(|(_, replica)| replica.server).collect();
-    let mut candidates = env.cluster.candidates_with(
-        cx.config.min_free_bytes.saturating_add(shard.sealed.length),
-        StorageClass::Standard,
-        &avoid,
-        |id| !holders.contains(&id),
-    );
     let occupied = shards::other_shard_locations(env.cluster, env.repair, code, shards, chunk);
+    let (servers, racks): (Vec<ServerId>, Vec<String>) =
+        occupied.into_iter().map(|(server, rack)| (server, String::from(rack))).unzip();
     let per_rack = shards::per_rack(env.cluster, code);
-    let shards_on = |id: ServerId| occupied.iter().filter(|(server, _)| *server == id).count();
-    candidates.retain(|to| match rule {
-        TargetRule::Any => {
-            env.cluster.servers.by_id(to.server).is_some_and(|server| server.can_reconstruct_shards)
-        }
-        TargetRule::NoOtherShard => shards_on(to.server) == 0,
-        TargetRule::FewerShardsThan(limit) => shards_on(to.server) < limit,
+    let shards_on = |id: ServerId| servers.iter().filter(|server| **server == id).count();
+    let follows_rule = |id: ServerId, server: &Server| match rule {
+        TargetRule::Any => server.can_reconstruct_shards,
+        TargetRule::NoOtherShard => shards_on(id) == 0,
+        TargetRule::FewerShardsThan(limit) => shards_on(id) < limit,
         TargetRule::RackBelowLimit => {
-            shards_on(to.server) == 0
-                && occupied.iter().filter(|(_, rack)| *rack == to.rack).count() < per_rack
+            shards_on(id) == 0 && racks.iter().filter(|rack| **rack == server.rack).count() < per_rack
         }
-    });
+    };
+    let floor = cx.config.min_free_bytes.saturating_add(shard.sealed.length);
+    let wanted = Wanted { racks: &racks, ..Wanted::one(floor, StorageClass::Standard) };
     // A server that has just failed for this chunk may keep failing.
-    let rank = |to: &placement::Candidate| (to.avoid, shards_on(to.server));
-    let best = candidates.iter().map(rank).min()?;
-    candidates.retain(|to| rank(to) == best);
-    let racks: Vec<String> = occupied.iter().map(|(_, rack)| String::from(*rack)).collect();
-    let to = placement::choose(&candidates, 1, &racks, &mut env.cluster.rng).pop()?;
-    if best.1 > 0 {
-        reached!("groups.server_shared");
+    let rank = |id: ServerId| (avoid.contains(&id), shards_on(id));
+    let ranks: BTreeSet<_> = servers.iter().chain(&avoid).map(|id| rank(*id)).chain([(false, 0)]).collect();
+    for best in ranks {
+        let accepts =
+            |id, server: &Server| rank(id) == best && !holders.contains(&id) && follows_rule(id, server);
+        let mut draws = (0..TARGET_DRAWS).map_while(|_| env.cluster.place(wanted, accepts).pop()).peekable();
+        if draws.peek().is_some() {
+            if best.1 > 0 {
+                reached!("groups.server_shared");
+            }
+            return draws.find(|to| !env.repair.is_busy(cx, to.server)).map(|to| (to.server, to.volume));
+        }
     }
-    (!env.repair.is_busy(cx, to.server)).then_some((to.server, to.volume))
+    None
 }
 
 fn reconstruct_shard(
@@ -251,12 +262,6 @@ fn reconstruct_shard(
     shard_index: usize,
 ) {
     let cx = env.cx;
-    if env.repair.in_flight() >= cx.config.repair_streams as usize {
-        return;
-    }
-    let Some((to, volume)) = choose_target(env, code, shards, &shards[shard_index], TargetRule::Any) else {
-        return;
-    };
     let least_busy_source = |other: usize| {
         let free = shards::sources(env.cluster, &shards[other])
             .into_iter()
@@ -265,6 +270,12 @@ fn reconstruct_shard(
     };
     let mut sources: Vec<(usize, ServerId)> =
         (0..shards.len()).filter(|other| *other != shard_index).filter_map(least_busy_source).collect();
+    if sources.len() < code.data.into() {
+        return;
+    }
+    let Some((to, volume)) = choose_target(env, code, shards, &shards[shard_index], TargetRule::Any) else {
+        return;
+    };
     // A source may be unresponsive or silently corrupt, so each attempt draws different ones.
     env.cluster.rng.shuffle(&mut sources);
     sources.truncate(code.data.into());

@@ -15,7 +15,7 @@ use super::tolerance::capacity;
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
 use crate::cluster::Cluster;
 use crate::context::{Context, Phase};
-use crate::repair::Repair;
+use crate::repair::{Repair, base_limit};
 use crate::servers::Server;
 use cairn_core_types::config::ms;
 use cairn_core_types::erasure::Code;
@@ -64,7 +64,8 @@ impl Stripes {
             return Remedy::Repair;
         }
         let problems = assessment.problems;
-        let racks = eligible_by_rack(cx, cluster, repair, shards);
+        let racks = roomy_racks(cx, cluster, code, shards)
+            .unwrap_or_else(|| eligible_by_rack(cx, cluster, repair, shards));
         let is_broken = problems.lost > code.parity.into();
         let lacks_servers = is_broken || racks.iter().sum::<usize>() < code.width();
         let lacks_racks = racks.len() > 1 && capacity(&racks, code.parity.into()) < code.width();
@@ -118,7 +119,7 @@ impl Stripes {
         let in_transit = self.health.problems.dissolving as usize
             + encoder.ending.len()
             + encoder.awaiting_reencode.len().div_ceil(data.len().max(1));
-        if in_transit >= cx.config.repair_streams as usize
+        if in_transit >= base_limit(cx)
             || encoder.ending.contains(&stripe_id)
             || data.iter().any(|shard| encoder.contains_chunk(shard.id()))
             || !is_urgent && sources.iter().any(|(server, _)| env.repair.is_throttled(cx, *server))
@@ -188,15 +189,40 @@ fn replicas_fit<'a>(
 /// Returns the time until which the repair of a stripe, degraded since `since`, waits for absent servers, or
 /// `None` if it does not wait.
 pub(super) fn awaits_servers_until(cx: &Context, cluster: &Cluster, since: Time) -> Option<Time> {
+    wait_for_absent(cx, latest_absence(cx, cluster), since)
+}
+
+/// Like [`awaits_servers_until`], given the result of [`latest_absence`].
+pub(super) fn wait_for_absent(cx: &Context, latest: Option<Time>, since: Time) -> Option<Time> {
+    // A server that was lost long ago is no reason to wait.
+    Some(latest?.min(since) + ms(cx.config.cold_repair_delay_ms)).filter(|until| cx.now < *until)
+}
+
+/// Returns since when the server that left last has been absent. This visits all servers.
+pub(super) fn latest_absence(cx: &Context, cluster: &Cluster) -> Option<Time> {
     let Phase::Ready { since: leader_since } = cx.phase else { return None };
     let absent_since = |(id, server): (ServerId, &Server)| match server.is_usable() {
         true => (!cluster.locations.has_reported_all(id)).then_some(cx.now),
         false => Some(server.last_heard + ms(cx.config.dead_after_ms)),
     };
     let absent = cluster.absent(cx).next().map(|_| leader_since + ms(cx.config.startup_grace_ms));
-    // A server that was lost long ago is no reason to wait.
-    let latest = cluster.servers.iter().filter_map(absent_since).chain(absent).max()?;
-    Some(latest.min(since) + ms(cx.config.cold_repair_delay_ms)).filter(|until| cx.now < *until)
+    cluster.servers.iter().filter_map(absent_since).chain(absent).max()
+}
+
+/// Returns lower bounds of [`eligible_by_rack`] that already show that the stripe fits, after a visit of only as many
+/// servers as it has shards.
+fn roomy_racks(cx: &Context, cluster: &Cluster, code: Code, shards: &[StripeShard]) -> Option<Vec<usize>> {
+    let bytes = shards.iter().map(|shard| shard.sealed.length).max().unwrap_or(0);
+    let per_rack = if shards::hosts_by_rack(cluster).len() > 1 { code.parity.into() } else { code.width() };
+    let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
+    let floor = cx.config.min_free_bytes.saturating_add(bytes);
+    for (rack, servers) in cluster.racks_with_room(StorageClass::Standard, floor) {
+        racks.entry(rack).or_insert(servers.filter(|(_, server)| server.has_disk()).take(per_rack).count());
+        if racks.values().sum::<usize>() >= code.width() {
+            return Some(racks.into_values().filter(|servers| *servers > 0).collect());
+        }
+    }
+    None
 }
 
 /// Per rack, the number of servers that hold a shard of this stripe or have room for one.

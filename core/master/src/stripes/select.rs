@@ -15,10 +15,11 @@ use super::env::{ReplicaView, StripeEnv};
 use super::merge::{is_narrow, receivers};
 use super::placement::{MIN_SERVERS, ShardLocation, assign_servers, code_for, is_complete};
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
-use crate::cluster::{Cluster, placement};
+use crate::cluster::Cluster;
+use crate::cluster::candidates::Wanted;
 use crate::context::Context;
 use crate::locations::small_sort::sort_few;
-use crate::repair::Repair;
+use crate::repair::{Repair, base_limit};
 use cairn_core_catalog::Chunk;
 use cairn_core_types::config::{MAX_CHUNK_BYTES, ms};
 use cairn_core_types::erasure::Code;
@@ -327,7 +328,7 @@ impl Stripes {
     }
 
     fn has_capacity_for(&self, cx: &Context, repair: &Repair, plan: &StripePlan) -> bool {
-        self.encoder.in_flight() < cx.config.repair_streams as usize
+        self.encoder.in_flight() < base_limit(cx)
             && !plan.placement.iter().any(|(server, _)| repair.is_throttled(cx, *server))
     }
 
@@ -438,13 +439,8 @@ impl Stripes {
         // Encoding frees space, so it may use the reserve when space is short.
         let min_free = if env.cluster.is_space_needed() { 0 } else { env.cx.config.min_free_bytes };
         let longest = partners.iter().map(|entry| entry.longest).fold(summary.longest, u64::max);
-        let candidates = env.cluster.candidates_with(
-            min_free.saturating_add(longest * 2),
-            StorageClass::Standard,
-            &[],
-            |_| true,
-        );
-        let targets = placement::choose(&candidates, 2 * code.width(), &[], &mut env.cluster.rng);
+        let one = Wanted::one(min_free.saturating_add(longest * 2), StorageClass::Standard);
+        let targets = env.cluster.place(Wanted { count: 2 * code.width(), ..one }, |_, _| true);
         let locations: Vec<ShardLocation<'_>> =
             targets.iter().map(|target| (target.server, target.rack.as_str())).collect();
         let mut data = unit.shards.clone();

@@ -1,7 +1,7 @@
 //! Queries on the shards of a stripe: where they are, and whether the stripe is whole.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::env::ReplicaView;
@@ -146,16 +146,12 @@ pub(super) fn hosts_with_ids(cluster: &Cluster) -> impl Iterator<Item = (ServerI
 
 /// Returns the number of hosts in each rack.
 pub(super) fn hosts_by_rack(cluster: &Cluster) -> Vec<usize> {
-    let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
-    hosts(cluster).for_each(|server| *racks.entry(&server.rack).or_default() += 1);
-    racks.into_values().collect()
+    cluster.roster.hosts_by_rack()
 }
 
 /// Returns the maximum number of shards of one stripe in a rack.
 pub(super) fn per_rack(cluster: &Cluster, code: Code) -> usize {
-    let mut racks = hosts(cluster).map(|server| &server.rack);
-    let first = racks.next();
-    if racks.any(|rack| Some(rack) != first) { rack_limit(code, &hosts_by_rack(cluster)) } else { usize::MAX }
+    rack_limit(code, &hosts_by_rack(cluster))
 }
 
 /// Assigns as many shards as possible to distinct servers. Also returns whether all are assigned within the

@@ -51,11 +51,13 @@ pub struct MasterConfig {
     /// Whether the oldest scheduled snapshots are deleted too if purging the trash is not enough.
     pub snapshots_yield: bool,
     /// How long a master waits for block reports after it starts, before any repair or garbage collection.
+    /// Repair waits longer while reports are still arriving.
     pub startup_grace_ms: u64,
     /// The delay before repairing a chunk that lacks a replica on a chunkserver that does not count as dead
     /// yet.
     pub repair_delay_ms: u64,
-    /// The maximum number of concurrent repair copies in the cluster.
+    /// The maximum number of concurrent repair copies in the cluster. With 0, it is a quarter of
+    /// `repair_streams_per_server` for each connected chunkserver, and at least 16.
     pub repair_streams: u32,
     /// The maximum number of concurrent repair copies to or from one chunkserver.
     pub repair_streams_per_server: u32,
@@ -122,7 +124,7 @@ impl Default for MasterConfig {
             snapshots_yield: true,
             startup_grace_ms: 20_000,
             repair_delay_ms: 5_000,
-            repair_streams: 16,
+            repair_streams: 0,
             repair_streams_per_server: 4,
             repair_timeout_ms: 120_000,
             background_bytes_per_second: 64 * 1024 * 1024,

@@ -125,7 +125,6 @@ impl MasterConfig {
         check_range("block_report_ms", self.block_report_ms, 1..=DAY_MS)?;
         check_range("seal_timeout_ms", self.seal_timeout_ms, 1..=DAY_MS)?;
         check_range("upload_expiry_ms", self.upload_expiry_ms, 1..=u64::MAX)?;
-        check_range("repair_streams", self.repair_streams, 1..=u64::from(u32::MAX))?;
         check_range("repair_streams_per_server", self.repair_streams_per_server, 1..=u64::from(u32::MAX))?;
         check_range("repair_timeout_ms", self.repair_timeout_ms, 1..=DAY_MS)?;
         check_range("cold_least_bytes", self.cold_least_bytes, CHUNK_UNIT..=MAX_CHUNK_BYTES)?;
@@ -255,7 +254,6 @@ mod tests {
         assert_rejected!(M, check, block_report_ms: 0 => "block_report_ms is 0; it must be between 1 and 86400000");
         assert_rejected!(M, check, seal_timeout_ms: 0 => "seal_timeout_ms is 0; it must be between 1 and 86400000");
         assert_rejected!(M, check, upload_expiry_ms: 0 => "upload_expiry_ms is 0; it must be at least 1");
-        assert_rejected!(M, check, repair_streams: 0 => "repair_streams is 0; it must be between 1 and 4294967295");
         assert_rejected!(M, check, repair_streams_per_server: 0 =>
             "repair_streams_per_server is 0; it must be between 1 and 4294967295");
         assert_rejected!(M, check, repair_timeout_ms: 0 => "repair_timeout_ms is 0; it must be between 1 and 86400000");

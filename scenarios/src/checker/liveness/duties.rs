@@ -9,7 +9,7 @@ use cairn_core::id::{ChunkId, ServerId, VolumeId};
 use cairn_core::master::Background;
 
 use super::timers::Allowance;
-use super::view::{ChunkView, View};
+use super::view::{ChunkView, View, base_limit};
 use super::{moves, stripes};
 
 /// The delay before the master retries a chunk whose copy has failed.
@@ -120,7 +120,7 @@ fn repair(view: &View<'_>, chunk: &ChunkView, was_copied: bool) -> Option<(Duty,
         let is_fixed = view.receivers(chunk.id).next().is_none();
         return is_fixed.then_some((Duty::EndDelay(chunk.id), Allowance::NONE.after(ms(delay))));
     }
-    (view.repairs() < config.repair_streams as usize && view.can_copy(chunk)).then(|| {
+    (view.repairs() < base_limit(config) && view.can_copy(chunk)).then(|| {
         (Duty::Repair(chunk.id), Allowance::scan(view.leader.endangered_count(), config.step_budget))
     })
 }

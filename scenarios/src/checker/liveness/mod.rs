@@ -48,6 +48,8 @@ const QUEUE_HEAD: usize = 2;
 const MAX_WATCHED: usize = 12;
 /// The number of steps between two searches for chunks to encode, each of which reads the whole chunk table.
 const ENCODING_SEARCH_INTERVAL: u64 = 32;
+/// A new leader waits for block reports for at most this multiple of `startup_grace_ms`.
+const MAX_REPORT_WAIT: u64 = 30;
 
 /// Checks every order and every background step of each leader.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
@@ -81,6 +83,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// The checker's state for one period in which a master leads.
 struct Term {
     grace_ends: Time,
+    /// Whether the leader may still be waiting for its first block reports.
+    awaits_reports: bool,
     next_step: Time,
     steps: u64,
     orders: Orders,
@@ -93,6 +97,7 @@ impl Term {
     fn new(leader: Background<'_>) -> Term {
         Term {
             grace_ends: leader.serving_since().unwrap_or(leader.now()) + ms(leader.config().startup_grace_ms),
+            awaits_reports: true,
             next_step: leader.next_step(),
             steps: 0,
             orders: Orders::default(),
@@ -125,6 +130,11 @@ impl Term {
             return Err(format!("the next background step is {} ms away", pause.as_ms()));
         }
         self.steps += 1;
+        if self.awaits_reports && now >= self.grace_ends {
+            let deadline = self.grace_ends + ms(leader.config().startup_grace_ms * (MAX_REPORT_WAIT - 1));
+            self.awaits_reports = now < deadline
+                && leader.servers().iter().any(|server| server.is_connected && !server.has_reported);
+        }
         if now < self.grace_ends || !leader.is_indexed() || !leader.is_trusted() {
             self.timers.restart(|_| true);
             return Ok(());
@@ -150,6 +160,11 @@ impl Term {
             if searches_encodings && may_move {
                 due_duties.extend(stripes::encoding(&view));
             }
+        }
+        if self.awaits_reports {
+            due_duties.retain(|(duty, _)| {
+                !matches!(duty, Duty::Repair(_) | Duty::Reconstruct { .. } | Duty::SpreadOverRacks(_))
+            });
         }
         match self.timers.step(now, due_duties) {
             Some(overdue) => Err(format!(

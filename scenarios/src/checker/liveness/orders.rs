@@ -10,14 +10,14 @@ use cairn_core::time::Time;
 
 use super::bandwidth::Bandwidth;
 use super::step_interval;
-use super::view::{ChunkView, View};
+use super::view::{ChunkView, View, base_limit};
 
 /// A chunk that loses more surplus replicas than this in an unchanging cluster is being moved in circles. Each
 /// replica has only a few reasons to move: its rack, its medium, and a full disk.
 const MAX_SURPLUS_DROPS: u32 = 24;
 /// The number of the most endangered chunks that each repair is compared with. Every step examines at least
-/// `repair_streams` chunks.
-const PRIORITY_SAMPLE: u32 = 4;
+/// this many.
+const PRIORITY_SAMPLE: usize = 4;
 
 /// A message from the leader that matters to this checker.
 pub(super) enum Order {
@@ -115,10 +115,10 @@ impl Orders {
                 }
                 Order::Parity(_) => {
                     let count = leader.encodings();
-                    let limit = leader.config().repair_streams;
-                    if count > limit.into() {
+                    let limit = base_limit(leader.config());
+                    if count > limit as u64 {
                         return Err(format!(
-                            "{count} stripes are being encoded, but `repair_streams` is {limit}"
+                            "{count} stripes are being encoded, but `repair_streams` allows {limit}"
                         ));
                     }
                 }
@@ -222,7 +222,7 @@ impl Orders {
                 && !leader.is_delayed(other.id)
                 && view.can_copy(other)
         };
-        let most_endangered = leader.endangered().take(PRIORITY_SAMPLE.min(config.repair_streams) as usize);
+        let most_endangered = leader.endangered().take(PRIORITY_SAMPLE.min(config.step_budget as usize));
         match most_endangered.filter_map(|id| ChunkView::of(leader, id)).find(is_passed_over) {
             Some(other) => Err(format!("{} has fewer replicas and could be copied", other.id)),
             None => Ok(()),
@@ -231,9 +231,9 @@ impl Orders {
 }
 
 fn check_streams(view: &View<'_>, copy: &CopyView<'_>, has_cold: bool) -> Result<(), String> {
-    let (repairs, limit) = (view.repairs(), view.config.repair_streams);
-    if repairs > limit as usize {
-        return Err(format!("{repairs} repairs are in flight, and `repair_streams` is {limit}"));
+    let (repairs, limit) = (view.repairs(), view.max_repairs());
+    if repairs > limit {
+        return Err(format!("{repairs} repairs are in flight, and `repair_streams` allows {limit}"));
     }
     let limit = view.config.repair_streams_per_server;
     for server in copy.sources.iter().chain([&copy.target]) {

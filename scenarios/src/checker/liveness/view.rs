@@ -5,6 +5,14 @@ use cairn_core::id::{ChunkId, ServerId};
 use cairn_core::master::{Background, CopyView, ReportedReplica, ServerView};
 use cairn_core::message::{Medium, VolumeStatus};
 
+/// The documented limit on repairs that does not grow with the cluster. It also limits encodings.
+pub(super) fn base_limit(config: &MasterConfig) -> usize {
+    match config.repair_streams {
+        0 => 16,
+        limit => limit as usize,
+    }
+}
+
 pub(super) struct View<'a> {
     pub(super) leader: Background<'a>,
     pub(super) config: &'a MasterConfig,
@@ -85,6 +93,12 @@ impl<'a> View<'a> {
     /// Returns the number of repairs in flight, which `repair_streams` limits.
     pub(super) fn repairs(&self) -> usize {
         self.copies.iter().filter(|copy| !copy.is_move).count()
+    }
+
+    /// Returns the documented maximum of [`View::repairs`].
+    pub(super) fn max_repairs(&self) -> usize {
+        let streams = self.servers.len() * self.config.repair_streams_per_server as usize;
+        base_limit(self.config).max(if self.config.repair_streams == 0 { streams / 4 } else { 0 })
     }
 
     pub(super) fn receivers(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {

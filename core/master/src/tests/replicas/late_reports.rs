@@ -118,7 +118,7 @@ fn report_from_before_a_server_restart_does_not_justify_a_drop() {
 #[test]
 fn two_replicas_on_one_server_count_as_one_for_drops() {
     let (mut rig, sealed) = file_on_three(4);
-    rig.config.repair_streams = 0;
+    rig.config.repair_streams_per_server = 0;
     rig.restart_with(&[1, 2, 4]);
     rig.report_sealed(1, sealed);
     rig.report_sealed(2, sealed);

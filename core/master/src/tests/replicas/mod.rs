@@ -5,7 +5,9 @@ mod deletion;
 mod drain;
 mod late_reports;
 mod lifecycle;
+mod outages;
 mod repair;
+mod scale;
 mod transfers;
 
 use super::*;

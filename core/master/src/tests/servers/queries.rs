@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 
 use super::*;
-use crate::cluster::candidates::tier;
+use crate::cluster::candidates::{Wanted, tier};
 use crate::cluster::space_demand::Shortage;
 use crate::context::outbox::{ComponentEvent, Outbox};
 
@@ -59,16 +59,8 @@ fn volume_is_drawn_from_the_best_medium_with_room_in_proportion_to_its_free_spac
     let mut f = Fixture::new("a", config());
     [100, 900, 995].into_iter().for_each(|used| f.add_volume(1, Medium::Ssd, used));
     let master = &mut f.rig.master;
-    let draw = |_| {
-        master.cluster.candidates_with(
-            master.cx.config.min_free_bytes.saturating_add(1),
-            StorageClass::Hot,
-            &[],
-            |_| true,
-        )[0]
-        .volume
-        .0
-    };
+    let wanted = Wanted::one(master.cx.config.min_free_bytes + 1, StorageClass::Hot);
+    let draw = |_| master.cluster.place(wanted, |_, _| true)[0].volume.0;
     let drawn: Vec<u64> = (0..400).map(draw).collect();
     let counts =
         [10, 11, 12, 13].map(|volume| drawn.iter().filter(|drawn_volume| **drawn_volume == volume).count());

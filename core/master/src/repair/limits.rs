@@ -1,0 +1,87 @@
+//! How many repairs may run at once.
+//!
+//! Unless `repair_streams` is set, the limit grows with the cluster. At that speed, a wrong belief that replicas are
+//! lost is expensive. A new leader therefore waits for the block reports, and repair slows down while many servers
+//! are absent together, because they usually return together.
+
+use crate::cluster::Cluster;
+use crate::context::Context;
+use crate::servers::Server;
+use cairn_core_types::config::ms;
+use cairn_core_types::id::ServerId;
+use cairn_core_types::time::Time;
+
+/// The automatic limit of a small cluster, and of any cluster during an outage.
+const BASE_STREAMS: usize = 16;
+/// This many servers that are absent together are an outage.
+const MIN_OUTAGE_SERVERS: usize = 3;
+/// The longest outage, in multiples of `dead_after_ms`. After it, the servers count as lost.
+const MAX_OUTAGE: u64 = 20;
+/// The longest wait for block reports, in multiples of `startup_grace_ms`.
+const MAX_REPORT_WAIT: u64 = 30;
+
+/// Returns the maximum number of repairs in flight. A copy takes a stream on two servers, so the automatic limit
+/// leaves half of all streams free. That spares bandwidth for clients, and keeps free targets easy to find.
+pub(crate) fn max_repairs(cx: &Context, cluster: &Cluster) -> usize {
+    let streams = cluster.roster.usable().saturating_mul(cx.config.repair_streams_per_server as usize);
+    match cx.config.repair_streams {
+        0 => (streams / 4).max(BASE_STREAMS),
+        limit => limit as usize,
+    }
+}
+
+/// Returns the limit that does not grow with the cluster. It also applies to the stripes that are being encoded or dissolved.
+pub(crate) fn base_limit(cx: &Context) -> usize {
+    match cx.config.repair_streams {
+        0 => BASE_STREAMS,
+        limit => limit as usize,
+    }
+}
+
+/// The reasons to doubt that replicas which the leader does not know of are lost.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Doubts {
+    /// Whether this leader has stopped waiting for its first block reports.
+    pub(super) has_reports: bool,
+    /// The number of servers whose reports are outstanding, and of the replicas that they have reported so far.
+    outstanding: (usize, u64),
+    /// When those numbers last changed.
+    progressed_at: Time,
+    outage_since: Option<Time>,
+    pub(super) is_outage: bool,
+}
+
+impl Doubts {
+    pub(super) fn update(&mut self, cx: &Context, cluster: &Cluster) {
+        if !self.has_reports {
+            self.has_reports = !self.are_reports_arriving(cx, cluster) && cx.grace_is_over();
+        }
+        let max_outage = ms(cx.config.dead_after_ms.saturating_mul(MAX_OUTAGE));
+        let is_absent = |(id, server): &(ServerId, &Server)| {
+            let silence = cx.now.since(server.last_heard);
+            // The servers of a rack are not declared dead at the same moment, so silent ones count earlier.
+            let is_away = !server.is_usable() || silence >= ms(cx.config.dead_after_ms / 2);
+            let is_returning = self.is_outage && !cluster.locations.has_reported_all(*id);
+            (is_away || is_returning) && silence < max_outage && cluster.remains_in_cluster(*id)
+        };
+        let unregistered = if cx.has_led_for_less_than(max_outage) { cluster.absent(cx).count() } else { 0 };
+        let absent = cluster.servers.iter().filter(is_absent).count() + unregistered;
+        self.outage_since = (absent >= MIN_OUTAGE_SERVERS).then(|| self.outage_since.unwrap_or(cx.now));
+        self.is_outage = self.outage_since.is_some_and(|since| cx.now < since + max_outage);
+    }
+
+    /// A server whose report is stuck must not stop repair, so the wait ends when the reports make no progress.
+    fn are_reports_arriving(&mut self, cx: &Context, cluster: &Cluster) -> bool {
+        let locations = &cluster.locations;
+        let reporting = cluster.servers.usable().filter(|(id, _)| !locations.has_reported_all(*id));
+        let outstanding = reporting
+            .fold((0, 0), |(servers, replicas), (id, _)| (servers + 1, replicas + locations.held_by(id)));
+        if core::mem::replace(&mut self.outstanding, outstanding) != outstanding {
+            self.progressed_at = cx.now;
+        }
+        let grace = cx.config.startup_grace_ms;
+        outstanding.0 > 0
+            && cx.now < self.progressed_at + ms(grace)
+            && cx.has_led_for_less_than(ms(grace.saturating_mul(MAX_REPORT_WAIT)))
+    }
+}
