@@ -163,3 +163,29 @@ fn class_with_more_replicas_seals_an_open_tail_as_soon_as_its_target_rises() {
         .expect("the target rises");
     assert_eq!(f.time_to(Kind::Fence), Some(0));
 }
+
+#[test]
+fn end_of_a_round_takes_several_steps_and_finds_all_conflicts_and_downgrades() {
+    let mut f = Fixture::new("aaa", MasterConfig { step_budget: 2, ..config() });
+    let write_pack = |n: u32| {
+        let (pack, grant) = begin_pack(&mut f.rig);
+        make(&mut f.rig, pack, &[&format!("/a{n}"), &format!("/b{n}")]);
+        f.rig.send_request(seal_tail(pack, &grant));
+        f.rig.vote_on_three_servers(&grant, prefix(20));
+        f.rig.call(MasterRequest::EndPack { pack }).unwrap();
+        f.rig.set_class(&format!("/a{n}"), Some(StorageClass::Standard), 1);
+        f.rig.set_class(&format!("/b{n}"), Some(StorageClass::Standard), 2);
+        grant.chunk
+    };
+    let chunks: Vec<ChunkId> = (0..7).map(write_pack).collect();
+    let mut demands = 0;
+    for _ in 0..500 {
+        f.rig.advance(20, &[1, 2, 3]);
+        let before = core::mem::replace(&mut demands, f.table_size("demands on shared chunks"));
+        // A background step can coincide with a step of the scan. The first round is discarded as a whole.
+        let is_first_round = f.rig.master.leader.class_scan.mixed_class_chunks().next().is_none();
+        assert!(is_first_round || before.saturating_sub(demands) <= 4, "{before} to {demands}");
+    }
+    assert_eq!(Vec::from_iter(f.rig.master.leader.class_scan.mixed_class_chunks()), chunks);
+    assert!(chunks.iter().all(|chunk| target(&f, *chunk) == 2) && f.rig.master.leader.class_scan.is_idle());
+}
