@@ -89,6 +89,7 @@ impl Master {
                 if let Some(peer) = self.cluster.servers.heartbeat(now, server, heartbeat, next_chunk) {
                     refuse_duplicate(server, peer, effects);
                 }
+                self.cluster.update_roster(server);
                 self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, effects);
                 if !self.log_authority.votes_against(server) {
                     let reports_persisted_leader = self
@@ -163,7 +164,7 @@ impl Master {
                 let has_succeeded = self
                     .run(effects, |master, out| master.leader.repair.on_copy_done(&master.cx, result, out));
                 if has_succeeded && self.cx.grace_is_over() {
-                    self.step_repairs(effects);
+                    self.with_stripes(effects, |stripes, env| stripes.continue_repairs(env));
                 }
             }
             FromServer::Checked { group, chunk, error } => self.with_stripes(effects, |stripes, env| {
@@ -278,6 +279,7 @@ impl Master {
                 self.restart_reporting(server);
                 self.cluster.locations.set_draining(server, self.cx.catalog.is_draining(server));
                 self.cluster.locations.set_volumes(server, &registration.volumes);
+                self.cluster.update_roster(server);
                 self.forget_gone_servers(effects);
                 self.cluster.update_memory_durability(&self.cx);
                 self.leader.stripes.detect_layout_change(&self.cx, &self.cluster);
@@ -370,6 +372,7 @@ impl Master {
     /// Handles a message on the old connection of a server that was declared dead.
     fn on_revived(&mut self, server: ServerId, effects: &mut MasterEffects) {
         reached!("servers.revived");
+        self.cluster.update_roster(server);
         effects.note(Level::Info, format!("{server} is responding again"));
         self.request_report(server, effects);
         self.with_seals(effects, |seals, env| seals.on_server_returned(env, server));
@@ -510,6 +513,7 @@ impl Master {
         self.leader.seals.on_peer_lost(peer);
         self.leader.tails.on_peer_lost(peer);
         let Some(server) = self.cluster.servers.on_peer_lost(peer) else { return };
+        self.cluster.update_roster(server);
         effects.note(Level::Info, format!("connection to {server} lost"));
         self.restart_reporting(server);
         self.leader.repair.fail_copies_to(&self.cx, server);
@@ -527,7 +531,10 @@ impl Master {
         // their drain is evaluated.
         dead.sort_by_key(|server| !self.cluster.remains_in_cluster(*server));
         dead.truncate(MAX_DEATHS_PER_STEP);
-        dead.iter().for_each(|server| self.cluster.servers.declare_dead(*server));
+        for &server in &dead {
+            self.cluster.servers.declare_dead(server);
+            self.cluster.update_roster(server);
+        }
         for &server in &dead {
             reached!("servers.dead");
             let is_drained = drain::is_drained(&self.cx, &self.cluster, &self.leader.stripes, server);
