@@ -54,11 +54,11 @@
 
 # Timeouts, limits and defaults for new files.
 #tuning:
-# Interval between the heartbeats of a chunkserver.
+# Heartbeats are sent at this interval, but at least once a second, so that a chunkserver notices a failed leader. Several timeouts are multiples of it.
 #  heartbeat_ms: 3s
 # A chunkserver counts as dead after this time without a heartbeat. Must be longer than `heartbeat_ms`.
 #  dead_after_ms: 15s
-# Interval between block reports, in which a chunkserver lists its replicas.
+# Interval at which a chunkserver checks its files and the leader compares its list of replicas.
 #  block_report_ms: 30s
 # Time for which a chunkserver may commit writes after sending a heartbeat. From twice `heartbeat_ms` to twice `dead_after_ms`.
 #  lease_ms: 10s
@@ -74,12 +74,12 @@
 #  trash_yields: yes
 # If that is not enough, also delete the oldest scheduled snapshots (`cairn snapshot keep`).
 #  snapshots_yield: yes
-# After a start, the time to wait for block reports before any repair or garbage collection.
+# After a start, the time to wait for block reports before any repair or garbage collection. Repair waits longer while reports are still arriving.
 #  startup_grace_ms: 20s
 # Delay before repairing a chunk that lacks a replica on a chunkserver that does not count as dead yet.
 #  repair_delay_ms: 5s
-# Maximum number of concurrent repair copies in the cluster.
-#  repair_streams: 16
+# Maximum number of concurrent repair copies in the cluster. With 0, it grows with the cluster: a quarter of `repair_streams_per_server` for each chunkserver, and at least 16.
+#  repair_streams: 0
 # Maximum number of concurrent repair copies to or from one chunkserver.
 #  repair_streams_per_server: 4
 # The master abandons a repair copy after this time without a response.

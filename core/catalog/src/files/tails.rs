@@ -13,11 +13,14 @@ use super::chunks::{ChunkState, OpenChunk, Owner};
 use super::file::{Contents, Extent, File};
 use super::uploads::check_options;
 use crate::apply::Plan;
+use crate::derived::Derived;
 use crate::names::namespace::journal::NodeChange;
-use crate::names::namespace::{EntrySlot, ROOT};
+use crate::names::namespace::{EntrySlot, Mark, Namespace, ROOT};
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::{self, READ, WRITE};
+use crate::record::Record;
+use crate::shared_map::SharedMap;
 use crate::{Catalog, Event};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ExclusiveWriter, FileId, WriterId};
@@ -54,17 +57,32 @@ struct SealedTail {
 }
 
 /// The append state of all files, and the recently sealed tails.
-#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Deserialize)]
 pub(crate) struct Tails {
-    files: BTreeMap<FileId, Tail>,
+    files: SharedMap<FileId, Tail>,
     /// Keyed by chunk and the version under which it was open.
-    ended: BTreeMap<(ChunkId, ChunkVersion), SealedTail>,
+    ended: SharedMap<(ChunkId, ChunkVersion), SealedTail>,
+    /// The open tails. `files` also holds every file that ever had an exclusive writer.
+    #[serde(skip)]
+    pub(crate) open: Derived<BTreeMap<FileId, ChunkId>>,
 }
 
 impl Tails {
+    pub(crate) fn write(&self, record: &mut Record) {
+        let Tails { files, ended, open: _ } = self;
+        record.table(files);
+        record.table(ended);
+    }
+
+    /// Rebuilds the indexes that a checkpoint does not store.
+    pub(crate) fn index(&mut self, namespace: &mut Namespace) {
+        *self.open = self.files.iter().filter_map(|(file, tail)| Some((*file, tail.chunk?))).collect();
+        self.open.keys().for_each(|file| namespace.mark(*file, Mark::Tail));
+    }
+
     /// Returns the open tail of a file.
     pub(crate) fn chunk(&self, file: FileId) -> Option<ChunkId> {
-        self.files.get(&file)?.chunk
+        self.open.get(&file).copied()
     }
 
     /// Returns the exclusive writer that holds a file.
@@ -74,6 +92,7 @@ impl Tails {
 
     /// Removes the state of an erased file, and returns its open tail.
     pub(crate) fn erase(&mut self, file: FileId) -> Option<ChunkId> {
+        self.open.remove(&file);
         self.files.remove(&file)?.chunk
     }
 
@@ -81,7 +100,8 @@ impl Tails {
         let is_expired = |old: &SealedTail| old.at.0.saturating_add(SEALED_TAIL_TTL_MS) < ended.at.0;
         while self
             .ended
-            .first_key_value()
+            .iter()
+            .next()
             .is_some_and(|(_, old)| is_expired(old) || self.ended.len() >= MAX_SEALED_TAILS)
         {
             self.ended.pop_first();
@@ -118,8 +138,7 @@ pub(crate) struct CreateFile<'a> {
 impl Catalog {
     /// Iterates over the files after `after` that have an open tail, each with that tail.
     pub fn tails_after(&self, after: FileId) -> impl Iterator<Item = (FileId, ChunkId)> + '_ {
-        let rest = self.tails.files.range(FileId(after.0.saturating_add(1))..);
-        rest.filter_map(|(file, tail)| Some((*file, tail.chunk?)))
+        self.tails.open.range(FileId(after.0.saturating_add(1))..).map(|(file, chunk)| (*file, *chunk))
     }
 
     /// Returns a file's open tail, its version, and its offset in the file.
@@ -290,7 +309,9 @@ impl Catalog {
         let GrantTail { file, open, goal } = plan;
         invariant!(self.tails.chunk(file).is_none(), "{file} gets a second tail");
         let chunk = self.chunks.grant(open, goal, Owner::File(file), self.packs.contains(&file));
-        self.tails.files.entry(file).or_default().chunk = Some(chunk);
+        self.tails.files.get_or_insert_with(file, Tail::default).chunk = Some(chunk);
+        self.tails.open.insert(file, chunk);
+        self.namespace.mark(file, Mark::Tail);
         self.track_referenced_end(chunk);
         self.namespace.journal.note(file, NodeChange::Written);
         events.push(Event::ChunkGranted(chunk));
@@ -328,6 +349,8 @@ impl Catalog {
                 self.tails.files.remove(&file);
             }
         }
+        self.tails.open.remove(&file);
+        self.namespace.unmark(file, Mark::Tail);
         self.tails.end((chunk, version), SealedTail { sealed, offset, marks: marks.to_vec(), at });
         if length == 0 {
             self.release(Vec::from([(chunk, Owner::File(file), 0)]), false, events);
@@ -367,7 +390,7 @@ impl Catalog {
     }
 
     pub(crate) fn commit_take_tail(&mut self, file: FileId) -> MasterReply {
-        let tail = self.tails.files.entry(file).or_default();
+        let tail = self.tails.files.get_or_insert_with(file, Tail::default);
         tail.term.0 += 1;
         tail.is_taken = true;
         MasterReply::Taken(tail.term)

@@ -8,6 +8,7 @@ mod changes;
 mod clock;
 pub(crate) mod journal;
 mod lengths;
+mod marks;
 mod status;
 
 use alloc::string::String;
@@ -16,6 +17,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::changes::MAX_UNCOUNTED_LINKS;
+pub(crate) use self::marks::Mark;
 use super::acl_table::{AclNumbers, AclTable};
 use super::intern::{NameId, Names};
 use super::node::{Directory, Kind, Node, Weight};
@@ -88,6 +90,8 @@ pub(crate) struct Namespace {
     pub(crate) lengths: lengths::Lengths,
     #[serde(skip)]
     pub(crate) acls: AclTable,
+    #[serde(skip)]
+    marks: marks::Marks,
 }
 
 impl Default for Namespace {
@@ -123,6 +127,7 @@ impl Default for Namespace {
             journal: Default::default(),
             lengths: Default::default(),
             acls: AclTable::default(),
+            marks: Default::default(),
         };
         namespace.put(ROOT, &root);
         namespace
@@ -147,6 +152,7 @@ impl Namespace {
             journal: Default::default(),
             lengths: Default::default(),
             acls: other.acls.clone(),
+            marks: Default::default(),
         }
     }
 
