@@ -110,7 +110,8 @@ def install_all(with_fsx: bool) -> None:
     install_clients()
     servers = ["etcd", f"kubernetes-server={VERSION}", f"kubernetes-node={VERSION}"]
     install_conda(["etcd", "kube-apiserver", "kubelet"], servers)
-    packages = ["busybox-static", "containerd", "containernetworking-plugins", "curl", "dnsmasq-base", "iproute2", "openssl", "runc"]
+    packages = ["busybox-static", "containerd", "containernetworking-plugins", "curl", "dnsmasq-base", "iproute2", "openssl"]
+    packages += ["podman", "runc"]
     try:
         run("dpkg", "--status", *packages)
     except Failed:
@@ -296,15 +297,23 @@ def import_image(names: list[str], files: Path, config: dict[str, object]) -> No
 
 
 def import_cairn(programs: Path, tag: str = "test") -> None:
-    """Makes the image as the Containerfile's last stage does. Programs that are not static get their libraries."""
-    files = home() / "image"
-    run(REPOSITORY / "packaging/image/build", files, programs)
-    needs = subprocess.run(["ldd", *files.glob("cairn*")], capture_output=True, text=True, check=False).stdout
-    for library in set(re.findall(r"(/\S+) \(0x", needs)):
-        run("install", "-D", library, f"{files}{library}")
-    stated = dict(re.findall(r"^(USER|ENV|ENTRYPOINT) (.*)", (REPOSITORY / "packaging/Containerfile").read_text(), re.MULTILINE))
-    config = {"User": stated["USER"], "Env": stated["ENV"].split(), "Entrypoint": json.loads(stated["ENTRYPOINT"])}
-    import_image([f"localhost/cairn:{tag}"], files, config)
+    """Builds the Containerfile with Podman. The builder compiles nothing, so a few of this machine's programs suffice."""
+    files, archive, image = home() / "builder", home() / "image.tar", f"localhost/cairn:{tag}"
+    tools = ["/bin/bash", "/bin/sh", *(f"/usr/bin/{name}" for name in ("dirname", "env", "install", "ldd", "realpath"))]
+    needs = subprocess.run(["ldd", *tools, programs / "cairn", programs / "cairn-csi"], capture_output=True, text=True, check=False)
+    for file in {*tools, *re.findall(r"(/\S+) \(0x", needs.stdout)}:
+        run("install", "-D", file, f"{files}{file}")
+    run("tar", "--create", "--file", archive, "--directory", files, ".")
+    run("podman", "import", archive, "localhost/builder")
+    archive.unlink()
+    options = ["--build-arg=BUILDER=localhost/builder", "--build-arg=PROGRAMS=/programs", f"--volume={programs}:/programs:ro"]
+    # The usual isolation needs cgroups.
+    options += ["--isolation=chroot", "--layers=false", f"--tag={image}"]
+    run("podman", "build", *options, "--file", REPOSITORY / "packaging/Containerfile", REPOSITORY)
+    run("podman", "save", "--output", archive, image)
+    run("ctr", "--namespace=k8s.io", "images", "import", archive)
+    archive.unlink()
+    shutil.rmtree(files)
 
 
 def import_busybox() -> None:

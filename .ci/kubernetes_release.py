@@ -57,20 +57,20 @@ def provide_disks() -> None:
         apply("PersistentVolume", pod, spec=spec)
 
 
-def install(*values: str) -> None:
+def install(*values: str, chart: Path = CHART) -> None:
     """Installs or upgrades the release, and makes `cairn` on the node a client of it, as root."""
     settings = [f"--set={value}" for value in (VALUES, *values)]
-    run("helm", "upgrade", "--install", "--reset-values", "--wait", "--timeout=20m", "cairn", CHART, *settings, timeout=1300)
+    run("helm", "upgrade", "--install", "--reset-values", "--wait", "--timeout=20m", "cairn", chart, *settings, timeout=1300)
     identity = write("identity", base64.b64decode(get("secret", "cairn-root")["data"]["identity"]).decode())
     identity.chmod(0o600)
 
 
-def ensure_installed(programs: Path) -> None:
+def ensure_installed(programs: Path, *values: str, chart: Path = CHART) -> None:
     os.environ.update(CAIRN_MASTER=MASTERS, CAIRN_IDENTITY=str(home() / "identity"), PATH=f"{programs}:{os.environ['PATH']}")
     if not disk("cairn-master-0").exists():
         provide_disks()
     if "cairn" not in run("helm", "list", "--deployed", "--short").split():
-        install()
+        install(*values, chart=chart)
 
 
 def status() -> Any:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from kubernetes_node import NODE, get, refusal, require, run, until
+from kubernetes_node import CHART, NODE, get, refusal, require, run, until
 from kubernetes_release import await_pods, disk, install, pods, remove, status
 
 OLD_TEXT = "written before the roll\n" * 100_000
@@ -171,6 +171,24 @@ def masters_grow_and_shrink() -> None:
     install()
     await_pods("master", 3)
     require(voters() == 3 and len(status()["masters"]) == 3, "there are not three masters")
+
+
+def immutable_values_can_be_changed() -> None:
+    """Follows "Enlarge the disks" in the guide, except that the claims of this cluster cannot be expanded."""
+    before = {pod["metadata"]["uid"] for pod in pods("chunkserver")}
+    upgrade = ["helm", "upgrade", "--reset-then-reuse-values", "cairn", str(CHART)]
+    larger = "--set=chunkserver.persistence.size=200Gi"
+    require("Enlarge the disks" in refusal(*upgrade, larger), "the upgrade failed for another reason")
+    run("kubectl", "delete", "statefulset", "cairn-chunkserver", "--cascade=orphan")
+    remove("storageclass/cairn")
+    run(*upgrade, larger, "--set-string=storageClass.parameters.inodes=1000")
+    (template,) = get("statefulset", "cairn-chunkserver")["spec"]["volumeClaimTemplates"]
+    require(template["spec"]["resources"]["requests"]["storage"] == "200Gi", "the size is unchanged")
+    require(get("storageclass", "cairn")["parameters"]["inodes"] == "1000", "the parameter is unchanged")
+
+    run("kubectl", "delete", "statefulset/cairn-chunkserver", "storageclass/cairn", "--cascade=orphan")
+    install()
+    require({pod["metadata"]["uid"] for pod in await_pods("chunkserver", 3)} == before, "a chunkserver was replaced")
 
 
 def reinstall_finds_its_data() -> None:

@@ -5,13 +5,12 @@ import sys
 import time
 import traceback
 from collections.abc import Callable
-from pathlib import Path
 
 import kubernetes_test_cluster as cluster
 import kubernetes_test_restarts as restarts
 import kubernetes_test_volumes as volumes
 from kubernetes_node import Failed
-from kubernetes_release import describe, ensure_installed
+from kubernetes_release import describe
 
 Test = Callable[[], None]
 
@@ -24,6 +23,7 @@ STEPS: dict[str, list[Test]] = {
         cluster.wiped_master_rejoins,
         cluster.deleted_authority_is_restored,
         cluster.masters_grow_and_shrink,
+        cluster.immutable_values_can_be_changed,
         cluster.reinstall_finds_its_data,
     ],
     "2": [
@@ -47,11 +47,11 @@ def needs_fsx(tests: list[Test]) -> bool:
     return restarts.rollouts_cause_no_error in tests
 
 
-def run_all(tests: list[Test], programs: Path) -> int:
+def run_all(tests: list[Test], install: Callable[[], None]) -> int:
     """Stops at the first failure, after which the release is in an unknown state."""
     try:
         began = time.monotonic()
-        ensure_installed(programs)
+        install()
         print(f"ok  helm install --wait ({time.monotonic() - began:.0f} s)", flush=True)
         for test in tests:
             began = time.monotonic()
