@@ -67,6 +67,13 @@ impl Catalog {
         ancestors.filter_map(|id| Some((id, *self.quotas.limits.get(&id)?)))
     }
 
+    /// Counts the snapshots at or below a directory. Those of mirrors do not count, so that a user cannot stop a mirror.
+    fn snapshots_under_quota(&self, directory: FileId) -> u64 {
+        self.snapshots_below(directory)
+            .filter(|(_, snapshot)| !self.is_mirror_snapshot(snapshot.name()))
+            .count() as u64
+    }
+
     pub(super) fn prepare_set_quota<'a>(
         &self,
         identity: &Identity,
@@ -114,7 +121,7 @@ impl Catalog {
                 directory,
                 limits,
                 usage: node.directory().map(|directory| directory.below.into()).unwrap_or_default(),
-                snapshots: self.snapshots_below(directory).count() as u64,
+                snapshots: self.snapshots_under_quota(directory),
             })
         })
     }

@@ -4,6 +4,7 @@ mod backups;
 mod builders;
 mod classes;
 mod delegations;
+mod feeds;
 mod files;
 mod fixture;
 mod model;
@@ -15,6 +16,7 @@ mod records;
 mod scale;
 mod sessions;
 mod snapshots;
+mod standbys;
 mod usage;
 
 use self::builders::*;

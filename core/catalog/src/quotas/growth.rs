@@ -280,7 +280,7 @@ impl Catalog {
 
     fn check_snapshot_quota(&self, identity: &Identity, top: FileId) -> Result<(), MasterError> {
         for (id, limit) in self.quotas_above(top).filter_map(|(id, limits)| Some((id, limits.snapshots?))) {
-            let used = self.snapshots_below(id).count() as u64;
+            let used = self.snapshots_under_quota(id);
             if used >= limit {
                 let (directory, resource) = (self.quota_name(identity, id), QuotaResource::Snapshots);
                 return Err(QuotaViolation { directory, resource, used, limit, needs: 1 }.into());

@@ -31,20 +31,20 @@ impl Generations {
     }
 
     /// Assigns a generation to a new snapshot.
-    pub(super) fn assign(&mut self, number: u16, starts_generation: bool) {
+    pub(super) fn assign(&mut self, snapshot_number: u16, starts_generation: bool) {
         self.current += u64::from(starts_generation);
         if self.is_used() {
-            self.of_snapshots.insert(number, self.current);
+            self.of_snapshots.insert(snapshot_number, self.current);
         }
     }
 
-    pub(super) fn remove(&mut self, number: u16) {
-        self.of_snapshots.remove(&number);
+    pub(super) fn remove(&mut self, snapshot_number: u16) {
+        self.of_snapshots.remove(&snapshot_number);
     }
 
     /// The bits that are flipped in the file ids of a snapshot.
-    pub(super) fn mask(&self, number: u16) -> u64 {
-        let generation = self.of_snapshots.get(&number).copied().unwrap_or(0);
+    pub(super) fn mask(&self, snapshot_number: u16) -> u64 {
+        let generation = self.of_snapshots.get(&snapshot_number).copied().unwrap_or(0);
         generation.reverse_bits() >> (u64::BITS - FileId::SNAPSHOT_BIT)
     }
 }

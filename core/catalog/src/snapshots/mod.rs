@@ -75,6 +75,10 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Iterates over the snapshot's trees. User and group names are never removed, so the snapshot can use
     /// the current ones.
     fn trees(&self) -> impl Iterator<Item = &Tree> {
