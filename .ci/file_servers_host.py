@@ -174,7 +174,8 @@ def await_port(port: int) -> None:
 class Host:
     def __init__(self) -> None:
         isolate()
-        spawn("cairn", "dev", "--ephemeral")
+        spawn("cairn", "dev", "--secure", "--dir", Path.home() / "cluster")
+        os.environ["CAIRN_IDENTITY"] = str(Path.home() / "cluster/identity")
         spawn("rpcbind", "-f")
         until("the cluster stores a file", lambda: [run("cairn", "put", "--force", "-", "/probe", stdin=b"probe")])
         follow("Prepare the host")
