@@ -12,8 +12,9 @@ use cairn_core_types::machine::Machine;
 fn after_restart(files: usize, servers: u64) -> (Rig, Vec<SealedChunk>) {
     let mut rig = Rig::with_servers(3);
     let chunks = (0..files).map(|n| file(&mut rig, &format!("/{n}"))).collect();
+    rig.restart();
     rig.knows = PAGED_REPORTS;
-    rig.restart_with(&(1..=servers).collect::<Vec<_>>());
+    (1..=servers).for_each(|server| rig.register(server, server));
     (1..=servers).for_each(|server| drop(rig.orders(server)));
     (rig, chunks)
 }
