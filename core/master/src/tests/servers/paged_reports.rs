@@ -194,6 +194,8 @@ fn reader_is_served_before_the_reports_by_asking_the_servers_that_have_not_repor
     rig.advance(1, &[]);
     assert_eq!(asked(&mut rig, chunks[1]), [0_u64; 0]);
     rig.advance(BATCH_INTERVAL.as_ms(), &[]);
+    // The batch goes out in two steps.
+    rig.advance(1, &[]);
     assert_eq!(asked(&mut rig, chunks[1]), [2, 3, 4, 5]);
 }
 
