@@ -12,8 +12,9 @@ use cairn_core_types::machine::Machine;
 fn after_restart(files: usize, servers: u64) -> (Rig, Vec<SealedChunk>) {
     let mut rig = Rig::with_servers(3);
     let chunks = (0..files).map(|n| file(&mut rig, &format!("/{n}"))).collect();
+    rig.restart();
     rig.knows = PAGED_REPORTS;
-    rig.restart_with(&(1..=servers).collect::<Vec<_>>());
+    (1..=servers).for_each(|server| rig.register(server, server));
     (1..=servers).for_each(|server| drop(rig.orders(server)));
     (rig, chunks)
 }
@@ -193,6 +194,8 @@ fn reader_is_served_before_the_reports_by_asking_the_servers_that_have_not_repor
     rig.advance(1, &[]);
     assert_eq!(asked(&mut rig, chunks[1]), [0_u64; 0]);
     rig.advance(BATCH_INTERVAL.as_ms(), &[]);
+    // The batch goes out in two steps.
+    rig.advance(1, &[]);
     assert_eq!(asked(&mut rig, chunks[1]), [2, 3, 4, 5]);
 }
 
