@@ -334,7 +334,10 @@ impl Client {
             Origin::DraftToUpload(handle) => self.on_draft_upload_begun(handle, result, effects),
             Origin::DirectoryKey(path) => self.on_directory_key(path, &result, effects),
             Origin::BeginPack(number) => self.on_pack_begun(number, result, effects),
-            Origin::Flushed { pack, sent } => self.on_flushed(pack, sent, result, effects),
+            Origin::Flushed { pack, sent } => {
+                self.remember_edited_contents(&result);
+                self.on_flushed(pack, sent, result, effects);
+            }
             Origin::Edited(number) => {
                 self.remember_edited_contents(&result);
                 self.on_edited(number, result, effects);
