@@ -270,9 +270,9 @@ impl Namespace {
         Err(permission::missing_bits_error(path, needs))
     }
 
-    /// Whether `identity` owns `node`, or is root.
+    /// Whether `identity` owns `node`, or may act as its owner.
     pub(crate) fn owns(&self, identity: &Identity, node: &Node) -> bool {
-        permission::is_root(identity) || self.names.text(node.owner) == identity.user
+        permission::overrides_ownership(identity) || self.names.text(node.owner) == identity.user
     }
 
     /// Resolves the first `count` components of `path`, requiring search permission on each directory.
@@ -441,6 +441,9 @@ impl Namespace {
     ) -> Result<(), MasterError> {
         let entry = self.node(id).ok_or_else(|| MasterError::NotFound(path.into()))?;
         let node = self.node(self.link_target(id)).ok_or_else(|| MasterError::NotFound(path.into()))?;
+        if permission::overrides_access(identity) {
+            return Ok(());
+        }
         let is_protected = |parent: &Node| parent.mode & STICKY != 0 && !self.owns(identity, parent);
         if self.node(entry.parent).is_some_and(|parent| is_protected(&parent)) && !self.owns(identity, &node)
         {

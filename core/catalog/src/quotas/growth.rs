@@ -120,6 +120,9 @@ impl Catalog {
         let root = as_root();
         let identity = change.user().unwrap_or(&root);
         let mut growth = Growth::default();
+        if let Some(whiteout) = self.whiteout_left_by(change, plan) {
+            growth.add(whiteout.slot.parent, 0, 1);
+        }
         match plan {
             Plan::Mkdir(plan) => growth.add(plan.parent, 0, plan.names.len() as u64),
             Plan::MakeNode(plan) => growth.create(self, &plan.to, 0),
