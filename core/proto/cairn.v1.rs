@@ -422,6 +422,19 @@ pub struct MoveRequest {
     pub keep_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveWithWhiteoutRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub replace: bool,
+    #[prost(uint64, optional, tag = "5")]
+    pub keep_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAttributesRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
@@ -3175,6 +3188,12 @@ pub struct FileStatus {
     pub escaped_target: bool,
     #[prost(message, optional, tag = "203")]
     pub write_access: ::core::option::Option<WriteAccess>,
+    /// It has an extended attribute in the `security` namespace.
+    #[prost(bool, tag = "240")]
+    pub has_security_xattrs: bool,
+    /// One of them is `security.capability`.
+    #[prost(bool, tag = "241")]
+    pub has_capability: bool,
 }
 /// What currently restricts writes to a file. It is absent if nothing does.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4504,7 +4523,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -4628,6 +4647,8 @@ pub mod master_request {
         SetAttributesNs(super::SetAttributesNsRequest),
         #[prost(message, tag = "202")]
         Exchange(super::ExchangeRequest),
+        #[prost(message, tag = "240")]
+        MoveWithWhiteout(super::MoveWithWhiteoutRequest),
         #[prost(message, tag = "203")]
         MakeUnnamed(super::MakeUnnamedRequest),
         #[prost(message, tag = "204")]

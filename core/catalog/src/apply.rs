@@ -80,7 +80,11 @@ impl Catalog {
         // Classes do not apply in the trash, so a restored file may have missed a change.
         let is_restore = matches!(plan, Plan::Restore(_));
         self.update_floor(change, &plan);
+        let whiteout = self.whiteout_left_by(change, &plan);
         let reply = self.commit(plan, at, events);
+        if let Some(whiteout) = whiteout {
+            self.commit_whiteout(whiteout, at);
+        }
         if let Some((node, class_before)) = moved
             && (is_restore || class_before != class_of(self, node))
         {
@@ -88,6 +92,7 @@ impl Catalog {
         }
         if let Change::GrantTail { identity, file, .. } = change {
             self.clear_set_id_for_append(identity, *file, at);
+            self.clear_capability(*file);
         }
         events.extend(restricted.map(Event::PermissionsChanged));
         if let (Change::Edit { pack, edits, .. }, MasterReply::Edited { edits: results }) = (change, &reply) {
@@ -160,7 +165,7 @@ impl Catalog {
             Plan::SetQuota(directory, limits) => self.quotas.set(directory, limits),
             Plan::SetAcl(plan) => return self.commit_set_acl(&plan, at),
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),
-            Plan::Attributes(plan) => self.commit_attributes(&plan, at),
+            Plan::Attributes(plan) => self.commit_requested_attributes(&plan, at),
             Plan::SetClass(id, keeping, age) => self.commit_set_class(id, keeping, age, events),
             Plan::BeginStripe(stripe) => self.commit_begin_stripe(stripe),
             Plan::SealStripe(stripe, crcs) => self.commit_seal_stripe(stripe, crcs, events),

@@ -1,6 +1,8 @@
 //! Operations that only mounts use: special files, hard links, removing the name of an open file, and
 //! changing attributes by id. They follow POSIX where the equivalent requests of other clients do not.
 
+mod whiteout;
+
 use alloc::format;
 use alloc::string::ToString;
 use alloc::sync::Arc;
@@ -122,13 +124,11 @@ impl Catalog {
                 DelegatedChange::Edits { edits } => self.check_edit_level(edits),
                 _ => Ok(()),
             }),
-            Change::Exchange { identity, first, second } => {
-                [(first, second), (second, first)].into_iter().try_for_each(|(from, to)| {
-                    let (identity, from, to) = (identity.clone(), from.clone(), to.clone());
-                    let change =
-                        Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: 0 };
-                    self.check_mount_change(&change).and_then(|()| self.check_path_lengths(&change))
-                })
+            Change::Exchange { identity, first, second } => [(first, second), (second, first)]
+                .into_iter()
+                .try_for_each(|(from, to)| self.check_move_lengths(identity, from, to)),
+            Change::MoveWithWhiteout { identity, from, to, .. } => {
+                self.check_move_lengths(identity, from, to)
             }
             // Masters of an earlier release would apply such a record, so the leader keeps it out of the log.
             Change::Link { identity, file, to } if self.rules.level < levels::POSIX_PERMISSIONS => {
@@ -153,6 +153,13 @@ impl Catalog {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Applies the limit on the length of paths to a move that is part of another change.
+    fn check_move_lengths(&self, identity: &Identity, from: &str, to: &str) -> Result<(), MasterError> {
+        let (identity, from, to) = (identity.clone(), from.into(), to.into());
+        let change = Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: 0 };
+        self.check_mount_change(&change).and_then(|()| self.check_path_lengths(&change))
     }
 
     fn check_edit_level(&self, edits: &[Edit]) -> Result<(), MasterError> {
@@ -312,6 +319,9 @@ impl Catalog {
 
     /// The rule of Linux with `fs.protected_hardlinks=1`. The error names the new path, because the caller may not be allowed to know the others.
     fn check_link_source(&self, identity: &Identity, node: &Node, to: &str) -> Result<(), MasterError> {
+        if permission::overrides_access(identity) {
+            return Ok(());
+        }
         let is_safe = node.file().is_some()
             && node.mode & SETUID_BIT == 0
             && node.mode & SETGID_EXECUTABLE != SETGID_EXECUTABLE
@@ -365,14 +375,14 @@ impl Catalog {
             return Err(MasterError::denied(self.visible_name_of(identity, id), Denial::Ownership));
         }
         let is_chown = owner.is_some() || group.is_some();
-        if is_chown {
+        if is_chown && !permission::overrides_ownership(identity) {
             self.check_new_owner(identity, &node, &requested, &self.visible_name_of(identity, id))?;
         }
         // As on Linux, only root and members of the group can set the set-group-ID bit.
         let may_set_group_id = self.rules.level < levels::POSIX_PERMISSIONS
             || is_implied_by_write
             || group.is_some()
-            || permission::is_root(identity)
+            || permission::overrides_ownership(identity)
             || identity.groups.iter().any(|own| own == self.namespace.names.text(node.group));
         let mode = mode.map(|mode| if may_set_group_id { mode } else { mode & !SETGID_BIT });
         let mode = if mode.is_none() && is_chown { self.mode_after_chown(identity, &node) } else { mode };
@@ -387,7 +397,7 @@ impl Catalog {
     ) -> MasterReply {
         let is_now = plan.modified == Some(NOW.into()) && self.rules.level >= levels::WRITE_ATTRIBUTES;
         let modified = if is_now { Some(self.namespace.clock.time(at)) } else { plan.modified };
-        self.commit_attributes(&NewAttributes { modified, ..*plan }, at);
+        self.commit_requested_attributes(&NewAttributes { modified, ..*plan }, at);
         MasterReply::Status(self.status_for_reply(identity, plan.node, ""))
     }
 

@@ -5,6 +5,7 @@ use super::Catalog;
 use super::changes::NewAttributes;
 use super::names::node::{Kind, Node};
 use super::names::permission::{self, STICKY, WRITE};
+use cairn_core_types::access::Privilege;
 use cairn_core_types::access::acl::without_set_id;
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
@@ -13,11 +14,20 @@ use cairn_core_types::message::{FileKind, Identity};
 use cairn_core_types::time::UnixMs;
 
 /// The character device with which overlay file systems mark a deleted name. It gives access to nothing.
-const WHITEOUT: &str = "0:0";
+pub(super) const WHITEOUT: &str = "0:0";
 
 impl Catalog {
     pub(super) fn has_posix_rules(&self) -> bool {
         self.rules.level >= levels::DURABILITY
+    }
+
+    /// Rejects a privilege while some master would not know its meaning.
+    pub fn check_privilege(&self, identity: &Identity) -> Result<(), MasterError> {
+        if Privilege::of(&identity.groups).is_some() && !self.has_posix_rules() {
+            let message = "a request cannot carry a privilege until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(message.into()));
+        }
+        Ok(())
     }
 
     /// Returns the new mode, if `identity` clears a set-ID bit by setting the owner or group of `node`.
@@ -27,7 +37,7 @@ impl Catalog {
         }
         let is_in_group = || {
             let group = self.namespace.names.text(node.group);
-            permission::is_root(identity) || identity.groups.iter().any(|own| own == group)
+            permission::overrides_ownership(identity) || identity.groups.iter().any(|own| own == group)
         };
         without_set_id(node.mode, is_in_group)
     }
@@ -49,6 +59,14 @@ impl Catalog {
         }
     }
 
+    /// Sets attributes for a client. A new owner or group ends the file's capabilities.
+    pub(super) fn commit_requested_attributes(&mut self, plan: &NewAttributes<'_>, at: UnixMs) {
+        self.commit_attributes(plan, at);
+        if plan.owner.is_some() || plan.group.is_some() {
+            self.clear_capability(plan.node);
+        }
+    }
+
     /// A device node would give its creator that device on every machine that mounts with `-o dev`.
     pub(super) fn check_device_creation(
         &self,
@@ -58,7 +76,7 @@ impl Catalog {
         path: &str,
     ) -> Result<(), MasterError> {
         let is_device = kind == FileKind::BlockDevice || kind == FileKind::CharDevice && target != WHITEOUT;
-        if is_device && self.has_posix_rules() && !permission::is_root(identity) {
+        if is_device && self.has_posix_rules() && !permission::overrides_access(identity) {
             return Err(MasterError::denied(path, Denial::CreateDevice));
         }
         Ok(())
@@ -87,6 +105,9 @@ impl Catalog {
         node: &Node,
     ) -> Result<(), MasterError> {
         let is_sticky = node.directory().is_some() && node.mode & STICKY != 0;
+        if permission::overrides_access(identity) {
+            return Ok(());
+        }
         if self.has_posix_rules() && (is_sticky || matches!(node.kind, Kind::Special(..))) {
             self.require_owner(identity, node, &self.visible_name_of(identity, id))?;
         }

@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 
 use super::Catalog;
 use super::apply::Plan;
-use super::names::permission::READ;
+use super::names::namespace::Namespace;
+use super::names::permission::{self, READ};
 use super::snapshots::lookup::Located;
 use crate::tree::number::{key, take_key};
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{Identity, Xattr};
+use cairn_core_types::message::{FileStatus, Identity, Xattr};
 use cairn_core_types::time::UnixMs;
 
 const MAX_NAME: usize = 255;
@@ -27,6 +28,20 @@ fn xattr_key(file: FileId, name: &str) -> Vec<u8> {
     let mut xattr_key = key(file.0);
     xattr_key.extend_from_slice(name.as_bytes());
     xattr_key
+}
+
+impl Namespace {
+    /// Marks a status whose file has `security` attributes, so that a mount need not request them before each write.
+    pub(crate) fn mark_security_xattrs(&self, status: &mut FileStatus) {
+        if self.metadata.is_empty() {
+            return;
+        }
+        let prefix = xattr_key(status.node, Xattr::SECURITY);
+        status.has_security_xattrs =
+            self.metadata.from(&prefix).next().is_some_and(|(key, _)| key.starts_with(&prefix));
+        status.has_capability = status.has_security_xattrs
+            && self.metadata.get(&xattr_key(status.node, Xattr::CAPABILITY)).is_some();
+    }
 }
 
 impl Catalog {
@@ -61,7 +76,7 @@ impl Catalog {
         }
     }
 
-    /// Returns all extended attributes of a file or directory.
+    /// Returns the extended attributes of a file or directory. Only root gets the `trusted` ones.
     pub fn xattrs(&self, identity: &Identity, file: FileId) -> Result<Vec<Xattr>, MasterError> {
         if self.list_of_snapshots(identity, file)?.is_some() {
             return Ok(Vec::new());
@@ -72,7 +87,9 @@ impl Catalog {
             }
             None => self.check_xattrs(identity, file, false)?,
         }
-        Ok(self.xattrs_of(file))
+        let mut xattrs = self.xattrs_of(file);
+        xattrs.retain(|xattr| permission::is_root(identity) || !xattr.name.starts_with(Xattr::TRUSTED));
+        Ok(xattrs)
     }
 
     pub(super) fn prepare_set_xattr<'a>(
@@ -84,15 +101,28 @@ impl Catalog {
         let SetXattr { file, name, value } = plan;
         self.check_xattrs(identity, file, true)?;
         let length = value.map_or(0, <[u8]>::len);
-        if !name.starts_with("user.")
-            || name == "user." && value.is_some() && self.has_posix_rules()
+        let namespace =
+            Xattr::namespace_of(name).filter(|namespace| *namespace == Xattr::USER || self.has_posix_rules());
+        if namespace.is_none()
+            || namespace == Some(name) && value.is_some() && self.has_posix_rules()
             || name.len() > MAX_NAME
             || name.contains('\0')
             || length > Xattr::MAX_VALUE
         {
-            let text =
-                "extended attributes need a `user.` name of at most 255 bytes and a value of at most 16 KiB";
-            return Err(MasterError::InvalidArgument(text.into()));
+            // Stored rejections of earlier levels must not change.
+            let namespaces =
+                if self.has_posix_rules() { "`user.`, `security.` or `trusted.`" } else { "`user.`" };
+            return Err(MasterError::InvalidArgument(format!(
+                "extended attributes need a {namespaces} name of at most 255 bytes and a value of at most 16 KiB"
+            )));
+        }
+        // The kernel removes a file's capabilities before a write, in the name of the writer.
+        let is_implied_by_write = name == Xattr::CAPABILITY && value.is_none();
+        if namespace != Some(Xattr::USER)
+            && !is_implied_by_write
+            && !permission::overrides_ownership(identity)
+        {
+            return Err(MasterError::denied(self.visible_name_of(identity, file), Denial::Root));
         }
         let is_present = self.namespace.metadata.get(&xattr_key(file, name)).is_some();
         match exists {
@@ -120,10 +150,26 @@ impl Catalog {
         self.namespace.touch(file, at);
     }
 
+    /// Removes the capabilities of a file whose data, owner or group changes. As on Linux, root is not exempt.
+    pub(super) fn clear_capability(&mut self, file: FileId) {
+        if self.namespace.metadata.is_empty() {
+            return;
+        }
+        let key = xattr_key(file, Xattr::CAPABILITY);
+        // Look first, because a removal copies the pages that a snapshot shares.
+        if self.namespace.metadata.get(&key).is_some()
+            && self.namespace.existing_node(file).directory().is_none()
+        {
+            self.namespace.metadata.remove(&key);
+        }
+    }
+
+    /// Gives a file the attributes of the one that it overwrites.
     pub(super) fn copy_xattrs(&mut self, from: FileId, to: FileId) {
         for xattr in self.xattrs_of(from) {
             self.namespace.metadata.insert(&xattr_key(to, &xattr.name), &xattr.value);
         }
+        self.clear_capability(to);
     }
 
     /// Removes all extended attributes of a file.

@@ -1,5 +1,5 @@
-//! Tracks the file locks held by applications on this host. The master keeps them while their holder sends
-//! keep-alives. If the master may have expired them, they are dropped here too, so that no application writes
+//! Tracks the file locks held by applications on this host. The master keeps them while the mount renews its
+//! *holder pack*, a pack that it opens only to identify its locks. If the master may have expired them, they are dropped here too, so that no application writes
 //! under a lock that another client now holds.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -11,8 +11,8 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Lock, LockKind, LockPlace, MasterRequest};
 use cairn_core_types::time::{Span, Time};
 
-/// The master expires a holder's locks after 30 seconds of silence. The mount must drop them earlier.
-const HOLDER_TIMEOUT: Span = Span::from_ms(25_000);
+/// The master ends a holder pack after 30 seconds of silence. The mount must drop them earlier.
+const HOLDER_PACK_TIMEOUT: Span = Span::from_ms(25_000);
 
 /// An owner of whole-file or byte-range locks on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ fn owners_of(file: FileId) -> RangeInclusive<Owner> {
 #[derive(Debug, Default)]
 pub struct Locks {
     /// The pack whose end releases the locks, and when the last successful request for it was sent.
-    holder: Option<(FileId, Time)>,
+    holder_pack: Option<(FileId, Time)>,
     /// The owners that may hold locks, and the handles through which they took them.
     locks: BTreeMap<Owner, BTreeSet<u64>>,
 }
@@ -65,39 +65,39 @@ impl Locks {
         SavedLocks { holder: self.holder(), locks: self.locks.clone() }
     }
 
-    /// Takes over a predecessor's locks. The master must confirm the holder in response to a request sent at
+    /// Takes over a predecessor's locks. The master must confirm the holder pack in response to a request sent at
     /// `sent_at`, or else the caller must [end](Locks::end) them.
     pub fn restore(saved: SavedLocks, sent_at: Time) -> Locks {
-        Locks { holder: saved.holder.map(|holder| (holder, sent_at)), locks: saved.locks }
+        Locks { holder_pack: saved.holder.map(|holder_pack| (holder_pack, sent_at)), locks: saved.locks }
     }
 
     /// Returns the pack whose end releases the locks, if one is open.
     pub fn holder(&self) -> Option<FileId> {
-        self.holder.map(|(holder, _)| holder)
+        self.holder_pack.map(|(holder_pack, _)| holder_pack)
     }
 
-    /// Records that the master responded to a request for `holder` sent at `sent_at`.
-    pub fn on_holder_confirmed(&mut self, holder: FileId, sent_at: Time) {
-        self.holder = Some((holder, sent_at));
+    /// Records that the master responded to a request for `holder_pack` sent at `sent_at`.
+    pub fn on_holder_confirmed(&mut self, holder_pack: FileId, sent_at: Time) {
+        self.holder_pack = Some((holder_pack, sent_at));
     }
 
-    /// Returns the keep-alive request for the holder, and the deadline for its response.
+    /// Returns the keep-alive request for the holder pack, and the deadline for its response.
     pub fn keep_alive_request(&self) -> Option<(MasterRequest, Time)> {
-        let (holder, confirmed_at) = self.holder?;
+        let (holder_pack, confirmed_at) = self.holder_pack?;
         Some((
-            MasterRequest::TestLock { holder, file: holder, lock: Lock::default() },
-            confirmed_at + HOLDER_TIMEOUT,
+            MasterRequest::TestLock { holder: holder_pack, file: holder_pack, lock: Lock::default() },
+            confirmed_at + HOLDER_PACK_TIMEOUT,
         ))
     }
 
-    /// Drops all locks because the holder has ended or its state is unknown. Returns the files that had
+    /// Drops all locks because the holder pack has ended or its state is unknown. Returns the files that had
     /// locks.
     pub fn end(&mut self) -> Vec<FileId> {
-        self.holder = None;
+        self.holder_pack = None;
         core::mem::take(&mut self.locks).into_keys().map(|owner| owner.file).collect()
     }
 
-    /// Returns the holder if the file has any locks.
+    /// Returns the holder pack if the file has any locks.
     pub fn guard(&self, file: FileId) -> Option<FileId> {
         let has_locks = self.locks.range(owners_of(file)).next().is_some();
         if has_locks { self.holder() } else { None }

@@ -5,6 +5,7 @@
 //! file was found, so that it can build full paths for masters of older releases.
 
 mod dentries;
+mod permission_changes;
 mod routes;
 mod saved;
 
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use self::dentries::{Dentries, DentryKey};
+use self::permission_changes::PermissionChange;
 use self::routes::FormerName;
 pub use self::routes::Route;
 pub use self::saved::SavedNodes;
@@ -63,6 +65,16 @@ pub struct SeenAttributes {
     pub has_acl: bool,
     /// Whether it is a directory with a default ACL.
     pub has_default_acl: bool,
+    /// False if it has no extended attribute in the `security` namespace.
+    #[serde(skip, default = "unknown_after_handover")]
+    pub may_have_security_xattrs: bool,
+    /// False if it lacks `security.capability`.
+    #[serde(skip, default = "unknown_after_handover")]
+    pub may_have_capability: bool,
+}
+
+fn unknown_after_handover() -> bool {
+    true
 }
 
 impl SeenAttributes {
@@ -85,6 +97,8 @@ impl SeenAttributes {
             holes: status.holes,
             has_acl: status.acl.is_some(),
             has_default_acl: status.default_acl.is_some(),
+            may_have_security_xattrs: status.has_security_xattrs,
+            may_have_capability: status.has_capability,
         }
     }
 
@@ -94,7 +108,11 @@ impl SeenAttributes {
     }
 
     /// Merges two observations, keeping the newer contents: a listing may be older than the last lookup.
-    fn newest(self, previous: SeenAttributes) -> SeenAttributes {
+    fn newest(mut self, previous: SeenAttributes) -> SeenAttributes {
+        if self.changed < previous.changed {
+            self.may_have_security_xattrs |= previous.may_have_security_xattrs;
+            self.may_have_capability |= previous.may_have_capability;
+        }
         let is_older = !self.directory && self.version() < previous.version();
         let SeenAttributes { content, length, modified, is_sparse, holes, .. } = previous;
         match is_older {
@@ -130,6 +148,7 @@ struct Node {
     open: u32,
     cached: Cached,
     former: Option<Box<FormerName>>,
+    permission_change: PermissionChange,
 }
 
 impl Node {
@@ -139,7 +158,14 @@ impl Node {
         if may_be_cached {
             cached.mark_pages_invalid();
         }
-        Node { known, lookups: 0, open: 0, cached, former: None }
+        Node {
+            known,
+            lookups: 0,
+            open: 0,
+            cached,
+            former: None,
+            permission_change: PermissionChange::default(),
+        }
     }
 }
 
@@ -269,6 +295,8 @@ impl Nodes {
             self.snapshots.insert(snapshot_of(number), (name.into(), mask));
         }
         let node = self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete));
+        node.permission_change.observe(&node.known, &seen);
+        node.permission_change.mark_reported();
         node.known = seen.newest(node.known);
         node.lookups += 1;
         let known = node.known;
@@ -354,6 +382,7 @@ impl Nodes {
     pub fn seen(&mut self, number: u64, seen: SeenAttributes) -> SeenAttributes {
         self.adopt(number, seen);
         let Some(node) = self.nodes.get_mut(&number) else { return seen };
+        node.permission_change.observe(&node.known, &seen);
         node.known = seen.newest(node.known);
         node.known
     }

@@ -116,6 +116,7 @@ pub const SMALL_FILE_EDITS: u32 = 7;
 /// The retries of a client that was evicted from the deduplication table are rejected.
 /// The open chunk of a pack records how far edits refer to it.
 /// Writes and changes of owner clear set-ID bits. Device nodes, moves of directories and extended attributes need the permissions that Linux requires.
+/// Adds the attribute namespaces `security` and `trusted`, moves that leave a whiteout, and identities with a privilege.
 /// A restore from the trash or from a snapshot sets the change time of what it restores.
 /// A file that overwrites another one can keep its attributes.
 pub const DURABILITY: u32 = 8;

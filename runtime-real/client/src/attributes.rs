@@ -75,7 +75,8 @@ impl Cluster {
         }
     }
 
-    /// Sets an extended attribute, whose name must start with `user.`. `None` removes it.
+    /// Sets an extended attribute, whose name must start with `user.`, or for root with `security.` or `trusted.`. `None`
+    /// removes it.
     pub async fn set_xattr(
         &self,
         file: FileId,

@@ -78,6 +78,8 @@ impl Volume {
             path: self.cluster_path.clone(),
             source: cairn_mount::source(masters, &self.cluster_path),
             everybody: true,
+            // The plugin sees the processes of all pods, even on a node that is itself a container.
+            allows_id_mapping: Some(true),
             no_programs: self.no_exec,
             read_only: self.read_only,
             uses_trash: self.uses_trash,

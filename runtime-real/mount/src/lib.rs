@@ -99,6 +99,9 @@ pub struct MountOptions {
     pub allows_set_id: bool,
     /// Allow device nodes to be opened (`dev`).
     pub allows_devices: bool,
+    /// Whether a shared mount of root supports ID-mapped mounts. The kernel then omits the caller from most requests,
+    /// so by default it does only if it can look up every process of the machine.
+    pub allows_id_mapping: Option<bool>,
     /// Mount read-only.
     pub read_only: bool,
     /// Move deleted and replaced files to the trash, as the other interfaces do, instead of deleting them
@@ -260,6 +263,11 @@ impl Masters {
     /// Returns whether the masters support precise times, holes, held and unnamed files, quotas and ACLs.
     fn support_all_features(&self) -> bool {
         self.level.load(Ordering::Relaxed) >= levels::QUOTAS
+    }
+
+    /// Returns whether the masters support privileges, whiteouts, and `security` and `trusted` attributes.
+    fn support_containers(&self) -> bool {
+        self.level.load(Ordering::Relaxed) >= levels::DURABILITY
     }
 
     fn naming(&self) -> Addressing {

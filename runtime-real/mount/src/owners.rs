@@ -3,11 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_client::{FileStatus, Identity, account};
 
-use crate::{locked, process};
+use crate::locked;
+use crate::process::Credentials;
 
 /// How long a lookup result is cached.
 const CACHE_TTL: Duration = Duration::from_secs(60);
@@ -29,6 +31,8 @@ pub(crate) struct Owners {
     identities: LookupCache<(u32, u32), Identity>,
     /// Groups that every caller gets.
     extra_groups: Vec<String>,
+    /// Whether an owner, and whether a group, has been shown as [`NOBODY`] for lack of an account.
+    has_shown_unknown: [AtomicBool; 2],
 }
 
 #[derive(Debug)]
@@ -87,10 +91,28 @@ impl Owners {
 
     /// Returns the uid and gid of a file's owner and group.
     pub(crate) async fn of(&self, status: &FileStatus) -> (u32, u32) {
+        let or_nobody = |id: Option<u32>, has_shown_unknown: &AtomicBool| {
+            id.unwrap_or_else(|| {
+                has_shown_unknown.store(true, Ordering::SeqCst);
+                NOBODY
+            })
+        };
         (
-            self.user_id(&status.owner).await.unwrap_or(NOBODY),
-            self.group_id(&status.group).await.unwrap_or(NOBODY),
+            or_nobody(self.user_id(&status.owner).await, &self.has_shown_unknown[0]),
+            or_nobody(self.group_id(&status.group).await, &self.has_shown_unknown[1]),
         )
+    }
+
+    /// Records that the kernel has owners and groups from an earlier process.
+    pub(crate) fn assume_unknown_were_shown(&self) {
+        self.has_shown_unknown.iter().for_each(|has_shown| has_shown.store(true, Ordering::SeqCst));
+    }
+
+    /// Returns whether the kernel may take this caller for an owner, or a member of a group, that has no local account.
+    pub(crate) fn may_be_mistaken(&self, caller: &Credentials) -> bool {
+        let [user, group] =
+            self.has_shown_unknown.each_ref().map(|has_shown| has_shown.load(Ordering::SeqCst));
+        user && caller.uid == NOBODY || group && (caller.is_in_group(NOBODY) || caller.groups.is_none())
     }
 
     pub(crate) async fn user_id(&self, name: &String) -> Option<u32> {
@@ -104,18 +126,11 @@ impl Owners {
     /// Returns the identity of a local thread, with the thread's own groups: a container's groups are in no
     /// account, and an account's groups may have changed since login. `account_groups` lists groups to include in
     /// any case.
-    pub(crate) async fn identity(
-        &self,
-        uid: u32,
-        gid: u32,
-        thread: u32,
-        account_groups: &[String],
-    ) -> Identity {
+    pub(crate) async fn identity(&self, caller: Credentials, account_groups: &[String]) -> Identity {
+        let Credentials { uid, gid, groups: process_groups } = caller;
         let fallback = Identity { user: "nobody".into(), groups: Vec::new() };
         let mut identity =
             self.identities.get(&(uid, gid), |ids| account::identity(ids.0, ids.1), fallback).await;
-        // Root only needs its primary group.
-        let process_groups = if uid == 0 { Some(Vec::new()) } else { process::groups(thread) };
         if let Some(process_groups) = process_groups {
             identity.groups.truncate(1);
             for id in std::iter::once(gid).chain(process_groups) {
@@ -171,12 +186,12 @@ mod tests {
         static LOOKUPS: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
         let cache = LookupCache::default();
         let lookup = |key: &u32| {
-            LOOKUPS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            LOOKUPS.fetch_add(1, Ordering::Relaxed);
             key * 2
         };
         for _ in 0..3 {
             assert_eq!(cache.get(&4, lookup, 0).await, 8);
         }
-        assert_eq!(LOOKUPS.load(std::sync::atomic::Ordering::Relaxed), 1);
+        assert_eq!(LOOKUPS.load(Ordering::Relaxed), 1);
     }
 }

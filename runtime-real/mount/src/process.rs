@@ -1,6 +1,7 @@
-//! Reads from `/proc` what a FUSE request does not say about the calling thread: its groups and pending
+//! Reads from `/proc` what a FUSE request does not say about the calling thread: its credentials and pending
 //! signals.
 
+use std::os::unix::fs::MetadataExt;
 use std::sync::LazyLock;
 
 /// Signals whose default action does not terminate the process.
@@ -17,6 +18,9 @@ const NON_FATAL_SIGNALS: [i32; 8] = [
 
 /// The bit of a thread's flags that says that a signal has killed it (`PF_SIGNALED`).
 const KILLED_FLAG: u64 = 0x400;
+const CAP_SYS_ADMIN: u64 = 1 << 21;
+/// The inode number of the PID namespace that contains all others (`PROC_PID_INIT_INO`).
+const INITIAL_PID_NAMESPACE: u64 = 0xefff_fffc;
 
 /// Returns whether `/proc` describes the thread. The kernel reports 0 for a thread outside this process's PID
 /// namespace, and `/proc` may belong to another namespace.
@@ -38,9 +42,52 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
 }
 
-/// Returns a thread's supplementary groups.
-pub(crate) fn groups(thread: u32) -> Option<Vec<u32>> {
-    field(&read(thread, "status")?, "Groups")?.split_whitespace().map(|group| group.parse().ok()).collect()
+/// Returns whether every thread of this machine is visible.
+pub(crate) fn sees_all_threads() -> bool {
+    is_visible(std::process::id())
+        && std::fs::metadata("/proc/self/ns/pid")
+            .is_ok_and(|namespace| namespace.ino() == INITIAL_PID_NAMESPACE)
+}
+
+/// The ids with which a thread accesses files.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Credentials {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    /// The supplementary groups, if the thread is visible.
+    pub(crate) groups: Option<Vec<u32>>,
+}
+
+impl Credentials {
+    /// Completes the uid and gid of a request. The kernel omits even those if the mount supports ID mappings.
+    pub(crate) fn of(ids: Option<(u32, u32)>, thread: u32) -> Option<Credentials> {
+        // Root only needs its primary group.
+        if let Some((0, gid)) = ids {
+            return Some(Credentials { uid: 0, gid, groups: Some(Vec::new()) });
+        }
+        Credentials::from_status(ids, &read(thread, "status").unwrap_or_default())
+    }
+
+    fn from_status(ids: Option<(u32, u32)>, status: &str) -> Option<Credentials> {
+        let numbers = |name| -> Option<Vec<u32>> {
+            field(status, name)?.split_whitespace().map(|id| id.parse().ok()).collect()
+        };
+        // File servers change only the fourth id, the one for file systems.
+        let file_system_id = |name| numbers(name)?.get(3).copied();
+        let (uid, gid) = ids.or_else(|| file_system_id("Uid").zip(file_system_id("Gid")))?;
+        Some(Credentials { uid, gid, groups: if uid == 0 { Some(Vec::new()) } else { numbers("Groups") } })
+    }
+
+    pub(crate) fn is_in_group(&self, gid: u32) -> bool {
+        self.gid == gid || self.groups.as_ref().is_some_and(|groups| groups.contains(&gid))
+    }
+}
+
+/// Returns whether a thread has `CAP_SYS_ADMIN` in this process's user namespace, or `None` if it is not visible.
+pub(crate) fn is_administrator(thread: u32) -> Option<bool> {
+    let capabilities = u64::from_str_radix(field(&read(thread, "status")?, "CapEff")?, 16).ok()?;
+    let namespace = |thread| std::fs::read_link(format!("/proc/{thread}/ns/user")).ok();
+    Some(capabilities & CAP_SYS_ADMIN != 0 && namespace(thread) == namespace(std::process::id()))
 }
 
 /// Returns whether a thread has a fatal signal pending, or is exiting because of one.
@@ -70,6 +117,17 @@ fn has_deadly_signal(status: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ids_of_the_request_take_precedence_over_those_for_file_systems() {
+        let status = "Uid:\t1\t2\t3\t4\nGid:\t5\t6\t7\t8\nGroups:\t9 10 \n";
+        let groups = Some(vec![9, 10]);
+        let of = Credentials::from_status;
+        assert_eq!(of(None, status), Some(Credentials { uid: 4, gid: 8, groups: groups.clone() }));
+        assert_eq!(of(Some((11, 12)), status), Some(Credentials { uid: 11, gid: 12, groups }));
+        assert_eq!(of(Some((11, 12)), ""), Some(Credentials { uid: 11, gid: 12, groups: None }));
+        assert_eq!(of(None, ""), None);
+    }
 
     #[test]
     fn only_unhandled_terminating_signals_are_fatal() {

@@ -6,12 +6,6 @@ const FILES: u64 = 60;
 /// Cached names do not expire during a test, however busy the machine is.
 const LONG_CACHE: &[&str] = &["-o", "actimeo=3600"];
 
-fn requests(dev: &Dev) -> u64 {
-    let metrics = http_get(dev.banner["master_http"].as_str().unwrap(), "/metrics");
-    let line = metrics.lines().find(|line| line.starts_with("cairn_master_requests_total")).unwrap();
-    line.rsplit(' ').next().unwrap().parse().unwrap()
-}
-
 fn contents(index: u64) -> Vec<u8> {
     random_bytes(index, 1 + (index * index * 37) as usize)
 }

@@ -5,7 +5,10 @@ use std::os::fd::FromRawFd;
 use std::os::unix::ffi::OsStrExt;
 
 use nix::libc;
-use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::fs::{
+    AtFlags, CWD, Mode, StatVfsMountFlags, mkdirat, readlinkat, renameat, statat, statvfs, unlinkat,
+};
+use rustix::mount::{FsPickFlags, fsconfig_reconfigure, fspick};
 
 use super::*;
 
@@ -32,10 +35,15 @@ fn handle_of(path: &Path) -> Handle {
 }
 
 fn open(mount: &Mount, handle: &Handle) -> io::Result<File> {
+    open_with(mount, handle, 0)
+}
+
+fn open_with(mount: &Mount, handle: &Handle, flags: i32) -> io::Result<File> {
+    let flags = flags | libc::O_CLOEXEC;
     let root = File::open(&mount.mount_point)?;
     // SAFETY: the kernel filled in the handle, and the new descriptor has no other owner.
     unsafe {
-        match libc::syscall(libc::SYS_open_by_handle_at, root.as_raw_fd(), handle.as_ptr(), libc::O_CLOEXEC) {
+        match libc::syscall(libc::SYS_open_by_handle_at, root.as_raw_fd(), handle.as_ptr(), flags) {
             -1 => Err(io::Error::last_os_error()),
             descriptor => Ok(File::from_raw_fd(descriptor as i32)),
         }
@@ -68,6 +76,66 @@ fn handles_open_uncached_files_unless_they_are_deleted_or_outside_the_mount() {
         remote.path("moved/b")
     );
     assert_eq!([gone, outside].map(|handle| errno_of(open(&remote, &handle))), [Errno::STALE; 2]);
+}
+
+/// Makes the kernel forget the unused inodes of one mount, which it does on a remount.
+fn evict(mount: &Mount) {
+    let context = fspick(CWD, &mount.mount_point, FsPickFlags::FSPICK_CLOEXEC).unwrap();
+    fsconfig_reconfigure(context).unwrap();
+}
+
+#[test]
+fn handles_survive_eviction_a_remote_rename_and_a_restart_until_the_deletion() {
+    let Some((dev, remote)) = mounted() else { return };
+    for options in ["allow_other", "writeback"] {
+        dev.cairn(&["mkdir", &format!("/{options}")]).ok();
+        let start = || Mount::new(&dev, options, &["--path", &format!("/{options}"), "-o", options]);
+        let mut mount = start();
+        fs::create_dir_all(mount.path("old/directory")).unwrap();
+        fs::write(mount.path("old/file"), b"bytes").unwrap();
+        std::os::unix::fs::symlink("target", mount.path("old/link")).unwrap();
+        let [file, directory, link] =
+            ["file", "directory", "link"].map(|name| handle_of(&mount.path("old").join(name)));
+        if open(&mount, &file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+            return drop(writeln!(io::stderr(), "skipped: this user is not permitted to open file handles"));
+        }
+        // The calls of an NFS server.
+        let use_handles = |mount: &Mount| {
+            let opened = open_with(mount, &file, libc::O_RDWR).unwrap();
+            opened.write_all_at(b"B", 0).unwrap();
+            rustix::fs::fchmod(&opened, Mode::from_raw_mode(0o640)).unwrap();
+            assert_eq!(io::read_to_string(opened).unwrap(), "Bytes");
+            let link = open_with(mount, &link, libc::O_PATH).unwrap();
+            assert_eq!(readlinkat(link, "", []).unwrap().to_bytes(), b"target");
+            let directory = open_with(mount, &directory, libc::O_DIRECTORY).unwrap();
+            mkdirat(&directory, "first", Mode::RWXU).unwrap();
+            renameat(&directory, "first", &directory, "second").unwrap();
+            unlinkat(&directory, "second", AtFlags::REMOVEDIR).unwrap();
+            assert_eq!(statat(&directory, "../file", AtFlags::empty()).unwrap().st_size, 5);
+        };
+        evict(&mount);
+        use_handles(&mount);
+
+        let top = remote.path(options);
+        assert!(mount.path("old/file").exists());
+        fs::rename(top.join("old"), top.join("new")).unwrap();
+        use_handles(&mount);
+        evict(&mount);
+        use_handles(&mount);
+
+        drop(mount);
+        mount = start();
+        use_handles(&mount);
+
+        assert!(mount.path("new/file").exists() && mount.path("new/directory").exists());
+        fs::remove_dir_all(top.join("new")).unwrap();
+        let is_stale = |handle| {
+            open(&mount, handle).is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::STALE))
+        };
+        assert!(is_stale(&file) && is_stale(&directory), "{options}, cached");
+        evict(&mount);
+        assert!(is_stale(&file) && is_stale(&directory) && is_stale(&link), "{options}");
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod acls;
 mod attributes;
 mod classes;
 mod command;
+mod containers;
 mod contents;
 mod data_sets;
 mod directories;
@@ -14,6 +15,7 @@ mod open_files;
 mod outages;
 mod processes;
 mod reads;
+mod security_xattrs;
 mod write_back;
 mod writes;
 
@@ -22,6 +24,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
 use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::Errno;
+use rustix::thread::CapabilitySet;
 
 use super::*;
 
@@ -104,6 +107,22 @@ fn errno_of<T: std::fmt::Debug>(result: io::Result<T>) -> Errno {
     Errno::from_io_error(&result.unwrap_err()).unwrap()
 }
 
+/// Runs `work` on a thread that has `id` as its uid and its only group, and no other capabilities than these.
+fn as_user<T: Send>(id: u32, capabilities: CapabilitySet, work: impl FnOnce() -> T + Send) -> T {
+    use rustix::thread::{self, CapabilitySets, Gid, Uid};
+    let switch_and_work = || {
+        thread::set_keep_capabilities(true).unwrap();
+        thread::set_thread_groups(&[]).unwrap();
+        thread::set_thread_gid(Gid::from_raw(id)).unwrap();
+        thread::set_thread_uid(Uid::from_raw(id)).unwrap();
+        let inheritable = CapabilitySet::empty();
+        let sets = CapabilitySets { effective: capabilities, permitted: capabilities, inheritable };
+        thread::set_capabilities(None, sets).unwrap();
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(switch_and_work).join().unwrap())
+}
+
 /// Opens a file for appending, creating it if necessary.
 fn appending(mount: &Mount, name: &str, flags: OFlags) -> File {
     let mut options = File::options();
@@ -113,6 +132,13 @@ fn appending(mount: &Mount, name: &str, flags: OFlags) -> File {
 /// Returns the number of records in the master's operation log.
 fn records(dev: &Dev) -> u64 {
     dev.json(&["status"])["log_index"].as_u64().unwrap()
+}
+
+/// Returns the number of requests that the master has received.
+fn requests(dev: &Dev) -> u64 {
+    let metrics = http_get(dev.banner["master_http"].as_str().unwrap(), "/metrics");
+    let line = metrics.lines().find(|line| line.starts_with("cairn_master_requests_total")).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 /// Starts a mount in the foreground and waits until it is ready.

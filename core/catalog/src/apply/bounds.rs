@@ -51,9 +51,7 @@ fn check_limit(limit: Limit<'_, '_>) -> Result<(), MasterError> {
         Limit::Principals(mut names) => {
             Iterator::try_for_each(&mut names, |name| permission::check_principal(name))
         }
-        Limit::Account(user, groups) => {
-            permission::check_identity(&Identity { user: user.into(), groups: groups.to_vec() })
-        }
+        Limit::Account(user, groups) => permission::check_account(user, groups),
         Limit::Steps(steps) => check_steps(steps),
         Limit::Acl(acl) => {
             acl.map_or(Ok(()), Acl::validate).map_err(|error| MasterError::InvalidArgument(error.to_string()))

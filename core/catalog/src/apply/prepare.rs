@@ -183,7 +183,8 @@ impl Catalog {
             Change::Unlink { identity, path, directory, keep_ms, undelete_ms } => {
                 self.prepare_unlink(identity, path, *directory, Retention::of_unlink(*keep_ms, *undelete_ms))
             }
-            Change::Move { identity, from, to, replace, keep_ms, undelete_ms } => {
+            Change::Move { identity, from, to, replace, keep_ms, undelete_ms }
+            | Change::MoveWithWhiteout { identity, from, to, replace, keep_ms, undelete_ms } => {
                 let retention = Retention::of_unlink(*keep_ms, *undelete_ms);
                 self.prepare_move(identity, RenameArgs { from, to, replace: *replace, retention })
             }

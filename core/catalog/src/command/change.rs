@@ -992,4 +992,19 @@ changes! {
         trash_entries: u64,
         snapshots: u64,
     } => { level: DURABILITY, user: None, paths: ["", ""], limits: [], touches: [] }
+    /// See [`cairn_core_types::message::MasterRequest::MoveWithWhiteout`]. The fields are those of [`Change::Move`].
+    108 = MoveWithWhiteout {
+        identity: Identity,
+        from: String,
+        to: String,
+        replace: bool,
+        keep_ms: Option<u64>,
+        undelete_ms: u64,
+    } => {
+        level: DURABILITY,
+        user: Some(identity),
+        paths: [from, to],
+        limits: [],
+        touches: [Touch::TreeAt(from), Touch::Path(to)],
+    }
 }

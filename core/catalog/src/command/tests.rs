@@ -316,6 +316,14 @@ fn examples() -> Vec<Change> {
         },
         Change::Reject { response: vec![1, 2] },
         Change::CountEarlyDeletion { trash_entries: 3, snapshots: 4 },
+        Change::MoveWithWhiteout {
+            identity: user(),
+            from: "/a".into(),
+            to: "/b".into(),
+            replace: true,
+            keep_ms: None,
+            undelete_ms,
+        },
     ]
 }
 
@@ -416,6 +424,7 @@ fn every_record_matches_its_golden_bytes() {
     105 00cc0000000000000001000000000000007500000000000000000800000000000000010000000000000009000000000000000101000000000000000a00000000000000
     106 00cc0000000000000002000000000000000102
     107 00cc0000000000000003000000000000000400000000000000
+    108 00cc00000000000000010000000000000075000000000000000002000000000000002f6102000000000000002f6201002211000000000000
     ");
 }
 
@@ -435,7 +444,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
         42..=50 | 53..=55 | 59..=60 => Some(5),
         51 | 56..=58 | 64..=70 | 75..=77 => Some(6),
         79..=83 | 100 | 102..=106 => Some(7),
-        107 => Some(8),
+        107..=108 => Some(8),
         _ => None,
     };
     for op in 0..=u8::MAX {

@@ -3,7 +3,9 @@
 
 use crate::Catalog;
 use crate::apply::Plan;
+use crate::xattrs::SetXattr;
 use cairn_core_types::id::FileId;
+use cairn_core_types::message::Xattr;
 use cairn_core_types::time::UnixNs;
 
 /// The search bits of a directory's mode.
@@ -17,6 +19,10 @@ impl Catalog {
             let may_govern_tail = self.tails.chunk(requested.file).is_some()
                 || is_directory && self.tails_after(FileId(0)).next().is_some();
             return (requested.access.is_some() && may_govern_tail).then_some(requested.file);
+        }
+        // Only a new grant removes the capabilities of a file that is appended to.
+        if let Plan::SetXattr(SetXattr { file, name: Xattr::CAPABILITY, value: Some(_) }) = plan {
+            return self.tails.chunk(*file).map(|_| *file);
         }
         let (Plan::Attributes(requested) | Plan::SetAttributes(_, requested)) = plan else { return None };
         if requested.mode.is_none() && requested.owner.is_none() && requested.group.is_none() {

@@ -244,6 +244,7 @@ impl Catalog {
             self.admit_length(plan.identity, &plan.links, Resize { id, node: &node, length: from + added })?;
         }
         node.mode = self.mode_after_write(plan.identity, &node).unwrap_or(node.mode);
+        self.clear_capability(id);
         // A file that only grows keeps its content id.
         if from < to {
             let mut file = file;

@@ -2,8 +2,10 @@
 //! identities.
 
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
+use cairn_core_types::access::Privilege;
 use cairn_core_types::config::MAX_NAME_BYTES;
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::message::Identity;
@@ -28,6 +30,16 @@ pub(crate) fn is_root(identity: &Identity) -> bool {
     identity.user == ROOT_USER
 }
 
+/// Whether modes, ACLs and sticky bits do not restrict `identity`.
+pub(crate) fn overrides_access(identity: &Identity) -> bool {
+    is_root(identity) || Privilege::of(&identity.groups).is_some()
+}
+
+/// Whether `identity` may make every change to the attributes of any node.
+pub(crate) fn overrides_ownership(identity: &Identity) -> bool {
+    is_root(identity) || Privilege::of(&identity.groups) == Some(Privilege::Ownership)
+}
+
 /// Returns the group of the nodes that `identity` creates: its first group, or else one named after the user.
 pub(crate) fn primary_group(identity: &Identity) -> &str {
     identity.groups.first().unwrap_or(&identity.user)
@@ -46,14 +58,16 @@ pub(crate) fn missing_bits_error(path: &str, needs: u16) -> MasterError {
 
 /// Limits the size of an identity before it is logged.
 pub(crate) fn check_identity(identity: &Identity) -> Result<(), MasterError> {
-    if identity.groups.len() > MAX_GROUPS {
+    check_account(&identity.user, Privilege::real_groups(&identity.groups))
+}
+
+/// Validates the names of a user and of its groups, none of which can be a [`Privilege`].
+pub(crate) fn check_account(user: &str, groups: &[String]) -> Result<(), MasterError> {
+    if groups.len() > MAX_GROUPS {
         return Err(MasterError::InvalidArgument(format!("more than {MAX_GROUPS} groups")));
     }
-    let names = core::iter::once(&identity.user).chain(&identity.groups);
-    for name in names {
-        check_bounded(name)?;
-    }
-    Ok(())
+    check_bounded(user)?;
+    groups.iter().try_for_each(|group| check_bounded(group))
 }
 
 /// Validates a user or group name that is to be assigned.

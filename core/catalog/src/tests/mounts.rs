@@ -3,6 +3,9 @@
 mod numbered;
 mod posix;
 mod posix_rules;
+mod privileges;
+mod security_xattrs;
+mod whiteouts;
 
 use super::*;
 use alloc::collections::BTreeMap;

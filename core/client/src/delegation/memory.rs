@@ -368,7 +368,9 @@ impl Memory {
                 | MasterRequest::MakeUnnamed { directory: path, .. },
             ) => is_inside(path.trim_end_matches('/')),
             ClientRequest::Master(
-                MasterRequest::Move { from, to, .. } | MasterRequest::Exchange { first: from, second: to },
+                MasterRequest::Move { from, to, .. }
+                | MasterRequest::MoveWithWhiteout { from, to, .. }
+                | MasterRequest::Exchange { first: from, second: to },
             ) => is_inside(from) || is_inside(to),
             ClientRequest::Master(MasterRequest::SetAcl { file, .. }) => has(file),
             ClientRequest::Master(MasterRequest::Link { file, to }) => has(file) || is_inside(to),

@@ -93,6 +93,7 @@ impl Access {
         caller: &mut Caller,
         body: &MasterRequest,
     ) -> Result<(), MasterError> {
+        catalog.check_privilege(&caller.identity)?;
         if !self.has_members() {
             return Ok(());
         }

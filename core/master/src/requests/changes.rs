@@ -119,6 +119,9 @@ pub(crate) fn to_change(
         MasterRequest::SetAttributesNs { file, mode, owner, group, modified } => {
             Change::SetAttributes { identity, file, mode, owner, group, modified: Some(modified.to_ms()) }
         }
+        MasterRequest::MoveWithWhiteout { from, to, replace, keep_ms } => {
+            Change::MoveWithWhiteout { identity, from, to, replace, keep_ms, undelete_ms }
+        }
         MasterRequest::Exchange { first, second } => Change::Exchange { identity, first, second },
         MasterRequest::MakeUnnamed { directory, mode, options } => {
             Change::MakeUnnamed { identity, directory, mode, options: resolve_options(options, config) }

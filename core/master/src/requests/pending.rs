@@ -40,6 +40,7 @@ fn moves_near(catalog: &Catalog, raft: &RaftNode, paths: &[String]) -> bool {
     raft.proposes(|change| match change {
         Change::Rename { from, to, .. }
         | Change::Move { from, to, .. }
+        | Change::MoveWithWhiteout { from, to, .. }
         | Change::Publish { from, to, .. }
         | Change::Exchange { first: from, second: to, .. } => is_near(to) || is_near(from),
         Change::Link { to, .. } => is_near(to),
@@ -82,6 +83,7 @@ fn moved_by(catalog: &Catalog, change: &Change) -> impl Iterator<Item = FileId> 
         Change::Rename { from, .. } | Change::Move { from, .. } | Change::Publish { from, .. } => {
             [Some(from), None]
         }
+        Change::MoveWithWhiteout { from, .. } => [Some(from), None],
         Change::Exchange { first, second, .. } => [Some(first), Some(second)],
         _ => [None, None],
     };

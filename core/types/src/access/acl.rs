@@ -16,6 +16,7 @@ use alloc::string::String;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
+use super::Privilege;
 use crate::config::MAX_NAME_BYTES;
 use crate::message::Identity;
 
@@ -198,6 +199,9 @@ pub struct Permissions<'a> {
 impl Permissions<'_> {
     /// Whether `user`, a member of `groups`, has all of the permission bits `needs`.
     pub fn allows(&self, user: &str, groups: &[String], needs: u16) -> bool {
+        if Privilege::of(groups).is_some() {
+            return true;
+        }
         if let Some(decision) = self.decide_by_user(user, needs) {
             return decision;
         }
@@ -266,7 +270,9 @@ pub fn without_set_id(mode: u16, is_in_group: impl FnOnce() -> bool) -> Option<u
 }
 
 fn is_root_or_member(user: &str, groups: &[String], group: &str) -> bool {
-    user == ROOT || groups.iter().any(|name| name == group)
+    user == ROOT
+        || Privilege::of(groups) == Some(Privilege::Ownership)
+        || groups.iter().any(|name| name == group)
 }
 
 /// The attributes that a directory passes on to a new entry.

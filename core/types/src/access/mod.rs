@@ -2,6 +2,7 @@
 //! tokens for chunks, and access control lists.
 
 pub mod acl;
+mod privilege;
 mod ticket;
 mod token;
 
@@ -11,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::id::{ClientId, RequestId};
 
+pub use privilege::Privilege;
 pub use ticket::{MAX_TICKET_BYTES, ShardSource, Ticket, TicketShard};
 pub use token::{Right, TOKEN_BYTES, Token, TokenKey, Tokens, derive_server_key};
 pub use token::{SigningKey, derive_signing_key, server_key_from};

@@ -97,6 +97,14 @@ pub struct FileStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub write_access: super::WriteAccess,
+    /// Whether it has an extended attribute in the `security` namespace.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub has_security_xattrs: bool,
+    /// Whether it has the extended attribute `security.capability`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub has_capability: bool,
 }
 
 impl FileStatus {

@@ -326,7 +326,7 @@ pub enum Edited {
 /// An extended attribute of a file or directory: what `setfattr` sets.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Xattr {
-    /// The name, including the prefix `user.`.
+    /// The name, including its namespace, such as `user.`.
     pub name: String,
     /// The value of the attribute.
     pub value: Vec<u8>,
@@ -337,6 +337,19 @@ impl Xattr {
     pub const MAX_VALUE: usize = 16 << 10;
     /// The maximum total size of a file's attribute names and values, in bytes.
     pub const MAX_TOTAL_BYTES: usize = 64 << 10;
+    /// The namespace whose attributes follow the permissions of the file.
+    pub const USER: &str = "user.";
+    /// The namespace whose attributes only root can set.
+    pub const SECURITY: &str = "security.";
+    /// The namespace whose attributes only root can set and see.
+    pub const TRUSTED: &str = "trusted.";
+    /// The attribute that gives a program capabilities. A change of the file's data, owner or group removes it.
+    pub const CAPABILITY: &str = "security.capability";
+
+    /// Returns the namespace of a name, if attributes can be stored in it.
+    pub fn namespace_of(name: &str) -> Option<&'static str> {
+        [Xattr::USER, Xattr::SECURITY, Xattr::TRUSTED].into_iter().find(|prefix| name.starts_with(prefix))
+    }
 }
 
 /// An open file that a client asks the master to keep accessible: see

@@ -1247,6 +1247,23 @@ requests! { $
         rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [],
     }
+    /// Like [`MasterRequest::Move`], and in the same step creates a whiteout at the source path: the character
+    /// device 0:0, with which an overlay file system hides a name. → [`MasterReply::Trashed`]
+    MoveWithWhiteout {
+        /// The source path.
+        from: String,
+        /// The destination path.
+        to: String,
+        /// Whether an existing destination may be replaced.
+        replace: bool,
+        /// Applies to the replaced file: see [`MasterRequest::Unlink`].
+        keep_ms: Option<u64>,
+    } => {
+        rpc: MoveWithWhiteout(MoveWithWhiteoutRequest) -> MoveReply, move_reply { Trashed },
+        line: ("MoveWithWhiteout from={from:?} to={to:?} replace={replace}"),
+        rules: CHANGE,
+        paths: [from, to],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

@@ -3,7 +3,7 @@
 
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, Replaces, StorageOptions};
+use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, Replaces, StorageOptions, Xattr};
 
 use super::{CopyError, check_not_into_itself};
 use crate::attributes::has_id;
@@ -152,12 +152,21 @@ impl Entry {
     }
 
     async fn finish(self, cluster: &Cluster, copy: &FileStatus) -> Result<Outcome> {
-        if has_id(&self.source) && self.source.kind == FileKind::Regular {
-            for xattr in cluster.xattrs(self.source.node).await? {
-                cluster.set_xattr(copy.node, xattr.name, Some(xattr.value)).await?;
-            }
+        let has_xattrs = has_id(&self.source) && self.source.kind == FileKind::Regular;
+        let xattrs = if has_xattrs { cluster.xattrs(self.source.node).await? } else { Vec::new() };
+        let (ordinary, privileged): (Vec<_>, Vec<_>) =
+            xattrs.into_iter().partition(|xattr| xattr.name.starts_with(Xattr::USER));
+        for xattr in ordinary {
+            cluster.set_xattr(copy.node, xattr.name, Some(xattr.value)).await?;
         }
         let is_ownership_kept = cluster.copy_attributes(&self.source, copy).await?;
+        // These come last, because a change of owner removes capabilities. As with `cp -a`, only root's copies have them.
+        for xattr in privileged {
+            match cluster.set_xattr(copy.node, xattr.name, Some(xattr.value)).await {
+                Err(ClientError::Master(MasterError::PermissionDenied { .. })) => break,
+                result => result?,
+            }
+        }
         Ok(Outcome::Copied { entry: self, copy: copy.node, is_ownership_kept })
     }
 }

@@ -56,18 +56,22 @@ impl AclKind {
 pub(super) struct AclCache(Mutex<HashMap<FileId, (UnixNs, NodeAcls)>>);
 
 impl AclCache {
-    /// `is_fresh` is false for a status from a listing, which may be older than what is cached.
-    pub(super) fn record(&self, status: &FileStatus, is_fresh: bool) {
+    /// `is_fresh` is false for a status from a listing, which may be older than what is cached. Returns whether the
+    /// entries of the access ACL may have changed.
+    pub(super) fn record(&self, status: &FileStatus, is_fresh: bool) -> bool {
         if status.acl.is_none() && status.default_acl.is_none() {
-            return;
+            return false;
         }
         let mut cache = locked(&self.0);
+        let has_changed = cache.get(&status.node).and_then(|(_, acls)| acls.access.extended.as_ref())
+            != status.acl.as_deref();
         if cache.len() >= MAX_CACHED {
             cache.clear();
         }
         if is_fresh || cache.get(&status.node).is_none_or(|(changed, _)| *changed <= status.changed_at()) {
             cache.insert(status.node, (status.changed_at(), status.acls()));
         }
+        has_changed
     }
 }
 

@@ -14,16 +14,16 @@ use fuser::{Errno, FileHandle, INodeNo, TimeOrNow};
 use super::FileSystem;
 use super::errno::{errno, is_in_snapshot};
 use super::pages::Occasion;
-use super::requests::FAST_FAIL_TIMEOUT;
+use super::requests::{FAST_FAIL_TIMEOUT, acting_as, caller_of};
 use crate::files::is_missing;
-use crate::{locked, process};
+use crate::locked;
 
 /// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
 fn without_set_id(context: &RequestContext, known: &SeenAttributes) -> Option<u16> {
     let is_in_group = || {
-        context.uid() == Some(0)
-            || context.gid() == Some(known.owner.1)
-            || process::groups(context.pid()).is_none_or(|groups| groups.contains(&known.owner.1))
+        caller_of(context).is_none_or(|caller| {
+            caller.uid == 0 || caller.groups.is_none() || caller.is_in_group(known.owner.1)
+        })
     };
     if known.directory { None } else { acl::without_set_id(known.mode, is_in_group) }
 }
@@ -31,7 +31,9 @@ fn without_set_id(context: &RequestContext, known: &SeenAttributes) -> Option<u1
 impl FileSystem {
     /// Records a status from the master. Returns the latest known attributes.
     pub(super) async fn record_status(&self, number: u64, status: &FileStatus) -> SeenAttributes {
-        self.acls.record(status, true);
+        if self.acls.record(status, true) {
+            locked(&self.nodes).on_acl_changed(number);
+        }
         let seen = SeenAttributes::of(status, self.owners.of(status).await);
         locked(&self.nodes).seen(number, seen)
     }
@@ -118,6 +120,7 @@ impl FileSystem {
             true => self.try_settle_attributes(context, number).await?,
             false => self.settle_attributes(context, number).await?,
         }
+        let cluster = self.cluster_for_changes(context, number, changes).await?;
         // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
         if drops_set_id
             && requested.mode.is_none()
@@ -132,8 +135,11 @@ impl FileSystem {
         // A new access time is not stored, but it needs ownership and updates `ctime`.
         let seen = match requested == AttributeChanges::default() && changes.atime.is_none() {
             true => self.fetch_attributes(context, number, handle).await?,
-            false => self.set_attributes(context, number, requested, is_touch).await?,
+            false => acting_as(cluster, self.set_attributes(context, number, requested, is_touch)).await?,
         };
+        if changes.uid.is_some() {
+            locked(&self.nodes).on_local_chown(number.0);
+        }
         let known = match changes.size {
             Some(_) => self.with_written(number.0, seen),
             None => self.refresh_cache(number.0, seen, Occasion::Stat).await,

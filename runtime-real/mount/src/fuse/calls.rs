@@ -23,8 +23,9 @@ use super::dispatch::Served;
 use super::errno;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
-use super::names::{EntryName, escaped};
-use super::requests::FAST_FAIL_TIMEOUT;
+use super::names::{EntryName, RenameOptions, escaped};
+use super::privileges::unprivileged;
+use super::requests::{FAST_FAIL_TIMEOUT, acting_as};
 use crate::locked;
 
 impl AsyncFilesystem for Served {
@@ -51,6 +52,10 @@ impl AsyncFilesystem for Served {
         // lacks a secure cluster's groups, and passes the ACL attributes through without this.
         if self.is_shared() {
             let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL);
+        }
+        // Only the kernel can check the callers of an ID-mapped mount.
+        if self.allows_id_mapping && self.trusts_kernel() {
+            let _ = config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP);
         }
         Ok(())
     }
@@ -92,8 +97,13 @@ impl AsyncFilesystem for Served {
         let SetAttr { mode, uid, gid, size, atime, mtime, .. } = &changes;
         let is_empty =
             mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none();
-        let changed =
-            self.change_attributes(context, number, &changes, kill_suid_gid || is_empty, handle).await;
+        let mut cluster = self.cluster(context).await;
+        // For the latter, it has checked nothing.
+        if is_empty && self.files.find(number.0, |open| open.open_mode.writes).is_none() {
+            cluster = unprivileged(&cluster);
+        }
+        let changing = self.change_attributes(context, number, &changes, kill_suid_gid || is_empty, handle);
+        let changed = acting_as(cluster, changing).await;
         self.just_opened.forget(number.0);
         changed
     }
@@ -111,7 +121,7 @@ impl AsyncFilesystem for Served {
         mode: Mode,
         umask: Mode,
         device: u32,
-        _owner: Owner,
+        owner: Owner,
     ) -> Result<EntryResponse> {
         let kind = errno::kind_of(kind).ok_or(Errno::EINVAL)?;
         let (major, minor) = errno::major_minor(device);
@@ -119,7 +129,9 @@ impl AsyncFilesystem for Served {
         let target = if is_device { format!("{major}:{minor}") } else { String::new() };
         let name = EntryName { parent, name: &escaped(name) };
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        Ok(self.record_entry(name, &self.make_node(context, name, mode, kind, target).await?).await)
+        let creating = self.make_node(context, name, mode, kind, target);
+        let status = acting_as(self.creator(context, owner).await, creating).await?;
+        Ok(self.record_entry(name, &status).await)
     }
 
     async fn mkdir(
@@ -129,10 +141,11 @@ impl AsyncFilesystem for Served {
         name: &OsStr,
         mode: Mode,
         umask: Mode,
-        _owner: Owner,
+        owner: Owner,
     ) -> Result<EntryResponse> {
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        self.make_directory(context, EntryName { parent, name: &escaped(name) }, mode).await
+        let name = EntryName { parent, name: &escaped(name) };
+        acting_as(self.creator(context, owner).await, self.make_directory(context, name, mode)).await
     }
 
     async fn symlink(
@@ -141,7 +154,7 @@ impl AsyncFilesystem for Served {
         parent: INodeNo,
         name: &OsStr,
         target: &Path,
-        _owner: Owner,
+        owner: Owner,
     ) -> Result<EntryResponse> {
         let name = EntryName { parent, name: &escaped(name) };
         let target = name::escape_target(target.as_os_str().as_bytes()).into_owned();
@@ -149,9 +162,9 @@ impl AsyncFilesystem for Served {
         if target.len() > MAX_PATH_BYTES {
             return Err(Errno::ENAMETOOLONG);
         }
-        Ok(self
-            .record_entry(name, &self.make_node(context, name, 0o777, FileKind::Link, target).await?)
-            .await)
+        let creating = self.make_node(context, name, 0o777, FileKind::Link, target);
+        let status = acting_as(self.creator(context, owner).await, creating).await?;
+        Ok(self.record_entry(name, &status).await)
     }
 
     async fn create(
@@ -163,10 +176,11 @@ impl AsyncFilesystem for Served {
         umask: Mode,
         flags: OpenFlags,
         _kill_suid_gid: bool,
-        _owner: Owner,
+        owner: Owner,
     ) -> Result<(EntryResponse, OpenResponse)> {
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        self.create_file(context, EntryName { parent, name: &escaped(name) }, mode, flags).await
+        let name = EntryName { parent, name: &escaped(name) };
+        acting_as(self.creator(context, owner).await, self.create_file(context, name, mode, flags)).await
     }
 
     async fn tmpfile(
@@ -177,10 +191,10 @@ impl AsyncFilesystem for Served {
         umask: Mode,
         flags: OpenFlags,
         _kill_suid_gid: bool,
-        _owner: Owner,
+        owner: Owner,
     ) -> Result<(EntryResponse, OpenResponse)> {
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        self.create_unnamed(context, parent, mode, flags).await
+        acting_as(self.creator(context, owner).await, self.create_unnamed(context, parent, mode, flags)).await
     }
 
     async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
@@ -209,18 +223,25 @@ impl AsyncFilesystem for Served {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
-        _owner: Option<Owner>,
+        owner: Option<Owner>,
     ) -> Result<()> {
         let from = EntryName { parent, name: &escaped(name) };
         let to = EntryName { parent: new_parent, name: &escaped(new_name) };
         if flags == RenameFlags::RENAME_EXCHANGE {
             return self.exchange(context, from, to).await;
         }
-        if !(flags - RenameFlags::RENAME_NOREPLACE).is_empty() {
+        if !(flags - RenameFlags::RENAME_NOREPLACE - RenameFlags::RENAME_WHITEOUT).is_empty() {
             return Err(Errno::EINVAL);
         }
-        let replace = !flags.contains(RenameFlags::RENAME_NOREPLACE);
-        self.rename_entry(context, from, to, replace).await
+        let options = RenameOptions {
+            replace: !flags.contains(RenameFlags::RENAME_NOREPLACE),
+            leaves_whiteout: flags.contains(RenameFlags::RENAME_WHITEOUT),
+        };
+        let cluster = match owner {
+            Some(whiteout_owner) => self.creator(context, whiteout_owner).await,
+            None => self.cluster(context).await,
+        };
+        acting_as(cluster, self.rename_entry(context, from, to, options)).await
     }
 
     async fn open(
@@ -350,7 +371,8 @@ impl AsyncFilesystem for Served {
     ) -> Result<()> {
         self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
-            return self.set_acl(context, number, kind, value).await;
+            let owner = self.cluster_as_owner(context, number, &SetAttr::default()).await?;
+            return acting_as(owner, self.set_acl(context, number, kind, value)).await;
         }
         let exists = if flags.contains(XattrFlags::XATTR_CREATE) {
             Some(false)
@@ -384,7 +406,8 @@ impl AsyncFilesystem for Served {
         }
         self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
-            return self.set_acl(context, number, kind, &[]).await;
+            let owner = self.cluster_as_owner(context, number, &SetAttr::default()).await?;
+            return acting_as(owner, self.set_acl(context, number, kind, &[])).await;
         }
         self.set_xattr(context, number, name, None, Some(true)).await
     }

@@ -119,7 +119,10 @@ impl FileSystem {
                 Ok(()) => open.unread = true,
                 Err(error) if !is_missing(&error) => return Err(errno(&error)),
                 // A deleted directory can still be opened as a working directory.
-                Err(_) => self.require_fresh_walk(context, number)?,
+                Err(_) => {
+                    self.check_deleted_handle(context, number)?;
+                    self.require_fresh_walk(context, number)?;
+                }
             }
         }
         self.stale.clear(context.pid());

@@ -111,7 +111,9 @@ pub(super) fn major_minor(device: u32) -> (u32, u32) {
 }
 
 impl FileSystem {
+    /// Converts attributes for a reply to the kernel.
     pub(super) fn file_attr(&self, number: u64, known: &SeenAttributes) -> FileAttr {
+        locked(&self.nodes).on_attributes_reported(number);
         attributes(number, known, locked(&self.access_times).get(&number).copied())
     }
 

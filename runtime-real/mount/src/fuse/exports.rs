@@ -8,8 +8,9 @@ use fuser::{Errno, INodeNo};
 use super::FileSystem;
 use super::errno::errno;
 use super::pages::Occasion;
+use super::stale::is_opening_by_handle;
 use crate::files::is_missing;
-use crate::locked;
+use crate::{CommitMode, locked};
 
 impl FileSystem {
     /// Looks up an inode by its number.
@@ -39,6 +40,13 @@ impl FileSystem {
         Ok(self.found_by_number(parent, &status).await)
     }
 
+    /// Fails if a deleted file is being opened by its handle. The kernel does not look up an inode that it caches, and the
+    /// cluster keeps the file for a while. As on a local disk, the handle works while a program here has the file open.
+    pub(super) fn check_deleted_handle(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
+        let is_open = locked(&self.nodes).handles(number.0) > 0;
+        if !is_open && is_opening_by_handle(context.pid()) { Err(Errno::ESTALE) } else { Ok(()) }
+    }
+
     /// Returns the status of an inode that still has a name below the mounted directory. A handle may come from another mount.
     async fn status_in_mount(&self, context: &RequestContext, number: INodeNo) -> Result<FileStatus> {
         let stat = |number| self.existing(context, MasterRequest::StatFile { file: self.file(number) });
@@ -53,7 +61,15 @@ impl FileSystem {
     }
 
     async fn existing(&self, context: &RequestContext, request: MasterRequest) -> Result<FileStatus> {
-        self.status(context, request)
+        let mut cluster = self.cluster(context).await;
+        if self.mode == CommitMode::WriteBack {
+            // A delegation would answer from memory, where files have no paths. It serves only the very identity that holds it.
+            let mut identity = cluster.identity();
+            let primary_group = identity.groups.first().unwrap_or(&identity.user).clone();
+            identity.groups.insert(0, primary_group);
+            cluster = cluster.with_identity(identity);
+        }
+        self.await_result(context, cluster.file_status(request))
             .await?
             .map_err(|error| if is_missing(&error) { Errno::ESTALE } else { errno(&error) })
     }

@@ -20,7 +20,6 @@ use fuser::{
 use tokio::sync::Notify;
 
 use super::dispatch::Dispatcher;
-use super::immediate::is_never_stored;
 use crate::{locked, process};
 
 /// The running flushes of threads that this process cannot see.
@@ -247,7 +246,7 @@ impl Filesystem for WithFlushInterrupts {
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        self.dispatcher.dispatch(|adapter| match is_never_stored(name) {
+        self.dispatcher.dispatch(|adapter| match self.dispatcher.file_system().is_known_to_lack(ino, name) {
             true => reply.error(Errno::ENODATA),
             false => adapter.getxattr(request, ino, name, size, reply),
         });

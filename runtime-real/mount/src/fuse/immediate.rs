@@ -2,8 +2,6 @@
 //!
 //! Each function either does all that the general handler would do, or returns `None` and leaves the request to it. None of them may block.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -17,6 +15,7 @@ use super::FileSystem;
 use super::bytes::buffered_kind;
 use super::errno::is_in_snapshot;
 use crate::locked;
+use crate::process::Credentials;
 
 /// Returns a future's result if it needs no waiting, and cancels it otherwise.
 pub(super) fn if_ready<T>(future: impl Future<Output = T>) -> Option<T> {
@@ -24,11 +23,6 @@ pub(super) fn if_ready<T>(future: impl Future<Output = T>) -> Option<T> {
         Poll::Ready(result) => Some(result),
         Poll::Pending => None,
     }
-}
-
-/// Returns whether no file has this extended attribute. The kernel asks for `security.capability` before writes and `chown`.
-pub(super) fn is_never_stored(name: &OsStr) -> bool {
-    name.as_bytes().starts_with(b"security.")
 }
 
 impl FileSystem {
@@ -57,8 +51,11 @@ impl FileSystem {
 
     pub(super) fn getattr_now(&self, request: &Request, number: INodeNo) -> Option<(Duration, FileAttr)> {
         // In a shared mount, the kernel also asks before it denies an access, and needs the current permissions then.
-        let is_exempt = !self.is_shared() || request.uid() == Some(0);
-        if is_exempt { self.attributes_after_read(number, request.pid()) } else { None }
+        let is_exempt = || {
+            let caller = || Credentials::of(request.uid().zip(request.gid()), request.pid());
+            !self.is_shared() || caller().is_some_and(|caller| caller.uid == 0)
+        };
+        self.attributes_after_read(number, request.pid(), is_exempt)
     }
 
     /// Buffers an ordinary write through the page cache.

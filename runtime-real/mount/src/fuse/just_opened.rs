@@ -67,8 +67,14 @@ impl FileSystem {
         since
     }
 
-    /// Returns a file's attributes and their remaining lifetime, if `thread` has just opened and read it.
-    pub(super) fn attributes_after_read(&self, number: INodeNo, thread: u32) -> Option<(Duration, FileAttr)> {
+    /// Returns a file's attributes and their remaining lifetime, if `thread` has just opened and read it, and if
+    /// `is_exempt` says that it needs no current permissions.
+    pub(super) fn attributes_after_read(
+        &self,
+        number: INodeNo,
+        thread: u32,
+        is_exempt: impl FnOnce() -> bool,
+    ) -> Option<(Duration, FileAttr)> {
         let open = {
             let mut opens = locked(&self.just_opened.0);
             let index = opens.iter().rposition(|open| open.number == number.0)?;
@@ -79,7 +85,8 @@ impl FileSystem {
             && open.thread == thread
             && open.changes == self.changes.load(Ordering::Relaxed)
             && locked(&self.nodes).handles(number.0) == 1
-            && !self.locks.is_used(self.file(number));
+            && !self.locks.is_used(self.file(number))
+            && is_exempt();
         let known = open.known.filter(|known| is_current && self.known(number.0) == Some(*known))?;
         let mut attributes = self.file_attr(number.0, &known);
         attributes.ino = INodeNo(locked(&self.nodes).visible_inode_number(number.0, &known));

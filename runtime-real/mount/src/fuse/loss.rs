@@ -10,6 +10,7 @@ use fuser::{Errno, INodeNo};
 
 use super::FileSystem;
 use super::errno::errno;
+use super::requests::caller_of;
 use crate::rescuer::Rescuer;
 use crate::{Ended, LOSS_ATTRIBUTE};
 
@@ -34,7 +35,9 @@ impl FileSystem {
 
     /// The loss concerns all users of a shared mount, so only root and the user who mounted it may see or acknowledge it.
     fn rescuer_for(&self, context: &RequestContext) -> Result<&Rescuer> {
-        if !context.uid().is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw()) {
+        if !caller_of(context)
+            .is_some_and(|caller| [0, rustix::process::geteuid().as_raw()].contains(&caller.uid))
+        {
             return Err(Errno::EPERM);
         }
         Ok(&self.rescuer)

@@ -20,6 +20,7 @@ mod pages;
 mod paths;
 mod permissions;
 mod prefetch;
+mod privileges;
 mod replay;
 mod requests;
 mod saved_state;
@@ -46,7 +47,7 @@ use crate::locks::Locks;
 use crate::owners::Owners;
 use crate::rescuer::Rescuer;
 use crate::write_path::Writes;
-use crate::{CacheTimeouts, CommitMode, Masters, MountOptions, rescue};
+use crate::{CacheTimeouts, CommitMode, Masters, MountOptions, process, rescue};
 use acls::AclCache;
 use directories::Directory;
 use dispatch::Calls;
@@ -63,6 +64,7 @@ use waiting::Waiting;
 pub(crate) struct FileSystem {
     masters: Arc<Masters>,
     served_users: ServedUsers,
+    allows_id_mapping: bool,
     uses_trash: bool,
     mode: CommitMode,
     writes: Arc<Writes>,
@@ -124,6 +126,7 @@ impl FileSystem {
         FileSystem {
             masters,
             served_users,
+            allows_id_mapping: options.allows_id_mapping.unwrap_or_else(process::sees_all_threads),
             uses_trash: options.uses_trash,
             mode: options.mode,
             writes,

@@ -34,6 +34,14 @@ pub(super) struct EntryName<'a> {
     pub(super) name: &'a str,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct RenameOptions {
+    /// An existing target is replaced.
+    pub(super) replace: bool,
+    /// A whiteout takes the old name.
+    pub(super) leaves_whiteout: bool,
+}
+
 /// Converts a name to the escaped form in which the cluster holds it.
 pub(super) fn escaped(name: &OsStr) -> Cow<'_, str> {
     name::escape(name.as_bytes())
@@ -328,14 +336,17 @@ impl FileSystem {
         Ok(())
     }
 
-    /// Renames a file or directory. With `replace`, an existing target is replaced.
+    /// Renames a file or directory.
     pub(super) async fn rename_entry(
         &self,
         context: &RequestContext,
         from: EntryName<'_>,
         to: EntryName<'_>,
-        replace: bool,
+        RenameOptions { replace, leaves_whiteout }: RenameOptions,
     ) -> Result<()> {
+        if leaves_whiteout && !self.masters.support_containers() {
+            return Err(Errno::EINVAL);
+        }
         let path = self.writable_path(from)?;
         let new_path = self.writable_path(to)?;
         self.check_movable(context, from, to.parent).await?;
@@ -350,7 +361,10 @@ impl FileSystem {
         }
         let cluster = self.cluster(context).await;
         let keep_ms = self.keep_ms(replaced);
-        let request = MasterRequest::Move { from: path, to: new_path, replace, keep_ms };
+        let request = match leaves_whiteout {
+            true => MasterRequest::MoveWithWhiteout { from: path, to: new_path, replace, keep_ms },
+            false => MasterRequest::Move { from: path, to: new_path, replace, keep_ms },
+        };
         match self.await_result(context, cluster.master(request)).await? {
             Ok(MasterReply::Trashed(entry)) => self.on_unlinked(&cluster, replaced, keep_ms, entry).await,
             Ok(other) => unreachable!("unexpected response to Move: {other:?}"),

@@ -15,6 +15,8 @@ use super::errno::{io_errno, is_in_snapshot};
 use super::immediate::if_ready;
 use super::names::EntryName;
 use super::pages::Occasion;
+use super::permissions::allows;
+use super::privileges::is_privileged;
 use crate::files::{Handle, OpenMode, OpenRequest};
 use crate::{CommitMode, locked};
 
@@ -98,6 +100,9 @@ impl FileSystem {
             None => self.status_of(context, number).await?,
         };
         self.stale.clear(context.pid());
+        if status.names == 0 {
+            self.check_deleted_handle(context, number)?;
+        }
         let mut required_access = required_access(flags);
         // Executing needs no read permission, but the master would refuse the reads of any user but root.
         if required_access.contains(AccessFlags::X_OK) && self.acts_as_root() {
@@ -208,10 +213,13 @@ impl FileSystem {
                 // The kernel has to follow links itself.
                 Ok(status) if status.kind != FileKind::Regular => break,
                 Ok(status) => {
-                    return self
-                        .check_access(context, &status, required_access(flags))
-                        .await
-                        .map(|()| (status, false));
+                    let cluster = self.cluster(context).await;
+                    // The kernel has checked only the directory, and checks the file when it retries.
+                    if is_privileged(&cluster) && !allows(&cluster, &status, required_access(flags)) {
+                        break;
+                    }
+                    self.check_access(context, &status, required_access(flags)).await?;
+                    return Ok((status, false));
                 }
                 Err(Errno::ENOENT) => {}
                 Err(error) => return Err(error),

@@ -3,17 +3,31 @@
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest};
 use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::write_path::AttributeChanges;
+use cairn_core_types::access::Privilege;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo};
 
 use super::FileSystem;
 use super::errno::{errno, is_in_snapshot};
 use super::names::EntryName;
+use super::privileges::is_privileged;
 use super::requests::ServedUsers;
 use crate::locked;
 
 pub(super) fn is_root(cluster: &Cluster) -> bool {
     cluster.identity().user == "root"
+}
+
+/// Returns whether a file's mode and ACL give a user and its real groups an access.
+pub(super) fn allows(cluster: &Cluster, status: &FileStatus, requested: AccessFlags) -> bool {
+    let identity = cluster.identity();
+    let needs = requested.bits() as u16 & 7;
+    let is_allowed = match Privilege::real_groups(&identity.groups) {
+        // In a secure cluster, only the master knows a user's groups.
+        [] => status.permissions().could_allow(&identity.user, needs),
+        groups => status.permissions().allows(&identity.user, groups, needs),
+    };
+    is_allowed && !(requested.contains(AccessFlags::W_OK) && status.write_access.is_denied)
 }
 
 impl FileSystem {
@@ -69,15 +83,12 @@ impl FileSystem {
         if requested.contains(AccessFlags::W_OK) && is_in_snapshot(status.node) {
             return Err(Errno::EROFS);
         }
-        let identity = self.cluster(context).await.identity();
-        let needs = requested.bits() as u16 & 7;
-        let is_allowed = match identity.groups.is_empty() {
-            // In a secure cluster, only the master knows a user's groups.
-            true => status.permissions().could_allow(&identity.user, needs),
-            false => status.permissions().allows(&identity.user, &identity.groups, needs),
-        };
-        let is_denied = requested.contains(AccessFlags::W_OK) && status.write_access.is_denied;
-        if is_allowed && !is_denied { Ok(()) } else { Err(Errno::EACCES) }
+        let cluster = self.cluster(context).await;
+        match allows(&cluster, status, requested) {
+            true => Ok(()),
+            false if is_privileged(&cluster) => self.confirm_access(status).await,
+            false => Err(Errno::EACCES),
+        }
     }
 
     /// Handles `access`.

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use cairn_client::{ClientError, Cluster, ClusterStatus, FileStatus, MasterReply, MasterRequest, Reason};
 use cairn_core_mount::write_path::{FileCall, Reply, Target};
-use fuser::Errno;
+use cairn_core_types::access::Privilege;
 use fuser::asynchronous::{RequestContext, Result};
+use fuser::{Errno, Owner};
 
 use super::FileSystem;
 use super::errno::errno;
+use crate::process::Credentials;
 
 /// The timeout for the root's attributes and for `statfs`: `df` queries all mounts and must not hang.
 pub(super) const FAST_FAIL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,21 +30,49 @@ pub(super) enum ServedUsers {
     Named,
 }
 
+tokio::task_local! {
+    /// The identity for the rest of a call, if it is not simply that of the calling process.
+    static ACTING_AS: Cluster;
+}
+
+/// Makes all requests of `work` under the identity of `cluster`.
+pub(super) fn acting_as<T>(cluster: Cluster, work: impl Future<Output = T>) -> impl Future<Output = T> {
+    ACTING_AS.scope(cluster, work)
+}
+
+/// Returns the credentials of the calling process, unless neither the request nor `/proc` has them.
+pub(super) fn caller_of(context: &RequestContext) -> Option<Credentials> {
+    Credentials::of(context.uid().zip(context.gid()), context.pid())
+}
+
 impl FileSystem {
     /// Returns a cluster handle with the identity of the calling process.
     pub(super) async fn cluster(&self, context: &RequestContext) -> Cluster {
-        self.cluster_of(context.uid().zip(context.gid()), context.pid()).await
+        match ACTING_AS.try_with(Cluster::clone) {
+            Ok(cluster) => cluster,
+            Err(_) => self.cluster_of(context.uid().zip(context.gid()), context.pid()).await,
+        }
+    }
+
+    /// Returns the handle for a call that creates a file. Through an ID-mapped mount, its owner is not the caller.
+    pub(super) async fn creator(&self, context: &RequestContext, owner: Owner) -> Cluster {
+        self.cluster_of(Some((owner.uid, owner.gid)), context.pid()).await
     }
 
     /// Like `cluster`, given the caller's uid and gid, and its thread.
     pub(super) async fn cluster_of(&self, ids: Option<(u32, u32)>, thread: u32) -> Cluster {
         let cluster = &self.masters.cluster;
-        let (ids, account_groups) = match (&self.served_users, ids) {
-            (ServedUsers::AllUsers, Some(ids)) => (ids, &[][..]),
-            (ServedUsers::Account(groups), Some(ids @ (1.., _))) => (ids, &groups[..]),
+        let account_groups = match (&self.served_users, ids) {
+            (ServedUsers::AllUsers, _) => &[][..],
+            (ServedUsers::Account(groups), Some((1.., _))) => &groups[..],
             _ => return cluster.clone(),
         };
-        let mut identity = self.owners.identity(ids.0, ids.1, thread, account_groups).await;
+        let Some(caller) = Credentials::of(ids, thread) else { return cluster.clone() };
+        let is_privileged = caller.uid != 0 && self.trusts_kernel() && !self.owners.may_be_mistaken(&caller);
+        let mut identity = self.owners.identity(caller, account_groups).await;
+        if is_privileged {
+            identity = Privilege::Access.grant(identity);
+        }
         if !account_groups.is_empty() {
             identity.user = cluster.identity().user;
         }

@@ -70,6 +70,9 @@ impl FileSystem {
         // No process uses a number per nanosecond, so no handle of a predecessor can be taken for a new one.
         let since_boot = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         self.files.start_handles_after(since_boot.tv_sec as u64 * 1_000_000_000 + since_boot.tv_nsec as u64);
+        if has_predecessor {
+            self.owners.assume_unknown_were_shown();
+        }
         let Some(saved) = saved else {
             if has_predecessor {
                 locked(&self.nodes).mark_incomplete();

@@ -162,8 +162,16 @@ pub(super) fn is_creating_a_name(thread: u32) -> bool {
         &[libc::SYS_mkdir, libc::SYS_mknod, libc::SYS_symlink, libc::SYS_link];
     #[cfg(not(target_arch = "x86_64"))]
     const OLDER_CALLS: &[libc::c_long] = &[];
-    let number = system_call(thread).and_then(|line| line.split(' ').next()?.parse().ok());
-    number.is_some_and(|number| CALLS.contains(&number) || OLDER_CALLS.contains(&number))
+    system_call_number(thread).is_some_and(|number| CALLS.contains(&number) || OLDER_CALLS.contains(&number))
+}
+
+/// Returns whether a thread is known to be opening a file handle.
+pub(super) fn is_opening_by_handle(thread: u32) -> bool {
+    system_call_number(thread) == Some(libc::SYS_open_by_handle_at)
+}
+
+fn system_call_number(thread: u32) -> Option<libc::c_long> {
+    system_call(thread)?.split(' ').next()?.parse().ok()
 }
 
 /// Returns whether the error says that the file with this id no longer exists.

@@ -1,23 +1,51 @@
-//! Extended attributes. The cluster stores those in the `user` namespace.
+//! Extended attributes. The cluster stores those in the namespaces `user`, `security` and `trusted`. For the latter two, the kernel has
+//! checked the caller's capabilities, also in a private mount.
 
 use std::ffi::{OsStr, OsString};
 
 use cairn_client::{ClientError, Cluster, MasterError, MasterReply, MasterRequest};
+use cairn_core_types::access::Privilege;
 use cairn_core_types::message::Xattr;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
 use super::FileSystem;
 use super::errno::is_in_snapshot;
+use super::privileges::is_privileged;
 use super::stale::is_gone;
 use crate::files::is_missing;
-
-/// Returns the cluster's name for an attribute, if it can store one with this name.
-fn stored_name(name: &OsStr) -> Option<String> {
-    name.to_str().filter(|name| name.starts_with("user.")).map(str::to_owned)
-}
+use crate::{locked, process};
 
 impl FileSystem {
+    /// Returns an attribute's name and namespace, if the cluster can store it.
+    fn stored_name<'a>(&self, name: &'a OsStr) -> Option<(&'a str, &'static str)> {
+        let name = name.to_str()?;
+        let namespace = Xattr::namespace_of(name)?;
+        (namespace == Xattr::USER || self.masters.support_containers()).then_some((name, namespace))
+    }
+
+    /// Returns whether the cached attributes of a file rule out an extended attribute. The kernel asks for
+    /// `security.capability` before writes and `chown`, and `ls -l` for the labels of security modules.
+    pub(super) fn is_known_to_lack(&self, number: INodeNo, name: &OsStr) -> bool {
+        let Some(name) = name.to_str().filter(|name| name.starts_with(Xattr::SECURITY)) else { return false };
+        locked(&self.nodes).known(number.0).is_some_and(|known| {
+            !if name == Xattr::CAPABILITY {
+                known.may_have_capability
+            } else {
+                known.may_have_security_xattrs
+            }
+        })
+    }
+
+    /// Returns all attributes that the mount's own identity may see. The master sends names only with their values, so a
+    /// mount that cannot act as root gets none of a file that it may not read.
+    async fn unrestricted_xattrs(&self, context: &RequestContext, number: INodeNo) -> Result<Vec<Xattr>> {
+        match self.xattrs(context, self.data_cluster(self.cluster(context).await), number).await {
+            Err(Errno::EACCES) => Ok(Vec::new()),
+            stored => stored,
+        }
+    }
+
     async fn xattrs(
         &self,
         context: &RequestContext,
@@ -38,27 +66,30 @@ impl FileSystem {
         number: INodeNo,
         name: &OsStr,
     ) -> Result<Vec<u8>> {
-        // The kernel requests attributes of other namespaces before writes.
-        let name = stored_name(name).ok_or(Errno::ENODATA)?;
-        let all = self.xattrs(context, self.cluster(context).await, number).await?;
+        let (name, namespace) = self.stored_name(name).ok_or(Errno::ENODATA)?;
+        let all = match namespace {
+            Xattr::USER => self.xattrs(context, self.cluster(context).await, number).await?,
+            _ => self.unrestricted_xattrs(context, number).await?,
+        };
         all.into_iter()
             .find(|attribute| attribute.name == name)
             .map(|attribute| attribute.value)
             .ok_or(Errno::ENODATA)
     }
 
-    /// Listing needs no permission on Linux. The master sends names only with their values, so a mount that
-    /// cannot act as root omits those of a file that it may not read.
+    /// Listing needs no permission on Linux, but the file system must hide `trusted` names from unprivileged callers.
     pub(super) async fn list_xattrs(
         &self,
         context: &RequestContext,
         number: INodeNo,
     ) -> Result<Vec<OsString>> {
-        let stored = match self.xattrs(context, self.data_cluster(self.cluster(context).await), number).await
+        let mut stored = self.unrestricted_xattrs(context, number).await?;
+        let is_trusted = |attribute: &Xattr| attribute.name.starts_with(Xattr::TRUSTED);
+        if stored.iter().any(is_trusted)
+            && !process::is_administrator(context.pid()).unwrap_or(context.uid() == Some(0))
         {
-            Err(Errno::EACCES) => Vec::new(),
-            stored => stored?,
-        };
+            stored.retain(|attribute| !is_trusted(attribute));
+        }
         let names = stored.into_iter().map(|attribute| OsString::from(attribute.name));
         Ok(names.chain(self.acl_names(number)).collect())
     }
@@ -69,23 +100,39 @@ impl FileSystem {
         number: INodeNo,
         name: &OsStr,
         value: Option<Vec<u8>>,
-        exists: Option<bool>,
+        mut exists: Option<bool>,
     ) -> Result<()> {
-        let name = stored_name(name).ok_or(Errno::EOPNOTSUPP)?;
+        let (name, namespace) = self.stored_name(name).ok_or(Errno::EOPNOTSUPP)?;
         let file = self.file(number);
         if is_in_snapshot(file) {
             return Err(Errno::EROFS);
         }
-        if name == "user." {
+        if name == namespace {
             return Err(Errno::EINVAL);
         }
         if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {
             return Err(Errno::ENOSPC);
         }
-        let result =
-            self.master_request(context, MasterRequest::SetXattr { file, name, value, exists }).await;
+        if name == Xattr::CAPABILITY && value.is_some() {
+            // Data or an owner that is sent afterwards would remove it.
+            self.settle(context, number.0).await?;
+            self.end_deferral(number);
+        } else if name == Xattr::CAPABILITY && !self.is_known_to_lack(number, name.as_ref()) {
+            // The kernel removes it before a write, which must not fail if the master has just done the same.
+            exists = None;
+        }
+        let mut cluster = self.cluster(context).await;
+        if namespace != Xattr::USER && is_privileged(&cluster) {
+            cluster = cluster.with_identity(Privilege::Ownership.grant(cluster.identity()));
+        }
+        let request = MasterRequest::SetXattr { file, name: name.to_owned(), value, exists };
+        let result = self.await_result(context, cluster.master(request)).await;
         self.just_opened.forget(number.0);
         match result? {
+            // `is_known_to_lack` must see the change.
+            Ok(_) if namespace == Xattr::SECURITY => {
+                self.fetch_attributes(context, number, None).await.map(drop)
+            }
             Ok(_) => Ok(()),
             Err(error) if is_missing(&error) && !is_gone(&error, file) => Err(Errno::ENODATA),
             Err(ClientError::Master(MasterError::InvalidArgument(_))) => Err(Errno::ENOSPC),

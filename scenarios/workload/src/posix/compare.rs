@@ -154,7 +154,9 @@ async fn compare_xattrs(
     path: &str,
     status: &FileStatus,
 ) -> CheckResult<()> {
-    let Some(expected) = state.node(name).map(|node| &node.xattrs) else { return Ok(()) };
+    // In a snapshot, not even the owner may read those of a whiteout, whose mode is 0.
+    let Some(node) = state.node(name).filter(|node| node.mode != 0) else { return Ok(()) };
+    let expected = &node.xattrs;
     // Most files have none and each request takes time, so check only a sample of those.
     if expected.is_empty() && !status.node.0.is_multiple_of(4) {
         return Ok(());

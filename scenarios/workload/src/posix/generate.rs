@@ -250,7 +250,8 @@ impl Generator<'_> {
         if self.rng.chance(1, 3) {
             return PosixOp::Rename { from, to, replace };
         }
-        PosixOp::Move { from, to, replace, kept: self.rng.chance(1, 2) }
+        let variant = self.rng.below(8);
+        PosixOp::Move { from, to, replace, kept: variant < 4, whiteout: variant.is_multiple_of(4) }
     }
 
     fn concat(&mut self) -> PosixOp {
@@ -266,7 +267,9 @@ impl Generator<'_> {
     fn xattr(&mut self) -> PosixOp {
         let value = self.rng.chance(3, 4).then(|| format!("{}", self.rng.below(1_000)));
         let exists = if self.rng.chance(1, 5) { Some(self.rng.chance(1, 2)) } else { None };
-        PosixOp::Xattr { path: self.any_path(), name: format!("user.{}", self.rng.below(3)), value, exists }
+        let path = self.any_path();
+        let name = ["user.0", "user.1", "security.label"][self.rng.below(3) as usize].into();
+        PosixOp::Xattr { path, name, value, exists }
     }
 
     fn content(&mut self, max_length: u64) -> Content {

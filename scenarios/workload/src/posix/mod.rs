@@ -10,6 +10,7 @@ pub mod execute;
 pub mod generate;
 pub mod state;
 
+use cairn_core::message::Xattr;
 use serde::{Deserialize, Serialize};
 
 use crate::content::Content;
@@ -82,6 +83,9 @@ pub enum PosixOp {
         replace: bool,
         /// As in [`PosixOp::Unlink`], for the replaced target.
         kept: bool,
+        /// Leave a whiteout under the old name.
+        #[serde(default)]
+        whiteout: bool,
     },
     /// Renames with the client library's semantics, which replace only files.
     Rename {
@@ -249,6 +253,8 @@ impl PosixOp {
                 strokes.iter().any(|edit_step| matches!(edit_step, EditStep::Hole { .. }))
             }
             PosixOp::Store { path, .. } | PosixOp::Make { path, .. } => is_escaped(path),
+            PosixOp::Move { whiteout: true, .. } => true,
+            PosixOp::Xattr { name, .. } => name.starts_with(Xattr::SECURITY),
             PosixOp::Link { to, .. }
             | PosixOp::Move { to, .. }
             | PosixOp::Rename { to, .. }

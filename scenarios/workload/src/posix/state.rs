@@ -9,7 +9,7 @@ mod snapshots;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cairn_core::message::{FileKind, FileStatus};
+use cairn_core::message::{FileKind, FileStatus, Xattr};
 
 pub use self::held::is_handle;
 pub use self::quotas::{Quota, QuotaVerdict, Totals};
@@ -37,6 +37,8 @@ pub enum Kind {
     Directory(BTreeMap<String, SnapshotState>),
     /// A symbolic link.
     Link(String),
+    /// The device that an overlay file system leaves under a renamed name.
+    Whiteout,
     /// A regular file.
     File {
         contents: Contents,
@@ -79,6 +81,7 @@ impl Node {
         let mode = match kind {
             Kind::Directory(_) => 0o755,
             Kind::Link(_) => 0o777,
+            Kind::Whiteout => 0,
             Kind::File { .. } => 0o644,
         };
         Node { kind, mode, xattrs: BTreeMap::new(), modified: None, quota: None }
@@ -218,6 +221,7 @@ impl State {
         let (kind, length, target) = match &node.kind {
             Kind::Directory(_) => (FileKind::Regular, Some(self.entries(path).len() as u64), ""),
             Kind::Link(target) => (FileKind::Link, Some(0), target.as_str()),
+            Kind::Whiteout => (FileKind::CharDevice, Some(0), "0:0"),
             Kind::File { contents, may_have_tail } => {
                 let known = contents.known();
                 if let Some(bytes) = known
@@ -254,6 +258,13 @@ impl State {
         let modified = (status.modified_at().seconds, status.modified_at().nanos);
         if let Some(expected) = node.modified.filter(|expected| *expected != modified) {
             return mismatch("modification time", &format!("{modified:?}"), &format!("{expected:?}"));
+        }
+        if status.has_security_xattrs != node.xattrs.keys().any(|name| name.starts_with(Xattr::SECURITY)) {
+            return mismatch(
+                "flag for security attributes",
+                &status.has_security_xattrs,
+                &!status.has_security_xattrs,
+            );
         }
         if status.notes != target {
             return mismatch("target", &status.notes, &target);
@@ -311,7 +322,13 @@ impl State {
                 self.discard(path, false);
                 Ok(())
             }
-            PosixOp::Move { from, to, replace, kept } => self.rename(from, to, *replace, Some(*kept)),
+            PosixOp::Move { from, to, replace, kept, whiteout } => {
+                self.rename(from, to, *replace, Some(*kept))?;
+                if *whiteout && self.node(from).is_none() {
+                    self.add(from, Node::new(Kind::Whiteout));
+                }
+                Ok(())
+            }
             PosixOp::Rename { from, to, replace } => self.rename(from, to, *replace, None),
             PosixOp::Concat { sources, to, replace, .. } => {
                 let mut bytes = Vec::new();

@@ -10,13 +10,15 @@ use cairn_mount::{CacheTimeouts, CommitMode, MountNamespace, MountOptions};
 
 use crate::args::MountArgs;
 
-const FLAGS: [&str; 13] = [
+const FLAGS: [&str; 15] = [
     "allow_other",
     "dev",
+    "idmap",
     "loans",
     "nodeleg",
     "nodev",
     "noexec",
+    "noidmap",
     "noloans",
     "nosuid",
     "ro",
@@ -83,6 +85,7 @@ pub(super) fn parse(
         no_programs: has("noexec"),
         allows_set_id: is_enabled(&args.options, "suid"),
         allows_devices: is_enabled(&args.options, "dev"),
+        allows_id_mapping: (has("idmap") || has("noidmap")).then(|| is_enabled(&args.options, "idmap")),
         read_only: args.read_only || has("ro"),
         uses_trash: has("trash"),
         mode,

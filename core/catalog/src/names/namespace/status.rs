@@ -30,6 +30,7 @@ impl Namespace {
         if let Some(notes) = self.metadata.get(&key(id.0)) {
             status.notes = String::from_utf8_lossy(notes).into_owned();
         }
+        self.mark_security_xattrs(&mut status);
         match &node.kind {
             Kind::Directory(directory) => status.length = directory.entries,
             Kind::HardLink(_) => status.directory = false,

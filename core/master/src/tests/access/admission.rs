@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use super::*;
-use cairn_core_types::access::{Proof, Role, Secret, through};
+use cairn_core_types::access::{Privilege, Proof, Role, Secret, through};
 
 /// Root is on connection 1.
 fn with_root(closed: bool) -> Rig {
@@ -85,6 +85,21 @@ fn only_root_can_act_as_another_user() {
     };
     assert_eq!(names(rig.call_as(2, "", list.clone())), ["ann"]);
     assert_eq!(names(rig.call_as(1, "", list)), ["ann", "root"]);
+}
+
+#[test]
+fn only_root_can_claim_a_privilege_for_a_user() {
+    let mut rig = with_root(true);
+    rig.call_as(1, "", invite(2, Role::User, "ann", &["staff"])).unwrap();
+    rig.join(2, 2, 2, None);
+    rig.call_as(1, "", MasterRequest::Chmod { path: "/".into(), mode: 0o700 }).unwrap();
+    let ann = Privilege::Ownership.grant(Identity { user: "ann".into(), groups: vec!["staff".into()] });
+    for (connection, is_allowed) in [(2, false), (1, true)] {
+        rig.send(connection, request_key(connection, 1_000), ann.clone(), mkdir("/hers"));
+        assert_eq!(rig.last_result(connection).is_ok(), is_allowed);
+    }
+    let status = status_in(rig.call_as(1, "", stat("/hers")));
+    assert_eq!((&*status.owner, &*status.group), ("ann", "staff"));
 }
 
 #[test]

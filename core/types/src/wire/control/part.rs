@@ -45,7 +45,7 @@ record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_byte
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
     growing, unsummed, notes, node, kind, changed, names, pack_key, acl, default_acl,
-    modified_ns, changed_ns, holes, write_access
+    modified_ns, changed_ns, holes, write_access, has_security_xattrs, has_capability
 } and escaped_target max 10_000 as encode_status, decode_status);
 
 /// Earlier releases assume that the checksum is known unless the file is growing, so a file without a

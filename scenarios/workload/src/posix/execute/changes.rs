@@ -1,7 +1,8 @@
 //! Changes names and attributes, and checks the results against the model.
 
+use cairn_core::access::Privilege;
 use cairn_core::error::MasterError;
-use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest};
+use cairn_core::message::{FileKind, FileStatus, Identity, MasterReply, MasterRequest, Xattr};
 use cairn_core::time::UnixNs;
 
 use super::{PIECE, PosixUser};
@@ -203,7 +204,13 @@ impl PosixUser {
             PosixOp::Delete { path, recursive } => {
                 MasterRequest::Delete { path: absolute(path), recursive: *recursive }
             }
-            PosixOp::Move { from, to, replace, kept } => MasterRequest::Move {
+            PosixOp::Move { from, to, replace, kept, whiteout: true } => MasterRequest::MoveWithWhiteout {
+                from: absolute(from),
+                to: absolute(to),
+                replace: *replace,
+                keep_ms: keep_ms(*kept),
+            },
+            PosixOp::Move { from, to, replace, kept, .. } => MasterRequest::Move {
                 from: absolute(from),
                 to: absolute(to),
                 replace: *replace,
@@ -228,7 +235,16 @@ impl PosixUser {
             },
             PosixOp::Xattr { name, value, exists, .. } => {
                 let value = value.as_ref().map(|value| value.as_bytes().to_vec());
-                MasterRequest::SetXattr { file: node, name: name.clone(), value, exists: *exists }
+                let request =
+                    MasterRequest::SetXattr { file: node, name: name.clone(), value, exists: *exists };
+                if name.starts_with(Xattr::SECURITY) {
+                    // As a shared mount does for a process with `CAP_SYS_ADMIN`.
+                    let identity = Identity { user: "labeler".into(), groups: vec!["labelers".into()] };
+                    let labeler = ClientAsUser { client, identity: Privilege::Ownership.grant(identity) };
+                    let answer = master(&labeler, request).await;
+                    return Ok((answer.map_or_else(failed_change, |_| Outcome::Done), None));
+                }
+                request
             }
             PosixOp::Snapshot { directory, name } => {
                 MasterRequest::CreateSnapshot { path: absolute(directory), name: name.clone() }

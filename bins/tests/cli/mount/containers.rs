@@ -1,0 +1,286 @@
+//! Capabilities, bind mounts, ID mappings and overlays on a mount that serves all users.
+
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
+
+use nix::libc;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string, fsmount,
+    fsopen, open_tree,
+};
+
+use super::*;
+
+const ANN: u32 = 54_321;
+const BOB: u32 = 54_322;
+const NOBODY: u32 = 65_534;
+const NONE: CapabilitySet = CapabilitySet::empty();
+/// The host's id for the root of a container.
+const SHIFT: u32 = 100_000;
+
+/// Starts a cluster, and returns a shared mount of it that other users can reach.
+fn shared(options: &str) -> Option<(Dev, Mount)> {
+    let dev = dev_if_mountable()?;
+    chmod(dev.home(), 0o755);
+    let mount = Mount::new(&dev, "here", &["--allow-other", "-o", options]);
+    Some((dev, mount))
+}
+
+/// Creates a directory with one file, both of which only `owner` can access.
+fn private_directory(path: &Path, owner: u32) {
+    fs::create_dir(path).unwrap();
+    fs::write(path.join("file"), b"text").unwrap();
+    for (path, mode) in [(path.join("file"), 0o600), (path.to_owned(), 0o700)] {
+        chown(&path, Some(owner), Some(owner)).unwrap();
+        chmod(&path, mode);
+    }
+}
+
+fn try_chmod(path: &Path, mode: u32) -> io::Result<()> {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+}
+
+fn owner_of(path: &Path) -> (u32, u32) {
+    fs::symlink_metadata(path).map(|metadata| (metadata.uid(), metadata.gid())).unwrap()
+}
+
+/// A mount without a mount point, which ends with its descriptor.
+struct Detached(OwnedFd);
+
+impl Detached {
+    fn bind(path: &Path) -> Detached {
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        Detached(open_tree(CWD, path, flags).unwrap())
+    }
+
+    /// Binds a directory so that its ids appear raised by [`SHIFT`].
+    fn shifted(dev: &Dev, path: &Path) -> io::Result<Detached> {
+        let mut cat = command("/bin/cat", dev.home());
+        // SAFETY: the closure only makes a system call.
+        unsafe {
+            cat.pre_exec(|| match libc::unshare(libc::CLONE_NEWUSER) {
+                0 => Ok(()),
+                _ => Err(io::Error::last_os_error()),
+            })
+        };
+        let container = KillOnDrop(cat.stdin(Stdio::piped()).spawn()?);
+        let process = PathBuf::from(format!("/proc/{}", container.0.id()));
+        for map in ["uid_map", "gid_map"] {
+            fs::write(process.join(map), format!("0 {SHIFT} 65536"))?;
+        }
+        let (namespace, tree) = (File::open(process.join("ns/user"))?, Detached::bind(path));
+        let attributes = [libc::MOUNT_ATTR_IDMAP, 0, 0, namespace.as_raw_fd() as u64];
+        let (descriptor, size) = (tree.0.as_raw_fd(), size_of_val(&attributes));
+        // SAFETY: the array has the layout of `struct mount_attr`.
+        let result = unsafe {
+            libc::syscall(
+                libc::SYS_mount_setattr,
+                descriptor,
+                c"".as_ptr(),
+                libc::AT_EMPTY_PATH,
+                attributes.as_ptr(),
+                size,
+            )
+        };
+        if result == 0 { Ok(tree) } else { Err(io::Error::last_os_error()) }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        format!("/proc/self/fd/{}/{name}", self.0.as_raw_fd()).into()
+    }
+}
+
+#[test]
+fn each_capability_permits_what_it_does_on_a_local_disk() {
+    let Some((dev, mount)) = shared("rw") else { return };
+    let local = dev.create_local_dir("local");
+    let search = CapabilitySet::DAC_READ_SEARCH;
+    let cases = [
+        (BOB, NONE),
+        (BOB, search),
+        (NOBODY, search),
+        (BOB, CapabilitySet::DAC_OVERRIDE),
+        (BOB, search | CapabilitySet::FOWNER),
+        (BOB, search | CapabilitySet::CHOWN),
+        (ANN, NONE),
+        (ANN, CapabilitySet::CHOWN | CapabilitySet::FOWNER | search),
+        (0, NONE),
+    ];
+    for (index, (user, capabilities)) in cases.into_iter().enumerate() {
+        let outcomes = |top: &Path| {
+            let home = top.join(index.to_string());
+            let (file, new) = (home.join("file"), home.join("new"));
+            private_directory(&home, ANN);
+            let errors = as_user(user, capabilities, || {
+                [
+                    fs::read_dir(&home).map(drop),
+                    fs::read(&file).map(drop),
+                    fs::write(&file, b"other"),
+                    fs::write(&new, b"new"),
+                    File::open(&file).and_then(|file| file.set_modified(SystemTime::UNIX_EPOCH)),
+                    chown(&file, Some(7_000), Some(7_000)),
+                    try_chmod(&file, 0o2750),
+                    fs::rename(&file, home.join("moved"))
+                        .and_then(|()| fs::rename(home.join("moved"), &file)),
+                ]
+                .map(|result| result.err().map(|error| error.kind()))
+            });
+            (errors, owner_of(&file), mode(&file), new.exists().then(|| owner_of(&new)))
+        };
+        assert_eq!(outcomes(&mount.mount_point), outcomes(&local), "user {user} with {capabilities:?}");
+    }
+}
+
+#[test]
+fn mount_without_the_identity_of_root_ignores_capabilities() {
+    let Some((dev, mount)) = shared("rw") else { return };
+    private_directory(&mount.path("home"), ANN);
+    let limited = Mount::new(&dev, "limited", &["--allow-other", "--user", "guest"]);
+    let file = limited.path("home/file");
+    assert_eq!(errno_of(as_user(BOB, CapabilitySet::DAC_OVERRIDE, || fs::read(file))), Errno::ACCESS);
+}
+
+#[test]
+fn nobody_does_not_own_the_files_of_users_without_a_local_account() {
+    let Some((dev, mount)) = shared("rw") else { return };
+    dev.put("/file", b"text");
+    dev.cairn(&["chown", "stranger:strangers", "/file"]).ok();
+    dev.cairn(&["chmod", "660", "/file"]).ok();
+    let file = mount.path("file");
+    assert_eq!(owner_of(&file), (NOBODY, NOBODY));
+    let errors = as_user(NOBODY, NONE, || [errno_of(fs::read(&file)), errno_of(try_chmod(&file, 0o666))]);
+    assert_eq!(errors, [Errno::ACCESS, Errno::PERM]);
+}
+
+#[test]
+fn cached_permissions_do_not_outlast_a_change_on_another_host() {
+    let Some((dev, mount)) = shared("actimeo=3600") else { return };
+    for name in ["opened", "changed"] {
+        private_directory(&mount.path(name), ANN);
+    }
+    let file = as_user(ANN, NONE, || File::open(mount.path("changed/file")).unwrap());
+    for path in ["/opened/file", "/changed/file"] {
+        dev.cairn(&["chown", "root:root", path]).ok();
+    }
+    let path = mount.path("opened/file");
+    assert_eq!(errno_of(as_user(ANN, NONE, || fs::read(path))), Errno::ACCESS);
+    for mode in [0o4777, 0o6777] {
+        let changed = as_user(ANN, NONE, || file.set_permissions(fs::Permissions::from_mode(mode)));
+        assert_eq!(errno_of(changed), Errno::PERM);
+    }
+}
+
+#[test]
+fn volume_below_a_private_directory_is_used_in_the_name_of_its_user() {
+    for options in ["trash,idmap", "trash,noidmap", "trash,writeback"] {
+        let Some((dev, mount)) = shared(options) else { return };
+        private_directory(&mount.path("volumes"), 0);
+        private_directory(&mount.path("volumes/db"), ANN);
+        let volume = Detached::bind(&mount.path("volumes/db"));
+        as_user(ANN, NONE, || {
+            fs::create_dir(volume.path("tables")).unwrap();
+            fs::rename(volume.path("file"), volume.path("tables/old")).unwrap();
+            fs::write(volume.path("tables/new"), b"row").unwrap();
+            try_chmod(&volume.path("tables/new"), 0o400).unwrap();
+            fs::remove_file(volume.path("tables/old")).unwrap();
+            assert_eq!(errno_of(fs::read_dir(mount.path("volumes/db"))), Errno::ACCESS);
+        });
+        assert_eq!(dev.json(&["stat", "/volumes/db/tables/new"])["owner"], ANN.to_string(), "{options}");
+        assert_contains(&dev.cairn(&["trash", "ls"]).ok(), &ANN.to_string());
+    }
+}
+
+#[test]
+fn id_mapped_mount_stores_the_ids_of_the_container() {
+    let Some((dev, mount)) = shared("idmap") else { return };
+    let version = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version: Vec<u32> = version.split('.').take(2).filter_map(|number| number.parse().ok()).collect();
+    if version < vec![6, 12] || Detached::shifted(&dev, &dev.create_local_dir("local")).is_err() {
+        return drop(writeln!(io::stderr(), "skipped: this machine cannot map the ids of a FUSE mount"));
+    }
+    private_directory(&mount.path("volume"), ANN);
+    let volume = Detached::shifted(&dev, &mount.path("volume")).unwrap();
+    as_user(SHIFT + ANN, NONE, || {
+        assert_eq!(fs::read(volume.path("file")).unwrap(), b"text");
+        fs::create_dir(volume.path("new")).unwrap();
+        fs::write(volume.path("new/file"), b"row").unwrap();
+        try_chmod(&volume.path("new/file"), 0o640).unwrap();
+        fs::remove_file(volume.path("file")).unwrap();
+        assert_eq!(owner_of(&volume.path("new/file")), (SHIFT + ANN, SHIFT + ANN));
+    });
+    for user in [ANN, SHIFT + BOB] {
+        assert_eq!(errno_of(as_user(user, NONE, || fs::read(volume.path("new/file")))), Errno::ACCESS);
+    }
+    let file = mount.path("volume/new/file");
+    assert_eq!((owner_of(&file), mode(&file)), ((ANN, ANN), 0o640));
+
+    let unmappable = Mount::new(&dev, "there", &["--allow-other", "-o", "noidmap"]);
+    assert_eq!(errno_of(Detached::shifted(&dev, &unmappable.mount_point).map(drop)), Errno::INVAL);
+}
+
+#[test]
+fn rename_leaves_a_whiteout_in_every_mode() {
+    let Some((dev, remote)) = mounted() else { return };
+    for options in ["rw", "writeback"] {
+        let mount = Mount::new(&dev, options, &["-o", options]);
+        let path = |name| mount.path(options).join(name);
+        fs::create_dir(mount.path(options)).unwrap();
+        for name in ["old", "new"] {
+            fs::write(path(name), name).unwrap();
+        }
+        let rename = |flags| renameat_with(CWD, path("old"), CWD, path("new"), RenameFlags::WHITEOUT | flags);
+        assert_eq!(rename(RenameFlags::NOREPLACE), Err(Errno::EXIST));
+        assert_eq!(rename(RenameFlags::empty()), Ok(()));
+        for top in [mount.path(options), remote.path(options)] {
+            let whiteout = fs::metadata(top.join("old")).unwrap();
+            assert!(whiteout.file_type().is_char_device() && whiteout.rdev() == 0, "{whiteout:?}");
+            assert_eq!(fs::read(top.join("new")).unwrap(), b"old");
+        }
+    }
+}
+
+#[test]
+fn overlay_keeps_the_changes_of_an_ordinary_user() {
+    let Some((dev, mount)) = shared("rw") else { return };
+    if fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).is_err() {
+        return drop(writeln!(io::stderr(), "skipped: this kernel has no overlay file system"));
+    }
+    let image = dev.create_local_dir("image");
+    for name in ["edited", "renamed", "emptied"] {
+        private_directory(&image.join(name), ANN);
+    }
+    private_directory(&mount.path("upper"), ANN);
+    fs::create_dir(mount.path("work")).unwrap();
+    let overlay = |mount: &Mount| {
+        let context = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
+        for (key, path) in
+            [("lowerdir", image.clone()), ("upperdir", mount.path("upper")), ("workdir", mount.path("work"))]
+        {
+            fsconfig_set_string(&context, key, path).unwrap();
+        }
+        fsconfig_create(&context).unwrap();
+        Detached(fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty()).unwrap())
+    };
+    let merged = overlay(&mount);
+    as_user(ANN, NONE, || {
+        File::options().append(true).open(merged.path("edited/file")).unwrap().write_all(b"s").unwrap();
+        fs::rename(merged.path("renamed/file"), merged.path("renamed/other")).unwrap();
+        fs::remove_dir_all(merged.path("emptied")).unwrap();
+        fs::create_dir(merged.path("emptied")).unwrap();
+    });
+    drop(merged);
+
+    let remote = Mount::new(&dev, "there", &["--allow-other"]);
+    let merged = overlay(&remote);
+    let names = |name| {
+        fs::read_dir(merged.path(name)).unwrap().map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>()
+    };
+    assert_eq!((names("renamed"), names("emptied")), (vec!["other".into()], vec![]));
+    assert_eq!(fs::read(merged.path("edited/file")).unwrap(), b"texts");
+    assert_eq!(
+        (owner_of(&merged.path("edited/file")), mode(&merged.path("edited/file"))),
+        ((ANN, ANN), 0o600)
+    );
+}

@@ -1,0 +1,85 @@
+//! Tracks where the kernel may have authorized a call with permissions that another host has changed since.
+
+use super::{Nodes, SeenAttributes};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PermissionChange {
+    /// The mount has seen another mode, owner, group or ACL than it last reported to the kernel.
+    is_unreported: bool,
+    /// A call that the kernel authorized for this uid may still be in flight when the new owner is reported.
+    former_owner: Option<u32>,
+}
+
+impl PermissionChange {
+    pub(super) fn observe(&mut self, before: &SeenAttributes, after: &SeenAttributes) {
+        let permissions = |known: &SeenAttributes| (known.mode, known.owner, known.has_acl);
+        self.is_unreported |= permissions(before) != permissions(after);
+        if before.owner.0 != after.owner.0 {
+            self.former_owner = Some(before.owner.0);
+        }
+    }
+
+    pub(super) fn mark_reported(&mut self) {
+        self.is_unreported = false;
+    }
+}
+
+impl Nodes {
+    fn permission_change(&self, number: u64) -> PermissionChange {
+        self.nodes.get(&number).map(|node| node.permission_change).unwrap_or_default()
+    }
+
+    fn update_permission_change(&mut self, number: u64, update: impl FnOnce(&mut PermissionChange)) {
+        self.nodes.entry(number).and_modify(|node| update(&mut node.permission_change));
+    }
+
+    /// Returns whether the kernel has yet to learn of a change of a file's permissions.
+    pub fn has_unreported_permissions(&self, number: u64) -> bool {
+        self.permission_change(number).is_unreported
+    }
+
+    /// Returns the uid from which another host has taken the file.
+    pub fn former_owner(&self, number: u64) -> Option<u32> {
+        self.permission_change(number).former_owner
+    }
+
+    /// Records a change of the entries of a file's ACL, which its attributes do not show.
+    pub fn on_acl_changed(&mut self, number: u64) {
+        self.update_permission_change(number, |change| change.is_unreported = true);
+    }
+
+    /// Records that the kernel is getting a file's attributes.
+    pub fn on_attributes_reported(&mut self, number: u64) {
+        self.update_permission_change(number, PermissionChange::mark_reported);
+    }
+
+    /// Records that the kernel has changed a file's owner itself. It locks the inode meanwhile, so no other change is in flight.
+    pub fn on_local_chown(&mut self, number: u64) {
+        self.update_permission_change(number, |change| change.former_owner = None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ROOT;
+    use cairn_core_types::message::FileStatus;
+
+    #[test]
+    fn former_owner_outlasts_the_report_of_the_new_one() {
+        let owned_by = |uid| SeenAttributes::of(&FileStatus::default(), (uid, 0));
+        let mut nodes = Nodes::new("/", owned_by(0));
+        let state = |nodes: &Nodes| (nodes.has_unreported_permissions(7), nodes.former_owner(7));
+        nodes.found(7, ROOT, "file", owned_by(1));
+        nodes.seen(7, owned_by(1));
+        assert_eq!(state(&nodes), (false, None));
+        nodes.seen(7, owned_by(2));
+        assert_eq!(state(&nodes), (true, Some(1)));
+        nodes.on_attributes_reported(7);
+        assert_eq!(state(&nodes), (false, Some(1)));
+        nodes.found(7, ROOT, "file", owned_by(3));
+        assert_eq!(state(&nodes), (false, Some(2)));
+        nodes.on_local_chown(7);
+        assert_eq!(state(&nodes), (false, None));
+    }
+}
