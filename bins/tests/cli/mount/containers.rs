@@ -188,7 +188,7 @@ fn volume_below_a_private_directory_is_used_in_the_name_of_its_user() {
             assert_eq!(errno_of(fs::read_dir(mount.path("volumes/db"))), Errno::ACCESS);
         });
         assert_eq!(dev.json(&["stat", "/volumes/db/tables/new"])["owner"], ANN.to_string(), "{options}");
-        assert_contains(&dev.cairn(&["trash", "ls"]).ok(), &ANN.to_string());
+        assert_contains(&dev.cairn(&["trash", "list"]).ok(), &ANN.to_string());
     }
 }
 

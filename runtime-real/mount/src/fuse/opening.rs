@@ -178,6 +178,7 @@ impl FileSystem {
         nodes.found(number, parent.0, "", known);
         nodes.vanished(parent.0, "");
         nodes.opened(number);
+        drop(nodes);
         Ok((self.entry(number, &known, false), opened(handle.id, handle.open_mode)))
     }
 
