@@ -2,6 +2,7 @@
 
 use super::*;
 use cairn_core_types::access::{Privilege, Role, Sha256Digest};
+use cairn_core_types::message::QuotaLimits;
 
 fn bob(privilege: Privilege) -> Identity {
     privilege.grant(caller("bob"))
