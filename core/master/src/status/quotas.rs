@@ -65,7 +65,7 @@ impl Report<'_> {
             cluster_free_bytes,
             cluster_inodes: counts.files + counts.directories,
             cluster: self.cx.log.cluster(),
-            usable_servers: self.cluster.servers.usable().count() as u64,
+            usable_servers: self.cluster.roster.usable() as u64,
         })
     }
 }
