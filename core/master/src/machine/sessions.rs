@@ -33,7 +33,7 @@ use cairn_core_types::reached;
 /// The maximum number of volume paths stored per server, which is more than a chunkserver can have.
 const MAX_PATHS: usize = 1_000;
 /// The maximum number of servers that one step declares dead. The rest of a failed rack follows in the next steps.
-const MAX_DEATHS_PER_STEP: usize = 8;
+const MAX_DEATHS_PER_STEP: usize = 4;
 
 impl Master {
     pub(super) fn on_server_message(&mut self, from: Peer, message: FromServer, effects: &mut MasterEffects) {

@@ -49,6 +49,8 @@ pub(super) struct Doubts {
     progressed_at: Time,
     outage_since: Option<Time>,
     pub(super) is_outage: bool,
+    /// So many reports are incomplete that even a chunk with one known replica is probably healthy.
+    pub(super) are_many_reporting: bool,
 }
 
 impl Doubts {
@@ -56,6 +58,8 @@ impl Doubts {
         if !self.has_reports {
             self.has_reports = !self.are_reports_arriving(cx, cluster) && cx.grace_is_over();
         }
+        let reporting = cluster.servers.usable().filter(|(id, _)| !cluster.locations.has_reported_all(*id));
+        self.are_many_reporting = reporting.count() >= MIN_OUTAGE_SERVERS;
         let max_outage = ms(cx.config.dead_after_ms.saturating_mul(MAX_OUTAGE));
         let is_absent = |(id, server): &(ServerId, &Server)| {
             let silence = cx.now.since(server.last_heard);

@@ -102,7 +102,7 @@ impl Repair {
 
     /// Returns whether the cluster's limit allows another repair. Data `is_critical` if one more failure loses it.
     pub(crate) fn has_free_stream(&self, cx: &Context, cluster: &Cluster, is_critical: bool) -> bool {
-        let is_slowed = self.doubts.is_outage && !is_critical;
+        let is_slowed = self.doubts.are_many_reporting || self.doubts.is_outage && !is_critical;
         self.repairs < if is_slowed { base_limit(cx) } else { max_repairs(cx, cluster) }
     }
 
