@@ -161,3 +161,17 @@ tests:
         exp_samples: [{labels: '{alertname="CairnEarlyDeletionNear"}', value: 1}]
       - {expr: *early, eval_time: 23h, exp_samples: [{labels: '{alertname="CairnEarlyDeletion"}', value: 1}]}
       - {expr: *early, eval_time: 25h, exp_samples: []}
+
+  - name: only the leader alerts on a standby that is more than an hour behind
+    interval: 1m
+    input_series:
+      - {series: 'cairn_master_leads{job="cairn-master", instance="leader"}', values: '1x30'}
+      - {series: 'cairn_master_leads{job="cairn-master", instance="follower"}', values: '0x30'}
+      - {series: 'cairn_master_mirror_lag_seconds{job="cairn-master", instance="leader", directory="1"}', values: '3300+60x30'}
+      - {series: 'cairn_master_mirror_lag_seconds{job="cairn-master", instance="leader", directory="2"}', values: '300x30'}
+      - {series: 'cairn_master_mirror_lag_seconds{job="cairn-master", instance="follower", directory="3"}', values: '9000x30'}
+    promql_expr_test:
+      - expr: &lagging 'count by (directory) (ALERTS{alertname="CairnMirrorLagging", alertstate="firing"})'
+        eval_time: 9m
+        exp_samples: []
+      - {expr: *lagging, eval_time: 15m, exp_samples: [{labels: '{directory="1"}', value: 1}]}

@@ -177,6 +177,14 @@ groups:
           summary: >-
             Directory {{ $labels.directory }} uses {{ $value | humanizePercentage }} of its quota. At the limit, its users cannot add data.
             `cairn status` shows its path. Delete files there, or raise the limit with `cairn quota set`.
+      - alert: CairnMirrorLagging
+        expr: max by (directory) (cairn_master_mirror_lag_seconds unless on (job, instance) cairn_master_leads == 0) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Standby {{ $labels.directory }} is {{ $value | humanizeDuration }} behind its source, and a failover would lose those changes.
+            `cairn mirror status` shows its path and progress. Check that `cairn mirror run` is running, and read its errors.
       - alert: CairnRot
         expr: increase(cairn_chunkserver_damage_found_total[1h]) > 0
         labels: {severity: warning}

@@ -64,7 +64,12 @@ impl Cluster {
 
     /// Fails unless the masters support level 7. `feature` is named in the error.
     pub(crate) async fn require_level_7(&self, feature: &str) -> Result<()> {
-        if self.feature_level().await? >= levels::QUOTAS {
+        self.require_level(levels::QUOTAS, feature).await
+    }
+
+    /// Fails unless the masters support `level`. `feature` is named in the error.
+    pub(crate) async fn require_level(&self, level: u32, feature: &str) -> Result<()> {
+        if self.feature_level().await? >= level {
             return Ok(());
         }
         let text = format!("{feature} is not supported until all masters are upgraded");

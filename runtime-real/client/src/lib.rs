@@ -38,6 +38,7 @@ mod cluster;
 mod edit;
 mod errno;
 mod features;
+mod feeds;
 mod follower;
 mod holds;
 mod identity;
@@ -45,6 +46,7 @@ mod inodes;
 mod links;
 mod members;
 pub mod membership;
+mod mirror;
 mod namespace;
 #[cfg(feature = "object_store")]
 pub mod object_store;
@@ -63,6 +65,7 @@ pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
 pub use cairn_core_client::compaction::Cleaned;
+pub use cairn_core_client::mirror::{CycleReport, MirrorError, MirrorOptions, Side};
 pub use cairn_core_types::access::acl::{Acl, ExtendedAcl};
 pub use cairn_core_types::config::ClientConfig;
 pub use cairn_core_types::erasure::Code;
@@ -77,14 +80,20 @@ pub use cairn_core_types::message::{
     ScheduleStatus, SnapshotStatus, StorageClass, Stray, StripeRisk, StuckTail, TailReplica, TrashEntry,
     Usage, UserKind, Xattr,
 };
+pub use cairn_core_types::message::{
+    DEFAULT_FEED_BYTES, FeedCursor, FeedEvent, FeedEventKind, FeedSettings, FeedStart, FeedStatus,
+    InvalidFeedCursor, MirrorCycle, MirrorProgress, StandbyStatus,
+};
 pub use cairn_core_types::name;
 pub use cairn_core_types::time::{UnixMs, UnixNs};
 pub use cairn_settings::{ClientOptions, ConfigError};
 pub use cluster::{Cluster, ClusterBuilder};
 pub use edit::{File, FileStream, OpenEdit};
 pub use errno::errno;
+pub use feeds::Watch;
 pub use follower::FileFollower;
 pub use identity::current as current_identity;
+pub use mirror::Mirror;
 pub use namespace::{FsckScan, Listing, TrashListing};
 pub use reader::FileReader;
 pub use snapshots::{BorrowedSnapshot, Differences};

@@ -32,6 +32,9 @@ pub(crate) fn s3_error_for(error: ClientError, bucket: &str) -> S3Error {
             });
             quota_exceeded(format!("quota exceeded{}", detail.unwrap_or_default()))
         }
+        ClientError::Master(cause) if cause.reason() == Some(Reason::ReadOnlySnapshot) => {
+            s3_error!(AccessDenied, "read-only: this is a snapshot, or the standby of a mirror")
+        }
         ClientError::Master(MasterError::InvalidPath { .. } | MasterError::InvalidArgument(_)) => {
             s3_error!(InvalidArgument, "{text}")
         }

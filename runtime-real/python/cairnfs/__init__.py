@@ -1,6 +1,7 @@
 """Files, append logs and snapshots of a Cairn cluster. Start with `CairnFileSystem`, or pass a `cairn://` URL to a library."""
 
-from .errors import Fenced, LengthMismatch
+from .errors import CursorExpired, Fenced, LengthMismatch
+from .feeds import Event, Feed, Feeds, Watch
 from .files import CairnEditor, CairnReader, CairnWriter
 from .filesystem import CairnFileSystem
 from .logs import Log, Record
@@ -12,10 +13,15 @@ __all__ = [
     "CairnReader",
     "CairnWriter",
     "Change",
+    "CursorExpired",
+    "Event",
+    "Feed",
+    "Feeds",
     "Fenced",
     "LengthMismatch",
     "Log",
     "Record",
     "Snapshot",
     "Snapshots",
+    "Watch",
 ]

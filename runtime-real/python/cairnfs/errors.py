@@ -10,3 +10,7 @@ class LengthMismatch(OSError):
 
 class Fenced(OSError):
     """Another writer has opened the log exclusively."""
+
+
+class CursorExpired(OSError):
+    """The feed no longer has the events after this cursor. Take a new cursor, and then scan the directory again."""

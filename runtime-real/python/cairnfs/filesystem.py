@@ -16,6 +16,7 @@ from ._targets import copy_lists, move, outermost
 from ._trees import UNREADABLE, ClusterTree, Info, LocalTree, OnError
 from ._unclosed import Output, store_postponed
 from ._values import PathLike, absolute, milliseconds, os_error, view
+from .feeds import Feeds, Watch
 from .files import BlockReader, CairnEditor, CairnReader, CairnWriter, CompressedWriter, TextWriter
 from .logs import Log, Record, records
 from .snapshots import Snapshots
@@ -89,6 +90,10 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
     @property
     def snapshots(self) -> Snapshots:
         return Snapshots(self._client)
+
+    @property
+    def feeds(self) -> Feeds:
+        return Feeds(self._client)
 
     @property
     def transaction(self) -> _transactions.ThreadTransaction:
@@ -449,3 +454,8 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ValueError("the delimiter must not be empty")
         timeout_ms = milliseconds("timeout", timeout)
         return records(self._client.follow(absolute(path), offset), offset, delimiter, timeout_ms)
+
+    def watch(self, directory: PathLike, start: str = "now", timeout: float | None = None) -> Watch:
+        """Iterates over a feed from `now`, `oldest` or a cursor, and waits for more events as `follow` does."""
+        timeout_ms = milliseconds("timeout", timeout)
+        return Watch(self._client.watch(absolute(directory), start), timeout_ms)

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use cairn_client::membership::{self, Membership};
 use cairn_client::{
-    ClientError, ClientOptions, Cluster, CreationMode, DifferenceKind, FileAppender, FileId, MasterError,
-    Result,
+    ClientError, ClientOptions, Cluster, CreationMode, DifferenceKind, FeedSettings, FileAppender, FileId,
+    MasterError, Result,
 };
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::PyValueError;
@@ -15,6 +15,7 @@ use pyo3::types::PyDict;
 
 use crate::batches;
 use crate::convert::{Failure, Path, info, os};
+use crate::feeds::{Feed, Watcher, parse_start};
 use crate::logs::{Follower, Log};
 use crate::overwrite::{self, NewFile};
 use crate::process::Process;
@@ -274,6 +275,30 @@ impl Client {
                 .await)?;
         reader.seek_to(offset);
         Ok(Follower::new(Process::current(py)?, path, reader.follow()))
+    }
+
+    fn watch(&self, py: Python<'_>, path: Path, start: String) -> PyResult<Watcher> {
+        let start = parse_start(&start)?;
+        let watch = run!(self, py, path, |cluster| cluster.watch(path, start).await)?;
+        Ok(Watcher::new(Process::current(py)?, path, watch))
+    }
+
+    fn enable_feed(&self, py: Python<'_>, path: Path, bytes: u64, group: Option<String>) -> PyResult<()> {
+        run!(self, py, path, |cluster| cluster.enable_feed(path, FeedSettings { bytes, group }).await)
+    }
+
+    fn disable_feed(&self, py: Python<'_>, path: Path) -> PyResult<()> {
+        run!(self, py, path, |cluster| cluster.disable_feed(path).await)
+    }
+
+    fn feeds(&self, py: Python<'_>) -> PyResult<Vec<Feed>> {
+        let feeds =
+            self.run(py, &Path("/".into()), |cluster, _| Box::pin(async move { cluster.feeds().await }))?;
+        let rows = feeds.into_iter().map(|feed| {
+            let (oldest, newest) = (feed.oldest.to_string(), feed.newest.to_string());
+            (os(&feed.path), feed.settings.bytes, feed.settings.group, feed.used_bytes, oldest, newest)
+        });
+        Ok(rows.collect())
     }
 
     fn create_snapshot(&self, py: Python<'_>, path: Path, name: Path) -> PyResult<()> {

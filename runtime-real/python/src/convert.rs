@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use bytes::Bytes;
-use cairn_client::{ClientError, FileKind, FileStatus, MasterError, name};
+use cairn_client::{ClientError, FileKind, FileStatus, MasterError, Reason, name};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyOSError, PyTypeError};
 use pyo3::prelude::*;
@@ -115,6 +115,7 @@ impl Failure {
             ClientError::LengthDiffers { length, .. } => new_exception("LengthMismatch")
                 .and_then(|raised| raised.setattr("length", length).map(|()| raised)),
             ClientError::Master(MasterError::Taken { term: 1.., .. }) => new_exception("Fenced"),
+            _ if error.reason() == Some(Reason::CursorExpired) => new_exception("CursorExpired"),
             _ => return PyOSError::new_err(arguments),
         };
         exception.map_or_else(|failed| failed, PyErr::from_value)

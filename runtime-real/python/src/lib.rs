@@ -3,6 +3,7 @@
 mod batches;
 mod client;
 mod convert;
+mod feeds;
 mod logs;
 mod overwrite;
 mod process;
@@ -15,8 +16,8 @@ mod writers;
 mod _native {
     #[pymodule_export]
     use super::{
-        client::Client, logs::Follower, logs::Log, reader::Buffer, reader::Reader, unclosed::Finalizer,
-        writers::Editor, writers::Writer,
+        client::Client, feeds::Watcher, logs::Follower, logs::Log, reader::Buffer, reader::Reader,
+        unclosed::Finalizer, writers::Editor, writers::Writer,
     };
 
     #[pymodule_init]
