@@ -113,7 +113,18 @@ impl std::error::Error for Exists {}
 /// The exit code of a client error.
 pub fn exit_of_client_error(error: &ClientError) -> Exit {
     match error {
-        _ if error.reason() == Some(Reason::QuotaExceeded) => Exit::Refused,
+        _ if matches!(
+            error.reason(),
+            Some(
+                Reason::QuotaExceeded
+                    | Reason::CursorExpired
+                    | Reason::StandbyDiverged
+                    | Reason::MirrorFenced
+            )
+        ) =>
+        {
+            Exit::Refused
+        }
         ClientError::Master(master) if master.is_lost_scratch() => Exit::Data,
         ClientError::Master(master) => match master {
             MasterError::NotFound(_)

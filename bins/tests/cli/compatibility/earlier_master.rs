@@ -155,3 +155,17 @@ fn du_walks_and_quota_and_acl_commands_explain_that_the_master_is_too_old() {
     cluster.cairn_line("touch -d @1.0019 /d").assert_error(0, "rounded to milliseconds");
     assert_eq!(cluster.json(&["stat", "/d"])["modified_ms"], 1001);
 }
+
+#[test]
+fn mirror_and_feeds_ask_for_an_upgrade() {
+    let (earlier, current) = (EarlierMaster::start(), Dev::start());
+    earlier.cairn_line("mkdir -p /d/below").ok();
+    current.cairn_line("mkdir -p /d/below").ok();
+    let run = |source: &str| format!("mirror run /d /copy --source-master {source}");
+    current.cairn_line(&run(earlier.master())).assert_error(1, "source cluster cannot mirror yet");
+    earlier.cairn_line(&run(current.master())).assert_error(1, "target cluster cannot mirror yet");
+    assert_eq!([earlier.cairn_line("stat /copy").code, current.cairn_line("stat /copy").code], [2, 2]);
+    for command in ["feed enable /d", "watch /d", "mirror demote /d"] {
+        earlier.cairn_line(command).assert_error(1, "until all masters are upgraded");
+    }
+}

@@ -125,6 +125,11 @@ fn released_json_keys_are_still_printed_with_their_types() {
             "put --replication 4 tree/file /lacking",
         ],
     );
+    facts.run(&cluster, &["feed enable /d", "feed list", "feed disable /d"]);
+    let mirror =
+        ["--json", "mirror", "run", "--once", "/synced", "/standby", "--source-master", cluster.master()];
+    facts.add("mirror run", &cluster.cairn(&mirror));
+    facts.run(&cluster, &["mirror status", "mirror promote /standby", "mirror demote /standby"]);
     // The master reports the missing replica a moment after the upload.
     until("fsck has a finding", || !cluster.cairn(&["--json", "fsck"]).out.is_empty());
     facts.run(&cluster, &["fsck"]);

@@ -35,7 +35,7 @@ fn systemd_does_not_restart_a_daemon_with_an_invalid_configuration() {
 fn purge_removes_the_links_of_enabled_units() {
     let root = tempdir().unwrap();
     let wants = root.create_local_dir("etc/systemd/system/multi-user.target.wants");
-    for unit in ["cairn-master.service", "cairn-gateway.service", "cron.service"] {
+    for unit in ["cairn-master.service", "cairn-gateway.service", "cairn-mirror@a.service", "cron.service"] {
         symlink(format!("/usr/lib/systemd/system/{unit}"), wants.join(unit)).unwrap();
     }
     let links_after = |action: &str| {
@@ -44,7 +44,7 @@ fn purge_removes_the_links_of_enabled_units() {
         script.run_to_end().ok();
         fs::read_dir(&wants).unwrap().count()
     };
-    assert_eq!((links_after("remove"), links_after("purge")), (3, 1));
+    assert_eq!((links_after("remove"), links_after("purge")), (4, 1));
     assert!(wants.join("cron.service").is_symlink());
 }
 

@@ -18,6 +18,7 @@ mod responses;
 mod settings;
 mod shared_directories;
 mod small_objects;
+mod standbys;
 
 use rusty_s3::actions::{CreateMultipartUpload, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};

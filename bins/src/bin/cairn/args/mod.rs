@@ -3,7 +3,9 @@
 mod class;
 mod comparison;
 mod copy;
+mod feed;
 mod logs;
+mod mirror;
 mod mode;
 mod mount;
 mod names;
@@ -23,7 +25,9 @@ use clap::{Args, Parser, Subcommand};
 
 pub(crate) use class::ClassCommand;
 pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, SyncArgs};
+pub(crate) use feed::{FeedCommand, WatchArgs};
 pub(crate) use logs::{AppendArgs, TailArgs, TailStart};
+pub(crate) use mirror::{MirrorCommand, MirrorRunArgs};
 pub(crate) use mode::Mode;
 pub(crate) use mount::{MountArgs, UmountArgs};
 pub(crate) use names::{
@@ -148,6 +152,14 @@ pub(crate) enum Command {
     /// Create, list, compare and restore directory snapshots.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Mirror a directory from another cluster, and fail over to it.
+    #[command(subcommand)]
+    Mirror(MirrorCommand),
+    /// Enable, disable and list change feeds.
+    #[command(subcommand)]
+    Feed(FeedCommand),
+    /// Print the changes below a directory, from its change feed.
+    Watch(WatchArgs),
     /// Show attributes, chunks and replicas.
     Stat(Paths),
     /// Mount the cluster as a local file system (FUSE).
@@ -258,6 +270,9 @@ impl Command {
             | Command::Quota(QuotaCommand::List { .. })
             | Command::Class(ClassCommand::Show(_) | ClassCommand::List)
             | Command::Snapshot(SnapshotCommand::List { .. } | SnapshotCommand::Diff { .. })
+            | Command::Mirror(MirrorCommand::Status)
+            | Command::Feed(FeedCommand::List)
+            | Command::Watch(_)
             | Command::Du(_)
             | Command::Df(_)
             | Command::Completions { .. } => true,

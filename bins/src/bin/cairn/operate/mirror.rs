@@ -1,0 +1,195 @@
+//! `cairn mirror`.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cairn_common::exit::{Exit, exit_of_client_error, usage};
+use cairn_common::output::{self, Output};
+use cairn_common::text::escaped;
+use cairn_node::membership::Membership;
+use indicatif::HumanDuration;
+use runtime_real::client::{
+    ClientError, ClientOptions, Cluster, CycleReport, MasterError, Mirror, MirrorError, MirrorOptions,
+    MirrorProgress, StandbyStatus, membership,
+};
+use serde_json::{Value, json};
+
+use crate::args::{MirrorCommand, MirrorRunArgs};
+use crate::waiting::report_unresponsive_master;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+pub(crate) async fn mirror(cluster: &Cluster, out: Output, command: MirrorCommand) -> Result<()> {
+    match command {
+        MirrorCommand::Run(args) => {
+            let source = connect_source(cluster, &args)?;
+            tokio::select! {
+                result = Box::pin(run(&source, cluster, out, &args)) => result,
+                result = report_unresponsive_master(&source, out) => result,
+            }
+        }
+        MirrorCommand::Status => status(out, &cluster.standbys().await?),
+        MirrorCommand::Promote { path } => promote(cluster, out, &path).await,
+        MirrorCommand::Demote { path } => {
+            cluster.demote(&path).await?;
+            out.print_text(&format!("{} is now a read-only standby", escaped(&path)))?;
+            out.print_json(&json!({ "path": path }))
+        }
+    }
+}
+
+/// The settings file and the environment describe the target, so the source takes only the tuning from them.
+fn connect_source(target: &Cluster, args: &MirrorRunArgs) -> Result<Cluster> {
+    let options = ClientOptions {
+        masters: args.source_master.iter().map(|master| master.trim().to_owned()).collect(),
+        user: "root".into(),
+        groups: Vec::new(),
+        identity: args.source_identity.clone(),
+        tuning: target.tuning().clone(),
+    };
+    options.validate().map_err(|error| usage(format!("--source-master: {error}")))?;
+    let membership = membership::of(&options);
+    if let Membership::Unusable(reason) = &membership {
+        return Err(usage(format!("--source-identity: {reason}")));
+    }
+    Ok(Cluster::builder().options(options).known_as(membership).connect())
+}
+
+async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunArgs) -> Result<()> {
+    let MirrorRunArgs { keep, rewind, allow_empty, .. } = *args;
+    let options = MirrorOptions { keep, rewind, allow_empty, ..MirrorOptions::default() };
+    let mirror = Mirror::new((source, args.source.as_str()), (target, args.target.as_str()), options)?;
+    let (mut retry_delay, mut has_warned) = (MIN_RETRY_DELAY, false);
+    loop {
+        let began = Instant::now();
+        let mut last_notice = began;
+        let on_progress = |progress: &MirrorProgress| {
+            if last_notice.elapsed() >= PROGRESS_INTERVAL && !out.quiet {
+                last_notice = Instant::now();
+                out.print_error(&format!("mirroring: {}", progress_text(progress)));
+            }
+        };
+        match mirror.run_cycle(on_progress).await {
+            Ok(report) => {
+                print_cycle(out, &args.target, &report, began.elapsed())?;
+                if report.has_s3_settings && !std::mem::replace(&mut has_warned, true) {
+                    out.print_error(&format!(
+                        "warning: {} has a directory .s3, but bucket settings such as policies do not apply at the \
+                         target: mirror each bucket separately, and set its policy there",
+                        args.source
+                    ));
+                }
+                retry_delay = MIN_RETRY_DELAY;
+                // A resumed cycle has published an old snapshot, and a switchover needs the present state.
+                if report.was_resumed {
+                    continue;
+                }
+                if args.once {
+                    return Ok(());
+                }
+                tokio::time::sleep(args.every.saturating_sub(began.elapsed())).await;
+            }
+            Err(error) if args.once || !is_worth_retrying(&error) => {
+                return Err(exit_of(&error).because(error));
+            }
+            Err(error) => {
+                out.print_error(&format!("{error}; retrying in {} s", retry_delay.as_secs()));
+                tokio::time::sleep(retry_delay).await;
+                retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
+            }
+        }
+    }
+}
+
+fn is_worth_retrying(error: &MirrorError) -> bool {
+    let is_invalid_argument = matches!(
+        error,
+        MirrorError::Request { error: ClientError::Master(MasterError::InvalidPath { .. }), .. }
+    );
+    error.is_retryable() && !is_invalid_argument
+}
+
+fn exit_of(error: &MirrorError) -> Exit {
+    match error {
+        MirrorError::NoSource(_) | MirrorError::Nested => Exit::Usage,
+        MirrorError::EmptySource(_) | MirrorError::NotAStandby(_) | MirrorError::NoCommonSnapshot(_) => {
+            Exit::Refused
+        }
+        _ => error.client_error().map_or(Exit::Failed, exit_of_client_error),
+    }
+}
+
+fn print_cycle(out: Output, path: &str, report: &CycleReport, elapsed: Duration) -> Result<()> {
+    let CycleReport { snapshot, entries, bytes, was_resumed, .. } = report;
+    out.print_text(&format!(
+        "published {snapshot} in {}: {entries} entries, {}, {:.1} s{}",
+        escaped(path),
+        output::size(*bytes),
+        elapsed.as_secs_f64(),
+        if *was_resumed { " (resumed)" } else { "" }
+    ))?;
+    out.print_json(&json!({
+        "path": path, "snapshot": snapshot, "entries": entries, "bytes": bytes, "resumed": was_resumed,
+        "seconds": elapsed.as_secs_f64(),
+    }))
+}
+
+fn progress_text(progress: &MirrorProgress) -> String {
+    let MirrorProgress { finished_path, entries, bytes } = progress;
+    format!("{entries} entries, {}, at .{}", output::size(*bytes), escaped(finished_path))
+}
+
+fn lag(standby: &StandbyStatus) -> HumanDuration {
+    HumanDuration(Duration::from_millis(standby.lag_ms))
+}
+
+fn standby_json(standby: &StandbyStatus) -> Value {
+    let cycle = standby.cycle.as_ref().map(|cycle| {
+        json!({
+            "snapshot": cycle.next, "began_ms": cycle.began.0, "entries": cycle.progress.entries,
+            "bytes": cycle.progress.bytes, "finished_path": cycle.progress.finished_path,
+        })
+    });
+    json!({
+        "path": standby.path, "directory": standby.directory.0, "snapshot": standby.published,
+        "as_of_ms": standby.as_of.0, "lag_ms": standby.lag_ms, "cycle": cycle,
+    })
+}
+
+fn status(out: Output, standbys: &[StandbyStatus]) -> Result<()> {
+    if out.json || standbys.is_empty() {
+        standbys.iter().try_for_each(|standby| out.print_json(&standby_json(standby)))?;
+        return out.print_text("no standbys");
+    }
+    let row = |standby: &StandbyStatus| {
+        vec![
+            escaped(&standby.path).into_owned(),
+            standby.directory.0.to_string(),
+            output::time(standby.as_of),
+            lag(standby).to_string(),
+            escaped(&standby.published).into_owned(),
+            standby.cycle.as_ref().map_or_else(|| "-".into(), |cycle| progress_text(&cycle.progress)),
+        ]
+    };
+    let header = ["STANDBY", "ID", "AS OF", "LAG", "SNAPSHOT", "OPEN CYCLE"];
+    out.print_result(&output::table(&header, standbys.iter().map(row).collect(), &[1]), &Value::Null)
+}
+
+async fn promote(cluster: &Cluster, out: Output, path: &str) -> Result<()> {
+    // The master forgets a standby when it promotes it.
+    let standby = cluster.standbys().await?.into_iter().find(|standby| standby.path == path);
+    let standby =
+        standby.ok_or_else(|| usage(format!("{path} is not a standby; `cairn mirror status` lists them")))?;
+    cluster.promote(path).await?;
+    out.print_text(&format!(
+        "{} is now writable, with the state of {} ({} ago, snapshot {}){}",
+        escaped(path),
+        output::time(standby.as_of),
+        lag(&standby),
+        escaped(&standby.published),
+        if standby.cycle.is_some() { "; an unfinished cycle was discarded" } else { "" }
+    ))?;
+    out.print_json(&standby_json(&standby))
+}

@@ -1,0 +1,59 @@
+//! `cairn mirror`. The test with mounts and buckets is in `s3/standbys.rs`.
+
+use super::*;
+
+fn run_once(source: &impl Target, target: &impl Target, arguments: &str) -> Finished {
+    target.cairn_line(&format!("mirror run --once --source-master {} {arguments}", source.master()))
+}
+
+#[test]
+fn mistaken_arguments_change_nothing() {
+    let (source, target) = (Dev::start(), Dev::start());
+    source.cairn_line("mkdir -p /data/dir /other/dir /empty").ok();
+    target.cairn_line("mkdir -p /ordinary/dir").ok();
+    run_once(&source, &target, "/data /copy").ok();
+    let state = || {
+        [&source, &target].map(|cluster| {
+            let standbys = cluster.cairn_line("mirror status --json").json();
+            let published: Vec<Value> = standbys.iter().map(|standby| standby["snapshot"].clone()).collect();
+            let snapshots = cluster.cairn_line("snapshot list --json").json().len();
+            (cluster.cairn_line("find /").ok(), snapshots, published)
+        })
+    };
+    let before = state();
+    run_once(&target, &source, "/copy /data").assert_error(3, "swapped");
+    run_once(&source, &target, "/data /ordinary").assert_error(3, "is not a standby");
+    run_once(&source, &target, "/empty /copy").assert_error(3, "--allow-empty");
+    run_once(&source, &target, "/missing /new").assert_error(2, "no directory /missing");
+    run_once(&source, &target, "/other /copy").assert_error(3, "no snapshot in common");
+    run_once(&source, &source, "/data /data/copy").assert_error(2, "one contains the other");
+    run_once(&source, &target, "/data /copy --keep 0").assert_error(2, "--keep");
+    run_once(&source, &target, "/data /copy --source-identity missing").assert_error(2, "--source-identity");
+    target.cairn_line("mirror run /data /copy").assert_error(2, "--source-master");
+    target.cairn_line("mirror promote /ordinary").assert_error(2, "is not a standby");
+    assert_eq!(state(), before);
+}
+
+#[test]
+fn standby_follows_its_source_and_can_be_copied_but_not_changed() {
+    let (source, target) = (Dev::start(), Dev::start());
+    source.cairn_line("mkdir -p /data/dir").ok();
+    source.put("/data/dir/file", b"first");
+    let arguments =
+        ["mirror", "run", "/data", "/copy", "--every", "200ms", "--source-master", source.master()];
+    let mirror = KillOnDrop(target.cairn_command(&arguments).stdout(Stdio::null()).spawn().unwrap());
+    until("the first file arrives", || target.cairn_line("cat /copy/dir/file").out == b"first");
+    source.put("/data/later", b"second");
+    until("the second file arrives", || target.cairn_line("cat /copy/later").out == b"second");
+    drop(mirror);
+    run_once(&source, &target, "/data /copy").ok();
+
+    target.cairn_line("mkdir /copy/new").assert_error(2, "standby");
+    target.cairn_line("cp -a /copy /writable").ok();
+    target.assert_has("/writable/dir/file", b"first");
+    target.cairn_line("get -r /copy fetched").ok();
+    assert_eq!(fs::read(target.home().join("fetched/dir/file")).unwrap(), b"first");
+    assert_contains(&target.cairn_line("mirror status").ok(), "/copy");
+    assert_contains(&target.cairn_line("mirror promote /copy").ok(), "is now writable, with the state of");
+    target.cairn_line("mkdir /copy/new").ok();
+}
