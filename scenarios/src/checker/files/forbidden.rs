@@ -7,8 +7,8 @@ use cairn_core::client::{Caller, ClientRequest, ClientResponse, ClientResult, Fi
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{Address, ChunkId, ExclusiveWriter, FileId};
 use cairn_core::message::{
-    Deletion, FileKind, FileStatus, FileToDelete, Hold, Identity, MasterReply, MasterRequest, QuotaLimits,
-    Replaces, Schedule, StorageClass, StorageOptions,
+    Deletion, FeedSettings, FeedStart, FileKind, FileStatus, FileToDelete, Hold, Identity, MasterReply,
+    MasterRequest, QuotaLimits, Replaces, Schedule, StandbyAction, StorageClass, StorageOptions,
 };
 use cairn_core::mount::Owner;
 use cairn_core::rng::Rng;
@@ -126,6 +126,8 @@ async fn try_all(cluster: &Cluster, guest_rights: &GuestRights) -> RequestResult
     let deleted = set_rights(root, INSIDE, &guest_rights.file).await?;
     set_rights(root, DIRECTORY, &guest_rights.directory).await?;
     master(root, R::CreateSnapshot { path: DIRECTORY.into(), name: SNAPSHOT.into() }).await?;
+    let settings = Some(FeedSettings { bytes: 4_096, group: Some("outsiders".into()) });
+    master(root, R::SetFeed { path: DIRECTORY.into(), settings }).await?;
     master(owner, R::Delete { path: INSIDE.into(), recursive: false }).await?;
     let in_snapshot =
         status(owner, "Stat", R::Stat { path: format!("{DIRECTORY}/.snapshot/{SNAPSHOT}/file") }).await?;
@@ -229,6 +231,17 @@ fn root_only_requests(cluster: &Cluster) -> Vec<MasterRequest> {
         },
         R::FinishRestore,
         R::FreeRetained,
+        R::SetFeed { path: DIRECTORY.into(), settings: None },
+        R::Standby { path: DIRECTORY.into(), action: StandbyAction::Demote },
+        R::ListStandbys,
+        R::ListChangedNodes {
+            path: DIRECTORY.into(),
+            from: SNAPSHOT.into(),
+            to: SNAPSHOT.into(),
+            position: Vec::new(),
+        },
+        R::ListHardLinks { file: FileId(1), after: None },
+        R::ReadFeed { path: DIRECTORY.into(), start: FeedStart::Oldest, limit: 1 },
     ];
     requests.extend(server.map(|server| R::Drain { server, draining: true }));
     requests
