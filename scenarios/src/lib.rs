@@ -17,6 +17,7 @@ pub mod hosts;
 mod journaled;
 pub mod masters;
 mod memory;
+mod mirroring;
 pub mod mutants;
 pub mod nemesis;
 pub mod operator;

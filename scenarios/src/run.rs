@@ -32,7 +32,7 @@ use crate::workload::linearizability::history::Recorder;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{PARTS, master, perform};
 use crate::workload::{access, posix, shared};
-use crate::{census, hosts, masters, memory, nemesis, operator, space, writers};
+use crate::{census, hosts, masters, memory, mirroring, nemesis, operator, space, writers};
 
 /// A new cluster must be serving within this time.
 const STARTUP_TIMEOUT: Span = Span::from_ms(30_000);
@@ -402,6 +402,7 @@ fn start_task(
         Fault::StaleReads => world.spawn(stale_reads::run(cluster, until, violations)),
         Fault::Reclaim => world.spawn(operator::reclaim_space(cluster, until)),
         Fault::SharedFile => world.spawn(shared_file::run(cluster, until, violations)),
+        Fault::Mirror => world.spawn(mirroring::run(cluster, until, violations)),
         _ => return None,
     };
     // A panic has already ended the run.

@@ -255,6 +255,8 @@ pub enum Fault {
     Writers,
     /// Not a fault: users on several hosts write to one file, see [`crate::checker::shared_file`].
     SharedFile,
+    /// Not a fault: a mirror copies one directory to another, and a consumer follows a change feed.
+    Mirror,
     /// Not a fault: an operator keeps freeing whatever the users no longer need.
     Reclaim,
     /// A client reads from a follower, which is sometimes cut off: see [`crate::checker::stale_reads`].
@@ -328,6 +330,7 @@ macro_rules! targets_of {
             | Fault::Locks
             | Fault::Writers
             | Fault::SharedFile
+            | Fault::Mirror
             | Fault::Reclaim
             | Fault::StaleReads
             | Fault::Hosts

@@ -81,6 +81,7 @@ impl Fault {
             | Fault::Locks
             | Fault::Writers
             | Fault::SharedFile
+            | Fault::Mirror
             | Fault::Reclaim
             | Fault::StaleReads
             | Fault::Hosts

@@ -46,11 +46,13 @@ pub enum Feature {
     SharedFile,
     /// The servers and clients have the default timeouts, which are far longer than those of other runs.
     ShippedTimeouts,
+    /// A mirror and a change feed.
+    Mirror,
 }
 
 impl Feature {
     /// All features, with their names in reports.
-    pub const EACH: [(Feature, &str); 22] = [
+    pub const EACH: [(Feature, &str); 23] = [
         (Feature::OneMaster, "one-master"),
         (Feature::ThreeMasters, "three-masters"),
         (Feature::FiveMasters, "five-masters"),
@@ -73,6 +75,7 @@ impl Feature {
         (Feature::StaleReads, "stale-reads"),
         (Feature::SharedFile, "shared-file"),
         (Feature::ShippedTimeouts, "shipped-timeouts"),
+        (Feature::Mirror, "mirror"),
     ];
 }
 
@@ -193,6 +196,7 @@ impl Plan {
             }),
             Feature::StaleReads => self.has_fault(|fault| *fault == Fault::StaleReads),
             Feature::SharedFile => self.has_fault(|fault| *fault == Fault::SharedFile),
+            Feature::Mirror => self.has_fault(|fault| *fault == Fault::Mirror),
             Feature::ShippedTimeouts => {
                 self.shape.master.heartbeat_ms == MasterConfig::default().heartbeat_ms
             }

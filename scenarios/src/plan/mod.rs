@@ -336,6 +336,14 @@ impl Plan {
                 Feature::NearlyFullDisks => space::draw_nearly_full(rng, injections, chaos_ms),
                 Feature::StorageClasses => classes::draw(rng, choices, shape, injections, chaos_ms),
                 Feature::Locks => locks::draw(rng, injections, chaos_ms),
+                Feature::Mirror => {
+                    // It adds four clients, and restarts them often.
+                    shape.master.remembered_clients *= 4;
+                    insert(
+                        injections,
+                        Injection { at_ms: 0, cue: None, for_ms: chaos_ms - 1, fault: Fault::Mirror },
+                    );
+                }
                 Feature::Upgrade => self.upgrade_ms = Some(upgrade::draw(rng, shape, injections, chaos_ms)),
                 // The other features are part of the shape or of the users, or are mount modes.
                 _ => {}

@@ -75,6 +75,8 @@ const PHASES: [(Option<Phase>, u64); 17] = [
     (Some(Phase::SlowServer), 1),
 ];
 
+/// A mirror is drawn in addition to the other features, so that it meets each pair of them.
+const MIRROR_PERCENT: u64 = 6;
 const MAX_FILE_BYTES: u32 = 32 << 10;
 /// The faults begin within this time.
 const WINDOW_MS: u64 = 1_500;
@@ -176,7 +178,9 @@ fn draw_faults(rng: &mut Rng, choices: &Choices, shape: &Shape) -> (Vec<Injectio
         _ if choices.has(Feature::ShippedTimeouts) => WINDOW_MS,
         _ if choices.has(Feature::StaleReads) => 4 * WINDOW_MS,
         _ if has_hosts(choices) && rng.chance(1, 2) => EXPIRY_WINDOW_MS,
-        _ if has_hosts(choices) || choices.has(Feature::ErasureCoding) => 2 * WINDOW_MS,
+        _ if has_hosts(choices) || choices.has(Feature::ErasureCoding) || choices.has(Feature::Mirror) => {
+            2 * WINDOW_MS
+        }
         _ => WINDOW_MS,
     };
     let mut injections;
@@ -267,7 +271,10 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape, chaos_ms: u64) -> Vec
 
 pub(super) fn draw(seed: u64) -> Plan {
     let stream = |name| Rng::stream(seed, name);
-    let choices = draw_choices(&mut stream("choices"));
+    let mut choices = draw_choices(&mut stream("choices"));
+    if stream("has mirror").chance(MIRROR_PERCENT, 100) {
+        choices.features.insert(Feature::Mirror);
+    }
     let mut shape = draw_shape(&mut stream("shape"), &choices);
     let (mut injections, chaos_ms) = draw_faults(&mut stream("faults"), &choices, &shape);
     let mut users = draw_users(seed, &choices, &shape, chaos_ms);
