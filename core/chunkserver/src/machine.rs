@@ -81,7 +81,7 @@ impl Chunkserver {
         };
         match self.cx.out.continuation(op) {
             // An `async` writer has chosen not to wait for the disk.
-            Some(Continuation::Appended { stream, .. }) if is_sync(&stream.chunk) => DiskHint::Uncached,
+            Some(Continuation::Appended { stream, .. }) if is_sync(&stream.chunk) => DiskHint::Growing,
             Some(Continuation::Job { .. } | Continuation::ScrubData { .. }) => DiskHint::Uncached,
             Some(Continuation::ReadPart(_)) => DiskHint::CacheIfRepeated,
             Some(Continuation::JournalWritten { volume })

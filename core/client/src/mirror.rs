@@ -16,6 +16,7 @@ use self::changes::Changes;
 use self::site::Site;
 use self::walk::Walk;
 use crate::Caller;
+use cairn_core_types::config::MAX_PATH_BYTES;
 use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::ClusterId;
 use cairn_core_types::levels;
@@ -110,6 +111,13 @@ impl MirrorError {
         })
     }
 
+    fn is_missing(&self) -> bool {
+        matches!(
+            self.client_error(),
+            Some(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_)))
+        )
+    }
+
     fn at(self, path: &str) -> MirrorError {
         match self {
             MirrorError::Request { side, error } => {
@@ -131,13 +139,15 @@ pub struct MirrorOptions {
     pub rewind: bool,
     /// Mirror a source that has no entries.
     pub allow_empty: bool,
+    /// Discard an unfinished cycle instead of resuming it. Its snapshot may contain a file that cannot be copied.
+    pub restart: bool,
     /// The number of entries that are copied before the target records the progress.
     pub batch_entries: usize,
 }
 
 impl Default for MirrorOptions {
     fn default() -> MirrorOptions {
-        MirrorOptions { keep: 12, rewind: false, allow_empty: false, batch_entries: 128 }
+        MirrorOptions { keep: 12, rewind: false, allow_empty: false, restart: false, batch_entries: 128 }
     }
 }
 
@@ -225,7 +235,7 @@ pub async fn run_cycle<S: Caller, T: Caller>(
     let base = inventory.base(&standby);
     let base_name = base.map(|base| base.name.clone());
     let pair = base.map_or(cluster.0.wrapping_add(standby.directory.0), |base| base.pair);
-    let open = standby.cycle.filter(|cycle| cycle.base == base_name);
+    let open = standby.cycle.filter(|cycle| cycle.base == base_name && !options.restart);
     let resumed =
         open.as_ref().and_then(|cycle| inventory.source.iter().find(|snapshot| snapshot.name == cycle.next));
     // The creator of a snapshot that existed before the claim is fenced, so it can no longer begin a cycle with it.
@@ -352,6 +362,15 @@ impl<S, T> Copy for Versions<'_, S, T> {}
 impl<S, T> Versions<'_, S, T> {
     fn in_next(self, path: &str) -> String {
         self.mirror.source.in_snapshot(self.next, path)
+    }
+
+    /// Whether a path is short enough to be named in the snapshots of both sides.
+    fn fits_in_snapshots(self, path: &str) -> bool {
+        let Mirror { source, target } = self.mirror;
+        let is_short = |name| {
+            source.in_snapshot(name, path).len().max(target.in_snapshot(name, path).len()) <= MAX_PATH_BYTES
+        };
+        self.base.into_iter().chain([self.next]).all(is_short)
     }
 
     fn in_working_tree(self, path: &str) -> String {

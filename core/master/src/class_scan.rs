@@ -22,7 +22,7 @@ use cairn_core_types::time::{Span, Time};
 const MAX_PRIORITIZED: usize = 1_000;
 /// The interval between steps while the scan is finding work. Afterwards it runs with the other background
 /// steps.
-const STEP_INTERVAL: Span = Span::from_ms(20);
+const STEP_INTERVAL: Span = Span::from_ms(50);
 /// The maximum number of chunks in one search through the snapshots.
 const MAX_UNCHECKED: usize = 100_000;
 /// How long a `scratch` file whose in-memory data was lost keeps its name, so that its owner can notice the

@@ -130,6 +130,19 @@ pub enum DiskHint {
     CacheIfRepeated,
     /// A [`DiskRequest::Sync`] of the file follows this write, and nothing else waits for the write.
     SyncFollows,
+    /// As [`DiskHint::Uncached`], for a write to a file that keeps growing. If it grows beyond [`PREALLOCATED_FROM`], a
+    /// [`DiskRequest::Truncate`] follows the last write, and frees any space that was allocated in advance.
+    Growing,
+}
+
+/// See [`DiskHint::Growing`].
+pub const PREALLOCATED_FROM: u64 = 1 << 20;
+
+impl DiskHint {
+    /// Whether the bytes should bypass the page cache.
+    pub fn is_uncached(self) -> bool {
+        matches!(self, DiskHint::Uncached | DiskHint::Growing)
+    }
 }
 
 /// An entry of a directory listing.

@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use bytes::Bytes;
-use cairn_core::disk::DiskHint;
+use cairn_core::disk::{DiskHint, PREALLOCATED_FROM};
 use cairn_core::message::Medium;
 use cairn_core::payload::MAX_PAYLOAD;
 use cairn_node::buffer::Pool;
-use rustix::fs::{Mode, OFlags, openat};
+use rustix::fs::{FallocateFlags, Mode, OFlags, openat};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::files::checked_path;
@@ -56,6 +56,24 @@ impl Direct {
         let is_supported = AtomicBool::new(directory::medium(directory.path()) != Some(Medium::Ram));
         let reads = (0..REMEMBERED_READS).map(|_| AtomicU32::new(0)).collect();
         Direct { directory, is_supported, reads, hasher: RandomState::new() }
+    }
+
+    /// Allocates space ahead of a large write, up to 4, 16 or 64 MiB and so on. A direct write gets no delayed
+    /// allocation, so files that grow at the same time would interleave on the disk.
+    pub(super) fn preallocate(&self, file: &File, offset: u64, data: &[Bytes]) {
+        let length = data.iter().map(Bytes::len).sum::<usize>();
+        let allocation_for = |end: u64| {
+            let mut sizes = std::iter::successors(Some(PREALLOCATED_FROM), |size| size.checked_mul(4));
+            sizes.find(|size| *size >= end).unwrap_or(end)
+        };
+        let end = allocation_for(offset.saturating_add(length as u64));
+        if length >= MIN_WRITE_BYTES
+            && end > allocation_for(offset)
+            && self.is_supported.load(Ordering::Relaxed)
+        {
+            // If the disk is really full, the write reports it.
+            _ = rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, offset, end - offset);
+        }
     }
 
     /// Writes all of `data`, and as much of it directly as the rules allow.

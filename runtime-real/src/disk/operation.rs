@@ -75,7 +75,10 @@ fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest, hint: DiskHin
         DiskRequest::Read { path, offset, length } => read(files, pool, path, *offset, *length, hint),
         DiskRequest::Write { path, offset, data, create } => {
             let file = files.open(&path.name, *create)?;
-            if hint == DiskHint::Uncached {
+            if hint == DiskHint::Growing {
+                files.direct().preallocate(&file, *offset, data);
+            }
+            if hint.is_uncached() {
                 files.direct().write(&path.name, &file, *offset, data, pool).map(done)
             } else {
                 buffered::write(&file, *offset, data).map(done)

@@ -50,7 +50,7 @@ impl Queue {
             DiskRequest::Write { path, offset, data, .. } => {
                 self.writing.push(path.clone());
                 // A direct write waits for the disk, which is faster with more data at once.
-                while hint == DiskHint::Uncached
+                while hint.is_uncached()
                     && length(data) < MAX_MERGED_BYTES
                     && task.ops.len() < MAX_MERGED_WRITES
                     && let Some((op, more_data)) = self.take_write_at(path, *offset + length(data))
@@ -87,8 +87,11 @@ impl Queue {
     /// Dequeues the next write to a file, if it is bulk data that starts at `end`.
     fn take_write_at(&mut self, path: &DiskPath, end: u64) -> Option<(OpId, Vec<Bytes>)> {
         let at = self.waiting.iter().position(|(_, request, _)| write_path(request) == Some(path))?;
-        let (op, DiskRequest::Write { offset, data, create: false, .. }, DiskHint::Uncached) =
-            &mut self.waiting[at]
+        let (
+            op,
+            DiskRequest::Write { offset, data, create: false, .. },
+            DiskHint::Uncached | DiskHint::Growing,
+        ) = &mut self.waiting[at]
         else {
             return None;
         };

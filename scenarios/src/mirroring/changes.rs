@@ -120,7 +120,7 @@ impl Writer {
             self.pick(&[&directories[1..], &files[..1]].concat())
         };
         let outside = format!("{OUTSIDE}/{}", self.pick(&NAMES[..2]));
-        let request = match self.rng.below(26) {
+        let request = match self.rng.below(30) {
             0..=1 => return self.create_file(path).await,
             2..=6 => {
                 let file = stat(&self.client, &file).await?;
@@ -161,6 +161,8 @@ impl Writer {
                     keep_as: format!("kept{}", self.count),
                 }
             }
+            22..=23 => return self.create_file(outside).await,
+            24..=25 => R::Rename { from: outside, to: file, replace: true },
             _ => {
                 let path = if self.rng.chance(1, 5) { top } else { &entry };
                 let node = stat(&self.client, path).await?;

@@ -155,7 +155,7 @@ pub(crate) async fn run(cluster: Cluster, faults_end: Time, violations: Violatio
             context: context.clone(),
             writer: Writer::new(clients[1].clone(), rng, cluster.shape.storage()),
             hosts: [clients[2].clone(), clients[3].clone()],
-            options: MirrorOptions { keep, rewind: false, allow_empty: true, batch_entries },
+            options: MirrorOptions { keep, rewind: false, allow_empty: true, restart: false, batch_entries },
             newest_seen: 0,
             violations: violations.clone(),
         };
@@ -244,7 +244,9 @@ impl Scenario {
             world.sleep(pause).await;
             process.resume();
         });
+        self.options.restart = self.writer.rng.chance(1, 4);
         self.finish_cycle(FORWARD).await?;
+        self.options.restart = false;
         ended.await;
         Ok(())
     }

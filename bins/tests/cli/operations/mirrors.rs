@@ -57,3 +57,25 @@ fn standby_follows_its_source_and_can_be_copied_but_not_changed() {
     assert_contains(&target.cairn_line("mirror promote /copy").ok(), "is now writable, with the state of");
     target.cairn_line("mkdir /copy/new").ok();
 }
+
+#[test]
+fn mirror_copies_long_paths_and_files_from_outside_and_moves_within_a_quota() {
+    let (source, target) = (Dev::start(), Dev::start());
+    let deep = format!("/{}", "n".repeat(254)).repeat(16);
+    source.cairn_line(&format!("mkdir -p /data/z /data{deep}")).ok();
+    let long = format!("{deep}/file");
+    source.put(&format!("/data{long}"), b"deep");
+    source.put("/data/z/large", &[7; 100_000]);
+    source.put("/data/file", b"inside");
+    source.put("/outside", b"from the outside");
+    run_once(&source, &target, "/data /copy").ok();
+    target.cairn_line("--user root quota set /copy --bytes 150000").ok();
+
+    source.cairn_line("mv /data/z /data/a").ok();
+    source.cairn_line("rm /data/file").ok();
+    source.cairn_line("mv /outside /data/file").ok();
+    run_once(&source, &target, "/data /copy --restart").ok();
+    target.assert_has("/copy/file", b"from the outside");
+    target.assert_has("/copy/a/large", &[7; 100_000]);
+    target.assert_has(&format!("/copy{long}"), b"deep");
+}

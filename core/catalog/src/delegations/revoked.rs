@@ -142,6 +142,7 @@ impl Catalog {
             Change::DeleteFiles { files, .. } => files.iter().all(|file| is_newer_or_free(&file.path)),
             Change::Rename { from, to, .. }
             | Change::Move { from, to, .. }
+            | Change::MoveWithWhiteout { from, to, .. }
             | Change::PublishNew { from, to, .. }
             | Change::Publish { from, to, .. } => is_newer_or_free(from) && is_newer_or_free(to),
             Change::CompleteUpload { upload, .. } => {

@@ -12,7 +12,7 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::message::FeedEventKind as Kind;
 use cairn_core_types::time::UnixMs;
 
-/// One change visits at most this many hard links. Beyond that, all feeds report a rescan.
+/// One change visits at most this many hard links. Beyond that, the feeds above the file report a rescan.
 const MAX_LINKS_VISITED: usize = 2_000;
 
 /// The path of one name in each feed that contains it.
@@ -78,7 +78,7 @@ impl Catalog {
             }
         }
         let mut reported = BTreeSet::new();
-        let mut link_budget = MAX_LINKS_VISITED;
+        let (mut link_budget, mut overflowed) = (MAX_LINKS_VISITED, PathsByFeed::new());
         for (node, change) in changes {
             match (change, first_moves.get(node), moved_twice.contains(node)) {
                 (NodeChange::Attached { to, has_entries }, Some(NodeChange::Detached { from }), _) => {
@@ -95,11 +95,14 @@ impl Catalog {
                     let is_write = matches!(change, NodeChange::Written);
                     if reported.insert((*node, is_write)) {
                         let kind = if is_write { Kind::Write } else { Kind::Attributes };
-                        self.report_for_each_name(*node, kind, &mut link_budget, at);
+                        if !self.report_for_each_name(*node, kind, &mut link_budget, at) {
+                            overflowed.extend(self.feeds_above(*node).map(|feed| (feed, String::new())));
+                        }
                     }
                 }
             }
         }
+        self.report(overflowed, Kind::Rescan, at);
     }
 
     /// Reports a name that is new, or was at `old_paths`.
@@ -118,13 +121,16 @@ impl Catalog {
         self.report(old_paths, Kind::Delete, at);
     }
 
-    fn report_for_each_name(&mut self, file: FileId, kind: Kind, link_budget: &mut usize, at: UnixMs) {
+    /// Returns `false`, having reported nothing, if the file has more links than `link_budget`.
+    fn report_for_each_name(
+        &mut self,
+        file: FileId,
+        kind: Kind,
+        link_budget: &mut usize,
+        at: UnixMs,
+    ) -> bool {
         let links: Vec<FileId> = self.namespace.links_of(file).take(*link_budget + 1).collect();
-        let Some(remaining) = link_budget.checked_sub(links.len()) else {
-            *link_budget = 0;
-            let roots = self.feeds.0.keys().map(|directory| (*directory, String::new())).collect();
-            return self.report(roots, Kind::Rescan, at);
-        };
+        let Some(remaining) = link_budget.checked_sub(links.len()) else { return false };
         *link_budget = remaining;
         for name in links.into_iter().chain([file]) {
             // The attributes of a standby belong to its working tree too.
@@ -132,6 +138,15 @@ impl Catalog {
                 self.report(self.paths_of_node(name), kind, at);
             }
         }
+        true
+    }
+
+    /// Returns the feeds that contain any name of a file.
+    fn feeds_above(&self, file: FileId) -> impl Iterator<Item = FileId> {
+        let parents = self.namespace.node(file).map(|node| self.namespace.parents_of(file, &node));
+        let starts = parents.iter().flat_map(|parents| parents.keys()).map(|parent| (*parent, ())).collect();
+        let ancestors = self.namespace.sum_upwards(starts, |(), ()| ());
+        ancestors.into_iter().map(|(directory, ..)| directory).filter(|id| self.feeds.0.contains_key(id))
     }
 
     fn report(&mut self, paths: PathsByFeed, kind: Kind, at: UnixMs) {

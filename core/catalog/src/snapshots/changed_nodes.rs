@@ -12,8 +12,10 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{ChangedNode, Identity, MasterReply};
 
-/// The rows that one page compares in each of two tables, and the links that it examines.
+/// The rows that one page compares in each of two tables, or the links that it lists.
 const PAGE_ROWS: usize = if cfg!(test) { 4 } else { 500 };
+/// The names of a changed file that a page examines. The mirror lists the others itself.
+const LINKS_PER_ROW: usize = 16;
 
 /// A directory in one of its snapshots.
 #[derive(Clone, Copy)]
@@ -35,7 +37,7 @@ impl Version<'_> {
     }
 
     fn any_path_of(self, file: FileId) -> Option<String> {
-        self.namespace.links_of(file).chain([file]).find_map(|name| self.path_of(name))
+        self.namespace.links_of(file).take(LINKS_PER_ROW).chain([file]).find_map(|name| self.path_of(name))
     }
 
     fn content_id(self, file: FileId) -> Option<FileId> {
@@ -87,16 +89,18 @@ impl Catalog {
                 return;
             }
             let file = new.namespace.link_target(id);
-            let is_linked = new.namespace.links_of(id).any(|name| new.path_of(name).is_some());
+            let mut links = new.namespace.links_of(id).enumerate();
+            let is_linked = links.any(|(index, name)| index == LINKS_PER_ROW || new.path_of(name).is_some());
             let new_path = new.path_of(id);
             let needs_origin = is_linked || new_path.is_some();
+            let old_path = old.path_of(id).or_else(|| needs_origin.then(|| old.any_path_of(file))?);
+            // The standby lacks the content of a file that comes from outside the directory.
+            let old_content = old.content_id(file).filter(|_| old_path.is_some());
             let node = ChangedNode {
-                old_path: old.path_of(id).or_else(|| needs_origin.then(|| old.any_path_of(file))?),
+                old_path,
                 new_path,
                 linked_file: is_linked.then(|| self.id_in_snapshot(new_number, id)),
-                keeps_content: old
-                    .content_id(file)
-                    .is_some_and(|content| new.content_id(file) == Some(content)),
+                keeps_content: old_content.is_some() && old_content == new.content_id(file),
             };
             if needs_origin || node.old_path.is_some() {
                 nodes.push(node);

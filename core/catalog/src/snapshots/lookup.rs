@@ -12,6 +12,7 @@ use crate::names::path::Path;
 use crate::names::permission::{EXECUTE, READ};
 use crate::names::search_permission::redact_if_unreadable;
 use crate::read::PageRange;
+use cairn_core_types::access::acl::ExtendedAcl;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
@@ -201,7 +202,13 @@ impl Catalog {
                 let all = self.snapshots.of(*directory).map(|(_, snapshot)| snapshot);
                 status.length = all.clone().count() as u64;
                 status.modified = all.map(|snapshot| snapshot.at).max().unwrap_or_default();
-                status.mode &= 0o555;
+                // Entering a snapshot needs read permission too, and a kernel that authorizes checks only for search.
+                let readable = status.mode & 0o444;
+                status.mode &= readable | readable >> 2;
+                if let Some(ExtendedAcl { group, users, groups }) = status.acl.as_deref_mut() {
+                    let entries = users.values_mut().chain(groups.values_mut()).chain([group]);
+                    entries.filter(|bits| u16::from(**bits) & READ == 0).for_each(|bits| *bits = 0);
+                }
                 self.to_snapshot_ids(SNAPSHOT_LIST_NUMBER, &mut status);
                 status
             }

@@ -97,6 +97,18 @@ fn record_of_edits_reports_one_write_for_each_name() {
 }
 
 #[test]
+fn write_to_a_file_with_thousands_of_names_is_a_rescan_of_the_feeds_above_it() {
+    let (mut fixture, mut unaffected) = watched();
+    let file = fixture.empty_file("/other/f");
+    (0..2_000).for_each(|n| fixture.link_to("/other/f", &format!("/other/{n}")));
+    let mut affected = Consumer::start(&mut fixture, "/other", 1 << 20);
+    let (pack, _) = fixture.open_pack("ann");
+    fixture.edit("ann", pack, vec![append(file, 5)]);
+    assert_eq!(affected.read(&fixture), ["rescan "]);
+    assert_eq!(unaffected.read(&fixture), [""; 0]);
+}
+
+#[test]
 fn unnamed_file_is_reported_when_it_is_linked() {
     let (mut fixture, mut feed) = watched();
     let make = Change::MakeUnnamed {

@@ -168,7 +168,9 @@ fn changed_nodes_are_listed_with_their_paths_in_both_snapshots() {
     let [grown, linked, _] = ["/d/grown", "/d/linked", "/d/same"].map(|path| fixture.empty_file(path));
     fixture.link_to("/d/linked", "/d/moved/link");
     fixture.link_to("/d/linked", "/other/link");
+    fixture.empty_file("/other/outside");
     fixture.ok(snapshot("root", "/d", "old"));
+    fixture.ok(rename("ann", "/other/outside", "/d/inside", false));
     fixture.ok(rename("ann", "/d/moved", "/d/here", false));
     fixture.directories(&["/d/new", "/d/new/below", "/other/elsewhere"]);
     let (pack, _) = fixture.open_pack("ann");
@@ -198,6 +200,7 @@ fn changed_nodes_are_listed_with_their_paths_in_both_snapshots() {
         "/moved > /here false",
         "/grown > /grown true",
         "/linked > /linked,/here/link true",
+        "- > /inside false",
         "- > /new false",
     ];
     assert_eq!(lines, expected);

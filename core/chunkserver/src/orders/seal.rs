@@ -23,7 +23,7 @@ use crate::replica::Stored;
 use crate::replica::records::Logged;
 use crate::replica::sidecar::{Sidecar, whole_crc};
 use crate::volume::{names, read_payload};
-use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
+use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult, PREALLOCATED_FROM};
 use cairn_core_types::id::{ChunkId, ChunkVersion};
 use cairn_core_types::invariant_violated;
 use cairn_core_types::machine::Level;
@@ -257,7 +257,9 @@ impl Sealing {
             let path = names::meta(volume, cluster, chunk);
             let data = alloc::vec![Bytes::from(sidecar.encode())];
             script.step(DiskRequest::Write { path, offset: 0, data, create: true });
-            if env.store.replicas.require_unsealed(env.cx, chunk)?.has_surplus {
+            if env.store.replicas.require_unsealed(env.cx, chunk)?.has_surplus
+                || sealed.length > PREALLOCATED_FROM
+            {
                 script.step(DiskRequest::Truncate {
                     path: names::data(volume, cluster, chunk),
                     length: sealed.length,

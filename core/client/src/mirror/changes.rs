@@ -22,6 +22,8 @@ pub(super) struct Origin {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     directories: BTreeMap<String, BTreeMap<String, Option<Origin>>>,
+    /// The paths that a node has left.
+    pub(super) vacated: Vec<String>,
     is_first_copy: bool,
 }
 
@@ -43,6 +45,7 @@ impl Changes {
                     None => Vec::from_iter(new_path),
                 };
                 old_path.iter().for_each(|path| changes.insert(path, None));
+                changes.vacated.extend(old_path.clone().filter(|path| !new_paths.contains(path)));
                 let origin = Origin { path: old_path, keeps_content };
                 new_paths.iter().for_each(|path| changes.insert(path, Some(origin.clone())));
             }

@@ -99,7 +99,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
             _ => differing_ranges(&[], &self.extents_of(source, 0).await?, 0),
         };
         let copy = self.make_node(entry).await?;
-        let sent = self.send_ranges(source, &copy, &ranges).await?;
+        let sent = self.send_ranges(source, &copy, ranges).await?;
         Ok((copy, sent))
     }
 
@@ -108,6 +108,9 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         let (mirror, new) = (self.mirror, &entry.source);
         let Some(base) = self.base.filter(|_| new.length > 0) else { return Ok(None) };
         let old_path = entry.origin.path.as_ref().unwrap_or(&entry.path);
+        if !self.fits_in_snapshots(old_path) {
+            return Ok(None);
+        }
         let old = mirror.source.find(mirror.source.in_snapshot(base, old_path)).await?;
         let Some(old) = old.filter(|old| !old.directory && old.kind == FileKind::Regular) else {
             return Ok(None);
@@ -132,7 +135,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         if new.length < old.length {
             self.edit(&copy, Vec::from([FileEdit::Cut { length: new.length }])).await?;
         }
-        let sent = self.send_ranges(new, &copy, &ranges).await?;
+        let sent = self.send_ranges(new, &copy, ranges).await?;
         Ok(Some((copy, sent)))
     }
 
@@ -162,12 +165,26 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     }
 
     /// Writes `ranges` of `source` to `copy`, in order. Returns the number of bytes sent.
-    async fn send_ranges(self, source: &FileStatus, copy: &FileStatus, ranges: &[Range]) -> Result<u64> {
+    async fn send_ranges(
+        self,
+        source: &FileStatus,
+        copy: &FileStatus,
+        mut ranges: Vec<Range>,
+    ) -> Result<u64> {
+        // Each hole that is sent separately takes thousands of extents, so one extension makes all those beyond the end.
+        if ranges.iter().any(|range| range.is_hole && range.end > copy.length) {
+            self.edit(copy, Vec::from([FileEdit::Grow { from: copy.length, length: source.length }])).await?;
+            ranges
+                .iter_mut()
+                .filter(|range| range.is_hole)
+                .for_each(|hole| hole.end = hole.end.min(copy.length));
+            ranges.retain(|range| range.start < range.end);
+        }
         if ranges.is_empty() {
             return Ok(0);
         }
         let reader = self.open(source).await?;
-        let sent = self.send_pieces(reader, copy, ranges).await;
+        let sent = self.send_pieces(reader, copy, &ranges).await;
         self.mirror.source.call(ClientRequest::Release { handle: reader }).await?;
         sent
     }

@@ -63,10 +63,7 @@ impl<C: Caller> Site<'_, C> {
     /// committed, because the commit needs that snapshot's totals.
     pub(super) async fn find(&self, path: String) -> Result<Option<FileStatus>> {
         match self.status(MasterRequest::Stat { path }).await {
-            Err(MirrorError::Request {
-                error: ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_)),
-                ..
-            }) => Ok(None),
+            Err(error) if error.is_missing() => Ok(None),
             found => found.map(Some),
         }
     }

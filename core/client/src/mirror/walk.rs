@@ -14,6 +14,7 @@ use crate::Caller;
 use crate::join::join_all;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileStatus, MasterRequest, MirrorProgress, StandbyAction};
+use cairn_core_types::path::numbered;
 
 /// The number of entries that are looked up or copied concurrently.
 const CONCURRENCY: usize = 16;
@@ -81,6 +82,9 @@ impl<'a, S: Caller, T: Caller> Walk<'a, S, T> {
     ) -> Result<MirrorProgress> {
         let Versions { mirror, .. } = self.versions;
         let resumed_after = self.progress.finished_path.clone();
+        if resumed_after.is_empty() {
+            self.delete_vacated().await?;
+        }
         let source = mirror.source.status(MasterRequest::Stat { path: self.versions.in_next("") }).await?;
         let existing = mirror.target.find(self.versions.in_working_tree("")).await?;
         let top = Entry { path: String::new(), origin: self.changes.top_origin(), source, existing };
@@ -136,6 +140,29 @@ impl<'a, S: Caller, T: Caller> Walk<'a, S, T> {
         Ok(self.progress)
     }
 
+    /// Frees quota before the walk creates anything. Clones come from the base, so they do not need these names.
+    async fn delete_vacated(&mut self) -> Result<()> {
+        let versions = self.versions;
+        let delete = |path: &'a String| async move {
+            if !versions.fits_in_snapshots(path)
+                || versions.mirror.source.find(versions.in_next(path)).await?.is_some()
+            {
+                return Ok(false);
+            }
+            match versions.delete(path).await {
+                Err(error) if error.is_missing() => Ok(false),
+                deleted => deleted.map(|()| true),
+            }
+        };
+        for paths in self.changes.vacated.chunks(CONCURRENCY) {
+            let calls = Vec::from_iter(paths.iter().map(delete));
+            for (path, deleted) in paths.iter().zip(join_all(calls.into_iter()).await) {
+                self.progress.entries += u64::from(deleted.map_err(|error| error.at(path))?);
+            }
+        }
+        Ok(())
+    }
+
     async fn enter(&mut self, mut directory: Entry, is_parent_relocated: bool) -> Result<Frame> {
         let Origin { path: origin, .. } = &directory.origin;
         let is_relocated = is_parent_relocated || origin.as_ref() != Some(&directory.path);
@@ -149,10 +176,12 @@ impl<'a, S: Caller, T: Caller> Walk<'a, S, T> {
     async fn read_page(&self, frame: &mut Frame) -> Result<()> {
         let (versions, path) = (self.versions, &frame.directory.path);
         let (source, target) = (&versions.mirror.source, &versions.mirror.target);
+        // A path through `.snapshot` could exceed the limit on its length.
+        let in_next = &numbered(frame.directory.source.node);
         let mut page: BTreeMap<String, Pair> = BTreeMap::new();
         if frame.is_relocated {
             let limit = u32::try_from(self.batch_entries.saturating_mul(4)).unwrap_or(u32::MAX);
-            let wanted = source.list(versions.in_next(path), frame.last_name.clone(), limit).await?;
+            let wanted = source.list(in_next.clone(), frame.last_name.clone(), limit).await?;
             let present = match frame.directory.existing.as_ref().is_some_and(|existing| existing.length > 0)
             {
                 true => target.list(versions.in_working_tree(path), frame.last_name.clone(), limit).await?,
@@ -178,7 +207,7 @@ impl<'a, S: Caller, T: Caller> Walk<'a, S, T> {
                 let path = format!("{path}/{name}");
                 lookups.push(async move {
                     Result::Ok((
-                        source.find(versions.in_next(&path)).await?,
+                        source.find(format!("{in_next}/{name}")).await?,
                         target.find(versions.in_working_tree(&path)).await?,
                     ))
                 });

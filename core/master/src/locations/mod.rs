@@ -112,6 +112,8 @@ struct ReportProgress {
     has_full_report: bool,
     /// Whether the master fetches the server's reports. The server then builds each page when it sends it.
     is_paged: bool,
+    /// The number of pages that have been applied in this session.
+    pages: u64,
 }
 
 /// The chunks to reindex after an event that affected a whole server.
@@ -200,6 +202,11 @@ impl Locations {
                 && self.is_durable_for(replica, target)
                 && !self.is_on_read_only_volume(replica)
         })
+    }
+
+    /// Returns a number that grows while a server's block reports make progress.
+    pub(crate) fn pages_from(&self, server: ServerId) -> u64 {
+        self.progress.get(&server).map_or(0, |progress| progress.pages)
     }
 
     /// Handles a server's new session. Replicas on volumes that it no longer has are forgotten. The others

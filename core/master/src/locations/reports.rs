@@ -117,6 +117,7 @@ impl Locations {
         part: BlockReportPart<'_>,
         expected: impl Fn(ChunkId) -> Expected,
     ) -> PageOutcome {
+        self.progress.entry(server).or_default().pages += 1;
         let number = part.number;
         let mut replicas = Cow::Borrowed(part.replicas);
         if !replicas.is_sorted_by_key(|replica| replica.chunk) {
@@ -163,7 +164,9 @@ impl Locations {
         let mut reported = listed.iter().map(|replica| replica.chunk).peekable();
         let is_omitted = |chunk: &ChunkId| {
             while reported.next_if(|next| next < chunk).is_some() {}
+            // The chunks of a lost volume stay in `by_server` until they are reindexed.
             reported.peek() != Some(chunk)
+                && self.rows.get(*chunk).replicas.iter().any(|replica| replica.server == server)
         };
         let known = self.by_server.get(&server).into_iter().flat_map(|chunks| chunks.from(*ids.start()));
         known.take_while(|chunk| chunk <= ids.end()).filter(is_omitted).take(MAX_OMISSIONS + 1).collect()

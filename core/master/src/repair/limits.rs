@@ -43,10 +43,12 @@ pub(crate) fn base_limit(cx: &Context) -> usize {
 pub(super) struct Doubts {
     /// Whether this leader has stopped waiting for its first block reports.
     pub(super) has_reports: bool,
-    /// The number of servers whose reports are outstanding, and of the replicas that they have reported so far.
+    /// The number of servers whose reports are outstanding, and of the pages that they have sent so far.
     outstanding: (usize, u64),
     /// When those numbers last changed.
     progressed_at: Time,
+    /// The number of absent servers that belong to an outage which has begun.
+    absent: usize,
     outage_since: Option<Time>,
     pub(super) is_outage: bool,
     /// So many reports are incomplete that even a chunk with one known replica is probably healthy.
@@ -55,11 +57,7 @@ pub(super) struct Doubts {
 
 impl Doubts {
     pub(super) fn update(&mut self, cx: &Context, cluster: &Cluster) {
-        if !self.has_reports {
-            self.has_reports = !self.are_reports_arriving(cx, cluster) && cx.grace_is_over();
-        }
-        let reporting = cluster.servers.usable().filter(|(id, _)| !cluster.locations.has_reported_all(*id));
-        self.are_many_reporting = reporting.count() >= MIN_OUTAGE_SERVERS;
+        self.update_reports(cx, cluster);
         let max_outage = ms(cx.config.dead_after_ms.saturating_mul(MAX_OUTAGE));
         let is_absent = |(id, server): &(ServerId, &Server)| {
             let silence = cx.now.since(server.last_heard);
@@ -70,22 +68,29 @@ impl Doubts {
         };
         let unregistered = if cx.has_led_for_less_than(max_outage) { cluster.absent(cx).count() } else { 0 };
         let absent = cluster.servers.iter().filter(is_absent).count() + unregistered;
-        self.outage_since = (absent >= MIN_OUTAGE_SERVERS).then(|| self.outage_since.unwrap_or(cx.now));
+        if absent < MIN_OUTAGE_SERVERS {
+            (self.absent, self.outage_since) = (0, None);
+        } else if absent >= self.absent + MIN_OUTAGE_SERVERS {
+            // A second rack that fails during an outage gets the whole time to return.
+            (self.absent, self.outage_since) = (absent, Some(cx.now));
+        }
+        self.absent = self.absent.min(absent);
         self.is_outage = self.outage_since.is_some_and(|since| cx.now < since + max_outage);
     }
 
-    /// A server whose report is stuck must not stop repair, so the wait ends when the reports make no progress.
-    fn are_reports_arriving(&mut self, cx: &Context, cluster: &Cluster) -> bool {
+    /// A server whose report is stuck must not hold up repair, so each doubt ends when the reports make no progress.
+    fn update_reports(&mut self, cx: &Context, cluster: &Cluster) {
         let locations = &cluster.locations;
         let reporting = cluster.servers.usable().filter(|(id, _)| !locations.has_reported_all(*id));
-        let outstanding = reporting
-            .fold((0, 0), |(servers, replicas), (id, _)| (servers + 1, replicas + locations.held_by(id)));
-        if core::mem::replace(&mut self.outstanding, outstanding) != outstanding {
+        let (servers, pages) = reporting
+            .fold((0, 0), |(servers, pages), (id, _)| (servers + 1, pages + locations.pages_from(id)));
+        if core::mem::replace(&mut self.outstanding, (servers, pages)) != (servers, pages) {
             self.progressed_at = cx.now;
         }
-        let grace = cx.config.startup_grace_ms;
-        outstanding.0 > 0
-            && cx.now < self.progressed_at + ms(grace)
-            && cx.has_led_for_less_than(ms(grace.saturating_mul(MAX_REPORT_WAIT)))
+        let (grace, stalled) = (cx.config.startup_grace_ms, cx.now.since(self.progressed_at));
+        let max_wait = ms(grace.saturating_mul(MAX_REPORT_WAIT));
+        let are_arriving = servers > 0 && stalled < ms(grace) && cx.has_led_for_less_than(max_wait);
+        self.has_reports |= !are_arriving && cx.grace_is_over();
+        self.are_many_reporting = servers >= MIN_OUTAGE_SERVERS && stalled < max_wait;
     }
 }

@@ -6,21 +6,28 @@ use super::{Nodes, SeenAttributes};
 pub(super) struct PermissionChange {
     /// The mount has seen another mode, owner, group or ACL than it last reported to the kernel.
     is_unreported: bool,
+    /// The kernel may have another owner or group than the mount has seen.
+    is_owner_unreported: bool,
     /// A call that the kernel authorized for this uid may still be in flight when the new owner is reported.
     former_owner: Option<u32>,
 }
 
 impl PermissionChange {
+    /// For an inode that an earlier process has given to the kernel.
+    pub(super) const UNKNOWN: PermissionChange =
+        PermissionChange { is_unreported: true, is_owner_unreported: true, former_owner: None };
+
     pub(super) fn observe(&mut self, before: &SeenAttributes, after: &SeenAttributes) {
         let permissions = |known: &SeenAttributes| (known.mode, known.owner, known.has_acl);
         self.is_unreported |= permissions(before) != permissions(after);
+        self.is_owner_unreported |= before.owner != after.owner;
         if before.owner.0 != after.owner.0 {
             self.former_owner = Some(before.owner.0);
         }
     }
 
     pub(super) fn mark_reported(&mut self) {
-        self.is_unreported = false;
+        (self.is_unreported, self.is_owner_unreported) = (false, false);
     }
 }
 
@@ -38,6 +45,11 @@ impl Nodes {
         self.permission_change(number).is_unreported
     }
 
+    /// Returns whether the kernel has yet to learn of a change of a file's owner or group.
+    pub fn has_unreported_owner(&self, number: u64) -> bool {
+        self.permission_change(number).is_owner_unreported
+    }
+
     /// Returns the uid from which another host has taken the file.
     pub fn former_owner(&self, number: u64) -> Option<u32> {
         self.permission_change(number).former_owner
@@ -53,8 +65,8 @@ impl Nodes {
         self.update_permission_change(number, PermissionChange::mark_reported);
     }
 
-    /// Records that the kernel has changed a file's owner itself. It locks the inode meanwhile, so no other change is in flight.
-    pub fn on_local_chown(&mut self, number: u64) {
+    /// Called during a change of attributes. The kernel locks the inode meanwhile, so no other change is in flight.
+    pub fn forget_former_owner(&mut self, number: u64) {
         self.update_permission_change(number, |change| change.former_owner = None);
     }
 }
@@ -79,7 +91,20 @@ mod tests {
         assert_eq!(state(&nodes), (false, Some(1)));
         nodes.found(7, ROOT, "file", owned_by(3));
         assert_eq!(state(&nodes), (false, Some(2)));
-        nodes.on_local_chown(7);
+        nodes.forget_former_owner(7);
         assert_eq!(state(&nodes), (false, None));
+        nodes.on_acl_changed(7);
+        assert_eq!((nodes.has_unreported_permissions(7), nodes.has_unreported_owner(7)), (true, false));
+    }
+
+    #[test]
+    fn owner_of_an_inherited_inode_counts_as_unreported() {
+        let seen = SeenAttributes::of(&FileStatus::default(), (1, 0));
+        let [mut first, mut second] = [(); 2].map(|()| Nodes::new("/", seen));
+        first.found(7, ROOT, "file", seen);
+        second.restore(first.save());
+        second.mark_incomplete();
+        second.seen(8, seen);
+        assert_eq!([7, 8].map(|number| second.has_unreported_owner(number)), [true; 2]);
     }
 }

@@ -5,6 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use super::permission_changes::PermissionChange;
 use super::routes::FormerName;
 use super::{Cached, Node, Nodes, SeenAttributes};
 use cairn_core_types::time::{Span, Time};
@@ -62,7 +63,8 @@ impl Nodes {
                 let until = Time(self.now.0.saturating_add(remaining.0));
                 Box::new(FormerName { key: (directory, name.into()), until })
             });
-            self.nodes.insert(number, Node { lookups, open, cached, former, ..Node::new(known, false) });
+            let permission_change = PermissionChange::UNKNOWN;
+            self.nodes.insert(number, Node { known, lookups, open, cached, former, permission_change });
         }
         for (directory, name, number) in saved.names {
             let key = (directory, name.into());
@@ -87,7 +89,8 @@ impl Nodes {
     /// removes it, and it is adopted again if the kernel still uses it.
     pub(super) fn adopt(&mut self, number: u64, seen: SeenAttributes) {
         if self.lacks(number) {
-            self.nodes.insert(number, Node { lookups: 1, ..Node::new(seen, true) });
+            let permission_change = PermissionChange::UNKNOWN;
+            self.nodes.insert(number, Node { lookups: 1, permission_change, ..Node::new(seen, true) });
         }
     }
 }

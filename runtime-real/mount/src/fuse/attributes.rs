@@ -138,7 +138,7 @@ impl FileSystem {
             false => acting_as(cluster, self.set_attributes(context, number, requested, is_touch)).await?,
         };
         if changes.uid.is_some() {
-            locked(&self.nodes).on_local_chown(number.0);
+            locked(&self.nodes).forget_former_owner(number.0);
         }
         let known = match changes.size {
             Some(_) => self.with_written(number.0, seen),

@@ -218,6 +218,13 @@ impl FileSystem {
                         };
                         let is_old = self.is_length_provisional(entry_number, &known)
                             || !is_contradicted && self.is_old(as_of);
+                        // The kernel authorizes calls with what it gets here, so an old page must not undo a `chown`.
+                        let known = match self.known(entry_number).filter(|_| is_old) {
+                            Some(SeenAttributes { mode, owner, .. }) => {
+                                SeenAttributes { mode, owner, ..known }
+                            }
+                            None => known,
+                        };
                         let bytes = name::unescape(name);
                         if !add(Listed {
                             offset: next,

@@ -268,6 +268,7 @@ impl FileSystem {
         directory: bool,
     ) -> Result<()> {
         let path = self.writable_path(name)?;
+        self.confirm_removal(context, name).await?;
         let cluster = self.cluster(context).await;
         let number = locked(&self.nodes).at(name.parent.0, name.name);
         let keep_ms = if directory { Some(0) } else { self.keep_ms(number) };
@@ -316,6 +317,7 @@ impl FileSystem {
         };
         for (EntryName { parent, name }, other) in [(first, second.parent), (second, first.parent)] {
             self.check_movable(context, EntryName { parent, name }, other).await?;
+            self.confirm_removal(context, EntryName { parent, name }).await?;
             let Some(number) = locked(&self.nodes).at(parent.0, name) else { continue };
             // Each file replaces the other, so a crash must not leave it empty.
             self.settle_for_new_name(context, number).await?;
@@ -350,6 +352,10 @@ impl FileSystem {
         let path = self.writable_path(from)?;
         let new_path = self.writable_path(to)?;
         self.check_movable(context, from, to.parent).await?;
+        self.confirm_removal(context, from).await?;
+        if replace {
+            self.confirm_removal(context, to).await?;
+        }
         let [old, new] = [from, to].map(|EntryName { parent, name }| (parent.0, name));
         let (moved, replaced) = {
             let nodes = locked(&self.nodes);

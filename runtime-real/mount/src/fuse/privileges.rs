@@ -13,9 +13,12 @@ use fuser::asynchronous::{RequestContext, Result, SetAttr};
 use fuser::{Errno, INodeNo, TimeOrNow};
 
 use super::FileSystem;
+use super::names::EntryName;
 use super::requests::caller_of;
 use crate::locked;
 use crate::process::Credentials;
+
+const STICKY: u16 = 0o1000;
 
 pub(super) fn is_privileged(cluster: &Cluster) -> bool {
     Privilege::of(&cluster.identity().groups).is_some()
@@ -80,24 +83,54 @@ impl FileSystem {
         }
         self.settle_attributes(context, number).await?;
         self.fetch_attributes(context, number, None).await?;
-        if locked(&self.nodes).former_owner(number.0) == Some(caller.uid) {
-            return Ok(cluster);
+        let (is_former_owner, is_unreported) = {
+            let nodes = locked(&self.nodes);
+            (nodes.former_owner(number.0) == Some(caller.uid), nodes.has_unreported_owner(number.0))
+        };
+        match (is_former_owner, is_unreported) {
+            (false, false) => Ok(cluster.with_identity(Privilege::Ownership.grant(cluster.identity()))),
+            (false, true) => self.decide_again(number).await,
+            (true, true) => Ok(cluster),
+            // The kernel may have authorized this call before it learned of the new owner, but no later one.
+            (true, false) => {
+                locked(&self.nodes).forget_former_owner(number.0);
+                self.decide_again(number).await
+            }
         }
-        self.require_reported_permissions(number).await?;
-        Ok(cluster.with_identity(Privilege::Ownership.grant(cluster.identity())))
     }
 
     /// Accepts an access that the kernel has allowed although the caller's ids do not, provided that the kernel knew this status.
     pub(super) async fn confirm_access(&self, status: &FileStatus) -> Result<()> {
         self.record_status(status.node.0, status).await;
-        self.require_reported_permissions(INodeNo(status.node.0)).await
-    }
-
-    /// Makes the kernel decide again if it has used outdated permissions. It repeats a call by path after `ESTALE`.
-    async fn require_reported_permissions(&self, number: INodeNo) -> Result<()> {
-        if !locked(&self.nodes).has_unreported_permissions(number.0) {
+        if !locked(&self.nodes).has_unreported_permissions(status.node.0) {
             return Ok(());
         }
+        self.decide_again(INodeNo(status.node.0)).await
+    }
+
+    /// Makes sure that the kernel has applied the sticky bit to the file that has this name now.
+    pub(super) async fn confirm_removal(&self, context: &RequestContext, name: EntryName<'_>) -> Result<()> {
+        let is_sticky = self.known(name.parent.0).is_some_and(|parent| parent.mode & STICKY != 0);
+        if !is_sticky || context.uid() == Some(0) || !is_privileged(&self.cluster(context).await) {
+            return Ok(());
+        }
+        let cached = locked(&self.nodes).at(name.parent.0, name.name);
+        let status = match self.stat_entry(context, name).await {
+            Err(Errno::ENOENT) => return Ok(()),
+            found => found?,
+        };
+        if cached != Some(status.node.0) {
+            return Err(Errno::ESTALE);
+        }
+        self.record_status(status.node.0, &status).await;
+        if !locked(&self.nodes).has_unreported_owner(status.node.0) {
+            return Ok(());
+        }
+        self.decide_again(INodeNo(status.node.0)).await
+    }
+
+    /// Rejects a call that the kernel may have authorized with outdated permissions. It repeats a call by path after `ESTALE`.
+    async fn decide_again<T>(&self, number: INodeNo) -> Result<T> {
         self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
         Err(Errno::ESTALE)
     }

@@ -86,6 +86,22 @@ fn only_the_partial_blocks_at_the_ends_of_a_write_are_cached() {
 }
 
 #[test]
+fn preallocation_keeps_the_length_and_a_truncation_frees_it() {
+    let Some(mut fixture) = Fixture::with_direct_io() else { return };
+    let allocated_mib = |file: &File| file.metadata().unwrap().blocks() * 512 / MIB as u64;
+    let allocated = [0, 1, 2, 3, 4].map(|n| {
+        fixture.direct.preallocate(&fixture.file, (n * MIB) as u64, &[Bytes::from(vec![0; MIB])]);
+        fixture.write(n * MIB, &[MIB]).unwrap();
+        allocated_mib(&fixture.file)
+    });
+    fixture.verify();
+    // Not every file system supports `fallocate`.
+    assert!([[1, 4, 4, 4, 16], [1, 2, 3, 4, 5]].contains(&allocated), "{allocated:?}");
+    fixture.file.set_len(5 * MIB as u64).unwrap();
+    assert_eq!(allocated_mib(&fixture.file), 5);
+}
+
+#[test]
 fn overwrites_and_small_writes_are_buffered() {
     let Some(mut fixture) = Fixture::with_direct_io() else { return };
     fixture.write(0, &[MIB]).unwrap();

@@ -57,6 +57,9 @@ pub(crate) struct MirrorRunArgs {
     /// Mirror a source that has no entries.
     #[arg(long)]
     pub(crate) allow_empty: bool,
+    /// Discard an unfinished cycle instead of resuming it, after repairing the source.
+    #[arg(long, requires = "once")]
+    pub(crate) restart: bool,
 }
 
 /// Requires a unit, because a plain number would mean milliseconds.

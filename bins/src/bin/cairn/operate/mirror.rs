@@ -58,8 +58,8 @@ fn connect_source(target: &Cluster, args: &MirrorRunArgs) -> Result<Cluster> {
 }
 
 async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunArgs) -> Result<()> {
-    let MirrorRunArgs { keep, rewind, allow_empty, .. } = *args;
-    let options = MirrorOptions { keep, rewind, allow_empty, ..MirrorOptions::default() };
+    let MirrorRunArgs { keep, rewind, allow_empty, restart, .. } = *args;
+    let options = MirrorOptions { keep, rewind, allow_empty, restart, ..MirrorOptions::default() };
     let mirror = Mirror::new((source, args.source.as_str()), (target, args.target.as_str()), options)?;
     let (mut retry_delay, mut has_warned) = (MIN_RETRY_DELAY, false);
     loop {
@@ -96,6 +96,11 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
             }
             Err(error) => {
                 out.print_error(&format!("{error}; retrying in {} s", retry_delay.as_secs()));
+                if retry_delay == MAX_RETRY_DELAY && matches!(error, MirrorError::Entry { .. }) {
+                    out.print_error(
+                        "if you have repaired or deleted it at the source, run with `--once --restart`",
+                    );
+                }
                 tokio::time::sleep(retry_delay).await;
                 retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
             }

@@ -70,3 +70,28 @@ fn outage_does_not_slow_chunks_with_one_replica_and_ends_after_twenty_times_dead
     assert!(f.take_after(19 * DEAD_AFTER - 2 * STEP, Kind::Copy).is_empty());
     assert_eq!(f.take_after(STEP, Kind::Copy).len(), 37 - 18);
 }
+
+#[test]
+fn even_chunks_with_one_known_replica_are_repaired_slowly_while_three_servers_report() {
+    // The servers that have registered without a report.
+    assert_table(&[(2, true), (3, false)], |reporting| {
+        let mut f = cluster(40, 1, config());
+        let chunks = spread_files(&mut f, 60, 1, 4);
+        (1..=reporting).for_each(|server| f.stop(server));
+        f.restart_master();
+        (1..=reporting).for_each(|server| f.register(server));
+        f.run(STARTUP_GRACE + 2 * STEP);
+        for chunk in chunks {
+            f.holders(chunk).into_iter().skip(1).for_each(|server| f.lose_replica(server, chunk));
+        }
+        f.take_after(STEP, Kind::Copy).len() > 16
+    });
+}
+
+#[test]
+fn writes_to_a_server_whose_report_is_stuck_do_not_delay_repair() {
+    let (mut f, _) = with_outstanding_report(2);
+    f.run(STARTUP_GRACE - STEP);
+    f.file("/written", 1_000, &[1, 2, 3]);
+    assert!(!f.take_after(2 * STEP, Kind::Copy).is_empty());
+}
