@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::cluster::lock;
 use crate::combinations::{Combinations, Gaps};
-use crate::plan::Plan;
+use crate::plan::{Feature, Plan};
 use crate::profile::Profile;
 use crate::run::{Report, run};
 use crate::violation::Violation;
@@ -28,6 +28,23 @@ pub struct Sweep {
     /// The number of parallel runs.
     pub jobs: usize,
     pub profile: Profile,
+    /// Only the seeds whose plans have this feature are run.
+    pub feature: Option<Feature>,
+}
+
+impl Sweep {
+    /// Returns the seeds to run, in order.
+    pub fn selected(self) -> impl Iterator<Item = u64> {
+        let is_selected = move |seed: &u64| {
+            self.feature.is_none_or(|feature| Plan::draw(*seed, self.profile).features().contains(&feature))
+        };
+        (0..self.seeds).map(move |offset| self.first + offset).filter(is_selected)
+    }
+
+    /// Returns the number of seeds to run.
+    pub fn runs(self) -> u64 {
+        if self.feature.is_some() { self.selected().count() as u64 } else { self.seeds }
+    }
 }
 
 /// A seed that violated an invariant.
@@ -123,9 +140,9 @@ fn run_seeds(
     progress: impl Fn(&Report) + Sync,
 ) -> Summary {
     let started = Instant::now();
-    let totals = Mutex::new(Totals { seeds: settings.seeds, ..Totals::default() });
-    parallel::each((0..settings.seeds).take_while(|_| !is_stopped()), settings.jobs, |i| {
-        let report = run(&Plan::draw(settings.first + i, settings.profile), None, trace);
+    let totals = Mutex::new(Totals { seeds: settings.runs(), ..Totals::default() });
+    parallel::each(settings.selected().take_while(|_| !is_stopped()), settings.jobs, |seed| {
+        let report = run(&Plan::draw(seed, settings.profile), None, trace);
         progress(&report);
         lock(&totals).add(report, settings.profile);
     });

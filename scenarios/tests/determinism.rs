@@ -52,7 +52,7 @@ fn recording_the_trace_does_not_change_the_run() {
 #[ignore = "slow"]
 fn run_is_independent_of_other_seeds_and_job_count() {
     let swept = |first, seeds, jobs| {
-        let settings = Sweep { first, seeds, jobs, profile: Profile::All };
+        let settings = Sweep { first, seeds, jobs, profile: Profile::All, feature: None };
         let hashes = Mutex::new(BTreeMap::new());
         sweep_traced(settings, TraceMode::Hash, |report| {
             hashes.lock().unwrap().insert(report.seed, report.trace_hash);

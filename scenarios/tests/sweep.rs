@@ -37,6 +37,7 @@ fn run_profile(profile: Profile, seeds: u64) {
         seeds: number_from_env("SEEDS").map_or(seeds, |total| share(profile, total)),
         jobs,
         profile,
+        feature: None,
     };
     let summary = sweep(settings, |_| {});
     let count = |fault: &str| summary.faults[fault];

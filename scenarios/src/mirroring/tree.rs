@@ -54,9 +54,9 @@ pub(super) async fn read(client: &ClientHandle, top: &str, detail: Detail) -> Re
             other => return Err(MasterError::Protocol(other.to_string()).into()),
         };
         let FileStatus { directory, kind, mode, owner, group, acl, default_acl, notes, holes, .. } = &found;
-        // A feed does not report that a new entry has changed its directory.
-        let varying =
-            (!directory || detail == Detail::Everything).then(|| (found.modified_at(), found.length));
+        // A feed does not report that a new entry has changed its directory, nor each record in an open tail.
+        let varying = (!directory && !found.growing || detail == Detail::Everything)
+            .then(|| (found.modified_at(), found.length));
         let attributes = format!(
             "{directory} {kind:?} {mode:o} {owner}:{group} {varying:?} {holes} {acl:?} {default_acl:?} {notes:?} {xattrs:?}"
         );

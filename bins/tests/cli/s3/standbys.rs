@@ -113,6 +113,7 @@ fn secure_clusters_mirror_a_bucket_then_fail_over_and_back() {
     let holes = |cluster: &Daemons| cluster.json(&["stat", "/team/sparse"])["hole_bytes"].as_u64().unwrap();
     assert!(holes(&east) > 0 && holes(&west) == holes(&east));
 
+    join_as_user(&west, &["ann"]);
     let gateway = west.gateway("gateway");
     let ann = Client::new(&gateway, "team", Some(&key(&west, "ann")));
     assert_eq!(ann.get("secret/key"), (200, b"hidden".to_vec()));

@@ -236,7 +236,8 @@ fn extended_attributes_are_validated_and_freed_with_their_file() {
         (set("bob", "user.a", Some(b""), None), "denied"),
         (set("ann", "user.a", Some(b""), Some(false)), "exists"),
         (set("ann", "user.c", None, Some(true)), "no such"),
-        (set("ann", "trusted.a", Some(b""), None), "user."),
+        (set("ann", "trusted.a", Some(b""), None), "needs root"),
+        (set("ann", "other.a", Some(b""), None), "user."),
         (set("ann", "user.big", Some(&[0; 20_000]), None), "16 KiB"),
     ] {
         fixture.refused_for(reason, change);

@@ -79,7 +79,6 @@ causes! {
         displayed "root, to change the owner";
     CreateDevice => (Some(Reason::NotOwner), "root, to create a device node");
     SetQuota => (Some(Reason::NotOwner), "root, to change a quota");
-    ReadFeed => (None, "root, or membership of the feed's group");
     RestoreForeignFiles => (Some(Reason::NotOwner), "root, since what belongs to other users would change")
         displayed "root, because the restore would change files of other users";
     ListAllPaths => (Some(Reason::NotOwner), "root, since paths of all users are told")
@@ -93,6 +92,7 @@ causes! {
     Revoke => (Some(Reason::NotOwner), "root, to revoke one")
         displayed "root, to revoke a user or server";
     NoCertificate => (None, "a client certificate, because the cluster is secure; ask its administrator for an invitation, then run `cairn join`");
+    ReadFeed => (None, "membership of the feed's group, or root");
 }
 
 causes! {

@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
 pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
     let mut all_passed = true;
     for &(profile, first, seeds) in CI {
-        let settings = Sweep { first, seeds, jobs: shared::jobs(args.jobs), profile };
+        let settings = Sweep { first, seeds, jobs: shared::jobs(args.jobs), profile, feature: None };
         all_passed &= sweep::run_and_report(settings)?;
     }
     let use_counts = census::use_counts();

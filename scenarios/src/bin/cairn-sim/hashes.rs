@@ -29,8 +29,13 @@ pub(crate) struct Arguments {
 /// Always returns true; the caller compares the hashes.
 pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
     shared::check_seed_range(args.first, args.seeds)?;
-    let settings =
-        Sweep { first: args.first, seeds: args.seeds, jobs: shared::jobs(args.jobs), profile: args.profile };
+    let settings = Sweep {
+        first: args.first,
+        seeds: args.seeds,
+        jobs: shared::jobs(args.jobs),
+        profile: args.profile,
+        feature: None,
+    };
     let hashes = Mutex::new(BTreeMap::new());
     sweep_traced(settings, TraceMode::Hash, |report| {
         let failed_checker = report.violations.first().map(|violation| format!(" {}", violation.checker));

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use cairn_core::coverage::DIRECTED;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use scenarios::census;
+use scenarios::plan::Feature;
 use scenarios::profile::Profile;
 use scenarios::sweep::shard::Shard;
 use scenarios::sweep::{LONG_RUN, Summary, Sweep, junit, sweep_until};
@@ -37,6 +38,9 @@ pub(crate) struct Arguments {
     /// slow, cold, small (or short), hosts, space, kept or all.
     #[arg(long, default_value_t)]
     profile: Profile,
+    /// Of these seeds, run only those that use this feature, such as mirror or quotas.
+    #[arg(long, value_name = "NAME", value_parser = feature)]
+    feature: Option<Feature>,
     /// Print the summary as JSON.
     #[arg(long)]
     json: bool,
@@ -46,6 +50,11 @@ pub(crate) struct Arguments {
     /// Fail if a coverage mark is not reached.
     #[arg(long)]
     require_marks: bool,
+}
+
+fn feature(name: &str) -> Result<Feature, String> {
+    let found = Feature::EACH.iter().find(|(_, known)| *known == name).map(|(feature, _)| *feature);
+    found.ok_or_else(|| format!("choose one of {}", Feature::EACH.map(|(_, name)| name).join(", ")))
 }
 
 /// The number of least-reached coverage marks that the summary lists.
@@ -60,8 +69,17 @@ const PROGRESS_LINES: u64 = 10;
 pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
     shared::check_seed_range(args.first, args.seeds)?;
     let (offset, seeds) = args.shard.of(args.seeds);
-    let settings =
-        Sweep { first: args.first + offset, seeds, jobs: shared::jobs(args.jobs), profile: args.profile };
+    let settings = Sweep {
+        first: args.first + offset,
+        seeds,
+        jobs: shared::jobs(args.jobs),
+        profile: args.profile,
+        feature: args.feature,
+    };
+    anyhow::ensure!(
+        seeds == 0 || settings.selected().next().is_some(),
+        "none of these seeds uses the feature"
+    );
     // Created first, so that a wrong path does not waste the sweep.
     let create =
         |path: &PathBuf| File::create(path).with_context(|| format!("cannot create {}", path.display()));
@@ -91,9 +109,9 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
 }
 
 fn interruption(settings: Sweep, summary: &Summary) -> Option<String> {
-    let (next, remaining) = (settings.first + summary.runs, summary.skipped);
-    (remaining > 0)
-        .then(|| format!("interrupted: continue with --first {next} --seeds {remaining}, without --shard"))
+    let next = settings.selected().nth(summary.runs as usize)?;
+    let remaining = settings.seeds - (next - settings.first);
+    Some(format!("interrupted: continue with --first {next} --seeds {remaining}, without --shard"))
 }
 
 fn missed_marks(summary: &Summary) -> Option<String> {
@@ -118,11 +136,11 @@ pub(crate) fn run_and_report(settings: Sweep) -> anyhow::Result<bool> {
 
 fn with_progress_bar(settings: Sweep, is_stopped: impl Fn() -> bool + Sync) -> Summary {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} seeds  {msg}  {elapsed}, {eta} to go");
-    let bar = ProgressBar::new(settings.seeds);
+    let seeds = settings.runs();
+    let bar = ProgressBar::new(seeds);
     if let Ok(style) = style {
         bar.set_style(style);
     }
-    let seeds = settings.seeds;
     let (done, failing) = (AtomicU64::new(0), AtomicU64::new(0));
     let summary = sweep_until(settings, is_stopped, |report| {
         if !report.violations.is_empty() {

@@ -93,7 +93,7 @@ fn only_root_can_claim_a_privilege_for_a_user() {
     rig.call_as(1, "", invite(2, Role::User, "ann", &["staff"])).unwrap();
     rig.join(2, 2, 2, None);
     rig.call_as(1, "", MasterRequest::Chmod { path: "/".into(), mode: 0o700 }).unwrap();
-    let ann = Privilege::Ownership.grant(Identity { user: "ann".into(), groups: vec!["staff".into()] });
+    let ann = Privilege::Ownership.grant(Identity { user: "ann".into(), groups: ["staff".into()].into() });
     for (connection, is_allowed) in [(2, false), (1, true)] {
         rig.send(connection, request_key(connection, 1_000), ann.clone(), mkdir("/hers"));
         assert_eq!(rig.last_result(connection).is_ok(), is_allowed);
