@@ -17,6 +17,8 @@ use crate::workload::perform::{RequestResult, list, master, perform};
 /// In a listing `a-` follows `a`, but as a path it sorts before `a/b`.
 const NAMES: [&str; 5] = ["a", "a-", "b", "c", "é"];
 const RESTORE_POINT: &str = "restore-point";
+/// A content's number also names its temporary files, so it must differ from those of other users.
+const FIRST_NUMBER: u32 = 1 << 30;
 /// Begins the names of directories that are created exactly once.
 pub(super) const MARKER_PREFIX: &str = "marker";
 
@@ -34,7 +36,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(client: ClientHandle, rng: Rng, storage: Storage) -> Writer {
-        Writer { client, rng, storage, count: 0, markers: Vec::new(), is_uncertain: false }
+        Writer { client, rng, storage, count: FIRST_NUMBER, markers: Vec::new(), is_uncertain: false }
     }
 
     /// Attempts `count` changes below `top`, and then creates a marker. The master rejects some of them.

@@ -118,9 +118,12 @@ fn secure_clusters_mirror_a_bucket_then_fail_over_and_back() {
     let ann = Client::new(&gateway, "team", Some(&key(&west, "ann")));
     assert_eq!(ann.get("secret/key"), (200, b"hidden".to_vec()));
     set_policy(&ann, &[statement("Deny", "*", "s3:GetObject", "/secret/*")]);
-    for (method, target) in [("PUT", "/team/new"), ("DELETE", "/team/link"), ("POST", "/team/new?uploads")] {
+    for (method, target) in [("PUT", "/team/new"), ("DELETE", "/team/link")] {
         assert_eq!(ann.code(method, target), DENIED, "{method} {target}");
     }
+    let upload = ann.begin_upload("new", &[]);
+    let etag = ann.upload_part("new", &upload, 1, b"part");
+    assert_eq!(ann.complete("new", &upload, &[&etag], &[]).status, 403);
 
     File::options().write(true).open(source.join("link")).unwrap().write_all_at(b"edit", 4096).unwrap();
     fs::rename(source.join("dir"), source.join("moved")).unwrap();

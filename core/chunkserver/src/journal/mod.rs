@@ -152,6 +152,8 @@ pub(super) struct Journal {
     waking: bool,
     /// The file size above which the journal is rewritten.
     rewrite_at: u64,
+    /// A replica's state has changed in a way that no appended record expresses, since the last rewrite took its snapshot.
+    is_rewrite_requested: bool,
     /// The file size after the last attempt to rewrite it.
     compacted_size: u64,
     syncs: u64,
@@ -240,14 +242,14 @@ impl Journal {
 
     /// Makes a rewrite due, whatever the size of the file.
     pub(super) fn request_rewrite(&mut self) {
-        self.rewrite_at = 0;
+        self.is_rewrite_requested = true;
     }
 
     /// Returns whether the file should be rewritten now. `cap` is the reduced size limit that applies on a
     /// small volume.
     pub(super) fn wants_rewrite(&self, cap: Option<u64>) -> bool {
         let exceeds_cap = cap.is_some_and(|cap| self.end > cap.max(self.compacted_size * 2));
-        self.is_idle() && (self.end > self.rewrite_at || exceeds_cap)
+        self.is_idle() && (self.is_rewrite_requested || self.end > self.rewrite_at || exceeds_cap)
     }
 
     pub(super) fn has_pending(&self) -> bool {
