@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 
 use nix::libc;
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, RenameFlags, XattrFlags, getxattr, renameat_with, setxattr};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string, fsmount,
     fsopen, open_tree,
@@ -251,6 +251,22 @@ fn overlay_keeps_the_changes_of_an_ordinary_user() {
     for name in ["edited", "renamed", "emptied"] {
         private_directory(&image.join(name), ANN);
     }
+    let acl = [2, 0, 0, 0].into_iter().chain(
+        [(1, 6), (2, 4), (4, 0), (0x10, 0), (0x20, 0)]
+            .into_iter()
+            .flat_map(|(tag, bits)| [tag, 0, bits, 0, 2, 0, 0, 0]),
+    );
+    // The temporary directory may not support ACLs.
+    _ = setxattr(
+        image.join("edited/file"),
+        "system.posix_acl_access",
+        &Vec::from_iter(acl),
+        XattrFlags::empty(),
+    );
+    fs::set_permissions(image.join("renamed/file"), PermissionsExt::from_mode(0o4755)).unwrap();
+    let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    let has_capability =
+        setxattr(image.join("renamed/file"), "security.capability", &capability, XattrFlags::empty()).is_ok();
     private_directory(&mount.path("upper"), ANN);
     fs::create_dir(mount.path("work")).unwrap();
     let overlay = |mount: &Mount| {
@@ -279,8 +295,32 @@ fn overlay_keeps_the_changes_of_an_ordinary_user() {
     };
     assert_eq!((names("renamed"), names("emptied")), (vec!["other".into()], vec![]));
     assert_eq!(fs::read(merged.path("edited/file")).unwrap(), b"texts");
+    let renamed = merged.path("renamed/other");
+    assert_eq!(fs::metadata(&renamed).unwrap().mode() & 0o7777, 0o4755);
+    assert_eq!(getxattr(&renamed, "security.capability", &mut [0; 64]).is_ok(), has_capability);
     assert_eq!(
         (owner_of(&merged.path("edited/file")), mode(&merged.path("edited/file"))),
         ((ANN, ANN), 0o600)
     );
+}
+
+#[test]
+fn calls_by_name_reach_the_file_that_another_client_has_just_put_there() {
+    let Some((dev, mount)) = shared("entry_timeout=600,attr_timeout=600") else { return };
+    dev.cairn_line("--user root mkdir /sticky").ok();
+    dev.cairn_line("--user root chmod 1777 /sticky").ok();
+    let file = mount.path("sticky/file");
+    as_user(ANN, NONE, || fs::write(&file, b"old").unwrap());
+    let replace = || {
+        dev.put("/sticky/new", b"new");
+        dev.cairn_line("--user root chown root /sticky/new").ok();
+        dev.cairn_line("--user root mv --force /sticky/new /sticky/file").ok();
+    };
+    replace();
+    as_user(ANN, NONE, || {
+        assert_eq!(fs::remove_file(&file).unwrap_err().kind(), ErrorKind::PermissionDenied)
+    });
+    replace();
+    fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
+    assert_contains(&dev.cairn_line("ls -l /sticky").ok(), "-rw-------");
 }

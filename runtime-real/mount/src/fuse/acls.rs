@@ -198,6 +198,11 @@ impl FileSystem {
             match self.await_result(context, cluster.file_status(request)).await? {
                 Ok(status) => {
                     self.record_status(number.0, &status).await;
+                    // The kernel drops its cached mode and ACL after this call.
+                    let mut nodes = locked(&self.nodes);
+                    if !nodes.has_unreported_owner(number.0) {
+                        nodes.on_attributes_reported(number.0);
+                    }
                     return Ok(());
                 }
                 Err(ClientError::Master(MasterError::Changed(_))) => {}

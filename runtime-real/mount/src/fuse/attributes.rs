@@ -6,6 +6,7 @@ use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest,
 use cairn_core_mount::write_path::{AttributeChanges, FileCall};
 use cairn_core_mount::{ROOT, SeenAttributes};
 use cairn_core_types::access::acl::{self, SET_ID};
+use cairn_core_types::message::Xattr;
 use cairn_core_types::time::NOW;
 use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
@@ -26,6 +27,12 @@ fn without_set_id(context: &RequestContext, known: &SeenAttributes) -> Option<u1
         })
     };
     if known.directory { None } else { acl::without_set_id(known.mode, is_in_group) }
+}
+
+/// Returns whether a change of owner is the last step of an overlay's copy-up, which must keep the set-ID bits and capabilities.
+/// The kernel flags it like any `chown`. It is recognized by its unnamed file of root, on which no other user can have set them.
+pub(super) fn is_copy_up(known: &SeenAttributes, changes: &SetAttr) -> bool {
+    changes.uid.is_some() && known.names == 0 && known.owner.0 == 0 && !known.directory
 }
 
 impl FileSystem {
@@ -110,7 +117,9 @@ impl FileSystem {
         }
         let mut requested = self.with_owner_names(changes).await;
         let before = self.known(number.0);
+        let is_copy_up = before.is_some_and(|known| is_copy_up(&known, changes));
         if changes.size.is_none()
+            && !is_copy_up
             && let Some(known) = self.try_defer(context, number, &requested).await
         {
             self.keep_access_time(number, changes, before);
@@ -121,11 +130,18 @@ impl FileSystem {
             false => self.settle_attributes(context, number).await?,
         }
         let cluster = self.cluster_for_changes(context, number, changes).await?;
-        // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
-        if drops_set_id
+        let mut capability = None;
+        if is_copy_up {
+            let current = self.fetch_attributes(context, number, handle).await?;
+            requested.mode = requested.mode.or(Some(current.mode).filter(|_| current.owner.0 == 0));
+            if current.may_have_capability {
+                capability = self.get_xattr(context, number, Xattr::CAPABILITY.as_ref()).await.ok();
+            }
+        } else if drops_set_id
             && requested.mode.is_none()
             && (changes.size.is_none() || self.has_set_id(context, number))
         {
+            // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
             requested.mode = without_set_id(context, &self.fetch_attributes(context, number, handle).await?);
         }
         if let Some(size) = changes.size {
@@ -137,6 +153,14 @@ impl FileSystem {
             true => self.fetch_attributes(context, number, handle).await?,
             false => acting_as(cluster, self.set_attributes(context, number, requested, is_touch)).await?,
         };
+        if capability.is_some() {
+            self.set_xattr(context, number, Xattr::CAPABILITY.as_ref(), capability, None).await?;
+        }
+        // The kernel has followed a cached name that another client has since given to a new file. It repeats the call.
+        let was_replaced = seen.names == 0 && before.is_some_and(|known| known.names > 0 && !known.directory);
+        if was_replaced && locked(&self.nodes).handles(number.0) == 0 {
+            return Err(Errno::ESTALE);
+        }
         if changes.uid.is_some() {
             locked(&self.nodes).forget_former_owner(number.0);
         }

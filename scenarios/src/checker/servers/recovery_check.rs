@@ -180,8 +180,11 @@ fn check(
         let recovered = recovery.machine.replica(running.chunk);
         let voted = knowledge.server.votes.get(&running.chunk).map_or(0, |(_, length)| *length);
         // A replica that was considered damaged and is good again, without being a copy, recovers as damaged
-        // until the journal has recorded the change.
-        let was_cleared = running.state == ReplicaState::Sealed
+        // until the journal has recorded the change. An unsealed one must not vote before that.
+        let is_restored = running.state == ReplicaState::Fenced
+            && voted == 0
+            && knowledge.server.reported_damaged.contains(&running.chunk);
+        let was_cleared = (running.state == ReplicaState::Sealed || is_restored)
             && recovered.is_some_and(|recovered| recovered.state == ReplicaState::Damaged)
             && !knowledge.server.copies.is_copy(running.chunk)
             && !machine.is_journaled();
