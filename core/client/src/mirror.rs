@@ -76,8 +76,8 @@ pub enum MirrorError {
     EmptySource(String),
     /// The target exists, and is an ordinary file or directory.
     #[error(
-        "the target {0} exists and is not a standby: check that source and target are not swapped; to fail back, run \
-         `cairn mirror demote` on it first"
+        "the target {0} exists and is not a standby: check that source and target are not swapped. If it was \
+         promoted, it has the newer data: mirror in the other direction, and demote only the outdated side"
     )]
     NotAStandby(String),
     /// The standby was filled from another source, or the source has lost the mirror's snapshot.

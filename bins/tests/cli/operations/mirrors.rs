@@ -79,3 +79,16 @@ fn mirror_copies_long_paths_and_files_from_outside_and_moves_within_a_quota() {
     target.assert_has("/copy/a/large", &[7; 100_000]);
     target.assert_has(&format!("/copy{long}"), b"deep");
 }
+
+#[test]
+fn unfinished_first_copy_is_promoted_only_by_force() {
+    let (source, target) = (Dev::start(), Dev::start());
+    source.cairn_line("mkdir /data").ok();
+    source.put("/data/file", &[7; 100_000]);
+    target.cairn_line("mkdir /small").ok();
+    target.cairn_line("--user root quota set /small --bytes 1000").ok();
+    run_once(&source, &target, "/data /small/copy").assert_error(3, "quota");
+    target.cairn_line("mirror promote /small/copy").assert_error(3, "would leave it empty");
+    target.cairn_line("mirror promote /small/copy --force").ok();
+    assert_eq!(target.cairn_line("ls /small/copy").ok(), "");
+}

@@ -19,6 +19,9 @@ pub(crate) enum MirrorCommand {
         /// The standby.
         #[arg(value_name = "DIR", value_parser = remote_path(), add = remote_completer())]
         path: String,
+        /// Promote it even if its first copy is unfinished, which leaves it empty.
+        #[arg(long)]
+        force: bool,
     },
     /// Make a directory a read-only standby that publishes its present state.
     Demote {

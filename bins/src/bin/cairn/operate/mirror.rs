@@ -31,7 +31,7 @@ pub(crate) async fn mirror(cluster: &Cluster, out: Output, command: MirrorComman
             }
         }
         MirrorCommand::Status => status(out, &cluster.standbys().await?),
-        MirrorCommand::Promote { path } => promote(cluster, out, &path).await,
+        MirrorCommand::Promote { path, force } => promote(cluster, out, &path, force).await,
         MirrorCommand::Demote { path } => {
             cluster.demote(&path).await?;
             out.print_text(&format!("{} is now a read-only standby", escaped(&path)))?;
@@ -62,6 +62,7 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
     let options = MirrorOptions { keep, rewind, allow_empty, restart, ..MirrorOptions::default() };
     let mirror = Mirror::new((source, args.source.as_str()), (target, args.target.as_str()), options)?;
     let (mut retry_delay, mut has_warned) = (MIN_RETRY_DELAY, false);
+    let mut has_unlisted_rewind = rewind;
     loop {
         let began = Instant::now();
         let mut last_notice = began;
@@ -80,6 +81,9 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
                          target: mirror each bucket separately, and set its policy there",
                         args.source
                     ));
+                }
+                if std::mem::take(&mut has_unlisted_rewind) {
+                    list_diverged(target, out, &args.target).await?;
                 }
                 retry_delay = MIN_RETRY_DELAY;
                 // A resumed cycle has published an old snapshot, and a switchover needs the present state.
@@ -106,6 +110,16 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
             }
         }
     }
+}
+
+/// Names the snapshots in which `--rewind` has kept changes.
+async fn list_diverged(target: &Cluster, out: Output, path: &str) -> Result<()> {
+    let (snapshots, _) = target.snapshots(Some(path.into())).await?;
+    for snapshot in snapshots.iter().filter(|snapshot| snapshot.name.starts_with("diverged-")) {
+        let kept = format!("{path}/.snapshot/{}", snapshot.name);
+        out.print_error(&format!("changes that the source lacks are kept in {}", escaped(&kept)));
+    }
+    Ok(())
 }
 
 fn is_worth_retrying(error: &MirrorError) -> bool {
@@ -182,11 +196,17 @@ fn status(out: Output, standbys: &[StandbyStatus]) -> Result<()> {
     out.print_result(&output::table(&header, standbys.iter().map(row).collect(), &[1]), &Value::Null)
 }
 
-async fn promote(cluster: &Cluster, out: Output, path: &str) -> Result<()> {
+async fn promote(cluster: &Cluster, out: Output, path: &str, force: bool) -> Result<()> {
     // The master forgets a standby when it promotes it.
     let standby = cluster.standbys().await?.into_iter().find(|standby| standby.path == path);
     let standby =
         standby.ok_or_else(|| usage(format!("{path} is not a standby; `cairn mirror status` lists them")))?;
+    if !force && standby.cycle.as_ref().is_some_and(|cycle| cycle.base.is_none()) {
+        return Err(Exit::Refused.because(format!(
+            "the first copy into {} is unfinished, so a promotion would leave it empty; finish the cycle, or use `--force`",
+            escaped(path)
+        )));
+    }
     cluster.promote(path).await?;
     out.print_text(&format!(
         "{} is now writable, with the state of {} ({} ago, snapshot {}){}",
