@@ -1,6 +1,6 @@
 //! Runs one real master as its daemon does, with the same mailbox policy and the same periodic calls.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use cairn_consensus::Member;
@@ -43,9 +43,9 @@ pub(crate) struct Host {
     pub(crate) is_serving: bool,
     sessions: SessionQueue<ConnId>,
     mailbox: VecDeque<(Time, Mail)>,
-    conns: HashMap<ConnId, Caller>,
+    conns: BTreeMap<ConnId, Caller>,
     /// The connection to each other master.
-    peers: HashMap<Address, (usize, ConnId)>,
+    peers: BTreeMap<Address, (usize, ConnId)>,
     consecutive_inputs: u32,
     busy_until: Time,
     wake: Option<(Time, WakeReason)>,
@@ -79,8 +79,8 @@ impl Host {
             is_serving: false,
             sessions: SessionQueue::default(),
             mailbox: VecDeque::new(),
-            conns: HashMap::new(),
-            peers: HashMap::new(),
+            conns: BTreeMap::new(),
+            peers: BTreeMap::new(),
             consecutive_inputs: 0,
             busy_until: Time::ZERO,
             effects: Effects::default(),

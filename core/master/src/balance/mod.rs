@@ -30,8 +30,8 @@ use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 /// The interval between the steps of a scan that may find work. At the default `step_budget`, it covers 100 million
-/// chunks in about an hour.
-const SCAN_INTERVAL: Span = Span::from_ms(40);
+/// chunks in under two hours.
+const SCAN_INTERVAL: Span = Span::from_ms(60);
 /// The work of examining a chunk's replicas for a move, and of doing so for a shard, whose whole stripe matters.
 const CHUNK_WORK: u64 = 4;
 const SHARD_WORK: u64 = 100;
@@ -76,10 +76,10 @@ impl BalanceEnv<'_> {
     /// Returns whether neither a setting, a repair nor the limit keeps moves from starting.
     fn may_move(&self) -> bool {
         let BalanceEnv { cx, .. } = self;
-        !(cx.config.background_bytes_per_second == 0
-            || !self.has_room_for_moves()
-            || !self.cluster.locations.is_indexed()
-            || has_repair_work(cx, self.cluster, self.repair))
+        cx.config.background_bytes_per_second != 0
+            && self.has_room_for_moves()
+            && self.cluster.locations.is_indexed()
+            && !has_repair_work(cx, self.cluster, self.repair)
     }
 
     fn begin_move(&mut self, plan: PlannedMove) -> bool {
