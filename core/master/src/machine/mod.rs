@@ -52,6 +52,7 @@ impl Machine for Master {
         if self.is_ready() && self.cx.access.is_rotation_overdue(now) {
             self.rotate_keys(effects);
         }
+        let may_reindex = matches!(input, Input::Wake) || !self.leader.assessment.is_unfinished();
         match input {
             Input::Wake => self.on_wake(effects),
             Input::Message { from, message } => self.on_message(from, message, effects),
@@ -81,7 +82,9 @@ impl Machine for Master {
             Input::PeerAuthenticated { peer, by } => self.cx.access.on_authenticated(peer, by),
             Input::PeerLost { peer } => self.on_peer_lost(&peer, effects),
         }
-        self.reindex_replicas();
+        if may_reindex {
+            self.reindex_replicas();
+        }
         if self.cx.phase != Phase::Halted && !self.raft.transfer.is_replacing_directory() {
             self.advance_raft(effects);
             self.cx.log.set_commit_index(
@@ -91,7 +94,7 @@ impl Machine for Master {
             let outcome = self.cx.log.advance(now);
             self.apply_log_outcome(outcome, effects);
         }
-        if self.leader.stripes.has_stripes_to_assess(&self.cluster) {
+        if may_reindex && self.leader.stripes.has_stripes_to_assess(&self.cluster) {
             self.reindex_replicas();
         }
     }

@@ -19,6 +19,8 @@ pub(crate) struct Assessment {
     next_reindex: Time,
     /// When to assess the next batch of stripes, if any are queued.
     next_stripe_assessment: Option<Time>,
+    /// Whether the last batch has left work for the next.
+    is_unfinished: bool,
 }
 
 impl Assessment {
@@ -28,6 +30,12 @@ impl Assessment {
 
     pub(crate) fn next_stripes(&self) -> Option<Time> {
         self.next_stripe_assessment
+    }
+
+    /// Whether further batches must wait for the timer. If each input paid for one that took longer than the
+    /// interval, the mailbox would grow until the leader lost its majority.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.is_unfinished
     }
 
     /// Ends the pause before the next step for chunks.
@@ -59,5 +67,6 @@ impl Assessment {
         stripes.assess_stripes(cx, cluster, repair);
         self.next_stripe_assessment =
             stripes.should_assess_stripes(cx, cluster).then(|| cx.now + REINDEX_INTERVAL);
+        self.is_unfinished = !cluster.locations.is_indexed() || self.next_stripe_assessment.is_some();
     }
 }

@@ -184,3 +184,20 @@ fn scan_for_racks_runs_between_background_steps_only_until_it_has_seen_every_chu
     }
     assert_eq!((f.rig.status().few_racks, f.rig.master.leader.balancer.next_scan()), (40, None));
 }
+
+#[test]
+fn only_the_timer_continues_the_reindexing_of_a_dead_server() {
+    use cairn_core_types::machine::{Effects, Input, Machine};
+    let mut f = cluster(6, 1, MasterConfig { step_budget: 4, ..config() });
+    spread_files(&mut f, 20, 1, 2);
+    f.rig.master.cluster.locations.server_died(ServerId(1));
+    let mut is_indexed_after = |input: fn() -> Input<crate::MasterCall>| {
+        for _ in 0..10 {
+            f.rig.now = f.rig.now + Span::from_ms(5);
+            f.rig.master.handle(f.rig.now, input(), &mut Effects::default());
+        }
+        f.rig.master.cluster.locations.is_indexed()
+    };
+    assert!(!is_indexed_after(|| Input::Call { call: CallId(1), request: crate::MasterCall::Metrics }));
+    assert!(is_indexed_after(|| Input::Wake));
+}
