@@ -16,9 +16,9 @@ pub(super) struct FewRacks {
     cursor: ChunkId,
     /// The next of `chunks` to examine again.
     recheck_cursor: ChunkId,
-    /// The roster's count of rack changes at the last step.
-    rack_changes: u64,
-    /// The number of chunks to examine until the scan has made a full circle since the racks changed.
+    /// The roster's count of rack changes at this leader's last step.
+    rack_changes: Option<u64>,
+    /// The number of chunks to examine until the scan has made a full circle since it became urgent.
     unexamined: u64,
 }
 
@@ -27,19 +27,19 @@ impl FewRacks {
         self.len
     }
 
-    /// Whether some chunks have not been examined by this leader since the racks last changed.
+    /// Whether some chunks have not been examined since the racks changed, or since the scan began to find violations.
     pub(super) fn is_urgent(&self) -> bool {
         self.unexamined > 0
     }
 
     /// Scans one page of all chunks.
     pub(super) fn scan(&mut self, cx: &Context, cluster: &Cluster) {
+        let (budget, changes) = (cx.config.step_budget as usize, cluster.roster.rack_changes());
         if !cluster.roster.has_several_racks() {
-            *self = FewRacks::default();
+            *self = FewRacks { rack_changes: Some(changes), ..FewRacks::default() };
             return;
         }
-        let (budget, changes) = (cx.config.step_budget as usize, cluster.roster.rack_changes());
-        if core::mem::replace(&mut self.rack_changes, changes) != changes {
+        if self.rack_changes.replace(changes).is_some_and(|before| before != changes) {
             self.unexamined = cx.catalog.counts().chunks;
         }
         let page: Vec<ChunkId> =
@@ -48,11 +48,16 @@ impl FewRacks {
         // An empty page counts too, because the chunks that remain to be examined may all have been deleted.
         self.unexamined =
             self.unexamined.saturating_sub(page.len().max(1) as u64).min(cx.catalog.counts().chunks);
+        let (known, was_urgent, examined) = (self.len, self.is_urgent(), page.len() as u64);
         for chunk in page {
             if cluster.lacks_racks(cx, chunk) > 0 && !self.chunks.contains(chunk) {
                 self.chunks.insert(chunk);
                 self.len += 1;
             }
+        }
+        // The racks may have changed under an earlier leader.
+        if self.len > known && !was_urgent {
+            self.unexamined = cx.catalog.counts().chunks.saturating_sub(examined);
         }
     }
 

@@ -179,7 +179,7 @@ fn scan_for_racks_runs_between_background_steps_only_until_it_has_seen_every_chu
     f.files(1_000, &[&[1, 2][..]; 40]);
     f.add_servers("b");
     // A background step alone would take twenty steps.
-    for _ in 0..10 * STEP / 20 {
+    for _ in 0..14 * STEP / 20 {
         f.rig.advance(20, &[1, 2, 3]);
     }
     assert_eq!((f.rig.status().few_racks, f.rig.master.leader.balancer.next_scan()), (40, None));
