@@ -45,10 +45,10 @@ impl FewRacks {
         let page: Vec<ChunkId> =
             cx.catalog.chunks_after(Some(self.cursor)).take(budget).map(|(id, _)| id).collect();
         self.cursor = page.get(budget - 1).copied().unwrap_or_default();
+        let (known, was_urgent, examined) = (self.len, self.is_urgent(), page.len() as u64);
         // An empty page counts too, because the chunks that remain to be examined may all have been deleted.
         self.unexamined =
             self.unexamined.saturating_sub(page.len().max(1) as u64).min(cx.catalog.counts().chunks);
-        let (known, was_urgent, examined) = (self.len, self.is_urgent(), page.len() as u64);
         for chunk in page {
             if cluster.lacks_racks(cx, chunk) > 0 && !self.chunks.contains(chunk) {
                 self.chunks.insert(chunk);
