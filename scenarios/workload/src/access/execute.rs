@@ -7,6 +7,7 @@ use cairn_core::message::{
     CreationMode, FileKind, FileStatus, Hold, MasterReply, MasterRequest, Replaces, StorageOptions,
 };
 
+use super::model::SET_GROUP_ID;
 use super::model::{Kind, Rights};
 use super::tree::{Paths, Tree};
 use super::{AccessOp, Action, Creation, Use, identity};
@@ -27,6 +28,8 @@ pub struct AccessWorkload {
     /// The number of abandoned trees.
     abandoned: u32,
     is_created: bool,
+    /// The current operation is a write that clears a set-group-ID bit, perhaps even if it fails.
+    may_change_mode: bool,
     tree: Tree,
     /// The name of the latest snapshot, and the tree at that time.
     snapshot: Option<(String, Tree)>,
@@ -67,6 +70,7 @@ impl AccessWorkload {
     /// Performs an operation. A violation is returned as [`Outcome::Broken`].
     pub async fn perform(&mut self, client: &impl Caller, access_op: &AccessOp) -> Outcome {
         self.operations += 1;
+        self.may_change_mode = false;
         let violation = |text| Outcome::Broken(format!("{text}; the operation was {access_op:?}"));
         match self.try_perform(client, access_op).await {
             Ok(outcome) => outcome,
@@ -74,7 +78,9 @@ impl AccessWorkload {
             Err(CheckError::Error(ClientError::Master(refusal))) if is_definite(&refusal) => {
                 violation(format!("unexpected refusal: {refusal}"))
             }
-            Err(CheckError::Error(error)) if matches!(access_op.action, Action::Use { .. }) => {
+            Err(CheckError::Error(error))
+                if matches!(access_op.action, Action::Use { .. }) && !self.may_change_mode =>
+            {
                 Outcome::Failed(error)
             }
             Err(CheckError::Error(error)) => {
@@ -113,6 +119,8 @@ impl AccessWorkload {
         let target = format!("{top}{}", paths.target);
         let new = format!("{top}{}", paths.new);
         let target_status = compare_node(root, tree, &top, &paths.target).await?;
+        self.may_change_mode = target_status.mode & SET_GROUP_ID != 0
+            && matches!(action, Action::Use { how: Use::Write | Use::Append, .. });
         let is_allowed = tree.allows(&user.identity, action, &paths);
         let context =
             format!("{} on {target}, which has {:?}", user.identity.user, tree.rights(&paths.target));
