@@ -135,7 +135,10 @@ impl FileSystem {
             let current = self.fetch_attributes(context, number, handle).await?;
             requested.mode = requested.mode.or(Some(current.mode).filter(|_| current.owner.0 == 0));
             if current.may_have_capability {
-                capability = self.get_xattr(context, number, Xattr::CAPABILITY.as_ref()).await.ok();
+                capability = match self.get_xattr(context, number, Xattr::CAPABILITY.as_ref()).await {
+                    Err(Errno::ENODATA) => None,
+                    stored => Some(stored?),
+                };
             }
         } else if drops_set_id
             && requested.mode.is_none()
