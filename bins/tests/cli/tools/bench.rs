@@ -3,6 +3,23 @@
 use super::*;
 use crate::mount::may_mount;
 
+/// Returns the figures of a report, and asserts that their ids are in lower snake case and unique.
+fn checked_figures(report: &Value) -> Vec<Value> {
+    let figures = report["figures"].as_array().unwrap();
+    let is_word =
+        |word: &str| !word.is_empty() && word.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'));
+    let ids = ids_of(figures);
+    for (index, id) in ids.iter().enumerate() {
+        assert!(id.split('_').all(is_word), "malformed id {id:?}");
+        assert!(!ids[..index].contains(id), "duplicate id {id:?}");
+    }
+    figures.clone()
+}
+
+fn ids_of(figures: &[Value]) -> Vec<&str> {
+    figures.iter().map(|figure| figure["id"].as_str().unwrap()).collect()
+}
+
 /// Runs a benchmark, asserts that it leaves no files, and returns its results.
 fn run_bench(size: &str, arguments: &[&str]) -> Vec<Value> {
     let home = tempdir().unwrap();
@@ -12,21 +29,21 @@ fn run_bench(size: &str, arguments: &[&str]) -> Vec<Value> {
     bench.args(["bench", "--json", "--size", size, "--dir"]).arg(&dir).args(arguments);
     let report = bench.run_to_end().json().remove(0);
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
-    report["figures"].as_array().unwrap().clone()
+    checked_figures(&report)
 }
 
-/// Returns the names of the results that are compared with a baseline.
+/// Returns the ids of the results that are compared with a baseline.
 fn compared_rows(size: &str, arguments: &[&str]) -> Vec<String> {
     let figures = run_bench(size, arguments);
     let rows = figures.iter().filter(|row| row["ratio"].as_f64() > Some(0.0));
-    rows.map(|row| row["name"].as_str().unwrap().to_owned()).collect()
+    rows.map(|row| row["id"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
 #[ignore = "slow"]
 fn bench_compares_the_gateway_with_the_client() {
     let rows = compared_rows("3MiB", &["--s3", "--files", "3"]);
-    assert_eq!(rows.len(), 4, "{rows:?}");
+    assert_eq!(rows, ["s3_put", "s3_get", "s3_small_put_latency", "s3_small_get_latency"]);
 }
 
 #[test]
@@ -47,6 +64,16 @@ fn bench_compares_results_with_baselines_and_leaves_no_files() {
     let row = |name: &str| {
         figures.iter().find(|figure| figure["name"].as_str().unwrap().starts_with(name)).unwrap()
     };
+    for (name, id) in [
+        ("the disk alone", "disk_write"),
+        ("upload, RF 3, sync", "upload_sync"),
+        ("hot read, async", "hot_read_async"),
+        ("make directories", "mkdir_concurrent"),
+        ("list ", "list"),
+        ("append one record at a time", "append_latency_median"),
+    ] {
+        assert_eq!(row(name)["id"], id);
+    }
     let disk = row("the disk alone")["value"].as_f64().unwrap();
     assert!((row("upload, RF 3, sync")["ceiling"].as_f64().unwrap() * 3.0 / disk - 1.0).abs() < 1e-9);
     let count =
@@ -124,7 +151,7 @@ fn bench_compares_a_mount_with_the_library_or_another_directory() {
     let other = tempdir().unwrap();
     for compare_flags in [&[][..], &["--beside", other.path().to_str().unwrap()]] {
         let rows = compared_rows("1MiB", &[&flags, compare_flags].concat());
-        assert_eq!(rows.len(), 3, "{rows:?}");
+        assert_eq!(rows, ["write_fsync", "hot_read", "mkdir_concurrent"]);
     }
     assert_eq!(fs::read_dir(other.path()).unwrap().count(), 0);
 }
@@ -133,7 +160,7 @@ fn bench_compares_a_mount_with_the_library_or_another_directory() {
 #[ignore = "slow"]
 fn bench_compares_a_secure_cluster_with_an_insecure_one() {
     let rows = compared_rows("1MiB", &["--tls", "--files", "3", "--records", "20", "--writes", "20"]);
-    let mounted = rows.iter().filter(|name| name.starts_with("mounted: ")).count();
+    let mounted = rows.iter().filter(|id| id.starts_with("mounted_")).count();
     assert_eq!((rows.len() - mounted, mounted), (8, if may_mount() { 3 } else { 0 }), "{rows:?}");
 }
 
@@ -144,6 +171,7 @@ fn benchmark_compares_a_users_degraded_read_with_roots() {
     bench.env("TMPDIR", home.path()).args(["bench", "degraded", "--json", "--size", "1MiB"]);
     let report = bench.run_to_end().json().remove(0);
     assert!(report["figures"][0]["ratio"].as_f64() > Some(0.0), "{report}");
+    assert_eq!(ids_of(&checked_figures(&report)), ["degraded_read_user"]);
 }
 
 #[test]
@@ -152,7 +180,10 @@ fn cold_benchmark_measures_encoding_reads_and_repair() {
     let mut bench = command(CAIRN, home.path());
     bench.env("TMPDIR", home.path()).args(["bench", "cold", "--json", "--size", "1MiB"]);
     let report = bench.run_to_end().json().remove(0);
-    let figures = report["figures"].as_array().unwrap();
+    let figures = checked_figures(&report);
     let is_measured = |figure: &Value| figure["ratio"].as_f64() > Some(0.0);
     assert!(figures.len() >= 5 && figures.iter().all(is_measured), "{report}");
+    // Only a machine with vector instructions has `encode_vector`, which comes first.
+    let ids = ["encode_plain", "erasure_coding", "hot_read_coded", "degraded_read", "repair"];
+    assert!(ids_of(&figures).ends_with(&ids), "{report}");
 }

@@ -49,10 +49,13 @@ pub(super) async fn measure(
             .extend(blocking(move || log_baseline::sequential_syncs(&dir, count, RECORD, limit)).await?);
         cairn_times.extend(sequential_latencies(&appender, count, limit).await?);
     }
-    for (name, percent) in [("append one record at a time, median", 50), ("the same, 99th percentile", 99)] {
+    for (id, name, percent) in [
+        ("append_latency_median", "append one record at a time, median", 50),
+        ("append_latency_p99", "the same, 99th percentile", 99),
+    ] {
         let latency = percentile(&mut cairn_times, percent);
         let baseline_latency = percentile(&mut baseline_times, percent);
-        run.add(Measurement::new(name, latency, "µs").with_baseline(baseline_latency))?;
+        run.add(Measurement::new(id, name, latency, "µs").with_baseline(baseline_latency))?;
     }
     appender.close().await?;
     cluster.delete(LOG, false).await?;
@@ -107,7 +110,8 @@ async fn concurrent_appends(
             .push(blocking(move || log_baseline::group_commit(&dir, records, RECORD, WRITERS.into())).await?);
     }
     let name = format!("append {RECORD}-byte records, {WRITERS} writers at once");
-    Ok(Measurement::new(name, median(cairn_rates), "records/s").with_baseline(median(baseline_rates)))
+    Ok(Measurement::new("append_concurrent", name, median(cairn_rates), "records/s")
+        .with_baseline(median(baseline_rates)))
 }
 
 /// Appends up to `count` records sequentially and returns the latency of each.

@@ -45,8 +45,14 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let chunk_size = size / CHUNKS / CHUNK_ALIGNMENT * CHUNK_ALIGNMENT;
     let size = chunk_size * CHUNKS;
     let mut measurements = blocking(move || Ok(encode_rates(chunk_size as usize))).await?;
-    let mut add_row = |name: &str, value, baseline_value| {
-        measurements.push(Measurement { name: name.into(), value, unit: "B/s", baseline_value })
+    let mut add_row = |id: &str, name: &str, value, baseline_value| {
+        measurements.push(Measurement {
+            id: id.into(),
+            name: name.into(),
+            value,
+            unit: "B/s",
+            baseline_value,
+        })
     };
     let (mut daemons, cluster) = start(dir).await?;
 
@@ -64,6 +70,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     })
     .await?;
     add_row(
+        "erasure_coding",
         "erasure coding 4+2 (baseline: upload)",
         size as f64 / (encoded_at - started).as_secs_f64(),
         Some(upload_rate),
@@ -72,7 +79,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
         .await?
         .context("timed out waiting for surplus replicas to be dropped")?;
     let encoded_rate = hot_read(&cluster, size).await?;
-    add_row("hot read (baseline: replicated file)", encoded_rate, Some(replicated_rate));
+    add_row("hot_read_coded", "hot read (baseline: replicated file)", encoded_rate, Some(replicated_rate));
 
     let extents_of_file = extents(&cluster, PATH, size).await?;
     let extents_on = |address: &Address| -> Vec<&ExtentPlan> {
@@ -109,6 +116,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let healthy_rate = read_victim_extents().await?;
     victim.kill();
     add_row(
+        "degraded_read",
         "degraded read, one server down (baseline: server up)",
         read_victim_extents().await?,
         Some(healthy_rate),
@@ -140,6 +148,7 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let dead_at = wait_for_status(&cluster, "the chunkserver to be declared dead", is_dead).await?;
     let repaired_at = wait_for_status(&cluster, "the repair", is_repaired).await?;
     add_row(
+        "repair",
         "repair of a lost server (baseline: upload)",
         (fullest.replicas * chunk_size) as f64 / (repaired_at - dead_at).as_secs_f64(),
         Some(upload_rate),
@@ -163,16 +172,19 @@ fn encode_rates(chunk_size: usize) -> Vec<Measurement> {
         median((0..READ_ROUNDS).map(measure_once).collect())
     };
     let copy_rate = rate(&|terms| terms.iter().for_each(|(_, bytes)| drop(black_box(bytes.to_vec()))));
-    let row = |(kernel_name, kernel): (&str, Option<GfKernel>)| {
+    let row = |(id, kernel_name, kernel): (&str, &str, Option<GfKernel>)| {
         let kernel = kernel?;
         let value = rate(&|terms| drop(black_box(kernel.sum(terms, terms[0].1.len()))));
         let name = format!("encode {DATA_SHARDS} chunks, {kernel_name} (baseline: memory copy)");
-        Some(Measurement::new(name, value, "B/s").with_baseline(copy_rate))
+        Some(Measurement::new(id, name, value, "B/s").with_baseline(copy_rate))
     };
-    [("vector instructions", cairn_node::gf_simd::vector()), ("plain", Some(GfKernel::PLAIN))]
-        .into_iter()
-        .filter_map(row)
-        .collect()
+    [
+        ("encode_vector", "vector instructions", cairn_node::gf_simd::vector()),
+        ("encode_plain", "plain", Some(GfKernel::PLAIN)),
+    ]
+    .into_iter()
+    .filter_map(row)
+    .collect()
 }
 
 /// Starts a cluster without rate limits or repair delays, which would distort the results.

@@ -74,9 +74,8 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     let reconstructed = root.status().await?.cold.map_or(0, |cold| cold.derived);
     ensure!(reconstructed == 0, "the shard was reconstructed during the measurement; run it again");
     let [user, root] = rates.map(median);
-    let measurement =
-        Measurement::new("degraded read by an ordinary user, 4+2, one server down", user, "B/s")
-            .with_baseline(root);
+    let name = "degraded read by an ordinary user, 4+2, one server down";
+    let measurement = Measurement::new("degraded_read_user", name, user, "B/s").with_baseline(root);
     report(out, "ROOT", &[measurement], &stop_cluster(daemons)?)
 }
 

@@ -56,7 +56,7 @@ pub(super) async fn measure(
     let baseline_rate =
         blocking(move || baseline::random_writes(&baseline_dir, length, &offsets, SMALL_BYTES)).await?;
     let name = "write 4 KiB at random places of a file, one sync at the end";
-    run.add(Measurement::new(name, rate, "writes/s").with_baseline(baseline_rate))?;
+    run.add(Measurement::new("overwrite", name, rate, "writes/s").with_baseline(baseline_rate))?;
 
     let count = writes.div_ceil(SEQUENTIAL_DIVISOR) as usize;
     let mut baseline_times =
@@ -67,7 +67,7 @@ pub(super) async fn measure(
     let latency = percentile(&mut cairn_times, 50);
     let baseline_latency = percentile(&mut baseline_times, 50);
     run.add(
-        Measurement::new("the same, a sync after each, median", latency, "µs")
+        Measurement::new("overwrite_latency_median", "the same, a sync after each, median", latency, "µs")
             .with_baseline(baseline_latency),
     )?;
 
@@ -83,7 +83,8 @@ pub(super) async fn measure(
     }
     let name = "hot read of that file (baseline: unmodified file of the same length)";
     run.add(
-        Measurement::new(name, median(overwritten_rates), "B/s").with_baseline(median(unmodified_rates)),
+        Measurement::new("hot_read_overwritten", name, median(overwritten_rates), "B/s")
+            .with_baseline(median(unmodified_rates)),
     )?;
     cluster.delete(OVERWRITTEN, false).await?;
     cluster.delete(UNMODIFIED, false).await?;

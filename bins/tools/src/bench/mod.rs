@@ -49,6 +49,9 @@ const CONCURRENCY: u32 = 16;
 const READ_ROUNDS: usize = 5;
 
 struct Measurement {
+    /// Identifies the figure for scripts, so it must never change. It is in lower snake case, unique within
+    /// a report, and independent of the parameters and the machine.
+    id: String,
     name: String,
     value: f64,
     unit: &'static str,
@@ -56,8 +59,8 @@ struct Measurement {
 }
 
 impl Measurement {
-    fn new(name: impl Into<String>, value: f64, unit: &'static str) -> Measurement {
-        Measurement { name: name.into(), value, unit, baseline_value: None }
+    fn new(id: impl Into<String>, name: impl Into<String>, value: f64, unit: &'static str) -> Measurement {
+        Measurement { id: id.into(), name: name.into(), value, unit, baseline_value: None }
     }
 
     fn with_baseline(self, baseline_value: f64) -> Measurement {
@@ -251,7 +254,7 @@ async fn large_files(
     } else {
         "the disk alone, buffered writes (no direct I/O here)"
     };
-    run.add(Measurement::new(name, disk_rate, "B/s"))?;
+    run.add(Measurement::new("disk_write", name, disk_rate, "B/s"))?;
     for durability in [Durability::Async, Durability::Sync] {
         if storage.durability.is_some_and(|selected| Durability::from(selected) != durability) {
             continue;
@@ -262,8 +265,9 @@ async fn large_files(
         let (bytes, upload_rate) = store_within(create, bytes, limit).await?;
         // All replicas are on this one disk.
         let baseline_value = disk_rate / f64::from(replicas);
+        let name = format!("upload, RF {replicas}, {durability}");
         run.add(
-            Measurement::new(format!("upload, RF {replicas}, {durability}"), upload_rate, "B/s")
+            Measurement::new(format!("upload_{durability}"), name, upload_rate, "B/s")
                 .with_baseline(baseline_value),
         )?;
 
@@ -280,8 +284,9 @@ async fn large_files(
             read_rates.push(read_all(cluster, &path, bytes).await?);
         }
         std::fs::remove_file(file)?;
+        let name = format!("hot read, {durability}");
         run.add(
-            Measurement::new(format!("hot read, {durability}"), median(read_rates), "B/s")
+            Measurement::new(format!("hot_read_{durability}"), name, median(read_rates), "B/s")
                 .with_baseline(median(baseline_rates)),
         )?;
         cluster.delete(&path, false).await?;
@@ -302,21 +307,21 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Pairs the medians of two alternating series of rounds by name. The baseline may lack some
-/// rows.
+/// Pairs the medians of two alternating series of rounds by id. The baseline may lack some rows.
 fn compare(cairn_rounds: &[Vec<Measurement>], baseline_rounds: &[Vec<Measurement>]) -> Vec<Measurement> {
-    let median_of = |rounds: &[Vec<Measurement>], name: &str| {
-        let matching = rounds.iter().flatten().filter(|measurement| measurement.name == name);
+    let median_of = |rounds: &[Vec<Measurement>], id: &str| {
+        let matching = rounds.iter().flatten().filter(|measurement| measurement.id == id);
         Some(matching.map(|measurement| measurement.value).collect::<Vec<f64>>())
             .filter(|values| !values.is_empty())
             .map(median)
     };
-    let row = |Measurement { name, unit, .. }: &Measurement| {
+    let row = |Measurement { id, name, unit, .. }: &Measurement| {
         Some(Measurement {
+            id: id.clone(),
             name: name.clone(),
-            value: median_of(cairn_rounds, name)?,
+            value: median_of(cairn_rounds, id)?,
             unit,
-            baseline_value: median_of(baseline_rounds, name),
+            baseline_value: median_of(baseline_rounds, id),
         })
     };
     cairn_rounds.first().into_iter().flatten().filter_map(row).collect()
@@ -350,7 +355,8 @@ async fn small_files(
     })
     .await?;
     let name = format!("create 4 KiB files, {CONCURRENCY} at once");
-    run.add(Measurement::new(name, timer.rate(created.into()), "files/s").with_baseline(baseline_rate))
+    let rate = timer.rate(created.into());
+    run.add(Measurement::new("create_concurrent", name, rate, "files/s").with_baseline(baseline_rate))
 }
 
 async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<()> {
@@ -369,6 +375,7 @@ async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<(
     })
     .await?;
     run.add(Measurement::new(
+        "mkdir_concurrent",
         format!("make directories, {CONCURRENCY} at once"),
         timer.rate(entries.into()),
         "dirs/s",
@@ -381,7 +388,12 @@ async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<(
     })
     .await?;
     anyhow::ensure!(listed == entries as usize, "listed {listed} of {entries}");
-    run.add(Measurement::new(format!("list {entries} entries"), timer.rate(entries.into()), "entries/s"))
+    run.add(Measurement::new(
+        "list",
+        format!("list {entries} entries"),
+        timer.rate(entries.into()),
+        "entries/s",
+    ))
 }
 
 /// Runs `work` for the numbers below `count`, `concurrency` at a time, while the timer allows. Returns how many ran.
@@ -437,8 +449,8 @@ fn print_summary(
         .iter()
         .map(|measurement| {
             json!({
-                "name": measurement.name, "value": measurement.value, "unit": measurement.unit, "ceiling": measurement.baseline_value,
-                "ratio": measurement.ratio(),
+                "id": measurement.id, "name": measurement.name, "value": measurement.value,
+                "unit": measurement.unit, "ceiling": measurement.baseline_value, "ratio": measurement.ratio(),
             })
         })
         .collect();

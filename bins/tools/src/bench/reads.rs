@@ -60,9 +60,10 @@ pub(super) async fn data_set(
     });
     let files = files.await?;
     let mut may_mount = true;
-    for (readers, order) in
-        [(1, "in order".to_owned()), (READERS, format!("in random order, {READERS} readers"))]
-    {
+    for (id, readers, order) in [
+        ("data_set_read_ordered", 1, "in order".to_owned()),
+        ("data_set_read_shuffled", READERS, format!("in random order, {READERS} readers")),
+    ] {
         let name = format!("read a data set of small files {order}");
         run.step(&name);
         let dir = dir.join("ceiling");
@@ -71,7 +72,7 @@ pub(super) async fn data_set(
             blocking(move || baseline::small_reads(&dir, files, readers, limit.divided_by(2))).await?;
         // A new client and a new mount have nothing cached, like those of another host.
         let cairn_rate = read_by_library(&connect(access).await?, files, readers, limit).await?;
-        run.add(Measurement::new(&name, cairn_rate, "files/s").with_baseline(baseline_rate))?;
+        run.add(Measurement::new(id, &name, cairn_rate, "files/s").with_baseline(baseline_rate))?;
         if !may_mount {
             continue;
         }
@@ -81,8 +82,9 @@ pub(super) async fn data_set(
                 reader.args(["bench", "read-tree"]).arg(mount.path().join(&DATA_SET[1..]));
                 reader.args([readers.to_string(), limit.ms().to_string()]);
                 let cairn_rate = run_program(&mut reader).await?.trim().parse()?;
+                let name = format!("{name}, through a mount");
                 run.add(
-                    Measurement::new(format!("{name}, through a mount"), cairn_rate, "files/s")
+                    Measurement::new(format!("mounted_{id}"), name, cairn_rate, "files/s")
                         .with_baseline(baseline_rate),
                 )?;
             }
@@ -148,9 +150,10 @@ pub(super) async fn random(run: &mut Run<'_>, cluster: &Cluster, dir: &Path, arg
     warm(cluster, LARGE).await?;
     let file = Arc::new(cluster.open(LARGE).await?);
     let mut rng = Rng::new(1);
-    for (readers, concurrency) in
-        [(1, "one at a time".to_owned()), (CONCURRENCY, format!("{CONCURRENCY} at once"))]
-    {
+    for (id, readers, concurrency) in [
+        ("random_read_serial", 1, "one at a time".to_owned()),
+        ("random_read_concurrent", CONCURRENCY, format!("{CONCURRENCY} at once")),
+    ] {
         let name = format!("read 4 KiB at random places of a file, {concurrency}");
         run.step(&name);
         let dir = dir.join("ceiling");
@@ -171,7 +174,7 @@ pub(super) async fn random(run: &mut Run<'_>, cluster: &Cluster, dir: &Path, arg
             }
         });
         let cairn_rate = timer.rate(completed.await?.into());
-        run.add(Measurement::new(name, cairn_rate, "reads/s").with_baseline(baseline_rate))?;
+        run.add(Measurement::new(id, name, cairn_rate, "reads/s").with_baseline(baseline_rate))?;
     }
     cluster.delete(LARGE, false).await?;
     Ok(())

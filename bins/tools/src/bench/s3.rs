@@ -124,19 +124,21 @@ pub(super) async fn measure(
     for operation in ["put", "get"] {
         let Some((s3_seconds, native_seconds)) = medians(operation) else { continue };
         measurements.push(
-            Measurement::new(operation, bytes as f64 / s3_seconds, "B/s")
+            Measurement::new(format!("s3_{operation}"), operation, bytes as f64 / s3_seconds, "B/s")
                 .with_baseline(bytes as f64 / native_seconds),
         );
     }
     for operation in ["put", "get"] {
         let Some((s3_seconds, native_seconds)) = medians(&format!("small {operation}")) else { continue };
+        let name = format!("{operation} of 4 KiB");
         measurements.push(
-            Measurement::new(format!("{operation} of 4 KiB"), s3_seconds * 1e6, "µs")
+            Measurement::new(format!("s3_small_{operation}_latency"), name, s3_seconds * 1e6, "µs")
                 .with_baseline(native_seconds * 1e6),
         );
     }
     if let Some(round_trip) = times.median("round trip") {
-        measurements.push(Measurement::new("round trip to the master", round_trip * 1e6, "µs"));
+        let name = "round trip to the master";
+        measurements.push(Measurement::new("round_trip_latency", name, round_trip * 1e6, "µs"));
     }
     Ok((measurements, gateway))
 }

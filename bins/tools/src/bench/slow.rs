@@ -31,8 +31,9 @@ const DETECTION_TIME: Duration = Duration::from_secs(6);
 const WARM_UP_MS: u64 = 200;
 /// The time limit of each measurement in a run that has none.
 const TIMEOUT_MS: u64 = 10_000;
-/// The replicas of a file's tail, in pipeline order.
-const REPLICA_ROLES: [&str; SERVERS as usize] = ["primary", "second replica", "third replica"];
+/// The ids and names of the replicas of a file's tail, in pipeline order.
+const REPLICA_ROLES: [(&str, &str); SERVERS as usize] =
+    [("primary", "primary"), ("second", "second replica"), ("third", "third replica")];
 /// The workloads, in the order in which they run.
 const WORKLOADS: [Workload; 3] = [Workload::Append, Workload::Put, Workload::Get];
 const LOG: &str = "/slow-log";
@@ -49,7 +50,7 @@ enum Workload {
 
 /// Uses a new cluster for each position in the pipeline, because a slow flag takes a minute to clear.
 pub(super) async fn measure(run: &mut Run<'_>, dir: &Path, count: u32, storage: StorageArgs) -> Result<()> {
-    for (position, role) in
+    for (position, (_, role)) in
         REPLICA_ROLES.iter().enumerate().take(storage.replication.map_or(usize::MAX, usize::from))
     {
         run.step(&format!("slowing down the {role}"));
@@ -88,14 +89,15 @@ async fn measure_at(
     };
     daemon.send_signal(Signal::CONT)?;
     for ((workload, slow), healthy) in WORKLOADS.iter().zip(slow?).zip(healthy) {
-        let operation = match workload {
-            Workload::Append => format!("append {RECORD} bytes"),
-            Workload::Put => "create a 4 KiB file".to_owned(),
-            Workload::Get => "read a 4 KiB file".to_owned(),
+        let (id, operation) = match workload {
+            Workload::Append => ("append", format!("append {RECORD} bytes")),
+            Workload::Put => ("create", "create a 4 KiB file".to_owned()),
+            Workload::Get => ("read", "read a 4 KiB file".to_owned()),
         };
-        let name =
-            format!("{operation}, 99th percentile, {} slow (baseline: none slow)", REPLICA_ROLES[position]);
-        run.add(Measurement::new(name, slow, "µs").with_baseline(healthy))?;
+        let (role_id, role) = REPLICA_ROLES[position];
+        let id = format!("{id}_latency_p99_slow_{role_id}");
+        let name = format!("{operation}, 99th percentile, {role} slow (baseline: none slow)");
+        run.add(Measurement::new(id, name, slow, "µs").with_baseline(healthy))?;
     }
     Ok(())
 }

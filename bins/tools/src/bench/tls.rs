@@ -52,7 +52,13 @@ pub(super) async fn measure(
         }
     }
     let mut measurements = Vec::new();
-    for operation in ["put", "get", "put of 4 KiB", "get of 4 KiB", "round trip to the master"] {
+    for (id, operation) in [
+        ("put", "put"),
+        ("get", "get"),
+        ("small_put", "put of 4 KiB"),
+        ("small_get", "get of 4 KiB"),
+        ("round_trip", "round trip to the master"),
+    ] {
         let [Some(insecure), Some(secure)] = times.each_ref().map(|times| times.median(operation)) else {
             continue;
         };
@@ -60,7 +66,7 @@ pub(super) async fn measure(
         let (amount, unit) =
             if matches!(operation, "put" | "get") { (bytes as f64, "B/s") } else { (1.0, "a second") };
         measurements
-            .push(Measurement::new(operation, amount / secure, unit).with_baseline(amount / insecure));
+            .push(Measurement::new(id, operation, amount / secure, unit).with_baseline(amount / insecure));
     }
     let mut rates: [Vec<Vec<Measurement>>; 2] = Default::default();
     for round in 1..=SHARED_ROUNDS {
@@ -98,7 +104,10 @@ async fn compare_mounts(mounts: [Mount; 2], tree: &Tree) -> Result<Vec<Measureme
         }
     }
     let mut measurements = compare(&rates[1], &rates[0]);
-    measurements.iter_mut().for_each(|measurement| measurement.name.insert_str(0, "mounted: "));
+    for measurement in &mut measurements {
+        measurement.id.insert_str(0, "mounted_");
+        measurement.name.insert_str(0, "mounted: ");
+    }
     Ok(measurements)
 }
 

@@ -33,15 +33,17 @@ impl Call {
     }
 
     pub(super) fn measurement(self, value: f64) -> Measurement {
-        let (name, unit) = match self {
-            Call::Write => ("write a large file, and fsync".into(), "B/s"),
-            Call::Read => ("hot read of it, bypassing the mount's page cache".into(), "B/s"),
-            Call::Create => (format!("create 4 KiB files, {CONCURRENCY} at once"), "files/s"),
-            Call::CreateSynced => ("the same, with fsync".into(), "files/s"),
-            Call::Stat => (format!("stat, {CONCURRENCY} at once"), "files/s"),
-            Call::Mkdir => (format!("make directories, {CONCURRENCY} at once"), "dirs/s"),
+        let (id, name, unit) = match self {
+            Call::Write => ("write_fsync", "write a large file, and fsync".into(), "B/s"),
+            Call::Read => ("hot_read", "hot read of it, bypassing the mount's page cache".into(), "B/s"),
+            Call::Create => {
+                ("create_concurrent", format!("create 4 KiB files, {CONCURRENCY} at once"), "files/s")
+            }
+            Call::CreateSynced => ("create_fsync_concurrent", "the same, with fsync".into(), "files/s"),
+            Call::Stat => ("stat_concurrent", format!("stat, {CONCURRENCY} at once"), "files/s"),
+            Call::Mkdir => ("mkdir_concurrent", format!("make directories, {CONCURRENCY} at once"), "dirs/s"),
         };
-        Measurement { name, value, unit, baseline_value: None }
+        Measurement { id: id.into(), name, value, unit, baseline_value: None }
     }
 
     /// Returns the units of work performed for `amount` bytes, files or directories.

@@ -69,14 +69,16 @@ impl Tree {
         }
         let (archive, top) = (self.dir.join("tree.tar"), dir.join("tree"));
         let mut measurements = vec![
-            self.rate("tar x", Command::new("tar").arg("xf").arg(archive).arg("-C").arg(dir)).await?,
-            self.rate("grep -r", Command::new("grep").args(["-rl", "return"]).arg(&top)).await?,
+            self.rate("untar", "tar x", Command::new("tar").arg("xf").arg(archive).arg("-C").arg(dir))
+                .await?,
+            self.rate("grep", "grep -r", Command::new("grep").args(["-rl", "return"]).arg(&top)).await?,
         ];
         if runs_make && ["make", "cc", "ar"].into_iter().all(is_installed) {
-            measurements
-                .push(self.rate("make -j2", Command::new("make").args(["-j2", "-C"]).arg(&top)).await?);
+            measurements.push(
+                self.rate("make", "make -j2", Command::new("make").args(["-j2", "-C"]).arg(&top)).await?,
+            );
         }
-        measurements.push(self.rate("rm -r", Command::new("rm").arg("-r").arg(&top)).await?);
+        measurements.push(self.rate("rm", "rm -r", Command::new("rm").arg("-r").arg(&top)).await?);
         Ok(measurements)
     }
 
@@ -85,15 +87,16 @@ impl Tree {
             return Ok(None);
         }
         let (from, to) = (self.dir.join("tree"), dir.join("clone"));
-        let measurement =
-            self.rate("git clone", git().args(["clone", "--no-hardlinks"]).arg(from).arg(&to)).await?;
+        let measurement = self
+            .rate("git_clone", "git clone", git().args(["clone", "--no-hardlinks"]).arg(from).arg(&to))
+            .await?;
         remove(&to).await?;
         Ok(Some(measurement))
     }
 
-    async fn rate(&self, name: &str, command: &mut Command) -> Result<Measurement> {
+    async fn rate(&self, id: &str, name: &str, command: &mut Command) -> Result<Measurement> {
         let value = f64::from(self.files) / seconds(command).await?;
-        Ok(Measurement::new(name, value, "files/s"))
+        Ok(Measurement::new(id, name, value, "files/s"))
     }
 }
 
@@ -117,7 +120,7 @@ pub(super) async fn database(dir: &Path) -> Result<Option<Measurement>> {
     }
     let value = seconds(&mut initdb).await? * 1e3;
     remove(&data).await?;
-    Ok(Some(Measurement::new("initdb", value, "ms")))
+    Ok(Some(Measurement::new("initdb", "initdb", value, "ms")))
 }
 
 /// Creates a world-writable temporary directory in `parent`.
