@@ -119,6 +119,7 @@ pub const SMALL_FILE_EDITS: u32 = 7;
 /// Adds the attribute namespaces `security` and `trusted`, moves that leave a whiteout, and identities with a privilege.
 /// A restore from the trash or from a snapshot sets the change time of what it restores.
 /// A file that overwrites another one can keep its attributes.
+/// A denied access to the snapshots of a directory names read and search permission.
 pub const DURABILITY: u32 = 8;
 
 /// Adds change feeds and standbys. Only root changes the snapshots of mirrors.

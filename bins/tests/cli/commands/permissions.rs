@@ -54,6 +54,9 @@ fn modes_are_stored_and_enforced() {
     bob(&["--groups", "root", "cat", "/private/file"]).ok();
     let refused = bob(&["--groups", "root", "mkdir", "/private/mine"]).error_with_code(3);
     insta::assert_snapshot!(refused, @"cairn: /private: permission denied (needs write and search permission)");
+    dev.cairn(&["mkdir", "-m", "711", "/unlisted"]).ok();
+    dev.cairn(&["snapshot", "create", "/unlisted", "first"]).ok();
+    bob(&["ls", "/unlisted/.snapshot"]).assert_error(3, "needs read and search permission");
     // The root directory is world-writable and sticky.
     bob(&["mkdir", "/mine"]).ok();
     let expected = "cairn: /mine: permission denied (needs ownership, since its directory is sticky)";

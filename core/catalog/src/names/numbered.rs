@@ -5,7 +5,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use super::path::Path;
-use super::permission::{EXECUTE, READ};
 use crate::Catalog;
 use crate::read::PageRange;
 use crate::snapshots::lookup::{Located, SnapshotTarget};
@@ -95,7 +94,7 @@ impl Catalog {
             return Ok(None);
         }
         self.check_ancestors(identity, directory)?;
-        self.namespace.require(identity, &node, READ | EXECUTE, &id.to_string())?;
+        self.require_snapshot_access(identity, &node, &id.to_string())?;
         Ok(Some(list))
     }
 

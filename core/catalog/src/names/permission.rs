@@ -10,9 +10,7 @@ use cairn_core_types::config::MAX_NAME_BYTES;
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::message::Identity;
 
-pub(crate) use cairn_core_types::access::acl::{EXECUTE, READ, WRITE};
-/// In a directory with this bit only the owners of an entry and of the directory may remove or rename the entry.
-pub(crate) const STICKY: u16 = 0o1000;
+pub(crate) use cairn_core_types::access::acl::{EXECUTE, READ, STICKY, WRITE};
 
 /// All bits that a mode may have.
 const MODE_BITS: u16 = 0o7777;
@@ -51,6 +49,7 @@ pub(crate) fn missing_bits_error(path: &str, needs: u16) -> MasterError {
         READ => Denial::Read,
         WRITE => Denial::Write,
         EXECUTE => Denial::Search,
+        _ if needs == READ | EXECUTE => Denial::ReadAndSearch,
         _ => Denial::WriteAndSearch,
     };
     MasterError::denied(path, denial)

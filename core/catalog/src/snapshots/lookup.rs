@@ -13,7 +13,7 @@ use crate::names::permission::{EXECUTE, READ};
 use crate::names::search_permission::redact_if_unreadable;
 use crate::read::PageRange;
 use cairn_core_types::access::acl::ExtendedAcl;
-use cairn_core_types::error::MasterError;
+use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
 use cairn_core_types::message::{FileStatus, Identity, MIRROR_SNAPSHOT_PREFIX};
@@ -88,7 +88,7 @@ impl Catalog {
             return Ok(None);
         }
         let node = self.namespace.existing_node(directory);
-        self.namespace.require(identity, &node, READ | EXECUTE, path.prefix(depth))?;
+        self.require_snapshot_access(identity, &node, path.prefix(depth))?;
         let Some(name) = path.parts().get(depth + 1) else {
             return Ok(Some(SnapshotTarget::List(directory, node)));
         };
@@ -97,6 +97,22 @@ impl Catalog {
         let namespace = self.snapshot_namespace(number).ok_or_else(missing)?;
         let (id, node) = namespace.find_below(identity, directory, path, depth + 2)?;
         Ok(Some(SnapshotTarget::Found { number, namespace, id, node }))
+    }
+
+    /// Checks that `identity` may list and enter the snapshots of `directory`.
+    pub(crate) fn require_snapshot_access(
+        &self,
+        identity: &Identity,
+        directory: &Node,
+        path: &str,
+    ) -> Result<(), MasterError> {
+        match self.namespace.require(identity, directory, READ | EXECUTE, path) {
+            // Rejections are stored, so older levels keep the text of their releases.
+            Err(_) if !self.has_level(levels::DURABILITY) => {
+                Err(MasterError::denied(path, Denial::WriteAndSearch))
+            }
+            result => result,
+        }
     }
 
     /// Returns the name of a snapshot, or nothing if it does not exist.
@@ -157,7 +173,7 @@ impl Catalog {
         let directory = self.namespace.node(snapshot.directory).ok_or_else(missing)?;
         // The files of a standby are reached by their ordinary paths, without listing `.snapshot`.
         if !(self.standbys.contains(snapshot.directory) && self.is_mirror_snapshot(&snapshot.name)) {
-            self.namespace.require(identity, &directory, READ | EXECUTE, &id.to_string())?;
+            self.require_snapshot_access(identity, &directory, &id.to_string())?;
         }
         let file_id = namespace.file_of_content(file_id).unwrap_or(file_id);
         let node = namespace.node(file_id).ok_or_else(missing)?;

@@ -26,6 +26,8 @@ pub const READ: u16 = 4;
 pub const WRITE: u16 = 2;
 /// Permission to execute a file or search a directory.
 pub const EXECUTE: u16 = 1;
+/// In a directory with this bit only the owners of an entry and of the directory may remove or rename the entry.
+pub const STICKY: u16 = 0o1000;
 /// The mode bit with which a directory passes its group on to new entries.
 pub const SET_GROUP_ID: u16 = 0o2000;
 /// The set-user-ID and set-group-ID bits.

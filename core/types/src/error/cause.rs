@@ -93,6 +93,7 @@ causes! {
         displayed "root, to revoke a user or server";
     NoCertificate => (None, "a client certificate, because the cluster is secure; ask its administrator for an invitation, then run `cairn join`");
     ReadFeed => (None, "membership of the feed's group, or root");
+    ReadAndSearch => (None, "read and search permission");
 }
 
 causes! {
