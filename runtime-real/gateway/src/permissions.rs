@@ -15,8 +15,6 @@ use crate::store::set_mode;
 pub(crate) const READ: u16 = 4;
 pub(crate) const WRITE: u16 = 2;
 pub(crate) const SEARCH: u16 = 1;
-/// In a directory with this bit, users cannot replace other users' files.
-pub(crate) const STICKY: u16 = 0o1000;
 /// Read and search permission for the group and others.
 const SHARED_BITS: u16 = 0o055;
 /// The mode bit of a bucket that anonymous clients may read. The bucket's metadata has a flag too, but any

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_client::{
     ClientError, Cluster, FileKind, FileStatus, FileWriter, MasterError, MasterRequest, Replaces,
 };
-use cairn_core_types::access::acl::Acl;
+use cairn_core_types::access::acl::{Acl, STICKY};
 use cairn_core_types::message::PackKey;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use tokio::io::AsyncWriteExt as _;
@@ -25,7 +25,7 @@ use crate::metadata::ObjectMetadata;
 use crate::names::{ObjectPath, Root};
 use crate::objects::delete_batches::DeleteBatches;
 use crate::objects::small::RecentDirectories;
-use crate::permissions::{NewMode, READ, SEARCH, STICKY, WRITE};
+use crate::permissions::{NewMode, READ, SEARCH, WRITE};
 use crate::server::Controls;
 use crate::space::Staging;
 

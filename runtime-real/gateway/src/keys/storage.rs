@@ -10,13 +10,13 @@
 //! does not find them there.
 
 use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
+use cairn_core_types::access::acl::STICKY;
 use serde::{Deserialize, Serialize};
 
 use super::{AccessKey, Keys, invalid, is_id};
 use crate::access::scope::Scope;
 use crate::buckets;
 use crate::errors::{if_exists, is_missing};
-use crate::permissions::STICKY;
 use crate::store::{make_internal_directory, purge};
 
 /// The maximum number of attempts to read a key that is being rewritten.

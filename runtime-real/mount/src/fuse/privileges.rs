@@ -8,7 +8,7 @@
 use cairn_client::{Cluster, FileStatus};
 use cairn_core_mount::SeenAttributes;
 use cairn_core_types::access::Privilege;
-use cairn_core_types::access::acl::SET_GROUP_ID;
+use cairn_core_types::access::acl::{SET_GROUP_ID, STICKY};
 use fuser::asynchronous::{RequestContext, Result, SetAttr};
 use fuser::{Errno, INodeNo, TimeOrNow};
 
@@ -17,8 +17,6 @@ use super::names::EntryName;
 use super::requests::caller_of;
 use crate::locked;
 use crate::process::Credentials;
-
-const STICKY: u16 = 0o1000;
 
 pub(super) fn is_privileged(cluster: &Cluster) -> bool {
     Privilege::of(&cluster.identity().groups).is_some()
