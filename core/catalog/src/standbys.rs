@@ -20,8 +20,8 @@ use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::FileId;
 use cairn_core_types::invariant;
 use cairn_core_types::message::{
-    FencingToken, Identity, MIRROR_SNAPSHOT_PREFIX, MasterReply, MirrorCycle, MirrorProgress, StandbyAction,
-    StandbyStatus,
+    DIVERGED_SNAPSHOT_PREFIX, FencingToken, Identity, MIRROR_SNAPSHOT_PREFIX, MasterReply, MirrorCycle,
+    MirrorProgress, StandbyAction, StandbyStatus,
 };
 use cairn_core_types::time::UnixMs;
 
@@ -296,7 +296,7 @@ impl Catalog {
     fn keep_diverged(&mut self, directory: FileId, at: UnixMs) {
         let published = self.standby_mut(directory).published;
         if self.snapshot_name(published).starts_with(MIRROR_SNAPSHOT_PREFIX) {
-            let stem = format!("diverged-{}", format_second(at));
+            let stem = format!("{DIVERGED_SNAPSHOT_PREFIX}{}", format_second(at));
             let mut names =
                 core::iter::once(stem.clone()).chain((2_u32..).map(|count| format!("{stem}-{count}")));
             let name = names.find(|name| !self.has_snapshot_named(directory, name)).unwrap_or_default();

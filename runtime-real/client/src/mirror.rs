@@ -21,7 +21,28 @@ impl Cluster {
 
     /// Makes the published state of a standby writable, and discards an unfinished cycle. It does not contact the
     /// source. Requires root.
+    ///
+    /// # Errors
+    /// Fails with [`MasterError::InvalidArgument`] if the standby's first copy is unfinished. See
+    /// [`force_promote`](Self::force_promote).
     pub async fn promote(&self, path: impl Into<String>) -> Result<()> {
+        let path: String = path.into();
+        let standbys = self.standbys().await?;
+        // A directory has several paths, since a path may start with an id.
+        let directory = self.stat(path.as_str()).await?.node;
+        if standbys.iter().any(|standby| standby.directory == directory && standby.is_in_first_copy()) {
+            let text = format!(
+                "the first copy into {path} is unfinished, so a promotion would leave it empty; finish the \
+                 cycle, or use `cairn mirror promote --force`"
+            );
+            return Err(MasterError::InvalidArgument(text).into());
+        }
+        self.force_promote(path).await
+    }
+
+    /// Like [`promote`](Self::promote), but also discards an unfinished first copy, which leaves the
+    /// directory empty.
+    pub async fn force_promote(&self, path: impl Into<String>) -> Result<()> {
         let request = MasterRequest::Standby { path: path.into(), action: StandbyAction::Promote };
         self.standby_request(request).await.map(drop)
     }

@@ -13,6 +13,9 @@ use crate::time::UnixMs;
 /// The names of the snapshots that mirrors rely on begin with this. Only root creates and deletes them.
 pub const MIRROR_SNAPSHOT_PREFIX: &str = ".mirror-";
 
+/// The names of the snapshots in which a rewind keeps a standby's own changes begin with this.
+pub const DIVERGED_SNAPSHOT_PREFIX: &str = "diverged-";
+
 const TOKEN_GROUP_PREFIX: &str = ".mirror-token-";
 
 /// Identifies one attempt of a mirror to update a standby. The master applies a change that carries a token only
@@ -113,6 +116,13 @@ pub struct StandbyStatus {
     pub token: Option<u64>,
     /// The open cycle.
     pub cycle: Option<MirrorCycle>,
+}
+
+impl StandbyStatus {
+    /// Whether the open cycle is the first copy, so that a promotion would leave the directory empty.
+    pub fn is_in_first_copy(&self) -> bool {
+        self.cycle.as_ref().is_some_and(|cycle| cycle.base.is_none())
+    }
 }
 
 /// A node that differs between two snapshots of a directory. Paths are relative to it: empty, or beginning with `/`.

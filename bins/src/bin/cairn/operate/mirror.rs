@@ -6,6 +6,7 @@ use anyhow::Result;
 use cairn_common::exit::{Exit, exit_of_client_error, usage};
 use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
+use cairn_core::message::DIVERGED_SNAPSHOT_PREFIX;
 use cairn_node::membership::Membership;
 use indicatif::HumanDuration;
 use runtime_real::client::{
@@ -83,7 +84,7 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
                     ));
                 }
                 if std::mem::take(&mut has_unlisted_rewind) {
-                    list_diverged(target, out, &args.target).await?;
+                    list_diverged(target, out, &args.target).await;
                 }
                 retry_delay = MIN_RETRY_DELAY;
                 // A resumed cycle has published an old snapshot, and a switchover needs the present state.
@@ -113,13 +114,18 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
 }
 
 /// Names the snapshots in which `--rewind` has kept changes.
-async fn list_diverged(target: &Cluster, out: Output, path: &str) -> Result<()> {
-    let (snapshots, _) = target.snapshots(Some(path.into())).await?;
-    for snapshot in snapshots.iter().filter(|snapshot| snapshot.name.starts_with("diverged-")) {
+async fn list_diverged(target: &Cluster, out: Output, path: &str) {
+    let snapshots = match target.snapshots(Some(path.into())).await {
+        Ok((snapshots, _)) => snapshots,
+        Err(error) => {
+            out.print_error(&format!("warning: cannot list the snapshots that `--rewind` has kept: {error}"));
+            return;
+        }
+    };
+    for snapshot in snapshots.iter().filter(|snapshot| snapshot.name.starts_with(DIVERGED_SNAPSHOT_PREFIX)) {
         let kept = format!("{path}/.snapshot/{}", snapshot.name);
         out.print_error(&format!("changes that the source lacks are kept in {}", escaped(&kept)));
     }
-    Ok(())
 }
 
 fn is_worth_retrying(error: &MirrorError) -> bool {
@@ -201,13 +207,12 @@ async fn promote(cluster: &Cluster, out: Output, path: &str, force: bool) -> Res
     let standby = cluster.standbys().await?.into_iter().find(|standby| standby.path == path);
     let standby =
         standby.ok_or_else(|| usage(format!("{path} is not a standby; `cairn mirror status` lists them")))?;
-    if !force && standby.cycle.as_ref().is_some_and(|cycle| cycle.base.is_none()) {
-        return Err(Exit::Refused.because(format!(
-            "the first copy into {} is unfinished, so a promotion would leave it empty; finish the cycle, or use `--force`",
-            escaped(path)
-        )));
+    match if force { cluster.force_promote(path).await } else { cluster.promote(path).await } {
+        Err(ClientError::Master(MasterError::InvalidArgument(text))) if standby.is_in_first_copy() => {
+            return Err(Exit::Refused.because(text));
+        }
+        result => result?,
     }
-    cluster.promote(path).await?;
     out.print_text(&format!(
         "{} is now writable, with the state of {} ({} ago, snapshot {}){}",
         escaped(path),
