@@ -22,11 +22,12 @@ impl Writer {
             return;
         }
         self.accept_writes(cx);
+        // This comes first, because a full chunk holds back the data for the next one until it is settled.
+        self.schedule_seals(cx);
         self.send_records(cx);
         if self.fatal_error.is_some() {
             return;
         }
-        self.schedule_seals(cx);
         self.complete_with_last_chunk(cx);
         if self.is_completing || self.fatal_error.is_some() {
             return;
@@ -108,12 +109,15 @@ impl Writer {
         }
     }
 
-    /// Adds a chunk if the open ones have no room for the buffered data.
+    /// Adds a chunk if the open ones have no room for the data. A blocked write counts, because the window may
+    /// open only when the current chunk is fully committed, and the pipeline would then idle until the grant arrives.
     fn add_chunk_if_needed(&mut self, cx: &mut Context<'_>) {
         let are_lengths_known =
             self.streams.iter().all(|stream| stream.phase == Phase::Writing || stream.is_settled());
         let room: u64 = self.streams.iter().map(ChunkStream::room).sum();
-        if !are_lengths_known || self.streams.len() >= MAX_STREAMS || self.buffer.unsent() <= room {
+        let blocked_bytes = self.waiting.front().map_or(0, |(_, data)| data.len() as u64);
+        let needs_room = self.buffer.unsent() + blocked_bytes > room;
+        if !are_lengths_known || self.streams.len() >= MAX_STREAMS || !needs_room {
             return;
         }
         let mut due = cx.now;

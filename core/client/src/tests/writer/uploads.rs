@@ -110,6 +110,16 @@ fn next_chunk_is_opened_early_but_gets_no_data_while_the_length_before_it_is_unc
 }
 
 #[test]
+fn next_chunk_is_opened_for_a_blocked_write_before_the_window_has_room() {
+    let mut fixture = created(Cluster::config());
+    fixture.call(1, write(0..64));
+    fixture.respond(granted(1, 64));
+    assert_eq!(fixture.call(2, write(64..80)), [open_chunk(1, &[])]);
+    assert_eq!(fixture.respond(granted(2, 64)), [Open(2)]);
+    assert!(commit(&mut fixture, 1, 64).contains(&first_record(2, 64..80)));
+}
+
+#[test]
 fn at_most_three_chunks_are_in_progress() {
     let mut fixture = created(Cluster::config());
     fixture.call(1, write(0..35));
