@@ -23,6 +23,8 @@ pub(super) enum Event {
     JournalAdvanced { volume: u16, waiters: Vec<Waiter> },
     /// A journal rewrite has ended, so queued records can be written.
     JournalIdle { volume: u16 },
+    /// The chunk write of a record has ended after its journal records became durable.
+    RecordWritten { stream: StreamId, end: u64 },
     /// More bytes of an open replica are READY.
     StreamAdvanced { chunk: ChunkId },
     /// A stopped write stream has no disk operation in flight.

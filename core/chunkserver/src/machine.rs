@@ -7,6 +7,7 @@ use super::orders::job::JobEvent;
 use super::out::Continuation;
 use super::pipeline::{DataHeader, Incoming, OpenRequest, ReplicaFailure};
 use super::read::ReadContext;
+use super::replica::Replica;
 use super::request::{DecodeRequest, ReadRequest};
 use super::stream::gate::BatchPart;
 use super::{Chunkserver, ChunkserverCall, ChunkserverCallReply, pipeline};
@@ -79,7 +80,14 @@ impl Chunkserver {
             let unsealed = self.store.replicas.get(chunk).and_then(|replica| replica.unsealed.as_ref());
             unsealed.is_some_and(|unsealed| unsealed.grant.durability == Durability::Sync)
         };
+        let is_early = |chunk, record| {
+            let early = self.store.replicas.get(chunk).and_then(Replica::early_record);
+            early.is_some_and(|early| early.record == record)
+        };
         match self.cx.out.continuation(op) {
+            Some(Continuation::Appended { stream, record }) if is_early(&stream.chunk, *record) => {
+                DiskHint::Journaled
+            }
             // An `async` writer has chosen not to wait for the disk.
             Some(Continuation::Appended { stream, .. }) if is_sync(&stream.chunk) => DiskHint::Growing,
             Some(Continuation::Job { .. } | Continuation::ScrubData { .. }) => DiskHint::Uncached,
@@ -223,11 +231,10 @@ impl Chunkserver {
             AppendMessage::Failed { chunk, version, server, error } => {
                 pipeline::on_downstream_failed(env, &from, ReplicaFailure { chunk, version, server, error });
             }
-            AppendMessage::Committed { chunk, version, end, .. } => {
-                pipeline::on_upstream_committed(env, &from, chunk, version, end);
-            }
-            // These are sent only to writers.
-            AppendMessage::Placed { .. } | AppendMessage::Declined { .. } => {}
+            // Only writers need these. Earlier releases also send `Committed` downstream.
+            AppendMessage::Committed { .. }
+            | AppendMessage::Placed { .. }
+            | AppendMessage::Declined { .. } => {}
         }
     }
 

@@ -35,6 +35,7 @@ impl Chunkserver {
                 self.store.pump_journal(&mut self.cx, volume);
             }
             Event::JournalIdle { volume } => self.store.pump_journal(&mut self.cx, volume),
+            Event::RecordWritten { stream, end } => pipeline::on_ready(&mut self.read_context(), stream, end),
             Event::StreamAdvanced { chunk } => {
                 if self.jobs.is_catching_up(chunk) {
                     self.with_jobs(|jobs, env| jobs.on_stream_idle(env, chunk));

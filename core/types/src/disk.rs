@@ -130,6 +130,8 @@ pub enum DiskHint {
     CacheIfRepeated,
     /// A [`DiskRequest::Sync`] of the file follows this write, and nothing else waits for the write.
     SyncFollows,
+    /// A small write whose result is not needed before that of a concurrent [`DiskHint::SyncFollows`] write.
+    Journaled,
     /// As [`DiskHint::Uncached`], for a write to a file that keeps growing. If it grows beyond [`PREALLOCATED_FROM`], a
     /// [`DiskRequest::Truncate`] follows the last write, and frees any space that was allocated in advance.
     Growing,

@@ -3,7 +3,7 @@
 //! With `sync` durability the order is: directory entry durable and data written → file synced → journal
 //! record written → journal synced → READY. A crash before the last step has acknowledged nothing. After it,
 //! the journal has the length and the checksums, and the data was durable before them. For small writes the
-//! journal holds the data too, and the chunk file is not synced. With `async` durability there are no syncs,
+//! journal holds the data too, and the chunk file is not synced; see also `early_journal.rs`. With `async` durability there are no syncs,
 //! and both files stay in the page cache. Records are staged in order, so the READY length always ends on a
 //! record boundary.
 
@@ -11,6 +11,7 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use super::early_journal;
 use super::ready::acknowledge_again;
 use crate::context::Context;
 use crate::event::{Event, Waiter};
@@ -209,6 +210,7 @@ pub(super) fn accept_record(cx: &mut Context, store: &mut Store, chunk: ChunkId,
         cx.out.send(next, message);
     }
     start_writes(cx, store, chunk);
+    early_journal::start(cx, store, chunk);
 }
 
 /// Starts writing the staged records, if the file has been created.
@@ -243,6 +245,7 @@ pub(crate) fn on_appended(
     for staged in stream.queue.iter_mut().filter(|staged| staged.record == record) {
         staged.written = true;
     }
+    early_journal::on_written(cx, store, id);
     advance(cx, store, id.chunk);
     resume_if_quiesced(cx, store, id.chunk);
 }

@@ -5,13 +5,13 @@
 //! jobs stop and end it, so the other steps are functions of the store.
 
 mod append;
+mod early_journal;
 mod ready;
 mod tail;
 
 pub(super) use self::append::{DataHeader, Incoming, on_append_synced, on_appended, on_created, on_data};
 pub(super) use self::ready::{
     ReplicaFailure, on_downstream_failed, on_downstream_ready, on_ready, on_stream_peer_lost,
-    on_upstream_committed,
 };
 pub(super) use self::tail::{gate_housekeeping, on_batch, on_measure, on_next, remove_from_gates};
 

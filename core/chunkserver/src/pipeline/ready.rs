@@ -34,6 +34,11 @@ pub(crate) fn on_ready(env: &mut ReadContext, id: StreamId, end: u64) {
     if stream.stopped {
         return;
     }
+    if let Some(early) = stream.early.as_mut().filter(|early| early.end == end) {
+        reached!("append.journaled_before_written");
+        early.is_durable = true;
+        return;
+    }
     if end > acknowledged {
         return invariant_violated!(env.cx.out, "{chunk} would be READY at {end}, beyond {acknowledged}");
     }
@@ -114,46 +119,12 @@ fn propagate_ready(env: &mut ReadContext, chunk: ChunkId) {
         stream.committed_record = record;
     }
     let record = stream.committed_record;
-    let committed = AppendMessage::Committed { chunk, version, end, record, everywhere };
     if !is_tail {
         let to = stream.upstream.clone();
-        return env.cx.out.send(to, committed);
+        return env.cx.out.send(to, AppendMessage::Committed { chunk, version, end, record, everywhere });
     }
     notify_gate_clients(env, chunk, version);
     append_batches(env, chunk, version);
-    // A record that was just forwarded carries the committed length. Otherwise send it now, so that every
-    // replica knows it.
-    let stream = env.store.replicas.get_mut(&chunk).and_then(|replica| replica.stream());
-    if let Some(stream) = stream.filter(|stream| stream.uncommitted.is_empty() && stream.forwarding)
-        && let Some(next) = stream.downstream.clone()
-    {
-        env.cx.out.send(next, committed);
-    }
-}
-
-/// Handles [`AppendMessage::Committed`] from the previous replica. It is sent downstream only for a file's
-/// tail.
-pub(crate) fn on_upstream_committed(
-    env: &mut ReadContext,
-    from: &Peer,
-    chunk: ChunkId,
-    version: ChunkVersion,
-    end: u64,
-) {
-    let Some(view) = env.store.replicas.stream_view(chunk).filter(|view| view.version == version) else {
-        return;
-    };
-    let StreamView { position, stream, .. } = view;
-    if position == 0 || stream.upstream != *from || stream.stopped {
-        return;
-    }
-    stream.committed = stream.committed.max(end.min(stream.staged_end));
-    if stream.forwarding
-        && let Some(next) = stream.downstream.clone()
-    {
-        let record = stream.next_record - 1;
-        env.cx.out.send(next, AppendMessage::Committed { chunk, version, end, record, everywhere: 0 });
-    }
 }
 
 /// Responds to a duplicate record by repeating the current acknowledgement, and no more than that (rule 10).

@@ -297,6 +297,7 @@ fn fenced_by_restart(store: &mut Store, volume: u16, replayed: Replayed, has_sid
         record: replayed.record,
         marks: replayed.marks,
         has_surplus: false,
+        is_journal_ahead: false,
         may_have_sidecar: has_sidecar || replayed.sealed.is_some(),
         stream: None,
     };

@@ -106,6 +106,9 @@ pub(super) struct Unsealed {
     pub(super) marks: WriterSequences,
     /// The file may be longer than the acknowledged length.
     pub(super) has_surplus: bool,
+    /// The journal may have a longer length, from an early record whose chunk write failed. Replay would then
+    /// ignore a journaled seal.
+    pub(super) is_journal_ahead: bool,
     /// A failed seal or redo may have left a sidecar. The chunkserver must quarantine it before the journal
     /// forgets the replica: recovery would trust it, although the data may never have reached the file.
     pub(super) may_have_sidecar: bool,
@@ -212,6 +215,7 @@ impl Unsealed {
             record: 0,
             marks: WriterSequences::default(),
             has_surplus: false,
+            is_journal_ahead: false,
             may_have_sidecar: false,
             stream,
         }

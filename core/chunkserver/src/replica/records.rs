@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{Replica, Unsealed};
 use crate::journal::{Record, writer_sequences_record};
+use crate::stream::{EarlyRecord, StagedRecord};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant;
 use cairn_core_types::message::ReplicaState;
@@ -110,6 +111,7 @@ impl Replica {
             records.extend(writer_sequences_record(chunk, &unsealed.marks));
             records.extend(self.logged_records(chunk));
             records.push(self.ready(unsealed, chunk, 0));
+            records.extend(self.early_journal_records());
             if let Some(fence) = unsealed.fence {
                 records.push(Record::Fenced { chunk, fence });
             }
@@ -117,6 +119,35 @@ impl Replica {
         if self.state == ReplicaState::Damaged && !self.damage_is_transient {
             records.push(Record::Damaged { chunk, version: self.version });
         }
+        records
+    }
+
+    pub(crate) fn early_record(&self) -> Option<&EarlyRecord> {
+        self.unsealed.as_ref()?.stream.as_ref()?.early.as_deref()
+    }
+
+    /// Returns the records that extend the journaled prefix by the early record, unless the stream has stopped
+    /// and will never report it as READY.
+    pub(crate) fn early_journal_records(&self) -> Vec<Record> {
+        let Some(unsealed) = self.unsealed.as_ref() else { return Vec::new() };
+        let stream = unsealed.stream.as_ref().filter(|stream| stream.early.is_some() && !stream.stopped);
+        let Some(StagedRecord {
+            record,
+            offset,
+            end,
+            first_block,
+            crcs,
+            marks,
+            journal_copy: Some(bytes),
+            ..
+        }) = stream.and_then(|stream| stream.queue.front()).cloned()
+        else {
+            return Vec::new();
+        };
+        let (chunk, version) = (unsealed.grant.chunk, self.version);
+        let mut records = Vec::from_iter((!marks.is_empty()).then_some(Record::Marks { chunk, marks }));
+        records.push(Record::Bytes { chunk, version, offset, bytes });
+        records.push(Record::Ready { chunk, version, length: end, record, first_block, crcs });
         records
     }
 

@@ -220,6 +220,9 @@ impl Replicas {
     /// length.
     pub(crate) fn is_fully_journaled(&self, chunk: ChunkId, length: u64) -> bool {
         let Some(replica) = self.get(&chunk) else { return false };
+        if replica.unsealed.as_ref().is_some_and(|unsealed| unsealed.is_journal_ahead) {
+            return false;
+        }
         let is_fenced = replica.unsealed.as_ref().is_some_and(|u| u.stream.is_none() && u.fence_logged);
         replica.logged.is_some() && replica.stored == Stored::Durable && is_fenced && replica.length == length
     }

@@ -99,6 +99,7 @@ impl Store {
             && let Some(stream) = unsealed.stream.take()
         {
             unsealed.has_surplus = stream.staged_end > replica.length;
+            unsealed.is_journal_ahead = stream.early.is_some_and(|early| early.end > replica.length);
         }
         self.replicas.remove_open(chunk);
         records

@@ -18,12 +18,18 @@ impl Store {
     /// Returns whether a replica's written but unacknowledged data may be journaled instead of syncing the
     /// chunk file.
     pub(crate) fn can_journal_data(&self, cx: &Context, chunk: ChunkId) -> bool {
+        let Some(replica) = self.replicas.get(&chunk) else { return false };
+        let stream = replica.unsealed.as_ref().and_then(|unsealed| unsealed.stream.as_ref());
+        let bytes = stream.and_then(|stream| stream.small_bytes(replica.length));
+        bytes.is_some_and(|bytes| self.can_journal_bytes(cx, chunk, bytes))
+    }
+
+    /// Returns whether the journal takes this many more bytes of a replica.
+    pub(crate) fn can_journal_bytes(&self, cx: &Context, chunk: ChunkId, bytes: u64) -> bool {
         let Some(replica) = self.replicas.get(&chunk).filter(|r| r.stored() == Stored::Durable) else {
             return false;
         };
         let Some(unsealed) = replica.unsealed.as_ref() else { return false };
-        let Some(stream) = unsealed.stream.as_ref() else { return false };
-        let Some(bytes) = stream.small_bytes(replica.length) else { return false };
         let waiting = self.write_back[replica.volume].waiting_bytes();
         unsealed.grant.durability == Durability::Sync
             && bytes <= cx.setup.config.small_write_bytes

@@ -46,6 +46,9 @@ pub(super) struct Stream {
     /// The checksum of the partial block that ends at `staged_end`.
     pub(super) partial_block_crc: u32,
     pub(super) queue: VecDeque<StagedRecord>,
+    /// The first record of the queue, if it was journaled before its chunk write ended. It stays if that write
+    /// fails.
+    pub(super) early: Option<Box<EarlyRecord>>,
     /// The number of disk operations in flight.
     pub(super) ops_in_flight: u32,
     /// A sync of the chunk file is in flight.
@@ -83,6 +86,15 @@ pub(super) struct StagedRecord {
     pub(super) written: bool,
 }
 
+/// A small record that the journal has, although the acknowledged prefix does not include it yet.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct EarlyRecord {
+    pub(super) record: u64,
+    pub(super) end: u64,
+    /// Whether the journal has been synced since.
+    pub(super) is_durable: bool,
+}
+
 impl Stream {
     pub(super) fn new(upstream: Peer, downstream: Option<Peer>, replica_count: usize) -> Stream {
         Stream {
@@ -100,6 +112,7 @@ impl Stream {
             batch_end: 0,
             partial_block_crc: 0,
             queue: VecDeque::new(),
+            early: None,
             ops_in_flight: 0,
             syncing: false,
             ready_lengths: vec![0; replica_count],

@@ -1,5 +1,6 @@
 //! Tests of the journal.
 
+mod early_records;
 mod faults;
 mod replay;
 mod small_writes;

@@ -72,11 +72,10 @@ fn downstream_failure_ends_pacing_and_only_the_next_replica_stops_forwarding() {
 #[test]
 fn messages_from_another_peer_or_for_another_version_are_ignored() {
     let mut s = with_records(1);
-    for (downstream, upstream, version) in [(conn(1), conn(2), V1), (s.downstream(), conn(1), V2)] {
+    for (downstream, version) in [(conn(1), V1), (s.downstream(), V2)] {
         let (chunk, server, error) = (CHUNK, ServerId(102), ChunkError::NoSpace);
         s.receive(downstream.clone(), AppendMessage::Ready { chunk, version, ends: vec![90] });
         s.receive(downstream, AppendMessage::Failed { chunk, version, server, error });
-        s.receive(upstream, AppendMessage::Committed { chunk, version, end: 30, record: 1, everywhere: 0 });
     }
     s.lose(World::dial(1));
     assert_eq!((s.sent().len(), committed(&s)), (0, 0));
@@ -126,31 +125,6 @@ fn secondary_learns_the_committed_length_from_records_up_to_what_it_has() {
             assert_eq!(committed(&s), expected);
         }
     }
-}
-
-#[test]
-fn commit_from_upstream_is_recorded_and_passed_on() {
-    let commit = |s: &mut Server, end| {
-        s.clear();
-        s.receive(
-            conn(1),
-            AppendMessage::Committed { chunk: CHUNK, version: V1, end, record: 1, everywhere: 0 },
-        );
-        (committed(s), s.sent().len())
-    };
-    let mut s = with_records(1);
-    s.receive(
-        conn(1),
-        AppendMessage::Committed { chunk: CHUNK, version: V1, end: 30, record: 1, everywhere: 9 },
-    );
-    assert_eq!(s.sent(), ["cs2 committed 30 record 3 everywhere 0"]);
-    assert_eq!(commit(&mut s, 0), (30, 1));
-    s.fail_replica(2);
-    assert_eq!(commit(&mut s, 500), (90, 0));
-    assert_eq!(commit(&mut with_records(0), 30), (0, 0), "the primary decides what is committed");
-    let mut s = with_records(1);
-    s.append_range(9, 90..99);
-    assert_eq!(commit(&mut s, 30), (0, 0), "the stream has stopped");
 }
 
 #[test]
