@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::id::Peer;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
 use cairn_node::connection::{self, Budget, ConnectionError};
@@ -13,6 +14,7 @@ use cairn_node::dialer::sink;
 use cairn_node::log_limit::FailureThrottle;
 use cairn_node::mailbox::Mailbox;
 use cairn_node::outgoing::Inbox as _;
+use cairn_node::thread::MachineThread;
 
 use crate::entrance::{self, PortAuth};
 
@@ -21,17 +23,24 @@ pub(crate) async fn accept(
     listener: TcpListener,
     auth: Option<PortAuth>,
     mailbox: Mailbox<Chunkserver>,
+    thread: MachineThread,
     budget: Budget,
     max: u32,
 ) {
     let (arrivals, accepting) = entrance::open(listener, auth, "the data plane");
     tokio::select! {
-        () = serve(arrivals, mailbox, budget, max) => {}
+        () = serve(arrivals, mailbox, thread, budget, max) => {}
         never = accepting => match never {},
     }
 }
 
-async fn serve(mut arrivals: entrance::Arrivals, mailbox: Mailbox<Chunkserver>, budget: Budget, max: u32) {
+async fn serve(
+    mut arrivals: entrance::Arrivals,
+    mailbox: Mailbox<Chunkserver>,
+    thread: MachineThread,
+    budget: Budget,
+    max: u32,
+) {
     let slots = Arc::new(Semaphore::new(max.max(1) as usize));
     let mut connections = tokio::task::JoinSet::new();
     let limit_log = FailureThrottle::default();
@@ -45,9 +54,15 @@ async fn serve(mut arrivals: entrance::Arrivals, mailbox: Mailbox<Chunkserver>, 
         let Some(connection) = arrivals.served.recv().await else { return };
         let (mailbox, budget, protocol_error_log) =
             (mailbox.clone(), budget.clone(), protocol_error_log.clone());
-        connections.spawn(async move {
-            let caller = connection.caller().clone();
-            let (stream, mut unauthenticated_slot) = connection.into_parts();
+        let caller = connection.caller().clone();
+        let (mut stream, mut unauthenticated_slot) = connection.into_parts();
+        let thread_permit = thread.adopt(&mut stream);
+        let (runtime, budget) = match thread_permit {
+            Some(_) => (thread.runtime().clone(), budget.with_workers(Handle::current())),
+            None => (Handle::current(), budget),
+        };
+        let served = async move {
+            let _thread_permit = thread_permit;
             // An authenticated peer holds no limiter slot, so it cannot be evicted.
             let evicted = unauthenticated_slot.as_ref().map(|slot| slot.evicted.clone()).unwrap_or_default();
             let budget =
@@ -85,6 +100,7 @@ async fn serve(mut arrivals: entrance::Arrivals, mailbox: Mailbox<Chunkserver>, 
             }
             mailbox.lost(peer);
             drop(slot);
-        });
+        };
+        connections.spawn_on(served, &runtime);
     }
 }

@@ -1,8 +1,9 @@
-//! The master's gRPC services: unary calls, chunkserver sessions, Raft messages, health and reflection.
+//! The master's gRPC services: clients' calls, chunkserver sessions, Raft messages, health and reflection.
 //!
 //! To the state machine, each unary call is a separate connection that opens with the request and closes with
-//! the reply. A chunkserver's session stream is one connection for as long as it lasts.
+//! the reply. A stream is one connection for as long as it lasts.
 
+mod call_stream;
 mod peer_messages;
 mod registrar;
 mod session_gate;
@@ -23,10 +24,12 @@ use cairn_core::id::{ConnId, Peer};
 use cairn_core::message::{FromServer, MasterReply, Message};
 use cairn_core::wire::control::{self, MAX_CONTROL_BYTES, Rpc};
 use cairn_core::wire::proto;
+use cairn_node::calls::CALL_STREAM_PATH;
 use cairn_node::codec::Encoded;
 use cairn_node::mailbox::{Caller, Sink};
 use cairn_node::outgoing::{DEADLINE, Inbox, KEEPALIVE, SESSION_PATH};
 use cairn_node::raft_stream::PEER_MESSAGES_PATH;
+use cairn_node::thread::MachineThread;
 use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -43,6 +46,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use self::call_stream::CallStreams;
 pub(crate) use self::registrar::Registrar;
 use self::session_gate::SessionGate;
 use crate::entrance::{self, Admitted, PortAuth};
@@ -61,8 +65,8 @@ const MAX_QUEUED: usize = 65_536;
 
 /// The services for clients and chunkservers, which the health service covers.
 const SERVICES: [&str; 2] = ["cairn.v1.Master", "cairn.v1.MasterSession"];
-/// The service for Raft messages from other masters.
-const GROUP: &str = "cairn.v1.MasterGroup";
+/// The services that unauthenticated peers do not get: Raft messages from other masters, and streams of calls.
+const MEMBER_SERVICES: [&str; 2] = ["cairn.v1.MasterGroup", "cairn.v1.MasterCalls"];
 
 /// A listener with its security configuration.
 pub(crate) struct Port {
@@ -83,6 +87,7 @@ impl From<TcpListener> for Port {
 /// `pages` are served as plain HTTP/2.
 pub(crate) async fn serve(
     port: Port,
+    thread: MachineThread,
     inbox: Arc<dyn Inbox>,
     pages: axum::Router,
     ready: watch::Receiver<bool>,
@@ -115,19 +120,38 @@ pub(crate) async fn serve(
         unauthenticated::serve(connections(arrivals.unauthenticated), for_unauthenticated, stop.clone());
     let services = Services { calls, gate, stop: stop.clone(), max_message_bytes: MAX_CONTROL_BYTES };
     let routes = services.add_to(Routes::default().into_axum_router().merge(pages).into(), &SERVICES);
-    let served = Server::builder()
-        .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
-        .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
-        .add_routes(services.add_to(routes, &[GROUP]))
+    let routes = (services.add_to(routes, &MEMBER_SERVICES))
         .add_service(health_service)
         .add_service(reflection().build_v1().map_err(io::Error::other)?)
         // Older tools use this version.
-        .add_service(reflection().build_v1alpha().map_err(io::Error::other)?)
-        .serve_with_incoming_shutdown(connections(arrivals.served), stop.cancelled_owned());
+        .add_service(reflection().build_v1alpha().map_err(io::Error::other)?);
+    let server = |arrivals| {
+        Server::builder()
+            .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
+            .http2_keepalive_interval(Some(KEEPALIVE))
+            .http2_keepalive_timeout(Some(KEEPALIVE))
+            .add_routes(routes.clone())
+            .serve_with_incoming_shutdown(connections(arrivals), stop.clone().cancelled_owned())
+    };
+    let [(to_thread, for_thread), (to_pool, for_pool)] = [1; 2].map(mpsc::channel);
+    let mut served = arrivals.served;
+    let distribute = async {
+        while let Some(mut connection) = served.recv().await {
+            let server = if connection.move_to(&thread) { &to_thread } else { &to_pool };
+            // The servers may be stopping.
+            let _ = server.send(connection).await;
+        }
+        std::future::pending::<Infallible>().await
+    };
+    let mut on_thread = JoinSet::new();
+    on_thread.spawn_on(server(for_thread), thread.runtime());
+    let on_thread = async { on_thread.join_all().await.into_iter().collect::<Result<(), _>>() };
     tokio::select! {
-        ended = async { tokio::try_join!(served, unauthenticated_server) } => ended.map(drop).map_err(io::Error::other),
+        ended = async { tokio::try_join!(on_thread, server(for_pool), unauthenticated_server) } => {
+            ended.map(drop).map_err(io::Error::other)
+        }
         never = accepting => match never {},
+        never = distribute => match never {},
     }
 }
 
@@ -205,17 +229,19 @@ impl Service<axum::extract::Request> for Services {
         let grpc = |max_message_bytes| {
             Grpc::new(Encoded).apply_max_message_size_config(Some(max_message_bytes), None)
         };
-        let mut unary_grpc = grpc(self.calls.max_message_bytes);
-        let mut streaming_grpc = grpc(self.max_message_bytes);
+        let mut client_grpc = grpc(self.calls.max_message_bytes);
+        let mut server_grpc = grpc(self.max_message_bytes);
         match (Format::at(request.uri().path()), request.uri().path()) {
             (Some(format), _) => {
-                Box::pin(async move { Ok(unary_grpc.unary(Unary(services.calls, format), request).await) })
+                Box::pin(async move { Ok(client_grpc.unary(Unary(services.calls, format), request).await) })
             }
-            (_, SESSION_PATH) => {
-                Box::pin(async move { Ok(streaming_grpc.streaming(services, request).await) })
+            (_, CALL_STREAM_PATH) => {
+                let streams = CallStreams { calls: services.calls, stop: services.stop };
+                Box::pin(async move { Ok(client_grpc.streaming(streams, request).await) })
             }
+            (_, SESSION_PATH) => Box::pin(async move { Ok(server_grpc.streaming(services, request).await) }),
             (_, PEER_MESSAGES_PATH) => {
-                Box::pin(async move { Ok(streaming_grpc.client_streaming(services, request).await) })
+                Box::pin(async move { Ok(server_grpc.client_streaming(services, request).await) })
             }
             _ => Box::pin(std::future::ready(Ok(Status::unimplemented("unknown gRPC method").into_http()))),
         }
@@ -272,7 +298,7 @@ impl Calls {
         message: Message,
     ) -> Result<MasterReply, MasterError> {
         let Ok(_slot) = self.permits.try_acquire() else {
-            return Err(MasterError::Busy("too many requests in flight".into()));
+            return Err(too_many_calls());
         };
         let (reply, response) = oneshot::channel();
         let mut reply = Some(reply);
@@ -292,9 +318,17 @@ impl Calls {
         match tokio::time::timeout(DEADLINE, response).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(MasterError::Unavailable("it is shutting down".into())),
-            Err(_) => Err(MasterError::Unavailable(format!("no response within {} s", DEADLINE.as_secs()))),
+            Err(_) => Err(MasterError::Unavailable(no_response())),
         }
     }
+}
+
+fn too_many_calls() -> MasterError {
+    MasterError::Busy("too many requests in flight".into())
+}
+
+fn no_response() -> String {
+    format!("no response within {} s", DEADLINE.as_secs())
 }
 
 /// The codec for the request and reply of one RPC.
@@ -353,13 +387,13 @@ impl UnaryService<Bytes> for Unary {
     }
 }
 
-type ToServers = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
+type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 /// The service `MasterSession`.
 impl StreamingService<Bytes> for Services {
     type Response = Bytes;
-    type ResponseStream = ToServers;
-    type Future = std::future::Ready<Result<Response<ToServers>, Status>>;
+    type ResponseStream = Responses;
+    type Future = std::future::Ready<Result<Response<Responses>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
         let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();

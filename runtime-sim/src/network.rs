@@ -28,12 +28,13 @@
 //! - **Omitted records.** A writer skips a record and continues with the next ([`Link::omit_per_million`]).
 //! - **Intruder** (`network/intruder.rs`). An eavesdropper on plaintext traffic sends chunkservers requests
 //!   with no token, a modified or old one, one for another chunk or server, or a grant that was never issued.
-//! - **Unary calls**, as in gRPC. Each request to a master uses its own connection, which ends with the
-//!   response. If it breaks, the response is `MasterError::Unavailable`.
+//! - **Calls to a master** (`network/calls.rs`) share a stream, or are unary with a connection each. If the
+//!   connection breaks, each of its unanswered requests gets `MasterError::Unavailable`.
 //!
 //! Not modelled: backpressure (the state machines bound what they send), and reordering within a connection
 //! (TCP prevents it).
 
+mod calls;
 mod intruder;
 mod late_messages;
 mod teardown;
@@ -42,16 +43,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use cairn_core::access::{Proof, Role};
-use cairn_core::id::{Address, ConnId, Peer, RequestId};
+use cairn_core::id::{Address, ConnId, Peer};
 use cairn_core::message::{FromServer, Message};
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
 
+use self::calls::{CallStreams, Calls};
 use self::late_messages::Transmissions;
 use crate::event::{Event, LinkId};
 use crate::node::{MailboxItem, NodeIndex};
 use crate::options::Link;
-use crate::packet::{WirePacket, master_request};
+use crate::packet::WirePacket;
 use crate::record::{EventDetails, TraceEventId};
 use crate::world::State;
 
@@ -81,7 +83,8 @@ struct End {
 pub(crate) struct Connection {
     ends: [End; 2],
     address: Address,
-    unary: Option<RequestId>,
+    /// Present if it carries requests to a master.
+    calls: Option<Calls>,
     /// In-flight messages by sending end, each with its send event if events are recorded.
     in_flight: [VecDeque<(WirePacket, Option<TraceEventId>)>; 2],
     /// The number of arrivals that a partition or a stall held back, by sending end.
@@ -101,12 +104,12 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Creates a connection that the listening end has not seen yet.
-    fn new(ends: [End; 2], address: Address, unary: Option<RequestId>, earliest: Time) -> Connection {
+    fn new(ends: [End; 2], address: Address, calls: Option<Calls>, earliest: Time) -> Connection {
         Connection {
             broken: ends[1].is_closed,
             ends,
             address,
-            unary,
+            calls,
             in_flight: Default::default(),
             held: [0; 2],
             stalled: [false; 2],
@@ -130,6 +133,7 @@ pub(crate) struct Network {
     /// The nodes whose listening port is blocked.
     pub(crate) blocked: BTreeSet<NodeIndex>,
     pub(crate) corrupt_next: BTreeSet<(NodeIndex, NodeIndex)>,
+    call_streams: CallStreams,
     replay_log: late_messages::ReplayLog,
     captured_tokens: intruder::CapturedTokens,
     rng: Rng,
@@ -145,6 +149,7 @@ impl Network {
             cut: BTreeSet::new(),
             blocked: BTreeSet::new(),
             corrupt_next: BTreeSet::new(),
+            call_streams: CallStreams::new(seed),
             replay_log: late_messages::ReplayLog::default(),
             captured_tokens: intruder::CapturedTokens::default(),
             rng: Rng::stream(seed, "network"),
@@ -208,13 +213,15 @@ impl State {
                 self.transmit(now, link, 1, from, packet, send_event);
             }
             Peer::Dial(address) => {
-                let unary = master_request(message);
-                let existing = if unary.is_some() {
-                    None
-                } else {
-                    self.nodes[usize::from(from)].outgoing_links.get(&address).copied()
+                let link = match message {
+                    Message::MasterRequest { request, .. } => {
+                        self.link_for_call(now, from, address, *request)
+                    }
+                    _ => match self.nodes[usize::from(from)].outgoing_links.get(&address) {
+                        Some(link) => *link,
+                        None => self.dial(now, from, address, None),
+                    },
                 };
-                let link = existing.unwrap_or_else(|| self.dial(now, from, address, unary));
                 let packet = WirePacket::encode(message);
                 let to = self.network.connections.get(&link).map(|connection| connection.ends[1].node);
                 if let Some(to) = to
@@ -248,7 +255,7 @@ impl State {
         Some(recorder.effect(now, from, EventDetails::Sent { to, message: Box::new(message.clone()) }))
     }
 
-    fn dial(&mut self, now: Time, from: NodeIndex, address: Address, unary: Option<RequestId>) -> LinkId {
+    fn dial(&mut self, now: Time, from: NodeIndex, address: Address, calls: Option<Calls>) -> LinkId {
         let link = self.network.next_link;
         self.network.next_link += 1;
         let target = self.by_name.get(&*address.0).copied();
@@ -260,11 +267,12 @@ impl State {
             End { node: from, incarnation: incarnation(from), is_closed: false },
             End { node: to, incarnation: incarnation(to), is_closed: target.is_none() },
         ];
-        let connection = Connection::new(ends, address.clone(), unary, now + outbound + inbound);
-        self.network.connections.insert(link, connection);
-        if unary.is_none() {
-            self.nodes[usize::from(from)].outgoing_links.insert(address, link);
+        if calls.is_none() {
+            self.nodes[usize::from(from)].outgoing_links.insert(address.clone(), link);
         }
+        self.network
+            .connections
+            .insert(link, Connection::new(ends, address, calls, now + outbound + inbound));
         if target.is_none() {
             self.events.at(now + outbound + inbound, Event::Lost { link, end: 0 });
         } else {
@@ -382,8 +390,14 @@ impl State {
         } else {
             Peer::Dial(connection.address.clone())
         };
-        if side == 1 && connection.unary.is_some() {
-            self.network.connections.remove(&link);
+        if let (Some(calls), Message::MasterReply { request, .. }) = (&mut connection.calls, &message) {
+            // An earlier reply may have answered all attempts.
+            if !calls.unanswered.remove(request) {
+                return;
+            }
+            if !calls.is_stream {
+                self.network.connections.remove(&link);
+            }
         }
         self.deliver(target.node, MailboxItem::Message { peer, sender: source.node, message, send_event });
     }

@@ -2,7 +2,6 @@
 //! wire format.
 
 use bytes::Bytes;
-use cairn_core::id::RequestId;
 use cairn_core::message::Message;
 use cairn_core::wire::control::{decode_control, encode_control};
 use cairn_core::wire::frame;
@@ -77,13 +76,5 @@ impl WirePacket {
             },
             WirePacket::End => None,
         }
-    }
-}
-
-/// Returns the request id if the message is a request to a master.
-pub(crate) fn master_request(message: &Message) -> Option<RequestId> {
-    match message {
-        Message::MasterRequest { request, .. } => Some(*request),
-        _ => None,
     }
 }

@@ -219,7 +219,11 @@ impl OpenTails {
     /// and [`partial_reply`] may replace the error.
     pub(super) fn fail_length_queries(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
         let needs_length = |query: &LengthQuery| {
-            query.pending_tails.contains(&chunk) && !matches!(query.request.body, MasterRequest::List { .. })
+            query.pending_tails.contains(&chunk)
+                && !matches!(
+                    query.request.body,
+                    MasterRequest::List { .. } | MasterRequest::OpenDirectory { .. }
+                )
         };
         for (_, query) in self.length_queries.extract_if(.., |_, query| needs_length(query)) {
             out.push(ComponentEvent::RespondToRead(query.request, Some(error.clone())));

@@ -144,7 +144,10 @@ impl ClusterBuilder {
             *notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
         // The task needs no supervision: once the client has halted, every call fails with `Closed`.
-        drop(environment::run(Client::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest()), node));
+        tokio::spawn(environment::run(
+            Client::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest()),
+            node,
+        ));
         let config = options.tuning;
         let recent = Mutex::default();
         let level = KnownLevel::default();

@@ -14,6 +14,7 @@ use cairn_core_types::message::Message;
 use cairn_core_types::wire::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use cairn_trust::Stream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::buffer::Pool;
@@ -23,6 +24,8 @@ const READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Limits on the frames and bytes of one vectored write.
 const BATCH_FRAMES: usize = 32;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
+/// Larger payloads and batches are copied, checksummed and encrypted on the thread pool, if the budget names one.
+const BULK_BYTES: usize = 256 * 1024;
 /// A started frame must be complete, and a write must make progress, within this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a payload waits for memory before its connection is closed. This is shorter than the writers'
@@ -38,6 +41,8 @@ pub struct Budget {
     /// Whether a payload in the first frame is rejected. The sender is not yet authenticated then, and a
     /// frame that opens a chunk has no payload.
     is_unauthenticated: bool,
+    /// The runtime for bulk data, if the connection is served by a state machine's own thread.
+    workers: Option<Handle>,
 }
 
 impl Budget {
@@ -54,6 +59,7 @@ impl Budget {
             total: Some(Arc::new(Semaphore::new(bytes(total)))),
             per_connection: bytes(per_connection),
             is_unauthenticated: false,
+            workers: None,
         }
     }
 
@@ -65,7 +71,13 @@ impl Budget {
             total: None,
             per_connection: Semaphore::MAX_PERMITS,
             is_unauthenticated: false,
+            workers: None,
         }
+    }
+
+    /// Returns the same budget for connections that hand bulk data to `workers`.
+    pub fn with_workers(self, workers: Handle) -> Budget {
+        Budget { workers: Some(workers), ..self }
     }
 
     /// Returns the same budget for a connection whose peer is not yet authenticated.
@@ -117,7 +129,7 @@ fn serve_halves(
     deliver: Box<dyn FnMut(Message) + Send>,
 ) -> Pin<Box<dyn Future<Output = Result<(), ConnectionError>> + Send>> {
     Box::pin(async move {
-        let mut writer = AbortOnDrop(tokio::spawn(write_frames(write_half, queue)));
+        let mut writer = AbortOnDrop(tokio::spawn(write_frames(write_half, queue, budget.workers.clone())));
         let mut reading = pin!(read_frames(read_half, &budget, deliver));
         std::future::poll_fn(|cx| {
             if let Poll::Ready(result) = reading.as_mut().poll(cx) {
@@ -138,15 +150,32 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
+/// Runs the transfer of `bytes`, on the `workers` if it is bulk data.
+async fn transfer<T: Send + 'static>(
+    bytes: usize,
+    workers: Option<&Handle>,
+    work: impl Future<Output = Result<T, ConnectionError>> + Send + 'static,
+) -> Result<T, ConnectionError> {
+    match workers.filter(|_| bytes >= BULK_BYTES) {
+        Some(workers) => {
+            (&mut AbortOnDrop(workers.spawn(work)).0).await.unwrap_or(Err(ConnectionError::Closed))
+        }
+        None => work.await,
+    }
+}
+
+async fn unless_stalled<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, ConnectionError> {
+    Ok(tokio::time::timeout(STALL_TIMEOUT, work).await.map_err(|_| ConnectionError::Stalled)??)
+}
+
 /// Delivers frames as messages until the stream ends or a frame is invalid.
-pub async fn read_frames(
-    stream: impl AsyncRead + Unpin,
+async fn read_frames(
+    stream: impl AsyncRead + Send + Unpin + 'static,
     budget: &Budget,
     mut deliver: impl FnMut(Message) + Send,
 ) -> Result<(), ConnectionError> {
     let mut stream = BufReader::with_capacity(READ_AHEAD_BYTES, stream);
     let connection_budget = Arc::new(Semaphore::new(budget.per_connection));
-    let mut header = Vec::new();
     let mut is_unauthenticated = budget.is_unauthenticated;
     loop {
         let mut prefix = [0; PREFIX_BYTES];
@@ -155,49 +184,31 @@ pub async fn read_frames(
         if prefix_length == 0 {
             return Err(ConnectionError::Closed);
         }
-        let frame = read_frame(
-            &mut stream,
-            &prefix[..prefix_length],
-            &mut header,
-            budget,
-            &connection_budget,
-            is_unauthenticated,
-        );
-        is_unauthenticated = false;
-        deliver(tokio::time::timeout(STALL_TIMEOUT, frame).await.map_err(|_| ConnectionError::Stalled)??);
-    }
-}
-
-async fn read_frame(
-    stream: &mut (impl AsyncRead + Unpin),
-    first_bytes: &[u8],
-    header: &mut Vec<u8>,
-    budget: &Budget,
-    connection_budget: &Arc<Semaphore>,
-    is_unauthenticated: bool,
-) -> Result<Message, ConnectionError> {
-    let mut prefix = [0; PREFIX_BYTES];
-    prefix[..first_bytes.len()].copy_from_slice(first_bytes);
-    stream.read_exact(&mut prefix[first_bytes.len()..]).await?;
-    let prefix = Prefix::parse(&prefix)?;
-    if is_unauthenticated && prefix.payload_length() > 0 {
-        return Err(FrameError::Malformed.into());
-    }
-    header.resize(prefix.header_length(), 0);
-    stream.read_exact(header).await?;
-    let payload = match prefix.payload_length() {
-        0 => Bytes::new(),
-        length => {
-            let permits =
-                tokio::time::timeout(BUDGET_TIMEOUT, permits(length as u32, budget, connection_budget))
-                    .await
-                    .map_err(|_| ConnectionError::Budget)?;
-            let mut buffer = budget.pool.take(length);
-            stream.read_exact(buffer.space()).await?;
-            buffer.freeze(permits)
+        unless_stalled(stream.read_exact(&mut prefix[prefix_length..])).await?;
+        let prefix = Prefix::parse(&prefix)?;
+        let length = prefix.payload_length();
+        if std::mem::take(&mut is_unauthenticated) && length > 0 {
+            return Err(FrameError::Malformed.into());
         }
-    };
-    Ok(frame::finish(prefix, header, payload)?)
+        let mut header = vec![0; prefix.header_length()];
+        unless_stalled(stream.read_exact(&mut header)).await?;
+        if length == 0 {
+            deliver(frame::finish(prefix, &header, Bytes::new())?);
+            continue;
+        }
+        let permits =
+            tokio::time::timeout(BUDGET_TIMEOUT, permits(length as u32, budget, &connection_budget))
+                .await
+                .map_err(|_| ConnectionError::Budget)?;
+        let mut buffer = budget.pool.take(length);
+        let read_payload = async move {
+            unless_stalled(stream.read_exact(buffer.space())).await?;
+            Ok((stream, frame::finish(prefix, &header, buffer.freeze(permits))?))
+        };
+        let message;
+        (stream, message) = transfer(length, budget.workers.as_ref(), read_payload).await?;
+        deliver(message);
+    }
 }
 
 type Permits = [Option<OwnedSemaphorePermit>; 2];
@@ -213,23 +224,22 @@ async fn permits(bytes: u32, budget: &Budget, connection_budget: &Arc<Semaphore>
 }
 
 /// Writes messages as frames until the queue is closed.
-pub async fn write_frames(
-    mut stream: impl AsyncWrite + Unpin,
+async fn write_frames(
+    mut stream: impl AsyncWrite + Send + Unpin + 'static,
     mut queue: mpsc::UnboundedReceiver<Message>,
+    workers: Option<Handle>,
 ) -> Result<(), ConnectionError> {
-    let mut parts: Vec<Bytes> = Vec::new();
     while let Some(first) = queue.recv().await {
+        let mut parts = Vec::new();
         let mut length = push_frame(&mut parts, &first)?;
         while length < BATCH_BYTES && parts.len() < 2 * BATCH_FRAMES {
             let Ok(message) = queue.try_recv() else { break };
             length += push_frame(&mut parts, &message)?;
         }
-        write_all(&mut stream, &mut parts).await?;
-        // TLS buffers data that the kernel did not accept immediately.
-        tokio::time::timeout(STALL_TIMEOUT, stream.flush()).await.map_err(|_| ConnectionError::Stalled)??;
+        let write_batch = async move { write_all(&mut stream, &parts).await.map(|()| stream) };
+        stream = transfer(length, workers.as_ref(), write_batch).await?;
     }
-    tokio::time::timeout(STALL_TIMEOUT, stream.shutdown()).await.map_err(|_| ConnectionError::Stalled)??;
-    Ok(())
+    unless_stalled(stream.shutdown()).await
 }
 
 fn push_frame(parts: &mut Vec<Bytes>, message: &Message) -> Result<usize, ConnectionError> {
@@ -242,23 +252,17 @@ fn push_frame(parts: &mut Vec<Bytes>, message: &Message) -> Result<usize, Connec
     Ok(length)
 }
 
-async fn write_all(
-    stream: &mut (impl AsyncWrite + Unpin),
-    parts: &mut Vec<Bytes>,
-) -> Result<(), ConnectionError> {
+async fn write_all(stream: &mut (impl AsyncWrite + Unpin), parts: &[Bytes]) -> Result<(), ConnectionError> {
     let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
     let mut remaining = &mut slices[..];
     while !remaining.is_empty() {
-        match tokio::time::timeout(STALL_TIMEOUT, stream.write_vectored(remaining))
-            .await
-            .map_err(|_| ConnectionError::Stalled)??
-        {
+        match unless_stalled(stream.write_vectored(remaining)).await? {
             0 => return Err(ConnectionError::Closed),
             written => IoSlice::advance_slices(&mut remaining, written),
         }
     }
-    parts.clear();
-    Ok(())
+    // TLS buffers data that the kernel did not accept immediately.
+    unless_stalled(stream.flush()).await
 }
 
 #[cfg(test)]
@@ -305,9 +309,10 @@ mod tests {
             queue.send(message.clone()).unwrap();
         }
         drop(queue);
-        let writer = tokio::spawn(write_frames(local, receiver));
+        let writer = tokio::spawn(write_frames(local, receiver, Some(Handle::current())));
         let mut received = Vec::new();
-        let result = read_frames(remote, &Budget::new(1 << 30, 1 << 30), collect(&mut received)).await;
+        let budget = Budget::new(1 << 30, 1 << 30).with_workers(Handle::current());
+        let result = read_frames(remote, &budget, collect(&mut received)).await;
         assert!(matches!(result, Err(ConnectionError::Closed)), "{result:?}");
         assert!(received == sent);
         writer.await.unwrap().unwrap();
@@ -320,7 +325,7 @@ mod tests {
         for record in 1..=3 {
             queue.send(data(record, 1 << 20)).unwrap();
         }
-        let _writer = tokio::spawn(write_frames(local, receiver));
+        let _writer = tokio::spawn(write_frames(local, receiver, None));
         let mut received = Vec::new();
         let budget = Budget::new(2 << 20, 1 << 30);
         let result = read_frames(remote, &budget, collect(&mut received)).await;

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::time::Instant;
 
 use cairn_core_types::disk::{DiskError, DiskRequest};
@@ -12,6 +13,7 @@ use cairn_core_types::machine::{Effect, Effects, Input, Level, Machine};
 use cairn_core_types::message::{FromServer, Message};
 use cairn_core_types::time::{Time, UnixMs, WallClock};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Sleep, sleep_until};
 
 use super::connection::Budget;
 use super::dialer::Dialer;
@@ -70,6 +72,8 @@ pub struct Node<M: Machine> {
     pub mailbox: Mailbox<M>,
     events: mpsc::UnboundedReceiver<Event<M>>,
     consecutive_inputs: u32,
+    /// Most inputs postpone the state machine's timer. This one then fires early and is set again, which is cheaper.
+    timer: Option<Pin<Box<Sleep>>>,
     wall: Option<WallWatch<M>>,
     /// The input that is held back while a clock update is delivered.
     deferred: Option<Next<M::Request>>,
@@ -103,6 +107,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             mailbox,
             events,
             consecutive_inputs: 0,
+            timer: None,
             wall: None,
             deferred: None,
             conns: HashMap::new(),
@@ -243,10 +248,21 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
                 return Next::Due;
             }
             let event = match wake {
-                Some(at) => match tokio::time::timeout_at(self.clock.instant(at), self.events.recv()).await {
-                    Ok(event) => event,
-                    Err(_) => return Next::Due,
-                },
+                Some(at) => {
+                    let deadline = self.clock.instant(at);
+                    let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+                    if timer.is_elapsed() || timer.deadline() > deadline {
+                        timer.as_mut().reset(deadline);
+                    }
+                    tokio::select! {
+                        biased;
+                        event = self.events.recv() => event,
+                        () = timer.as_mut() => match timer.deadline() < deadline {
+                            true => continue,
+                            false => return Next::Due,
+                        },
+                    }
+                }
                 None => self.events.recv().await,
             };
             match event.map(|event| self.admit(event)) {
@@ -402,22 +418,18 @@ pub enum End {
     Halted { reason: String, failed: bool },
 }
 
-/// Runs `machine` on its own task until it stops or halts.
-pub fn run<M>(mut machine: M, mut node: Node<M>) -> tokio::task::JoinHandle<End>
+/// Runs `machine` until it stops or halts.
+pub async fn run<M>(mut machine: M, mut node: Node<M>) -> End
 where
-    M: Machine + Send + Sync + 'static,
-    M::Request: Send + Sync + std::fmt::Debug + 'static,
-    M::Response: Send + 'static,
+    M: Machine<Request: Send, Response: Send> + 'static,
 {
-    tokio::spawn(async move {
-        let end = drive(&mut machine, &mut node).await;
-        // Close the connections and stop the disk threads before the end is reported.
-        drop(node);
-        match end {
-            None => End::Stopped,
-            Some((reason, failed)) => End::Halted { reason, failed },
-        }
-    })
+    let end = drive(&mut machine, &mut node).await;
+    // Close the connections and stop the disk threads before the end is reported.
+    drop(node);
+    match end {
+        None => End::Stopped,
+        Some((reason, failed)) => End::Halted { reason, failed },
+    }
 }
 
 #[cfg(test)]
@@ -454,7 +466,7 @@ mod tests {
             runtime.block_on(async {
                 let node = Node::new("busy".into(), Budget::unlimited(), Membership::None);
                 let mailbox = node.mailbox.clone();
-                let machine = run(Busy, node);
+                let machine = tokio::spawn(run(Busy, node));
                 let answered = mailbox.call(()).await.is_ok();
                 mailbox.stop();
                 machine.await.unwrap();

@@ -3,6 +3,7 @@
 #![allow(missing_docs, reason = "only this project uses it")]
 
 pub mod buffer;
+pub mod calls;
 pub mod codec;
 pub mod conn_limit;
 pub mod connection;
@@ -18,3 +19,4 @@ pub mod outgoing;
 pub mod raft_stream;
 pub mod silence;
 pub mod socket;
+pub mod thread;

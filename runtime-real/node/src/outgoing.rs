@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{Address, ConnId, Peer, RequestId};
-use cairn_core_types::message::{FromServer, MasterReply, Message};
-use cairn_core_types::wire::control::{self, MAX_CONTROL_BYTES, Rpc};
-use cairn_core_types::wire::proto::{self, master_request::Body};
+use cairn_core_types::message::{FromServer, Message};
+use cairn_core_types::wire::control::{self, MAX_CONTROL_BYTES};
+use cairn_core_types::wire::proto;
 use cairn_trust::Stream;
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
@@ -26,6 +26,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
+use super::calls::MasterCalls;
 use super::codec::Encoded;
 use super::log_limit::FailureThrottle;
 use super::mailbox::{Caller, Sink};
@@ -37,12 +38,8 @@ use super::silence::Silence;
 pub const DEADLINE: Duration = Duration::from_secs(60);
 /// The ping interval and the ping timeout of an idle connection. A dead peer is detected after their sum.
 pub const KEEPALIVE: Duration = Duration::from_secs(5);
-/// Longer than `DEADLINE`, so that the server times out first and reports the reason.
-const CALL_TIMEOUT: Duration = DEADLINE.saturating_add(Duration::from_secs(3));
 /// Maximum messages queued for the master. A session that falls further behind is closed.
 const MAX_QUEUED: usize = 16_384;
-/// Part of tonic's error for a plain HTTP response.
-const NO_GRPC: &str = "grpc-status header missing";
 /// The call that opens a chunkserver's session.
 pub const SESSION_PATH: &str = "/cairn.v1.MasterSession/RegisterDataNode";
 
@@ -63,7 +60,7 @@ pub trait Inbox: Send + Sync + 'static {
 pub struct Outgoing<I> {
     inbox: Arc<I>,
     membership: Membership,
-    channels: HashMap<Address, Channel>,
+    calls: HashMap<Address, MasterCalls>,
     sessions: HashMap<Address, Session>,
     /// Limits the logging of connection failures per master, across sessions.
     failure_log: HashMap<Address, Arc<FailureThrottle>>,
@@ -90,7 +87,7 @@ impl<I: Inbox> Outgoing<I> {
             inbox: Arc::new(inbox),
             peer_streams: PeerStreams::new(membership.clone()),
             membership,
-            channels: HashMap::new(),
+            calls: HashMap::new(),
             sessions: HashMap::new(),
             failure_log: HashMap::new(),
             silence: Silence::default(),
@@ -121,14 +118,10 @@ impl<I: Inbox> Outgoing<I> {
     }
 
     fn call(&mut self, address: Address, request: RequestId, proto: proto::MasterRequest) {
-        let channel = match self.channels.get(&address) {
-            Some(channel) => Ok(channel.clone()),
-            None => channel(&address, &self.membership),
-        };
-        if let Ok(channel) = &channel {
-            self.channels.insert(address.clone(), channel.clone());
-        }
-        call(address, channel, self.inbox.clone(), self.silence.clone(), request, proto);
+        let calls = self.calls.entry(address).or_insert_with_key(|address| {
+            MasterCalls::new(address, &self.membership, self.inbox.clone(), self.silence.clone())
+        });
+        calls.send(request, proto);
     }
 
     fn send_on_session(&mut self, address: Address, message: FromServer) {
@@ -186,78 +179,7 @@ impl Service<Uri> for MasterConnector {
     }
 }
 
-/// Like [`open_session`], this is not generic, so its task is compiled once in this crate instead of in every
-/// dependent one.
-fn call(
-    address: Address,
-    channel: Result<Channel, Status>,
-    inbox: Arc<dyn Inbox>,
-    silence: Silence,
-    request: RequestId,
-    proto: proto::MasterRequest,
-) {
-    silence.on_request(&address);
-    tokio::spawn(async move {
-        let result = send_request(channel, proto).await.map_err(|error| match error {
-            MasterError::Protocol(text) if text.contains(NO_GRPC) => {
-                MasterError::Protocol(format!("{address} is not a Cairn master's gRPC port"))
-            }
-            error => error,
-        });
-        silence.on_response(&address, &result);
-        inbox.message(Peer::Dial(address), Message::MasterReply { request, result });
-    });
-}
-
-async fn send_request(
-    channel: Result<Channel, Status>,
-    request: proto::MasterRequest,
-) -> Result<MasterReply, MasterError> {
-    let channel = channel.map_err(|status| to_master_error(&status))?;
-    let (path, request, decode_reply) = encode_call(request)?;
-    decode_reply(unary(channel, path, request).await?)
-}
-
-/// Returns the path of a request's RPC, the encoded request and the decoder of its reply.
-pub fn encode_call(
-    request: proto::MasterRequest,
-) -> Result<(&'static str, Bytes, ReplyDecoder), MasterError> {
-    macro_rules! dispatch {
-        ($($rpc:ident($request:ident)),*) => {
-            match request.body {
-                $(Some(Body::$rpc(request)) => {
-                    Ok((<proto::$request as Rpc>::PATH, request.encode_to_vec().into(), reply::<proto::$request>))
-                })*
-                None => Err(MasterError::Protocol("empty request".into())),
-            }
-        };
-    }
-    cairn_core_types::each_rpc!(dispatch)
-}
-
-/// Decodes the reply of one RPC.
-pub type ReplyDecoder = fn(Bytes) -> Result<MasterReply, MasterError>;
-
-fn reply<R: Rpc>(bytes: Bytes) -> Result<MasterReply, MasterError> {
-    let protocol = |text: String| MasterError::Protocol(text);
-    let reply = R::Reply::decode(bytes).map_err(|error| protocol(error.to_string()))?;
-    R::reply_from_proto(reply).unwrap_or_else(|error| Err(protocol(error.to_string())))
-}
-
-async fn unary(channel: Channel, path: &'static str, request: Bytes) -> Result<Bytes, MasterError> {
-    let mut grpc = Grpc::new(channel).max_decoding_message_size(MAX_CONTROL_BYTES);
-    let call = async {
-        grpc.ready().await.map_err(|error| Status::unavailable(root_cause(&error)))?;
-        grpc.unary(Request::new(request), PathAndQuery::from_static(path), Encoded).await
-    };
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) => Err(to_master_error(&status)),
-        Err(_) => Err(MasterError::Unavailable(format!("no response within {} s", CALL_TIMEOUT.as_secs()))),
-    }
-}
-
-fn to_master_error(status: &Status) -> MasterError {
+pub(super) fn to_master_error(status: &Status) -> MasterError {
     let text = match std::error::Error::source(status) {
         Some(cause) => root_cause(cause),
         None => status.message().to_owned(),
@@ -281,6 +203,7 @@ pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     chain.last().map_or_else(String::new, ToString::to_string)
 }
 
+/// This is not generic, so its task is compiled once in this crate instead of in every dependent one.
 fn open_session(
     address: Address,
     channel: Result<Channel, Status>,

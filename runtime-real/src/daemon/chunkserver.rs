@@ -11,7 +11,9 @@ use cairn_core::id::Address;
 use cairn_core::message::Medium;
 
 use super::listen::{bind, bind_optional, check_listen, check_optional};
-use super::{Boxed, Handle, Health, MachineHandle, StartError, credentials, ended, serving, with_disks};
+use super::{
+    Boxed, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread, with_disks,
+};
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
@@ -132,18 +134,23 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let masters = options.masters.iter().map(String::as_str);
     let readiness =
         Readiness::new(Subject::Chunkserver, &setup.address.0, masters, server_auth.membership.clone());
-    let environment = Node::new(node.clone(), budget.clone(), server_auth.membership);
+    let environment = Node::new(
+        node.clone(),
+        budget.clone().with_workers(tokio::runtime::Handle::current()),
+        server_auth.membership,
+    );
     let environment =
         with_disks(environment, directories, options.disk_threads, |server: &Chunkserver, op, _| {
             server.disk_hint(op)
         })?;
     let mailbox = environment.mailbox.clone();
-    let machine =
-        environment::run(Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest()), environment);
+    let thread = start_thread("chunkserver")?;
+    let machine = Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest());
+    let machine = thread.spawn(environment::run(machine, environment));
     let machine_handle: Arc<dyn MachineHandle> = Arc::new(mailbox.clone());
     let share = Share::of_listener();
     let connections = options.connections.min(u32::try_from(share.size()).unwrap_or(u32::MAX));
-    let accept = data_plane::accept(listener, server_auth.auth, mailbox, budget, connections);
+    let accept = data_plane::accept(listener, server_auth.auth, mailbox, thread, budget, connections);
     let accept = async move {
         let _share = share;
         accept.await;

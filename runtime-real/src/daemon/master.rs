@@ -15,7 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::credentials::ROOT_INVITATION;
 use super::listen::{bind, bind_optional, check_listen, check_optional};
-use super::{Boxed, Handle, Health, MachineHandle, StartError, credentials, ended, serving, with_disks};
+use super::{
+    Boxed, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread, with_disks,
+};
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
 use crate::grpc::{Port, Registrar};
@@ -118,8 +120,9 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     })?;
     let auditor = audit::open_log(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit log", error })?;
-    let machine =
-        environment::run(Master::new(setup), node.with_wall_clock(wall, MasterCall::Clock).audited(auditor));
+    let thread = start_thread("master")?;
+    let node = node.with_wall_clock(wall, MasterCall::Clock).audited(auditor);
+    let machine = thread.spawn(environment::run(Master::new(setup), node));
     let machine_handle: Arc<dyn MachineHandle> = Arc::new(mailbox.clone());
     let observer = Arc::new(Observer::new(membership.clone()));
     let inbox = Arc::new(mailbox.clone());
@@ -139,7 +142,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         // Aborting this task ends the connections' tasks too.
         let stop = CancellationToken::new();
         let _stop = stop.clone().drop_guard();
-        if let Err(error) = grpc::serve(port, inbox, pages, ready, stop).await {
+        if let Err(error) = grpc::serve(port, thread, inbox, pages, ready, stop).await {
             tracing::error!("gRPC: {error}");
         }
     };

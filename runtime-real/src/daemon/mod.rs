@@ -26,6 +26,7 @@ use crate::config::ConfigError;
 use crate::directory::DataDir;
 use crate::disk::Disks;
 use cairn_node::environment::{End, Node};
+use cairn_node::thread::MachineThread;
 
 pub use chunkserver::ChunkserverDaemon;
 pub use credentials::{CA_FILE, IDENTITY, ROOT_INVITATION};
@@ -116,11 +117,16 @@ fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
     let disks = Disks::start(directories, threads, Arc::new(move |op, result| mailbox.disk_done(op, result)))
         .map_err(|error| StartError::System { what: "starting disk threads", error })?;
     Ok(node.with_disk(Box::new(move |batch, machine| {
-        for (op, request) in batch.drain(..) {
+        disks.submit(batch.drain(..).map(|(op, request)| {
             let hint = hint(machine, op, &request);
-            disks.submit(op, request, hint);
-        }
+            (op, request, hint)
+        }));
     })))
+}
+
+fn start_thread(name: &str) -> Result<MachineThread, StartError> {
+    MachineThread::start(name)
+        .map_err(|error| StartError::System { what: "starting the state machine's thread", error })
 }
 
 /// Describes where `/health` and `/metrics` are served, for the log.

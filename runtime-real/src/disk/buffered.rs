@@ -1,11 +1,11 @@
 //! Reads and writes through the page cache.
 
 use std::fs::File;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
-use rustix::io::retry_on_intr;
+use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
 /// The maximum number of buffers in one vectored write. The kernel allows 1,024.
 const MAX_IO_VECTORS: usize = 256;
@@ -22,6 +22,12 @@ pub(super) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<us
         }
     }
     Ok(filled)
+}
+
+/// Fills `buffer` if the page cache has the whole range, and returns whether it did.
+pub(super) fn read_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
+    let length = buffer.len();
+    preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) == Ok(length)
 }
 
 /// Writes all of `data`.

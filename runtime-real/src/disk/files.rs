@@ -59,21 +59,32 @@ impl Files {
         Ok(openat(self.directory.fd(), checked_path(name)?, flags, Mode::empty())?.into())
     }
 
+    /// Returns the descriptor of `name` if it is open.
+    pub(super) fn cached(&self, name: &str) -> Option<Arc<File>> {
+        let cache = &mut *self.lock();
+        cache.clock += 1;
+        let cached = cache.open.get_mut(name)?;
+        cached.last_used = cache.clock;
+        Some(cached.file.clone())
+    }
+
     /// Opens `name` for reading and writing. Creates a missing file if `create` is set.
     pub(crate) fn open(&self, name: &Arc<str>, create: bool) -> io::Result<Arc<File>> {
-        let changes_before = {
-            let mut cache = self.lock();
-            cache.clock += 1;
-            let clock = cache.clock;
-            if let Some(cached) = cache.open.get_mut(name) {
-                cached.last_used = clock;
-                return Ok(cached.file.clone());
-            }
-            cache.changes
-        };
+        if let Some(file) = self.cached(name) {
+            return Ok(file);
+        }
+        let changes_before = self.lock().changes;
         let path = checked_path(name)?;
-        let open =
-            |flags| openat(self.directory.fd(), path, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666));
+        let open = |flags| {
+            let open = |flags| {
+                openat(self.directory.fd(), path, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666))
+            };
+            // Updating the access time could make a read of cached pages wait for the disk. Only the owner may opt out.
+            match open(flags | OFlags::NOATIME) {
+                Err(Errno::PERM) => open(flags),
+                opened => opened,
+            }
+        };
         let file = match open(if create { OFlags::RDWR | OFlags::CREATE } else { OFlags::RDWR }) {
             // On a read-only file system, reads still work, and writes fail with their own error.
             Err(Errno::ROFS) if !create => open(OFlags::RDONLY)?,

@@ -14,14 +14,19 @@ mod residency;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-use cairn_core::disk::{DiskError, DiskHint, DiskPath, DiskRequest, DiskResult};
+use cairn_core::disk::{DiskError, DiskHint, DiskOk, DiskPath, DiskRequest, DiskResult};
 use cairn_core::id::OpId;
+use cairn_core::payload::Payload;
 
 use crate::directory::DataDir;
 use cairn_node::buffer::Pool;
 use early_sync::EarlySyncs;
 use files::Files;
 use queue::{Queue, Task};
+
+/// The longest read that runs on the state machine's thread: two blocks, which a small range can span. Copying and
+/// checksumming them takes less time than waking a disk thread and being woken by it.
+const MAX_INLINE_READ_BYTES: u32 = 128 * 1024;
 
 /// The callback for each completed operation.
 pub(crate) type Done = Arc<dyn Fn(OpId, DiskResult) + Send + Sync>;
@@ -78,12 +83,24 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Starts an operation.
-    pub(crate) fn submit(&self, op: OpId, request: DiskRequest, hint: DiskHint) {
-        match self.volumes.get(usize::from(volume_of(&request))) {
-            Some(volume) => volume.put(op, request, hint, &self.done),
-            None => (self.done)(op, Err(DiskError::Io("no such data directory".into()))),
+    /// Starts operations. It wakes threads only after it has queued all of them, so that one can take related ones.
+    pub(crate) fn submit(&self, operations: impl IntoIterator<Item = (OpId, DiskRequest, DiskHint)>) {
+        let mut to_wake: Vec<&Arc<Volume>> = Vec::new();
+        for (op, request, hint) in operations {
+            let Some(volume) = self.volumes.get(usize::from(volume_of(&request))) else {
+                (self.done)(op, Err(DiskError::Io("no such data directory".into())));
+                continue;
+            };
+            if let Some(result) = volume.result_without_waiting(&request, hint) {
+                (self.done)(op, result);
+                continue;
+            }
+            volume.lock().queue.push(op, request, hint);
+            if !to_wake.iter().any(|other| Arc::ptr_eq(other, volume)) {
+                to_wake.push(volume);
+            }
         }
+        to_wake.into_iter().for_each(|volume| volume.wake(volume.lock()));
     }
 }
 
@@ -118,14 +135,23 @@ impl Volume {
         }
     }
 
-    fn put(&self, op: OpId, request: DiskRequest, hint: DiskHint, done: &Done) {
-        let mut state = self.lock();
-        if let Some(result) = state.early_syncs.take_result(&request) {
-            drop(state);
-            return done(op, result);
+    /// Returns the result of a sync that has run already, or of a small read that the page cache can serve.
+    fn result_without_waiting(&self, request: &DiskRequest, hint: DiskHint) -> Option<DiskResult> {
+        match request {
+            DiskRequest::Sync(_) => self.lock().early_syncs.take_result(request),
+            // Even such a read can start read-ahead, which must not wait for a disk that occupies all threads.
+            DiskRequest::Read { path, offset, length }
+                if hint == DiskHint::CacheIfRepeated
+                    && *length <= MAX_INLINE_READ_BYTES
+                    && self.lock().idle > 0 =>
+            {
+                let file = self.files.as_ref().ok()?.cached(&path.name)?;
+                let mut buffer = self.pool.take(*length as usize);
+                let is_read = buffered::read_cached(&file, *offset, buffer.space());
+                is_read.then(|| Ok(DiskOk::Data(Payload::new(*offset, buffer.freeze(())))))
+            }
+            _ => None,
         }
-        state.queue.push(op, request, hint);
-        self.wake(state);
     }
 
     /// Waits for the next task.
@@ -149,7 +175,16 @@ impl Volume {
     }
 
     fn work(&self, done: &Done) {
-        while let Some(Task { ops, request, hint }) = self.take() {
+        while let Some(Task { ops, request, hint, journaled }) = self.take() {
+            let mut results = Vec::with_capacity(journaled.len());
+            for (op, write) in journaled {
+                let result = self.execute(&write, DiskHint::Journaled);
+                let mut state = self.lock();
+                state.early_syncs.ended(&write, result.is_ok());
+                state.queue.ended(&write);
+                self.wake(state);
+                results.push((op, result));
+            }
             let result = self.execute(&request, hint);
             let mut state = self.lock();
             state.early_syncs.ended(&request, result.is_ok());
@@ -165,9 +200,8 @@ impl Volume {
             state.queue.ended(&request);
             drop(state);
             drop(request);
-            for (op, result) in ops.iter().zip(std::iter::repeat_n(result, ops.len())) {
-                done(*op, result);
-            }
+            results.extend(ops.iter().copied().zip(std::iter::repeat_n(result, ops.len())));
+            results.into_iter().for_each(|(op, result)| done(op, result));
         }
     }
 }

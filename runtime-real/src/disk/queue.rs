@@ -16,6 +16,8 @@ pub(super) struct Task {
     pub(super) ops: Vec<OpId>,
     pub(super) request: DiskRequest,
     pub(super) hint: DiskHint,
+    /// The small writes that run first and complete with a log write, so that one thread does both.
+    pub(super) journaled: Vec<(OpId, DiskRequest)>,
 }
 
 /// The operations that have not started.
@@ -30,7 +32,7 @@ pub(super) struct Queue {
 impl Queue {
     pub(super) fn push(&mut self, op: OpId, request: DiskRequest, hint: DiskHint) {
         // Every commit waits for the log, which has one write in flight, so it overtakes bulk data.
-        if hint == DiskHint::SyncFollows {
+        if matches!(hint, DiskHint::SyncFollows | DiskHint::Journaled) {
             self.waiting.push_front((op, request, hint));
         } else {
             self.waiting.push_back((op, request, hint));
@@ -45,7 +47,7 @@ impl Queue {
     /// Dequeues the first operation that is not blocked by a write to the same file, and those that it covers.
     pub(super) fn next(&mut self) -> Option<Task> {
         let (op, request, hint) = self.waiting.remove(self.first_free()?)?;
-        let mut task = Task { ops: vec![op], request, hint };
+        let mut task = Task { ops: vec![op], request, hint, journaled: Vec::new() };
         match &mut task.request {
             DiskRequest::Write { path, offset, data, .. } => {
                 self.writing.push(path.clone());
@@ -68,6 +70,15 @@ impl Queue {
                 })
             }
             _ => {}
+        }
+        while hint == DiskHint::SyncFollows
+            && let Some((op, write, _)) = self.waiting.pop_front_if(|(_, request, hint)| {
+                *hint == DiskHint::Journaled
+                    && write_path(request).is_some_and(|path| !self.writing.contains(path))
+            })
+        {
+            self.writing.extend(write_path(&write).cloned());
+            task.journaled.push((op, write));
         }
         Some(task)
     }
@@ -170,6 +181,19 @@ mod tests {
         assert_eq!(drain(queue_of(scattered, DiskHint::Uncached)), [vec![0, 2], vec![1], vec![3], vec![4]]);
         let long = (0..6).map(|mib| write("a", mib << 20, 1 << 20));
         assert_eq!(drain(queue_of(long, DiskHint::Uncached)), [vec![0, 1, 2, 3], vec![4, 5]]);
+    }
+
+    #[test]
+    fn a_journaled_write_runs_with_the_log_write_unless_its_file_is_busy() {
+        let mut queue = queue_of([write("busy", 0, 1)], DiskHint::None);
+        queue.next().unwrap();
+        queue.push(OpId(1), write("busy", 1, 1), DiskHint::Journaled);
+        queue.push(OpId(2), write("a", 0, 1), DiskHint::Journaled);
+        queue.push(OpId(3), write("log", 0, 1), DiskHint::SyncFollows);
+        let task = queue.next().unwrap();
+        assert_eq!((task.ops, task.journaled), (vec![OpId(3)], vec![(OpId(2), write("a", 0, 1))]));
+        queue.push(OpId(4), write("a", 1, 1), DiskHint::None);
+        assert!(!queue.has_next());
     }
 
     #[test]

@@ -30,7 +30,7 @@ impl Fixture {
     fn run_with(&mut self, request: DiskRequest, hint: DiskHint) -> DiskResult {
         self.next += 1;
         let op = OpId(self.next);
-        self.disks.submit(op, request, hint);
+        self.disks.submit([(op, request, hint)]);
         let (ended, result) = self.ended.recv_timeout(Duration::from_secs(10)).expect("answered");
         assert_eq!(ended, op);
         result
@@ -146,7 +146,7 @@ fn a_log_write_and_its_sync_have_separate_results() {
     assert_eq!(fixture.run_with(write(false), DiskHint::SyncFollows), Err(DiskError::NotFound));
     assert_eq!(fixture.run(DiskRequest::Sync(at("log"))), Err(DiskError::NotFound));
     assert_eq!(fixture.run_with(write(true), DiskHint::SyncFollows), Ok(DiskOk::Done));
-    fixture.disks.submit(OpId(0), DiskRequest::Sync(at("log")), DiskHint::None);
+    fixture.disks.submit([(OpId(0), DiskRequest::Sync(at("log")), DiskHint::None)]);
     assert_eq!(fixture.ended.try_recv(), Ok((OpId(0), Ok(DiskOk::Done))), "answered without a disk thread");
 
     assert_eq!(fixture.run_with(write(false), DiskHint::SyncFollows), Ok(DiskOk::Done));
@@ -161,7 +161,7 @@ fn the_failure_of_an_early_sync_reaches_the_sync_request() {
     std::os::unix::fs::symlink("/dev/null", fixture.directory.path().join("log")).unwrap();
     let write = DiskRequest::Write { path: at("log"), offset: 0, data: vec!["x".into()], create: false };
     assert_eq!(fixture.run_with(write, DiskHint::SyncFollows), Ok(DiskOk::Done));
-    fixture.disks.submit(OpId(0), DiskRequest::Sync(at("log")), DiskHint::None);
+    fixture.disks.submit([(OpId(0), DiskRequest::Sync(at("log")), DiskHint::None)]);
     assert!(matches!(fixture.ended.try_recv(), Ok((OpId(0), Err(DiskError::Io(_))))));
 }
 
@@ -173,7 +173,7 @@ fn every_bulk_write_to_a_full_disk_fails_with_no_space() {
     for mib in 0..6 {
         let data = vec![vec![1; 1 << 20].into()];
         let write = DiskRequest::Write { path: at("full"), offset: mib << 20, data, create: false };
-        fixture.disks.submit(OpId(mib), write, DiskHint::Uncached);
+        fixture.disks.submit([(OpId(mib), write, DiskHint::Uncached)]);
     }
     for _ in 0..6 {
         let (_, result) = fixture.ended.recv_timeout(Duration::from_secs(60)).expect("answered");
@@ -189,7 +189,7 @@ fn concurrent_writes_to_one_file_all_complete() {
     for i in 0..200 {
         let data = vec![Bytes::from(vec![i as u8; 100])];
         let write = DiskRequest::Write { path: at("f"), offset: i * 100, data, create: false };
-        fixture.disks.submit(OpId(i), write, if i < 150 { DiskHint::Uncached } else { DiskHint::None });
+        fixture.disks.submit([(OpId(i), write, if i < 150 { DiskHint::Uncached } else { DiskHint::None })]);
     }
     for _ in 0..200 {
         let (_, result) = fixture.ended.recv_timeout(Duration::from_secs(10)).expect("answered");
@@ -198,4 +198,20 @@ fn concurrent_writes_to_one_file_all_complete() {
     fixture.next = 200;
     let contents = fixture.read("f", 0, 20_000);
     assert!(contents.iter().enumerate().all(|(i, byte)| usize::from(*byte) == i / 100));
+}
+
+#[test]
+fn small_read_for_a_client_is_complete_whether_or_not_it_is_cached() {
+    let mut fixture = Fixture::new();
+    fixture.write("chunk", 0, &[b"0123456789"], true).unwrap();
+    fixture.run(DiskRequest::Sync(at("chunk"))).unwrap();
+    let file = std::fs::File::open(fixture.directory.path().join("chunk")).unwrap();
+    for (is_evicted, length, expected) in [(false, 4, "2345"), (true, 4, "2345"), (false, 40, "23456789")] {
+        if is_evicted {
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        }
+        let read = DiskRequest::Read { path: at("chunk"), offset: 2, length };
+        let Ok(DiskOk::Data(payload)) = fixture.run_with(read, DiskHint::CacheIfRepeated) else { panic!() };
+        assert!(payload.is_intact() && payload.offset == 2 && payload.bytes == expected);
+    }
 }

@@ -16,10 +16,11 @@ use std::time::Duration;
 use cairn_node::conn_limit::{ConnectionLimiter, Limits, Slot};
 use cairn_node::log_limit::FailureThrottle;
 use cairn_node::mailbox::Caller;
+use cairn_node::thread::MachineThread;
 use cairn_trust::{Authenticator, Stream, Visitor};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{sleep, timeout};
 use tonic::transport::server::Connected;
 
@@ -51,11 +52,19 @@ pub(crate) struct Admitted {
     slot: Option<Slot>,
     /// For an unauthenticated peer: completes when its connection must close.
     expiry: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// Held while the state machine's thread serves the connection.
+    thread_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Admitted {
     pub(crate) fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    /// Moves the connection to the state machine's thread. Returns false if that has no room for it.
+    pub(crate) fn move_to(&mut self, thread: &MachineThread) -> bool {
+        self.thread_permit = thread.adopt(&mut self.stream);
+        self.thread_permit.is_some()
     }
 
     /// Marks the connection as served, which releases its limiter slot unless the peer is unauthenticated.
@@ -100,7 +109,13 @@ pub(crate) fn open(
             let (stream, from) = acceptor.accept().await;
             let Some(auth) = &auth else {
                 let caller = Caller { proof: None, from: Some(from) };
-                let connection = Admitted { stream: Stream::Plain(stream), caller, slot: None, expiry: None };
+                let connection = Admitted {
+                    stream: Stream::Plain(stream),
+                    caller,
+                    slot: None,
+                    expiry: None,
+                    thread_permit: None,
+                };
                 // The port may be closing.
                 let _ = served_sender.send(connection).await;
                 continue;
@@ -164,7 +179,13 @@ async fn authenticate(
         }
     };
     let expiry = is_unauthenticated.then(|| Box::pin(expiry) as _);
-    Some(Admitted { stream, caller: Caller { proof, from: Some(from) }, slot: Some(slot), expiry })
+    Some(Admitted {
+        stream,
+        caller: Caller { proof, from: Some(from) },
+        slot: Some(slot),
+        expiry,
+        thread_permit: None,
+    })
 }
 
 impl Connected for Admitted {

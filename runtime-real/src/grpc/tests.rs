@@ -1,5 +1,7 @@
 //! Tests the gRPC client and server over loopback, with a recording inbox in place of the state machine.
 
+mod call_stream;
+
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -15,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use cairn_node::mailbox::Caller;
 use cairn_node::outgoing::Outgoing;
+use cairn_node::thread::MachineThread;
 
 use super::{Inbox, Sink, serve};
 
@@ -109,6 +112,7 @@ async fn master() -> Master {
     let (ready, readiness) = watch::channel(true);
     let served = tokio::spawn(serve(
         listener.into(),
+        MachineThread::start("master").unwrap(),
         Arc::new(recorder.clone()),
         axum::Router::new(),
         readiness,
@@ -156,10 +160,11 @@ fn registered() -> Message {
 }
 
 #[tokio::test]
-async fn a_request_is_answered_on_its_own_connection() {
+async fn a_large_request_is_answered_on_its_own_connection() {
     let mut master = master().await;
     let (mut outgoing, mut responses) = client();
-    let sent = request(1, MasterRequest::Stat { path: "/a".into() });
+    let sources = vec!["/a".repeat(1_000); 100];
+    let sent = request(1, MasterRequest::Concat { sources, to: "/b".into(), replace: false, mode: 0o644 });
     outgoing.send(master.address.clone(), sent.clone());
     let Event::Message(peer, message) = next(&mut master.events).await else { panic!("a message first") };
     assert_eq!(message, sent);
@@ -182,18 +187,26 @@ async fn concurrent_requests_get_their_own_replies() {
             request(number, MasterRequest::Delete { path: "/a".into(), recursive: false }),
         );
     }
-    let mut remaining = 200;
-    while remaining > 0 {
-        // The requests are interleaved with `Lost` events for completed calls.
-        if let Event::Message(peer, Message::MasterRequest { request, .. }) = next(&mut master.events).await {
-            send_reply(&master.recorder, &peer, request, Ok(MasterReply::Trashed(TrashId(request.0 * 10))));
-            remaining -= 1;
-        }
+    let (peer, requests) = next_requests(&mut master, 200).await;
+    for request in requests.into_iter().rev() {
+        send_reply(&master.recorder, &peer, request, Ok(MasterReply::Trashed(TrashId(request.0 * 10))));
     }
     for _ in 0..200 {
         let (request, result) = next_reply(&mut responses).await;
         assert_eq!(result, Ok(MasterReply::Trashed(TrashId(request.0 * 10))));
     }
+}
+
+/// Returns the next `count` requests, and the one connection on which they must arrive.
+async fn next_requests(master: &mut Master, count: usize) -> (Peer, Vec<RequestId>) {
+    let (mut connection, mut requests) = (None, Vec::new());
+    while requests.len() < count {
+        let event = next(&mut master.events).await;
+        let Event::Message(peer, Message::MasterRequest { request, .. }) = event else { panic!("{event:?}") };
+        assert_eq!(*connection.get_or_insert_with(|| peer.clone()), peer);
+        requests.push(request);
+    }
+    (connection.expect("at least one request"), requests)
 }
 
 fn send_reply(

@@ -148,7 +148,8 @@ mod tests {
         let machine = Scripted::new(Ok(cluster(Vec::new())));
         let stop = CancellationToken::new();
         let (_ready, ready) = watch::channel(true);
-        let served = tokio::spawn(grpc::serve(listener.into(), machine, pages, ready, stop.clone()));
+        let thread = cairn_node::thread::MachineThread::start("master").unwrap();
+        let served = tokio::spawn(grpc::serve(listener.into(), thread, machine, pages, ready, stop.clone()));
         let result = remote(&address).unwrap().document(180, TIMEOUT).await;
         stop.cancel();
         served.await.unwrap().unwrap();

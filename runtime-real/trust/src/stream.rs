@@ -1,6 +1,7 @@
 //! A connection that is either plain TCP or TLS.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -20,6 +21,18 @@ pub enum Stream {
     Plain(TcpStream),
     /// TLS over TCP.
     Private(Box<TlsStream<BufReader<TcpStream>>>),
+}
+
+impl Stream {
+    /// Registers the socket with the event loop of the current runtime, instead of the one that opened it.
+    pub fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let socket = match self {
+            Stream::Plain(socket) => socket,
+            Stream::Private(tls) => tls.get_mut().0.get_mut(),
+        };
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
+    }
 }
 
 macro_rules! either {

@@ -88,16 +88,18 @@ impl State {
             self.forget_if_done(link);
             return;
         }
-        match (side, connection.unary) {
-            (0, Some(request)) => {
+        match (side, &mut connection.calls) {
+            (0, Some(calls)) => {
                 connection.ends[0].is_closed = true;
                 let peer = Peer::Dial(connection.address.clone());
-                let result = Err(MasterError::Unavailable("connection lost".into()));
-                let message = Message::MasterReply { request, result };
-                self.deliver(
-                    end.node,
-                    MailboxItem::Message { peer, sender: other, message, send_event: None },
-                );
+                for request in std::mem::take(&mut calls.unanswered) {
+                    let result = Err(MasterError::Unavailable("connection lost".into()));
+                    let (peer, message) = (peer.clone(), Message::MasterReply { request, result });
+                    self.deliver(
+                        end.node,
+                        MailboxItem::Message { peer, sender: other, message, send_event: None },
+                    );
+                }
             }
             (0, None) => {
                 let peer = Peer::Dial(connection.address.clone());

@@ -149,21 +149,31 @@ fn close_delivers_earlier_messages() {
 }
 
 #[test]
-fn a_unary_call_without_a_master_is_answered_unavailable() {
+fn every_call_on_a_lost_connection_is_answered_unavailable_with_either_transport() {
     let request = |n| request(n, MasterRequest::ClusterStatus);
-    with_two_toys(10, options(), async move |world| {
-        world.kill("b");
-        send(&world, "a", dial("b"), request(1)).await;
-        world.sleep(SECOND).await;
-        assert_eq!(log(&world, "a"), ["master 1 false"]);
-        world.restart("b");
-        send(&world, "a", dial("b"), request(2)).await;
-        send(&world, "a", dial("b"), request(3)).await;
-        world.sleep(SECOND).await;
-        let conns = world.inspect("b", |toy: &Toy| toy.conns.clone()).unwrap();
-        assert_eq!(conns.len(), 2, "each call has its own connection");
-        world.kill("b");
-        world.sleep(SECOND).await;
-        assert_eq!(count(&world, "a", "master 2 false") + count(&world, "a", "master 3 false"), 2);
-    });
+    let connection_counts = std::sync::Arc::new(std::sync::Mutex::new(std::collections::BTreeSet::new()));
+    for seed in 10..40 {
+        let connection_counts = connection_counts.clone();
+        with_two_toys(seed, options(), async move |world| {
+            world.kill("b");
+            send(&world, "a", dial("b"), request(1)).await;
+            world.sleep(SECOND).await;
+            assert_eq!(log(&world, "a"), ["master 1 false"]);
+            world.restart("b");
+            send(&world, "a", dial("b"), request(2)).await;
+            send(&world, "a", dial("b"), request(3)).await;
+            world.sleep(SECOND).await;
+            let conns =
+                world.inspect("b", |toy: &Toy| std::collections::BTreeSet::from_iter(toy.conns.clone()));
+            connection_counts.lock().unwrap().insert(conns.unwrap().len());
+            world.kill("b");
+            world.sleep(SECOND).await;
+            assert_eq!(count(&world, "a", "master 2 false") + count(&world, "a", "master 3 false"), 2);
+        });
+    }
+    assert_eq!(
+        *connection_counts.lock().unwrap(),
+        [1, 2].into(),
+        "one stream, or a connection for each call"
+    );
 }

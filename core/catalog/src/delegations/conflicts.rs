@@ -129,7 +129,9 @@ impl ConflictCheck<'_> {
             }
         }
         match request {
-            MasterRequest::List { path, .. } => self.entries(path),
+            MasterRequest::List { path, .. } | MasterRequest::OpenDirectory { path, .. } => {
+                self.entries(path)
+            }
             // Any holder may have queued deletions.
             MasterRequest::ListTrash { .. } => self.touched.extend(self.delegated.keys()),
             _ => {}

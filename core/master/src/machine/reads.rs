@@ -37,6 +37,13 @@ impl Master {
                 let (entries, more) = self.cx.catalog.list(identity, &path, after.as_deref(), limit)?;
                 Ok(MasterReply::Entries { entries, more })
             }
+            MasterRequest::OpenDirectory { path, directory, limit } => {
+                let status = self.cx.catalog.stat(identity, &path)?;
+                if !status.directory || status.node != directory {
+                    return Err(MasterError::NotFound(path));
+                }
+                self.read_catalog(identity, MasterRequest::List { path, after: None, limit })
+            }
             MasterRequest::Stat { path } => {
                 Ok(status_reply(identity, self.cx.catalog.stat(identity, &path)?))
             }

@@ -205,6 +205,7 @@ pub(crate) fn to_change(
         | MasterRequest::ListStandbys
         | MasterRequest::ListChangedNodes { .. }
         | MasterRequest::ListHardLinks { .. }
+        | MasterRequest::OpenDirectory { .. }
         | MasterRequest::StatFileSystem { .. }
         | MasterRequest::ListMembers { .. }
         | MasterRequest::ListStrays { .. }

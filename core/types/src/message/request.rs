@@ -1346,6 +1346,21 @@ requests! { $
         rules: READ,
         paths: [],
     }
+    /// Lists the first page of a directory, if a cached path still leads to it. Otherwise the error is `NotFound`. →
+    /// [`MasterReply::Entries`]
+    OpenDirectory {
+        /// The cached path.
+        path: String,
+        /// The directory at which the path must end.
+        directory: FileId,
+        /// The maximum number of results, capped at 1,000.
+        limit: u32,
+    } => {
+        rpc: OpenDirectory(OpenDirectoryRequest) -> ListReply, list_reply { Entries },
+        line: ("OpenDirectory path={path:?} id={} limit={limit}", directory.0),
+        rules: Rules { stale: Stale::Yes, read_subject: Subject::Path(path), ..READ },
+        paths: [path],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

@@ -136,6 +136,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 MasterRequest::Stat { .. }
                     | MasterRequest::StatFile { .. }
                     | MasterRequest::List { .. }
+                    | MasterRequest::OpenDirectory { .. }
                     | MasterRequest::Locate { .. }
                     | MasterRequest::LocateFile { .. }
             )

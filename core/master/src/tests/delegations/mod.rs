@@ -317,6 +317,11 @@ fn other_clients_wait_for_a_delegated_directory_and_its_ancestors() {
     for request in [
         stat("/above/top/unsent"),
         MasterRequest::List { path: path("/above"), after: None, limit: 10 },
+        MasterRequest::OpenDirectory {
+            path: path("/above"),
+            directory: host.rig.stat("/above").node,
+            limit: 10,
+        },
         MasterRequest::ListTrash { after: None, limit: 10 },
         MasterRequest::StatFile { file },
         MasterRequest::LocateFile { file, offset: 0, length: 1 },

@@ -153,3 +153,19 @@ fn pack_has_only_one_temporary_snapshot_even_after_that_is_deleted() {
     rig.call(MasterRequest::EndPack { pack }).unwrap();
     assert!(rig.exists("/d/.snapshot/s"), "a later snapshot of that name is not the pack's");
 }
+
+#[test]
+fn directory_is_opened_only_by_a_path_that_still_leads_to_it() {
+    let mut rig = without_servers(config());
+    ["/d", "/d/inside", "/other"].into_iter().for_each(|path| _ = rig.mkdir(path).unwrap());
+    let file = rig.create("/f", options_with_quorum(2));
+    let directory = rig.stat("/d").node;
+    let mut open = |path: &str, directory| {
+        rig.call(MasterRequest::OpenDirectory { path: path.into(), directory, limit: 10 })
+    };
+    let Ok(MasterReply::Entries { entries, more: false }) = open("/d", directory) else { panic!() };
+    assert_eq!(entries.iter().map(|entry| &*entry.path).collect::<Vec<_>>(), ["inside"]);
+    for (path, directory) in [("/other", directory), ("/gone", directory), ("/f", file)] {
+        assert!(matches!(open(path, directory), Err(MasterError::NotFound(_))), "{path}");
+    }
+}
