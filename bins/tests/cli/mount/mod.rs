@@ -3,6 +3,7 @@
 mod accepted_writes;
 mod acls;
 mod attributes;
+mod call_counts;
 mod classes;
 mod command;
 mod containers;

@@ -251,7 +251,7 @@ impl AsyncFilesystem for Served {
         flags: OpenFlags,
         _kill_suid_gid: bool,
     ) -> Result<OpenResponse> {
-        self.open_file(context, number, flags).await
+        self.as_caller(context, self.open_file(context, number, flags)).await
     }
 
     async fn read(
@@ -469,7 +469,7 @@ impl AsyncFilesystem for Served {
         _flags: OpenFlags,
     ) -> Result<OpenResponse> {
         self.adopt(context, number).await?;
-        self.open_directory(context, number).await
+        self.as_caller(context, self.open_directory(context, number)).await
     }
 
     async fn readdir(

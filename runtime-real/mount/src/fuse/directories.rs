@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use cairn_client::{FileStatus, MasterReply, MasterRequest};
+use cairn_client::{ClientError, FileStatus, MasterReply, MasterRequest};
 use cairn_core_mount::{Listing, ROOT, SeenAttributes, Step};
 use cairn_core_types::name;
 use fuser::asynchronous::{OpenResponse, RequestContext, Result};
@@ -18,7 +18,7 @@ use super::names::EntryName;
 use super::pages::Occasion;
 use super::requests::ClientResult;
 use crate::files::is_missing;
-use crate::locked;
+use crate::{CommitMode, locked};
 
 /// The number of entries per page.
 const PAGE: u32 = 1_000;
@@ -70,6 +70,16 @@ impl FileSystem {
         open: &mut OpenDirectory,
         after: Option<String>,
     ) -> Result<ClientResult<()>> {
+        self.fetch_page(context, open, MasterRequest::List { path: self.path(number)?, after, limit: PAGE })
+            .await
+    }
+
+    async fn fetch_page(
+        &self,
+        context: &RequestContext,
+        open: &mut OpenDirectory,
+        request: MasterRequest,
+    ) -> Result<ClientResult<()>> {
         // A page that takes several requests is as old as the first of them.
         let as_of = match open.listing.is_partly_reloaded() {
             true => open.as_of,
@@ -79,7 +89,6 @@ impl FileSystem {
                 names: locked(&self.nodes).version(),
             }),
         };
-        let request = MasterRequest::List { path: self.path(number)?, after, limit: PAGE };
         Ok(self.master_request(context, request).await?.map(|reply| match reply {
             MasterReply::Entries { entries, more } => {
                 open.listing.take(entries, more);
@@ -97,6 +106,28 @@ impl FileSystem {
         })
     }
 
+    /// Checks a directory's cached path and fetches its first page, in one request. Returns false if the master
+    /// refuses, in which case separate requests find out why.
+    async fn open_by_cached_path(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        open: &mut OpenDirectory,
+    ) -> Result<bool> {
+        // A write-back mount answers the separate requests from its delegations.
+        let is_supported = self.masters.support_containers() && self.mode != CommitMode::WriteBack;
+        let Some(path) = self.unambiguous_path(context, number).filter(|_| is_supported) else {
+            return Ok(false);
+        };
+        let request = MasterRequest::OpenDirectory { path, directory: self.file(number), limit: PAGE };
+        match self.fetch_page(context, open, request).await? {
+            Ok(()) => open.unread = true,
+            Err(ClientError::Master(_)) => {}
+            Err(error) => return Err(errno(&error)),
+        }
+        Ok(open.unread)
+    }
+
     pub(super) async fn open_directory(
         &self,
         context: &RequestContext,
@@ -104,7 +135,7 @@ impl FileSystem {
     ) -> Result<OpenResponse> {
         let mut open = OpenDirectory::default();
         // `df` opens the mount's root and must not block.
-        if number.0 != ROOT {
+        if number.0 != ROOT && !self.open_by_cached_path(context, number, &mut open).await? {
             if !self.masters.support_file_numbers() {
                 // Its path may refer to another directory by now.
                 self.fetch_attributes(context, number, None).await?;

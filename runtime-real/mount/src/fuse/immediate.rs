@@ -56,7 +56,7 @@ impl FileSystem {
             let caller = || Credentials::of(request.uid().zip(request.gid()), request.pid());
             !self.is_shared() || caller().is_some_and(|caller| caller.uid == 0)
         };
-        self.attributes_after_read(number, request.pid(), is_exempt)
+        self.attributes_after_open(number, request.pid(), is_exempt)
     }
 
     /// Buffers an ordinary write through the page cache.

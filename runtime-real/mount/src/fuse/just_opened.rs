@@ -1,7 +1,8 @@
-//! Saves the request for the attributes of a file that a program has opened and read.
+//! Saves the request for the attributes of a file that a program has just opened and read, or created.
 //!
 //! A read makes the kernel discard the access time, so the next `fstat` asks for all attributes, however new they are. Archivers and
 //! `cp` make that call for every file. It is answered once with what `open` got, for the rest of the time that the kernel could have cached that.
+//! A write likewise discards the length and the times, which the mount knows for a file that it has just created.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -29,6 +30,7 @@ struct Open {
     /// What the open reported; `None` until it has succeeded.
     known: Option<SeenAttributes>,
     is_read: bool,
+    is_created: bool,
 }
 
 impl JustOpened {
@@ -46,6 +48,14 @@ impl JustOpened {
         locked(&self.0).retain(|open| open.number != number);
     }
 
+    fn push(&self, open: Open) {
+        let mut opens = locked(&self.0);
+        opens.push_back(open);
+        if opens.len() > MAX_OPENS {
+            opens.pop_front();
+        }
+    }
+
     fn update(&self, number: u64, change: impl FnOnce(&mut Open)) {
         locked(&self.0).iter_mut().rfind(|open| open.number == number).map(change);
     }
@@ -58,18 +68,36 @@ impl FileSystem {
         let changes = self.changes.load(Ordering::Relaxed);
         self.just_opened.forget(number);
         if !writes && !self.files.has_handles(number) {
-            let mut opens = locked(&self.just_opened.0);
-            opens.push_back(Open { number, thread, since, changes, known: None, is_read: false });
-            if opens.len() > MAX_OPENS {
-                opens.pop_front();
-            }
+            self.just_opened.push(Open {
+                number,
+                thread,
+                since,
+                changes,
+                known: None,
+                is_read: false,
+                is_created: false,
+            });
         }
         since
     }
 
-    /// Returns a file's attributes and their remaining lifetime, if `thread` has just opened and read it, and if
+    /// Records that `thread` has created a file with a request that it sent at `since`.
+    pub(super) fn record_creation(&self, number: u64, thread: u32, since: Instant) {
+        let changes = self.changes.load(Ordering::Relaxed);
+        self.just_opened.push(Open {
+            number,
+            thread,
+            since,
+            changes,
+            known: None,
+            is_read: false,
+            is_created: true,
+        });
+    }
+
+    /// Returns a file's attributes and their remaining lifetime, if `thread` has just opened and read it or created it, and if
     /// `is_exempt` says that it needs no current permissions.
-    pub(super) fn attributes_after_read(
+    pub(super) fn attributes_after_open(
         &self,
         number: INodeNo,
         thread: u32,
@@ -81,13 +109,19 @@ impl FileSystem {
             opens.remove(index)?
         };
         let ttl = self.timeouts.attributes.checked_sub(open.since.elapsed())?;
-        let is_current = open.is_read
+        // While the file has unsent writes, they determine its length and times, whatever the master would report.
+        let is_new = open.is_created && {
+            let writes = self.writes.state();
+            writes.may_defer(self.file(number)) && writes.is_dirty(self.file(number))
+        };
+        let is_current = (open.is_read || is_new)
             && open.thread == thread
             && open.changes == self.changes.load(Ordering::Relaxed)
             && locked(&self.nodes).handles(number.0) == 1
             && !self.locks.is_used(self.file(number))
             && is_exempt();
-        let known = open.known.filter(|known| is_current && self.known(number.0) == Some(*known))?;
+        let known =
+            self.known(number.0).filter(|known| is_current && (is_new || open.known == Some(*known)))?;
         let mut attributes = self.file_attr(number.0, &known);
         attributes.ino = INodeNo(locked(&self.nodes).visible_inode_number(number.0, &known));
         Some((ttl, attributes))

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use cairn_client::{FileStatus, MasterRequest};
 use cairn_core_mount::SeenAttributes;
@@ -126,6 +127,7 @@ impl FileSystem {
         flags: OpenFlags,
     ) -> Result<(EntryResponse, OpenResponse)> {
         let stored_growth = self.writes.state().stored_growth();
+        let since = Instant::now();
         let (status, is_new) = self.make_or_find(context, name, mode, flags).await?;
         self.stale.clear(context.pid());
         let number = status.node.0;
@@ -143,6 +145,10 @@ impl FileSystem {
         self.record_open(&handle);
         let known =
             self.refresh_cache(number, self.record_status(number, &status).await, Occasion::Open).await;
+        // The length after an append is only known once it is stored.
+        if is_new && !handle.open_mode.is_direct {
+            self.record_creation(number, context.pid(), since);
+        }
         Ok((self.entry(number, &known, false), opened(handle.id, handle.open_mode)))
     }
 

@@ -30,6 +30,12 @@ impl FileSystem {
         self.masters.naming().route(&locked(&self.nodes), route)
     }
 
+    /// Returns the cached path of an inode, if the kernel must have reached it that way.
+    pub(super) fn unambiguous_path(&self, context: &RequestContext, number: INodeNo) -> Option<String> {
+        let route = self.names().route(number.0);
+        (!route.names.is_empty() && !is_ambiguous_route(context, &route)).then(|| self.path_of(&route))?
+    }
+
     /// Returns the status at a path, or `None` if the path leads nowhere for this caller.
     async fn status_at(&self, context: &RequestContext, path: Option<String>) -> Result<Option<FileStatus>> {
         let Some(path) = path else { return Ok(None) };

@@ -54,6 +54,11 @@ impl FileSystem {
         }
     }
 
+    /// Runs a call that needs the caller's identity several times, and reads that from `/proc` only once.
+    pub(super) async fn as_caller<T>(&self, context: &RequestContext, work: impl Future<Output = T>) -> T {
+        acting_as(self.cluster(context).await, work).await
+    }
+
     /// Returns the handle for a call that creates a file. Through an ID-mapped mount, its owner is not the caller.
     pub(super) async fn creator(&self, context: &RequestContext, owner: Owner) -> Cluster {
         self.cluster_of(Some((owner.uid, owner.gid)), context.pid()).await
