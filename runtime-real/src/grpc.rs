@@ -57,8 +57,11 @@ const MAX_REQUEST_BYTES: usize = 1024 * 1024;
 /// The maximum number of calls in flight. Further calls are rejected as busy before the state machine sees
 /// them.
 const MAX_CALLS: usize = 16_384;
-/// The maximum number of calls in flight on one connection. Further calls wait in the client.
+/// The maximum number of unary calls in flight on one connection, and of calls on one stream. Further calls wait.
 const MAX_CALLS_PER_CONNECTION: u32 = 1_024;
+/// HTTP/2's window for a connection. `h2` closes one whose unread small frames exceed a share of it, so it must
+/// cover a client's whole queue of waiting calls.
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The maximum number of messages queued for one chunkserver. Its session is closed if it falls further
 /// behind.
 const MAX_QUEUED: usize = 65_536;
@@ -128,6 +131,7 @@ pub(crate) async fn serve(
     let server = |arrivals| {
         Server::builder()
             .max_concurrent_streams(MAX_CALLS_PER_CONNECTION)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keepalive_interval(Some(KEEPALIVE))
             .http2_keepalive_timeout(Some(KEEPALIVE))
             .add_routes(routes.clone())

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 use super::codec::Encoded;
 use super::membership::Membership;
@@ -178,7 +178,9 @@ impl Master {
         let error = match opening.await {
             Ok(replies) => match self.receive(replies.into_inner(), &state).await {
                 Ok(()) => MasterError::Unavailable("it ended the connection".into()),
-                // The failure of a stream says nothing about the validity of its requests.
+                // An HTTP status, such as a proxy's 404, is reported only when the body is read.
+                Err(status) if status.code() == Code::Unimplemented => to_master_error(&status),
+                // Any other failure of a stream says nothing about the validity of its requests.
                 Err(status) => match to_master_error(&status) {
                     MasterError::Protocol(text) => MasterError::Unavailable(text),
                     error => error,

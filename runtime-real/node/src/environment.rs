@@ -424,8 +424,13 @@ where
     M: Machine<Request: Send, Response: Send> + 'static,
 {
     let end = drive(&mut machine, &mut node).await;
-    // Close the connections and stop the disk threads before the end is reported.
+    // Close the connections and stop the disk threads before the end is reported. The connections need this
+    // thread, so it must not wait for a slow disk.
+    let disk = node.disk.take();
     drop(node);
+    if let Some(disk) = disk {
+        let _ = tokio::task::spawn_blocking(move || drop(disk)).await;
+    }
     match end {
         None => End::Stopped,
         Some((reason, failed)) => End::Halted { reason, failed },

@@ -7,6 +7,8 @@ use std::os::unix::fs::FileExt;
 use bytes::Bytes;
 use rustix::io::{ReadWriteFlags, preadv2, retry_on_intr};
 
+use super::residency;
+
 /// The maximum number of buffers in one vectored write. The kernel allows 1,024.
 const MAX_IO_VECTORS: usize = 256;
 
@@ -27,7 +29,9 @@ pub(super) fn read(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<us
 /// Fills `buffer` if the page cache has the whole range, and returns whether it did.
 pub(super) fn read_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
     let length = buffer.len();
-    preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) == Ok(length)
+    // On a miss, even this read would start read-ahead, which can wait for the disk.
+    residency::cached_pages(file, offset, length).is_ok_and(|pages| pages.iter().all(|is_cached| *is_cached))
+        && preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) == Ok(length)
 }
 
 /// Writes all of `data`.

@@ -139,7 +139,7 @@ impl Volume {
     fn result_without_waiting(&self, request: &DiskRequest, hint: DiskHint) -> Option<DiskResult> {
         match request {
             DiskRequest::Sync(_) => self.lock().early_syncs.take_result(request),
-            // Even such a read can start read-ahead, which must not wait for a disk that occupies all threads.
+            // A hit can still continue an earlier read-ahead, so avoid a disk that is holding up all threads.
             DiskRequest::Read { path, offset, length }
                 if hint == DiskHint::CacheIfRepeated
                     && *length <= MAX_INLINE_READ_BYTES

@@ -28,7 +28,8 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Calls, Conn, Format, MAX_CALLS_PER_CONNECTION, Responses, no_response, too_many_calls};
 
 /// While a client has more than this many bytes of replies to read, it gets `Busy` in place of each large reply.
-pub(super) const MAX_QUEUED_BYTES: usize = 4 << 20;
+/// This covers the full pages that the state machine can produce before it yields to the stream's task.
+pub(super) const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// The size up to which a reply is always queued.
 const SMALL_REPLY_BYTES: usize = 1024;
 /// An attempt that follows an unanswered one sooner than this is ignored, because no limit counts it.

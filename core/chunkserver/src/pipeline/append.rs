@@ -239,7 +239,7 @@ pub(crate) fn on_appended(
     result: DiskResult,
 ) {
     if !complete_op(cx, store, id, result, false) {
-        return;
+        return early_journal::on_write_failed(cx, store, id, record);
     }
     let Some(StreamView { stream, .. }) = store.replicas.require_stream(cx, id.chunk) else { return };
     for staged in stream.queue.iter_mut().filter(|staged| staged.record == record) {

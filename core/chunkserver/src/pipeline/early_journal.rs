@@ -4,7 +4,7 @@
 //! The acknowledged prefix grows only when the chunk write has ended. Reads and volume syncs depend on that prefix,
 //! so they never cover unwritten bytes, and the journal keeps the bytes until a sync that started after the write.
 //! READY waits for both the write and the journal. If the write fails, the stream stops without READY, and the
-//! replica votes without the record. A restart can then recover it from the journal, like any unacknowledged record.
+//! replica votes without the record. Until the journal is rewritten, a restart recovers it like any unacknowledged record.
 
 use alloc::boxed::Box;
 
@@ -54,5 +54,19 @@ pub(super) fn on_written(cx: &mut Context, store: &mut Store, id: StreamId) {
     store.exclude_from_report_scan(id.chunk);
     if early.is_durable {
         cx.emit(Event::RecordWritten { stream: id, end: early.end });
+    }
+}
+
+/// Rewrites the journal without the early record if its chunk write has failed. Otherwise a restart would have to
+/// write it to the same disk, and would count the replica as damaged until that succeeds.
+pub(super) fn on_write_failed(cx: &mut Context, store: &mut Store, id: StreamId, record: u64) {
+    let Some(StreamView { volume, stream, .. }) =
+        store.replicas.stream_view(id.chunk).filter(|view| view.id == id)
+    else {
+        return;
+    };
+    if stream.early.as_ref().is_some_and(|early| early.record == record) {
+        store.journals[volume].request_rewrite();
+        store.pump_journal(cx, volume);
     }
 }

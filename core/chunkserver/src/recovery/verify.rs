@@ -157,8 +157,7 @@ impl Recovery {
             // Keep every byte of a damaged replica for investigation.
             let damaged = self.damage_reasons.contains_key(chunk) || self.replay.damaged.contains_key(chunk);
             let length = match (sealed, &found.sidecar, replayed) {
-                // Truncate even if the journal has no record of the surplus: unacknowledged bytes are never
-                // journaled.
+                // Truncate even if the journal has no record of the surplus, as for most unacknowledged bytes.
                 (true, Some(sidecar), _) => sidecar.sealed.length,
                 (false, _, Some(replayed)) if !damaged => replayed.length,
                 _ => continue,

@@ -158,8 +158,8 @@ async fn client_that_does_not_read_gets_bounded_replies_and_does_not_delay_other
             Err(error) => assert!(matches!(error, MasterError::Busy(_)), "{error}"),
         }
     }
-    // HTTP/2's window and buffers hold about as much again.
-    assert!((MAX_QUEUED_BYTES / 2..3 * MAX_QUEUED_BYTES).contains(&(pages * page_bytes)), "{pages} pages");
+    // HTTP/2's window and buffers hold a few more.
+    assert!((MAX_QUEUED_BYTES / 2..2 * MAX_QUEUED_BYTES).contains(&(pages * page_bytes)), "{pages} pages");
 }
 
 #[tokio::test]

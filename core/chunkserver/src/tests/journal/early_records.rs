@@ -78,3 +78,11 @@ fn replica_is_sealed_durably_without_a_record_whose_write_failed() {
         assert_recovers(s, b"first");
     }
 }
+
+#[test]
+fn restart_does_not_need_to_write_a_record_whose_write_failed() {
+    let mut s = with_held_record(&[CHUNK_WRITE]);
+    s.fail_held(CHUNK_WRITE, io_error());
+    s.release_if_any();
+    assert_recovers(s, b"first");
+}
