@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::time::Instant;
 
-use cairn_core_types::disk::{DiskError, DiskRequest};
+use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
 use cairn_core_types::driver::{Environment, Next, drive};
 use cairn_core_types::id::{Address, CallId, ConnId, OpId, Peer};
 use cairn_core_types::machine::{Effect, Effects, Input, Level, Machine};
@@ -71,6 +71,8 @@ pub struct Node<M: Machine> {
     pub clock: Clock,
     pub mailbox: Mailbox<M>,
     events: mpsc::UnboundedReceiver<Event<M>>,
+    /// The rest of the disk results that arrived together.
+    disk_results: std::vec::IntoIter<(OpId, DiskResult)>,
     consecutive_inputs: u32,
     /// Most inputs postpone the state machine's timer. This one then fires early and is set again, which is cheaper.
     timer: Option<Pin<Box<Sleep>>>,
@@ -106,6 +108,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             control: Outgoing::of(mailbox.clone(), membership.clone()),
             mailbox,
             events,
+            disk_results: Vec::new().into_iter(),
             consecutive_inputs: 0,
             timer: None,
             wall: None,
@@ -199,6 +202,10 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
                 return None;
             }
             Event::Input(input) => input,
+            Event::DiskDone(results) => {
+                self.disk_results = results.into_iter();
+                return self.next_disk_result();
+            }
             Event::Call { request, reply } => {
                 let call = CallId(self.next_call);
                 self.next_call += 1;
@@ -222,8 +229,15 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
         Some(Next::Input(input))
     }
 
+    fn next_disk_result(&mut self) -> Option<Next<M::Request>> {
+        self.disk_results.next().map(|(op, result)| Next::Input(Input::DiskDone { op, result }))
+    }
+
     /// Waits for the next mailbox event or for the timer.
     async fn wait(&mut self, wake: Option<Time>) -> Next<M::Request> {
+        if let Some(next) = self.next_disk_result() {
+            return next;
+        }
         loop {
             if self.consecutive_inputs < MAX_CONSECUTIVE_INPUTS {
                 match self.events.try_recv() {
@@ -350,7 +364,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
                 if self.disk.is_some() {
                     self.batch.push((op, request));
                 } else {
-                    self.mailbox.disk_done(op, Err(DiskError::Io("this node has no disk".into())));
+                    self.mailbox.disk_done(vec![(op, Err(DiskError::Io("this node has no disk".into())))]);
                 }
             }
             Effect::Reply { call, response } => {

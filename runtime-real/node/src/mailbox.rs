@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_core_types::access::Proof;
+use cairn_core_types::disk::DiskResult;
 use cairn_core_types::id::{Address, ConnId, OpId, Peer};
 use cairn_core_types::machine::{Input, Machine};
 use cairn_core_types::message::Message;
@@ -32,6 +33,8 @@ pub struct Caller {
 /// An event in a mailbox.
 pub enum Event<M: Machine> {
     Input(Input<M::Request>),
+    /// Results that arrive together wake the node only once.
+    DiskDone(Vec<(OpId, DiskResult)>),
     Call {
         request: M::Request,
         reply: oneshot::Sender<M::Response>,
@@ -109,9 +112,9 @@ impl<M: Machine> Mailbox<M> {
         self.send_event(Event::LinkLost { address, link });
     }
 
-    /// Reports that a disk operation completed.
-    pub fn disk_done(&self, op: OpId, result: cairn_core_types::disk::DiskResult) {
-        self.send_event(Event::Input(Input::DiskDone { op, result }));
+    /// Reports that disk operations completed.
+    pub fn disk_done(&self, results: Vec<(OpId, DiskResult)>) {
+        self.send_event(Event::DiskDone(results));
     }
 
     /// Sends a call to the state machine. The receiver fails if the node has stopped.

@@ -114,7 +114,7 @@ fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
     hint: fn(&M, OpId, &DiskRequest) -> DiskHint,
 ) -> Result<Node<M>, StartError> {
     let mailbox = node.mailbox.clone();
-    let disks = Disks::start(directories, threads, Arc::new(move |op, result| mailbox.disk_done(op, result)))
+    let disks = Disks::start(directories, threads, Arc::new(move |results| mailbox.disk_done(results)))
         .map_err(|error| StartError::System { what: "starting disk threads", error })?;
     Ok(node.with_disk(Box::new(move |batch, machine| {
         disks.submit(batch.drain(..).map(|(op, request)| {

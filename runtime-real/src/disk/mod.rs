@@ -11,8 +11,8 @@ mod operation;
 mod queue;
 mod residency;
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{JoinHandle, Thread};
 
 use cairn_core::disk::{DiskError, DiskHint, DiskOk, DiskPath, DiskRequest, DiskResult};
 use cairn_core::id::OpId;
@@ -28,8 +28,8 @@ use queue::{Queue, Task};
 /// checksumming them takes less time than waking a disk thread and being woken by it.
 const MAX_INLINE_READ_BYTES: u32 = 128 * 1024;
 
-/// The callback for each completed operation.
-pub(crate) type Done = Arc<dyn Fn(OpId, DiskResult) + Send + Sync>;
+/// The callback for operations that have completed together.
+pub(crate) type Done = Arc<dyn Fn(Vec<(OpId, DiskResult)>) + Send + Sync>;
 
 /// The data directories of one node. Dropping it ends the threads once their current operations are done.
 pub(crate) struct Disks {
@@ -43,14 +43,14 @@ struct Volume {
     files: Result<Files, DiskError>,
     pool: Arc<Pool>,
     state: Mutex<State>,
-    arrived: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     queue: Queue,
     early_syncs: EarlySyncs,
-    idle: usize,
+    /// The parked threads. The last one is woken first, because its stack is still in the CPU's caches.
+    idle: Vec<Thread>,
     closed: bool,
 }
 
@@ -69,7 +69,6 @@ impl Disks {
                 files: directory.map(Files::new),
                 pool: pool.clone(),
                 state: Mutex::default(),
-                arrived: Condvar::new(),
             });
             disks.volumes.push(volume.clone());
             for _ in 0..threads.max(1) {
@@ -88,11 +87,11 @@ impl Disks {
         let mut to_wake: Vec<&Arc<Volume>> = Vec::new();
         for (op, request, hint) in operations {
             let Some(volume) = self.volumes.get(usize::from(volume_of(&request))) else {
-                (self.done)(op, Err(DiskError::Io("no such data directory".into())));
+                (self.done)(vec![(op, Err(DiskError::Io("no such data directory".into())))]);
                 continue;
             };
             if let Some(result) = volume.result_without_waiting(&request, hint) {
-                (self.done)(op, result);
+                (self.done)(vec![(op, result)]);
                 continue;
             }
             volume.lock().queue.push(op, request, hint);
@@ -111,7 +110,7 @@ impl Drop for Disks {
             // As in a crash, operations that have not started are dropped.
             state.closed = true;
             state.queue = Queue::default();
-            volume.arrived.notify_all();
+            state.idle.drain(..).for_each(|thread| thread.unpark());
         }
         for thread in self.threads.drain(..) {
             // A disk thread that panicked has already printed its message.
@@ -127,11 +126,11 @@ impl Volume {
 
     /// Releases the lock, and then wakes a thread if there is work for one. A thread that is woken earlier
     /// only blocks again, on the lock.
-    fn wake(&self, state: MutexGuard<'_, State>) {
-        let is_needed = state.idle > 0 && state.queue.has_next();
+    fn wake(&self, mut state: MutexGuard<'_, State>) {
+        let thread = if !state.idle.is_empty() && state.queue.has_next() { state.idle.pop() } else { None };
         drop(state);
-        if is_needed {
-            self.arrived.notify_one();
+        if let Some(thread) = thread {
+            thread.unpark();
         }
     }
 
@@ -143,7 +142,7 @@ impl Volume {
             DiskRequest::Read { path, offset, length }
                 if hint == DiskHint::CacheIfRepeated
                     && *length <= MAX_INLINE_READ_BYTES
-                    && self.lock().idle > 0 =>
+                    && !self.lock().idle.is_empty() =>
             {
                 let file = self.files.as_ref().ok()?.cached(&path.name)?;
                 let mut buffer = self.pool.take(*length as usize);
@@ -162,9 +161,14 @@ impl Volume {
                 self.wake(state);
                 return Some(task);
             }
-            state.idle += 1;
-            state = self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner);
-            state.idle -= 1;
+            let thread = std::thread::current();
+            let id = thread.id();
+            state.idle.push(thread);
+            drop(state);
+            std::thread::park();
+            state = self.lock();
+            // `park` may also return by itself.
+            state.idle.retain(|other| other.id() != id);
         }
         None
     }
@@ -201,7 +205,7 @@ impl Volume {
             drop(state);
             drop(request);
             results.extend(ops.iter().copied().zip(std::iter::repeat_n(result, ops.len())));
-            results.into_iter().for_each(|(op, result)| done(op, result));
+            done(results);
         }
     }
 }

@@ -18,7 +18,9 @@ impl Fixture {
         let directory = tempfile::tempdir().unwrap();
         let (sender, ended) = mpsc::channel();
         let sender = Mutex::new(sender);
-        let done: Done = Arc::new(move |op, result| sender.lock().unwrap().send((op, result)).unwrap());
+        let done: Done = Arc::new(move |results| {
+            results.into_iter().for_each(|ended| sender.lock().unwrap().send(ended).unwrap())
+        });
         let disks = Disks::start(vec![Ok(DataDir::unlocked(directory.path()))], 3, done).unwrap();
         Fixture { disks, ended, next: 0, directory }
     }

@@ -50,9 +50,14 @@ pub(super) fn append_batches(env: &mut ReadContext, chunk: ChunkId, version: Chu
         }
         let start = stream.staged_end;
         let mut record = stream.next_record;
+        let is_busy = !stream.uncommitted.is_empty();
         let Some(gate) = stream.gate.as_deref_mut() else {
             return invariant_violated!(env.cx.out, "the running tail {chunk} has no gate");
         };
+        // A small record would wait for the same journal sync as the one in flight, so let more batches join it.
+        if is_busy && gate.held_bytes() < env.cx.setup.config.small_write_bytes {
+            return notify_gate_clients(env, chunk, version);
+        }
         let Merged { mut marks, parts } = gate.assign_offsets(env.cx, start, grant.capacity);
         if marks.is_empty() {
             return notify_gate_clients(env, chunk, version);

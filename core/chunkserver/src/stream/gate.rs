@@ -107,6 +107,10 @@ impl Gate {
         self.writers.insert(writer, peer);
     }
 
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.held_bytes
+    }
+
     pub(crate) fn idle_since(&self) -> Time {
         self.idle_since
     }

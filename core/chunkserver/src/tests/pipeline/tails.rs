@@ -440,3 +440,18 @@ fn gate_has_room_for_ten_thousand_waiting_readers() {
     }
     assert!(!gate.has_room_for_waiting_read());
 }
+
+#[test]
+fn small_batches_wait_for_the_record_in_flight_until_they_make_a_large_one() {
+    let mut s = tail(|config| config.small_write_bytes = 10);
+    s.batch(1, 1, 3);
+    assert_eq!(s.sent(), ["cs1 merged 1 0..3 committed 0 [1.1@3]"]);
+    s.batch(2, 1, 3);
+    assert_eq!(s.sent(), NONE);
+    s.ready(&[3, 3]);
+    assert!(s.sent().contains(&"cs1 merged 2 3..6 committed 3 [2.1@6]".into()));
+    s.batch(3, 1, 3);
+    assert_eq!(s.sent(), NONE);
+    s.batch(4, 1, 7);
+    assert!(s.sent()[0].starts_with("cs1 merged 3 6..16 committed 3"));
+}
