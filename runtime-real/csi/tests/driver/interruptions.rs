@@ -37,6 +37,10 @@ impl Service<http::Request<Body>> for Gate {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        // Refusing the stream makes each request a call of its own, which can be counted.
+        if request.uri().path().starts_with("/cairn.v1.MasterCalls/") {
+            return Box::pin(std::future::ready(Ok(Status::unimplemented("").into_http())));
+        }
         let Gate { mut master, state } = self.clone();
         let mut number = 0;
         state.send_modify(|counts| {

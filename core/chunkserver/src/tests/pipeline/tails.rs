@@ -75,7 +75,7 @@ fn batches_wait_behind_two_uncommitted_records_and_are_then_merged() {
     s.ready(&[6, 0]);
     assert_eq!(s.sent(), ["c2 placed 2.1@6"]);
     s.ready(&[12, 0]);
-    assert_eq!(s.sent(), ["c3 placed 3.1@9", "c4 placed 4.1@12", "cs1 committed 12 record 3 everywhere 0"]);
+    assert_eq!(s.sent(), ["c3 placed 3.1@9", "c4 placed 4.1@12"]);
     s.ready(&[12, 12]);
     assert_eq!(s.sent(), NONE);
 }
@@ -268,7 +268,7 @@ fn tail_outlives_the_connection_that_opened_it_and_responds_on_the_latest_one() 
     s.batch(2, 2, 3);
     assert_eq!(s.sent(), ["c2 failed: Fenced"]);
     s.ready(&[6, 0]);
-    assert_eq!(s.sent(), ["c9 placed 2.1@6", "cs1 committed 6 record 2 everywhere 0", "c8 reply 1 0..6"]);
+    assert_eq!(s.sent(), ["c9 placed 2.1@6", "c8 reply 1 0..6"]);
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn waiting_reader_gets_data_as_soon_as_it_is_committed_and_readable_here() {
     }
     assert_eq!(s.sent(), NONE);
     s.ready(&[6, 6]);
-    assert_eq!(s.sent()[3..], ["c6 reply 1 1..3", "c7 reply 1 0..2"]);
+    assert_eq!(s.sent()[2..], ["c6 reply 1 1..3", "c7 reply 1 0..2"]);
     s.release();
     assert_eq!(s.sent(), ["c8 reply 1 3..4"]);
     s.follow(6, 4, 100);
@@ -392,10 +392,11 @@ fn failed_replica_of_a_tail_is_reported_to_the_master_and_not_to_the_writers() {
         event(&mut s);
         assert_eq!(s.sent(), ["retire 5"]);
         s.release();
-        let all = ["c1 placed 1.1@3", "cs1 committed 3 record 1 everywhere 0"];
-        assert_eq!(s.sent(), all[..1 + usize::from(forwards)]);
+        assert_eq!(s.sent(), ["c1 placed 1.1@3"]);
         assert_eq!(s.time_to_message(), Some(1_000));
         assert_eq!(s.sent(), ["retire 5"]);
+        s.batch(1, 2, 3);
+        assert_eq!(s.sent(), ["cs1 merged 2 3..6 committed 3 [1.2@6]"][..usize::from(forwards)]);
     }
 }
 

@@ -206,8 +206,7 @@ fn handle_keeps_the_identity_that_opened_it() {
     assert_eq!(users_of(&|body| matches!(body, MasterRequest::LocateFile { .. })), ["ann"]);
     assert_eq!(users_of(&|body| matches!(body, MasterRequest::CompleteUpload { .. })), ["", "ann"]);
     let seals = users_of(&|body| matches!(body, MasterRequest::SealChunk { .. }));
-    // The last chunk is sealed as the upload completes.
-    assert_eq!(seals.iter().filter(|user| **user == "ann").count(), 2);
+    assert_eq!(seals.iter().filter(|user| **user == "ann").count(), 3);
     assert_eq!(users_of(&|body| matches!(body, MasterRequest::Locate { .. })), ["ann", ""]);
 }
 

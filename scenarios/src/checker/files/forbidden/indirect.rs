@@ -68,10 +68,11 @@ async fn after_revocation(cluster: &Cluster) -> RequestResult<Vec<R>> {
     let root = &cluster.clients[0];
     let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
     master(owner, R::Mkdir { path: SHARED.into(), parents: false, mode: 0o777 }).await?;
+    // Nothing renews the upload below, so it must not wait for this one, which may meet a dead connection.
+    let file = put(cluster, guest, &format!("{SHARED}/file")).await?;
     let path = format!("{SHARED}/upload");
     let options = StorageOptions::default();
     let begun = master(guest, R::BeginUpload { path, replace: false, mode: 0o644, options }).await?;
-    let file = put(cluster, guest, &format!("{SHARED}/file")).await?;
     master(owner, R::Chmod { path: SHARED.into(), mode: 0o700 }).await?;
     let mut requests = vec![
         R::LocateFile { file: file.id, offset: 0, length: 1 },
