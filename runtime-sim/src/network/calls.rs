@@ -10,7 +10,7 @@ use cairn_core::id::{Address, RequestId};
 use cairn_core::rng::Rng;
 use cairn_core::time::Time;
 
-use crate::event::LinkId;
+use crate::event::{Event, LinkId};
 use crate::node::NodeIndex;
 use crate::world::State;
 
@@ -62,7 +62,16 @@ impl State {
             && let Some(calls) = &mut connection.calls
         {
             calls.unanswered.insert(request);
-            return *link;
+            let (link, to) = (*link, connection.ends[1].node);
+            // A machine that has forgotten the connection resets it as soon as a segment arrives.
+            if connection.broken
+                && !self.nodes[usize::from(to)].is_powered_off
+                && !self.network.is_blocked_either_way(&self.network.connections[&link])
+            {
+                let at = now + self.network.latency(from, to) + self.network.latency(to, from);
+                self.events.at(at, Event::Lost { link, end: 0 });
+            }
+            return link;
         }
         let calls = Calls { is_stream, unanswered: BTreeSet::from([request]) };
         let link = self.dial(now, from, key.1.clone(), Some(calls));

@@ -245,8 +245,15 @@ fn check(
                 && !running.is_durable
                 && running.volume_index == recovered.volume_index
         });
-        let unsynced = unsynced && !is_durable_on_volume
-            || power && is_cached_on_volume && machine.damaged_journals() > 0;
+        // An earlier process may have found it.
+        let had_corrupt_journal = || {
+            let is_this_journal = |damage: &Damage| {
+                damage.node == node && damage.volume == recovered.volume_index && is_journal(&damage.path)
+            };
+            machine.damaged_journals() > 0 || world.damage_injected().iter().any(is_this_journal)
+        };
+        let unsynced =
+            unsynced && !is_durable_on_volume || power && is_cached_on_volume && had_corrupt_journal();
         if recovered.state == ReplicaState::Damaged && !is_expected && !unsynced {
             let (chunk, volume) = (recovered.chunk, recovered.volume_index);
             return violation(format!("would newly find {chunk} on volume {volume} corrupt: {alarms}"));
