@@ -362,7 +362,11 @@ async fn try_use(
 ) -> RequestResult<()> {
     let request = match how {
         Use::Stat => ClientRequest::Master(MasterRequest::Stat { path }),
-        Use::List => ClientRequest::Master(MasterRequest::List { path, after: None, limit: 1 }),
+        // Both requests need the same permissions, so each is tried on half of the directories.
+        Use::List => ClientRequest::Master(match target_status.node {
+            directory if directory.0 % 2 == 0 => MasterRequest::OpenDirectory { path, directory, limit: 1 },
+            _ => MasterRequest::List { path, after: None, limit: 1 },
+        }),
         Use::Usage => {
             return match master(user, MasterRequest::Usage { path: path.clone() }).await {
                 // While the master counts, the caller must walk. The model has nothing to say about that.
