@@ -183,7 +183,13 @@ async fn execute_plan(
             world_handle.set_max_level(levels::LATEST);
         });
     }
+    let inputs_before = world.inputs();
     nemesis::chaos(&cluster, &plan.injections, plan.chaos_ms).await;
+    let mut figures = Figures {
+        fault_ms: plan.chaos_ms,
+        fault_inputs: world.inputs() - inputs_before,
+        ..Figures::default()
+    };
     halts::check(&cluster, &violations);
     let begin_phase = |phase| {
         let has_phase = plan.has_phase(phase);
@@ -197,7 +203,7 @@ async fn execute_plan(
     cluster.announce("healed".into());
     if unwitnessed.has_forked() {
         committed::await_settled(&cluster, &violations).await;
-        return Figures::default();
+        return figures;
     }
     masters::readd_abandoned_masters(&cluster).await;
     let log_recovery = world.spawn(operator::recover_stuck_logs(cluster.clone()));
@@ -206,7 +212,6 @@ async fn execute_plan(
         plan.shape.client.operation_deadline_ms,
         violations.clone(),
     ));
-    let mut figures = Figures::default();
     let mut all_models = Vec::new();
     for user in users {
         match user.await {

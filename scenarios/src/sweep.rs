@@ -85,6 +85,10 @@ pub struct Summary {
     pub records: u64,
     /// Histories of shared names that were too large to check.
     pub undecided: u64,
+    /// The fault phases' share of the simulated time, in percent.
+    pub fault_time_percent: u64,
+    /// The fault phases' share of the inputs, in percent.
+    pub fault_inputs_percent: u64,
     /// Total simulated time, in seconds.
     pub simulated_seconds: u64,
     /// Processor time in milliseconds.
@@ -188,6 +192,8 @@ struct Totals {
     /// The total number of runs.
     seeds: u64,
     simulated_ms: u64,
+    fault_ms: u64,
+    fault_inputs: u64,
     cpu: Duration,
     faults: FaultCounts,
     combinations: Combinations,
@@ -218,6 +224,8 @@ impl Totals {
         self.faults += report.faults;
         self.combinations.add(&report.features, &report.injected);
         self.simulated_ms += figures.simulated_ms;
+        self.fault_ms += figures.fault_ms;
+        self.fault_inputs += figures.fault_inputs;
         self.cpu += report.cpu;
         summary.cpu_ms_by_seed.insert(report.seed, report.cpu.as_millis() as u64);
         summary.slowest.push((report.seed, report.cpu.as_millis() as u64));
@@ -245,6 +253,8 @@ impl Totals {
         self.summary.combinations = self.combinations.gaps();
         self.summary.marks = census::use_counts();
         self.summary.simulated_seconds = self.simulated_ms / 1000;
+        self.summary.fault_time_percent = self.fault_ms * 100 / self.simulated_ms.max(1);
+        self.summary.fault_inputs_percent = self.fault_inputs * 100 / self.summary.inputs.max(1);
         self.summary.cpu_ms = self.cpu.as_millis() as u64;
         self.summary.cluster_hours_per_cpu_hour = self.simulated_ms / self.summary.cpu_ms.max(1);
         self.summary.peak_memory_mib = memory_mib("VmHWM");

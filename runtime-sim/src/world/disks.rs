@@ -318,6 +318,14 @@ impl World {
         state.io_errors.iter().any(|(node, error)| *node == index && predicate(error))
     }
 
+    /// Returns whether a node had a file whose path `predicate` accepts when it lost power. `predicate` must not use
+    /// the world.
+    pub fn had_file_at_power_cut(&self, name: &str, predicate: impl Fn(&str) -> bool) -> bool {
+        let state = self.lock();
+        let index = state.index_of(name);
+        state.files_at_power_cuts.iter().any(|(node, path)| *node == index && predicate(path))
+    }
+
     /// Returns the corruption and bad sectors that have not been overwritten or removed.
     pub fn remaining_damage(&self) -> Vec<Damage> {
         self.nodes().iter().flat_map(|node| self.remaining_damage_at(node)).collect()

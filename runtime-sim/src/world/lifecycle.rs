@@ -481,7 +481,10 @@ impl State {
         node.clock = clock;
         node.is_powered_off = true;
         for volume in &mut node.volumes {
+            let before = volume.list_all();
             volume.cut_power(&mut node.disk_rng, &mut self.faults);
+            let files = before.into_iter().chain(volume.list_all());
+            self.files_at_power_cuts.extend(files.map(|(path, _)| (index, path)));
         }
     }
 }

@@ -82,6 +82,8 @@ pub(crate) struct State {
     /// The node and the reason of each failure halt.
     failures: Vec<(String, cairn_core::id::ProcessId, String)>,
     pub(crate) io_errors: Vec<(NodeIndex, crate::IoError)>,
+    /// The paths of the files that a node had just before or after one of its power cuts.
+    files_at_power_cuts: Vec<(NodeIndex, String)>,
     pub(crate) watches_messages: bool,
     pub(crate) watches_effects: bool,
     pub(crate) stopping: bool,
@@ -171,6 +173,7 @@ impl World {
             damage: Arc::default(),
             failures: Vec::new(),
             io_errors: Vec::new(),
+            files_at_power_cuts: Vec::new(),
             watches_messages: false,
             watches_effects: false,
             stopping: false,
@@ -227,6 +230,11 @@ impl World {
     /// Returns the true time since the run began.
     pub fn now(&self) -> Time {
         Time(self.inner.now.load(Ordering::Relaxed))
+    }
+
+    /// Returns the number of inputs that all state machines have handled.
+    pub fn inputs(&self) -> u64 {
+        self.lock().inputs
     }
 
     pub(crate) fn set_now(&self, now: Time) {

@@ -5,10 +5,11 @@ use std::panic::Location;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use cairn_core::id::ChunkId;
 use cairn_core::time::Time;
 use runtime_sim::{Damage, IoError};
 
-use super::{Cluster, lock};
+use super::{Cluster, chunk_of_any, lock};
 
 /// The number of skipped checks, by the checker's source file and the cause.
 #[derive(Clone, Default)]
@@ -49,6 +50,16 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn lost_page_cache(&self, node: &str, since: Time) -> bool {
         self.exempts("power cut", self.shape.is_relaxed() && self.power_cut_at(node) >= Some(since))
+    }
+
+    /// Returns whether a node may have lost `async` data of `chunk` in a power cut.
+    #[track_caller]
+    pub(crate) fn lost_cached_chunk(&self, node: &str, chunk: ChunkId) -> bool {
+        let is_of_chunk = |path: &str| chunk_of_any(path) == Some(chunk);
+        self.exempts(
+            "power cut",
+            self.shape.is_relaxed() && self.world.had_file_at_power_cut(node, is_of_chunk),
+        )
     }
 
     /// Returns whether a fault set a node's clock ahead at or after `since`.

@@ -44,6 +44,10 @@ pub struct Figures {
     pub inputs: u64,
     /// Simulated milliseconds.
     pub simulated_ms: u64,
+    /// The simulated milliseconds of the fault phase.
+    pub fault_ms: u64,
+    /// The inputs of the fault phase.
+    pub fault_inputs: u64,
     /// Operations that succeeded.
     pub done: u64,
     /// Operations rejected for a reason that the model expects.

@@ -188,6 +188,11 @@ fn print_summary(summary: &Summary, profile: Profile, marks: usize) -> anyhow::R
         summary.cpu_ms as f64 / 1e3,
         summary.cluster_hours_per_cpu_hour
     )?;
+    writeln!(
+        out,
+        "  under faults     {}% of the simulated time, {}% of the inputs",
+        summary.fault_time_percent, summary.fault_inputs_percent
+    )?;
     let slowest: Vec<_> = summary.slowest.iter().map(|(seed, ms)| format!("{seed} ({ms} ms)")).collect();
     writeln!(out, "  slowest seeds    {}", slowest.join(", "))?;
     let smallest: Vec<_> =

@@ -105,7 +105,10 @@ pub async fn check(
     let Some(listed) = own_entries(client, violations).await else { return };
     // If the file was deleted while a clock was ahead, a restart has corrected the clock since, and the entry
     // expires later.
-    if cluster.masters().iter().any(|master| cluster.clock_jumped(master, Time::ZERO)) {
+    if expires_soon
+        && listed == [DELETED]
+        && cluster.masters().iter().any(|master| cluster.clock_jumped(master, Time::ZERO))
+    {
         return;
     }
     let expected: &[&str] = if expires_soon { &[] } else { &[DELETED] };

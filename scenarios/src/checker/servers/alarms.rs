@@ -6,7 +6,6 @@ use cairn_core::chunkserver::Chunkserver;
 use cairn_core::disk::DiskRequest;
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
-use cairn_core::time::Time;
 use runtime_sim::{Damage, DamageKind, IoError};
 
 use crate::cluster::{Cluster, is_journal, may_affect};
@@ -108,8 +107,7 @@ fn is_widespread_kind(kind: DamageKind) -> bool {
 fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkId) -> bool {
     let volume = machine.replica(chunk).map(|replica| replica.volume_index);
     let is_replicas_volume = |other: u16| volume.is_none_or(|volume| volume == other);
-    let lost_power = cluster.lost_page_cache(node, Time::ZERO);
-    if lost_power
+    if cluster.lost_cached_chunk(node, chunk)
         || cluster
             .exempts("failed volume", machine.failed_volumes().any(|(failed, _)| is_replicas_volume(failed)))
     {

@@ -204,7 +204,7 @@ fn is_excused(
     chunk: ChunkId,
     found_damaged: Option<Time>,
 ) -> bool {
-    let lost_power = cluster.lost_page_cache(node, Time::ZERO);
+    let lost_power = cluster.lost_cached_chunk(node, chunk);
     let is_damaged = cluster.was_damaged(node, |damage| match damage.kind {
         DamageKind::HandEdit | DamageKind::SyncFailed => {
             damage.path.is_empty() || chunk_of_data_or_sidecar(&damage.path) == Some(chunk)

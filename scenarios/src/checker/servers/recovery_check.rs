@@ -14,7 +14,6 @@ use cairn_core::chunkserver::{Chunkserver, ReplicaView};
 use cairn_core::id::ChunkId;
 use cairn_core::message::{Medium, ReplicaState};
 use cairn_core::rng::Rng;
-use cairn_core::time::Time;
 use runtime_sim::{Crash, Damage, DamageKind, RecoveryCheck, SecondCrash};
 
 use self::cues::{Server, watch_cues};
@@ -86,20 +85,18 @@ fn check(
     rng: &mut Rng,
 ) -> Result<(), String> {
     let world = &cluster.world;
-    let failed: BTreeSet<u16> = machine.failed_volumes().map(|(volume, _)| volume).collect();
-    if failed.len() == usize::from(cluster.volumes(node)) {
-        return Ok(());
-    }
     let known_damage = world.remaining_damage_at(node);
-    if cluster.exempts("damaged journal", known_damage.iter().any(|damage| is_journal(&damage.path))) {
-        return Ok(());
-    }
-    // Bytes that are only in a journal do not fit into their files now. A later start with free space writes
-    // them.
     let is_full = |volume| world.disk_faults(node, volume).capacity_bytes == 1;
-    if cluster.shape.chunkserver.small_write_bytes > 0
-        && cluster.exempts("full disk", (0..cluster.volumes(node)).any(is_full))
-    {
+    let is_unchecked = |&volume: &u16| {
+        let is_its_journal = |damage: &Damage| damage.volume == volume && is_journal(&damage.path);
+        machine.failed_volumes().any(|(failed, _)| failed == volume)
+            || cluster.exempts("damaged journal", known_damage.iter().any(is_its_journal))
+            // Bytes that are only in a journal do not fit into their files now. A later start with free space
+            // writes them.
+            || cluster.exempts("full disk", cluster.shape.chunkserver.small_write_bytes > 0 && is_full(volume))
+    };
+    let unchecked: BTreeSet<u16> = (0..cluster.volumes(node)).filter(is_unchecked).collect();
+    if unchecked.len() == usize::from(cluster.volumes(node)) {
         return Ok(());
     }
     let Crash { power: first_is_power_loss, during_recovery: second_crash } = crash.clone();
@@ -135,14 +132,14 @@ fn check(
     let is_erased = |volume: u16| power && cluster.medium(node, volume) == Medium::Ram;
     let is_unformatted =
         |volume: u16, cause: &str| is_erased(volume) && is_full(volume) && cause.contains("no space left");
-    let is_excused = |volume: u16, cause: &str| failed.contains(&volume) || is_unformatted(volume, cause);
+    let is_excused = |volume: u16, cause: &str| unchecked.contains(&volume) || is_unformatted(volume, cause);
     if let Some((_, cause)) =
         recovery.machine.failed_volumes().find(|(volume, cause)| !is_excused(*volume, cause))
     {
         return violation(format!("would have {cause}"));
     }
     // A failed write took a volume out of service, and may have left a partial record in the journal.
-    if recovery.machine.damaged_journals() > 0 && failed.is_empty() {
+    if recovery.machine.damaged_journals() > 0 && unchecked.is_empty() {
         return violation("would find a journal corrupt, although no damage was injected".into());
     }
     // A file that was removed by hand may leave an acknowledgement without data behind.
@@ -169,9 +166,15 @@ fn check(
     let damaged = recovery.damaged.iter().filter_map(|path| chunk_of_any(&path.name));
     let leftovers: Vec<ChunkId> = damaged.filter(|chunk| machine.replica(*chunk).is_none()).collect();
     damaged_chunks.extend(&leftovers);
+    // A duplicate on an unchecked volume may take the place of a replica on a checked one, or the reverse.
+    for volume in
+        unchecked.iter().filter(|volume| machine.failed_volumes().all(|(failed, _)| failed != **volume))
+    {
+        damaged_chunks.extend(world.files(node, *volume).iter().filter_map(|(path, _)| chunk_of_any(path)));
+    }
     let alarms = recovery.alarms.join("; ");
     for running in machine.replicas() {
-        if failed.contains(&running.volume_index)
+        if unchecked.contains(&running.volume_index)
             || running.is_moving
             || cluster.exempts("damaged replica", damaged_chunks.contains(&running.chunk))
         {
@@ -208,7 +211,7 @@ fn check(
         |running: &ReplicaView| running.state == ReplicaState::Sealed && running.is_durable;
     // A replica that is being dropped may have a sidecar that an earlier power loss tore.
     let is_torn = |running: &ReplicaView| {
-        running.is_moving && !is_durably_sealed(running) && cluster.lost_page_cache(node, Time::ZERO)
+        running.is_moving && !is_durably_sealed(running) && cluster.lost_cached_chunk(node, running.chunk)
     };
     // A replica that could not be moved away was reported once. A restart finds nothing of it, but a power
     // loss may bring part of it back.
@@ -220,7 +223,7 @@ fn check(
     for recovered in recovery.machine.replicas() {
         // A volume that has failed is read again on restart, and the running server does not know its
         // contents.
-        if failed.contains(&recovered.volume_index) || damaged_chunks.contains(&recovered.chunk) {
+        if unchecked.contains(&recovered.volume_index) || damaged_chunks.contains(&recovered.chunk) {
             continue;
         }
         let running = machine.replica(recovered.chunk);
@@ -279,7 +282,7 @@ fn check(
         || recovery.machine.replicas().any(|recovered| was_reported_damaged(&recovered));
     let detections = recovery.machine.damage_found();
     let is_intact = known_damage.is_empty() && leftovers.is_empty();
-    if detections > 0 && !knows_damage && is_intact && failed.is_empty() && !unsynced {
+    if detections > 0 && !knows_damage && is_intact && unchecked.is_empty() && !unsynced {
         return violation(format!("would find corruption, although no damage was injected: {alarms}"));
     }
     Ok(())

@@ -1,9 +1,13 @@
 //! Checks liveness without healing: while one chunkserver and a minority of the masters stay down, every kind of
 //! operation succeeds on the others (invariant 85).
 
+use std::collections::BTreeSet;
+
+use cairn_core::id::ChunkId;
 use cairn_core::time::Span;
 
-use crate::cluster::Cluster;
+use crate::checker::stored::root;
+use crate::cluster::{Cluster, chunk_of_any};
 use crate::nemesis::Target;
 use crate::plan::{Plan, victim};
 use crate::violation::Violations;
@@ -44,13 +48,11 @@ pub(crate) async fn check(
     mut reads: Vec<Operation>,
     violations: &Violations,
 ) {
-    let had_errors =
-        |server: &String| !stopped.contains(server) && cluster.had_io_error(server, |error| !error.is_read());
-    if cluster.exempts("write quorum of 1", cluster.shape.max_victims() == 0)
-        || cluster.server_names().iter().any(had_errors)
-    {
+    if cluster.exempts("write quorum of 1", cluster.shape.max_victims() == 0) {
         reads.clear();
     }
+    let endangered = chunks_on_failed_volumes(cluster, stopped);
+    reads.retain(|read| !cluster.exempts("I/O error", may_need(cluster, read, &endangered)));
     let storage = Storage { replication: 3, quorum: 2, ..cluster.shape.storage() };
     let path = "/survivor".to_owned();
     let log = "/survivor-log".to_owned();
@@ -76,6 +78,33 @@ pub(crate) async fn check(
     for node in stopped {
         cluster.forget_loss(node);
         cluster.restart(node);
+    }
+}
+
+/// Returns the chunks with a file on a surviving volume that has failed a write, which is a second failure for them.
+fn chunks_on_failed_volumes(cluster: &Cluster, stopped: &[String]) -> BTreeSet<ChunkId> {
+    let mut chunks = BTreeSet::new();
+    for server in cluster.server_names().iter().filter(|server| !stopped.contains(server)) {
+        for volume in 0..cluster.volumes(server) {
+            if cluster.world.has_io_error(server, |error| error.volume == volume && !error.is_read()) {
+                let files = cluster.world.files(server, volume);
+                chunks.extend(files.iter().filter_map(|(path, _)| chunk_of_any(path)));
+            }
+        }
+    }
+    chunks
+}
+
+/// Returns whether a read may need one of `chunks`. A file's plan names neither parity nor the open chunk of a log.
+fn may_need(cluster: &Cluster, read: &Operation, chunks: &BTreeSet<ChunkId>) -> bool {
+    let Operation::Get { path } = read else { return !chunks.is_empty() };
+    match cluster
+        .catalog(|catalog| (catalog.has_cold(), catalog.plan(&root(), path, 0, u64::MAX, usize::MAX)))
+    {
+        Some((false, Ok(plan))) => {
+            plan.extents.iter().chain(&plan.tail).any(|extent| chunks.contains(&extent.chunk.chunk))
+        }
+        _ => !chunks.is_empty(),
     }
 }
 
