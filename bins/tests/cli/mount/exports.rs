@@ -132,7 +132,10 @@ fn handles_survive_eviction_a_remote_rename_and_a_restart_until_the_deletion() {
         let is_stale = |handle| {
             open(&mount, handle).is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::STALE))
         };
-        assert!(is_stale(&file) && is_stale(&directory), "{options}, cached");
+        // The kernel reports a `close` asynchronously, and a handle works for as long as its file is open.
+        eventually("the cached handles are stale", || {
+            (is_stale(&file) && is_stale(&directory)).then_some(())
+        });
         evict(&mount);
         assert!(is_stale(&file) && is_stale(&directory) && is_stale(&link), "{options}");
     }

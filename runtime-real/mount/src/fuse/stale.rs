@@ -142,13 +142,14 @@ impl StaleReplies {
 
 /// Returns the number and the arguments of the system call in which a thread waits. Reading them needs the right to trace it.
 fn system_call(thread: u32) -> Option<String> {
-    // The thread may not have gone to sleep yet.
-    for _ in 0..100 {
+    // The thread may not have gone to sleep yet. On a busy machine, it first has to wait for a processor.
+    for attempt in 0..200 {
         let line = std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
-        if line.starts_with(|c: char| c.is_ascii_digit()) {
-            return Some(line);
+        if !line.starts_with("running") {
+            // A thread that waits in a page fault has the number -1.
+            return line.starts_with(|c: char| c.is_ascii_digit()).then_some(line);
         }
-        std::thread::yield_now();
+        if attempt < 100 { std::thread::yield_now() } else { std::thread::sleep(Duration::from_millis(1)) }
     }
     None
 }
