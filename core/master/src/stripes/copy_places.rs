@@ -71,8 +71,12 @@ pub(crate) fn copy_places<'a>(
     };
     let (taken, is_free) = taken_and_free(ReplicaView { cx, cluster, repair }, sealed, target);
     let rack = |id: &ServerId| Some((*id, cluster.rack_of(*id)?));
+    // A machine that returned with a blank disk is a second server at its address.
+    let addresses: BTreeSet<_> =
+        taken.iter().filter_map(|id| Some(&cluster.servers.by_id(*id)?.address)).collect();
     let can_receive = |(id, server): &(ServerId, &Server)| {
         is_free(*id)
+            && !addresses.contains(&server.address)
             && cluster.remains_in_cluster(*id)
             && cluster.fitting_volumes(cx, server, target.class, sealed.length).next().is_some()
     };
