@@ -224,11 +224,14 @@ impl Recovery {
                     // The damage may have been recorded under the sealed version.
                     let was_recorded = damage_record.is_some_and(|version| version >= unsealed.grant.version);
                     if !was_recorded && let Some(reason) = damage_reason {
-                        let text = format!("volume {volume}: {chunk} has lost acknowledged data: {reason}");
                         // Data that is still in the journal is not lost: a later startup writes it back once
                         // there is space.
                         let is_lost = unsealed.pieces.is_empty();
-                        env.cx.out.note(if is_lost { Level::Alarm } else { Level::Warn }, text);
+                        let (level, problem) = match is_lost {
+                            true => (Level::Alarm, "has lost acknowledged data"),
+                            false => (Level::Warn, "is unusable until a restart writes it from the journal"),
+                        };
+                        env.cx.out.note(level, format!("volume {volume}: {chunk} {problem}: {reason}"));
                         env.cx.counters.damage_found += u64::from(is_lost);
                     }
                     let damaged = damage_reason.is_some() || was_recorded;
