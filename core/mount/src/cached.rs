@@ -54,6 +54,15 @@ impl Cached {
         }
     }
 
+    /// Like `dropped`, for a length that may include buffered writes. Another client can append into a gap before those
+    /// writes without changing the content id or that length, so the next open or lock invalidates all pages.
+    pub fn on_invalidated(&mut self, from: u64, version: ContentVersion, stored_length: u64) {
+        self.dropped(from, version);
+        if version.1 > stored_length {
+            (self.content, self.own_content) = (FileId(0), version.0);
+        }
+    }
+
     /// Returns the length up to which the kernel may have cached the file.
     pub fn length(&self) -> u64 {
         self.length
@@ -112,5 +121,16 @@ mod tests {
         assert_eq!(cached.outdated((third, 3), true), None);
         cached.mark_pages_invalid();
         assert_eq!(cached.outdated((third, 3), false), Some(0));
+    }
+
+    #[test]
+    fn open_invalidates_the_gap_before_a_buffered_write() {
+        let version = (FileId(5), 172);
+        let mut cached = Cached::new((version.0, 0));
+        cached.written(131..172);
+        cached.on_invalidated(0, version, 0);
+        assert_eq!([false, true].map(|is_strict| cached.outdated(version, is_strict)), [None, Some(0)]);
+        cached.on_invalidated(0, version, 172);
+        assert_eq!(cached.outdated(version, true), None);
     }
 }

@@ -152,7 +152,7 @@ impl Mount {
             && let Some(from) = cached.outdated(known.version(), is_strict)
         {
             pages.drop_from(from);
-            cached.dropped(from, known.version());
+            cached.on_invalidated(from, known.version(), fetched.length);
         }
         pages.set_size(known.length);
         known

@@ -62,3 +62,20 @@ fn remote_changes_become_visible_and_open_files_keep_their_contents() {
     until("the next line", || log.read_line(&mut line).unwrap() > 0);
     assert_eq!(line, "one\ntwo\n");
 }
+
+#[test]
+fn open_shows_remote_bytes_in_the_gap_before_a_buffered_write() {
+    let Some(dev) = dev_if_mountable() else { return };
+    let [here, there] = ["here", "there"].map(|name| Mount::new(&dev, name, &[]));
+    let writer = File::create(here.path("file")).unwrap();
+    writer.write_all_at(b"end", 20_000).unwrap();
+    // Closing a descriptor would store the write, so all of them stay open.
+    let open_and_read = || {
+        let (file, mut start) = (File::open(here.path("file")).unwrap(), [1; 5]);
+        file.read_exact_at(&mut start, 0).unwrap();
+        (file, start)
+    };
+    let (_first, before) = open_and_read();
+    File::options().write(true).open(there.path("file")).unwrap().write_all_at(b"start", 0).unwrap();
+    assert_eq!([before, open_and_read().1], [[0; 5], *b"start"]);
+}

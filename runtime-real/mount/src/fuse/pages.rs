@@ -167,7 +167,7 @@ impl FileSystem {
         if has_grown && is_in_use {
             self.extend_cached_length(number, known.version(), may_send && self.is_appended_to(number)).await;
         }
-        self.cached(number, |cached| cached.dropped(from, known.version()));
+        self.cached(number, |cached| cached.on_invalidated(from, known.version(), seen.length));
         let mut dropped = locked(&self.pages.dropped);
         dropped.retain(|_, at| at.elapsed() < IGNORED_REPLY_TTL);
         dropped.insert(number, Instant::now());
