@@ -15,6 +15,7 @@ use crate::replica::replicas::StreamView;
 use crate::store::Store;
 use crate::stream::EarlyRecord;
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::limits::JOURNAL_BATCH_BYTES;
 use cairn_core_types::reached;
 
 /// Journals the record whose write has just started, if it is small and the only one.
@@ -30,7 +31,11 @@ pub(super) fn start(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
     let free_bytes = store.volumes[volume].usable_bytes().unwrap_or(0);
     let has_space =
         free_bytes.saturating_sub(store.volumes[volume].written()) > cx.setup.config.reserve_bytes;
+    // A rewrite between two batches could drop the bytes of a failed write, and keep the READY record that follows them.
+    let fits_one_batch =
+        (end - acknowledged) as usize + size_of_val(&*staged.marks) <= JOURNAL_BATCH_BYTES / 2;
     if !has_space
+        || !fits_one_batch
         || !store.journals[volume].is_drained()
         || !store.can_journal_bytes(cx, chunk, end - acknowledged)
     {

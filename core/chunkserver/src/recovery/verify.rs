@@ -229,7 +229,7 @@ impl Recovery {
                         let is_lost = unsealed.pieces.is_empty();
                         let (level, problem) = match is_lost {
                             true => (Level::Alarm, "has lost acknowledged data"),
-                            false => (Level::Warn, "is unusable until a restart writes it from the journal"),
+                            false => (Level::Warn, "is unusable for now, but the journal has its data"),
                         };
                         env.cx.out.note(level, format!("volume {volume}: {chunk} {problem}: {reason}"));
                         env.cx.counters.damage_found += u64::from(is_lost);

@@ -1,6 +1,7 @@
 //! Tests of small records that are journaled while their chunk write is in flight.
 
 use super::*;
+use cairn_core_types::limits::JOURNAL_BATCH_BYTES;
 
 const CHUNK_WRITE: &str = "write data5";
 const JOURNAL_SYNC: &str = "sync journal";
@@ -82,6 +83,17 @@ fn replica_is_sealed_durably_without_a_record_whose_write_failed() {
 #[test]
 fn restart_does_not_need_to_write_a_record_whose_write_failed() {
     let mut s = with_held_record(&[CHUNK_WRITE]);
+    s.fail_held(CHUNK_WRITE, io_error());
+    s.release_if_any();
+    assert_recovers(s, b"first");
+}
+
+#[test]
+fn failed_write_of_a_record_that_fills_a_journal_batch_leaves_the_replica_intact() {
+    let mut s = Server::with(|config| config.small_write_bytes = 2 * JOURNAL_BATCH_BYTES as u64);
+    s.write_alone(5, Durability::Sync, b"first");
+    s.hold_only(&[CHUNK_WRITE, JOURNAL_SYNC]);
+    s.append(5, 2, 5, &[7; JOURNAL_BATCH_BYTES]);
     s.fail_held(CHUNK_WRITE, io_error());
     s.release_if_any();
     assert_recovers(s, b"first");

@@ -207,7 +207,7 @@ fn redo_rewrites_journaled_replicas_with_one_sync_of_the_volume() {
     failing.fail_next("create data6", DiskError::NoSpace);
     failing.power_cycle();
     let warning = "Warn: volume 0: chunk-6 could not be written from the journal: no space left on device";
-    let unusable = "Warn: volume 0: chunk-6 is unusable until a restart writes it from the journal: its file has 0 \
+    let unusable = "Warn: volume 0: chunk-6 is unusable for now, but the journal has its data: its file has 0 \
                     bytes, but 5 were acknowledged";
     failing.expect_only(&steps, &["create data6", warning, redo, unusable, "log Forget"]);
     assert_eq!((failing.machine.damage_found(), failing.state(5)), (0, Some(ReplicaState::Sealed)));
