@@ -373,6 +373,7 @@ impl Master {
     fn on_revived(&mut self, server: ServerId, effects: &mut MasterEffects) {
         reached!("servers.revived");
         self.cluster.update_roster(server);
+        self.forget_gone_servers(effects);
         effects.note(Level::Info, format!("{server} is responding again"));
         self.request_report(server, effects);
         self.with_seals(effects, |seals, env| seals.on_server_returned(env, server));

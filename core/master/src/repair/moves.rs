@@ -25,6 +25,7 @@ const USAGE_LAG_HEARTBEATS: u64 = 2;
 struct Move {
     from: ServerId,
     volume: VolumeId,
+    to: VolumeId,
     bytes: u64,
     until: Time,
 }
@@ -118,6 +119,15 @@ impl Repair {
                 |(_, r): &(Quality, Replica)| (r.server, r.report.volume) == (planned.from, planned.volume);
             locations.replicas(chunk, None).iter().any(holds)
         };
+        // If the chunk has lost a replica or got a higher target meanwhile, the copy leaves nothing to drop.
+        let keeps_both = |chunk: ChunkId, planned: &Move| {
+            let Some((sealed, target)) = cx.expected(chunk) else { return false };
+            let replicas = locations.replicas(chunk, Some((sealed, target)));
+            replicas.len() <= target.replicas.into()
+                && replicas
+                    .iter()
+                    .any(|(quality, r)| *quality == Quality::Good && r.report.volume == planned.to)
+        };
         let reported_by = cx.now + ms(cx.config.heartbeat_ms * USAGE_LAG_HEARTBEATS);
         let moves = &mut self.moves;
         moves.departed.retain(|(until, ..)| cx.now < *until);
@@ -126,7 +136,7 @@ impl Repair {
             if !is_in_flight {
                 moves.departed.push((reported_by, planned.volume, planned.bytes));
             }
-            cx.now < planned.until && is_in_flight
+            cx.now < planned.until && is_in_flight && !keeps_both(*chunk, planned)
         });
         moves.throttled_until.retain(|_, until| cx.now < *until);
         moves.recount_bytes();
@@ -165,7 +175,13 @@ impl Repair {
         let until = cx.now + Span::from_ms(timeout);
         moves.moves.insert(
             sealed.chunk,
-            Move { from: from.server, volume: from.report.volume, bytes: sealed.length, until },
+            Move {
+                from: from.server,
+                volume: from.report.volume,
+                to: order.volume,
+                bytes: sealed.length,
+                until,
+            },
         );
         true
     }

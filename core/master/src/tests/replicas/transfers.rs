@@ -140,6 +140,21 @@ fn move_is_cancelled_when_its_chunk_needs_a_repair() {
 }
 
 #[test]
+fn move_ends_when_its_copy_replaces_a_lost_replica() {
+    let mut f = Fixture::new("aaaaa", config());
+    let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
+    f.held.push(Kind::Copy);
+    f.fill(1, 500);
+    let target = f.take_next(Kind::Copy)[0].server;
+    f.lose_replica(2, chunk);
+    f.run(STEP);
+    assert_eq!(f.table_size("moves"), 1);
+    f.add_replica(target, chunk);
+    f.run(STEP);
+    assert_eq!(f.table_size("moves"), 0);
+}
+
+#[test]
 fn chunk_with_a_surplus_or_stale_replica_is_not_moved() {
     let rows: &[(&str, Event, _)] = &[
         ("exact", |_| {}, 1),
