@@ -8,6 +8,7 @@ mod master_history;
 mod roles;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::chunkserver::Chunkserver;
@@ -59,6 +60,8 @@ pub struct Cluster {
     pub(crate) requested_classes: RequestedClasses,
     pub(crate) injected: Injected,
     pub(crate) exemptions: Exemptions,
+    /// The most records that a leader has had in its log without having applied them.
+    pub(crate) max_in_flight: Arc<AtomicU64>,
     shared: Arc<Mutex<SharedState>>,
 }
 
@@ -132,6 +135,7 @@ impl Cluster {
             requested_classes: RequestedClasses::default(),
             injected: Injected::default(),
             exemptions: Exemptions::default(),
+            max_in_flight: Arc::default(),
             shared,
         }
     }

@@ -16,15 +16,24 @@ pub(crate) fn durable_bytes(
     path: &str,
     range: Range<u64>,
 ) -> Option<Bytes> {
-    (0..cluster.volumes(node)).find_map(|volume| {
-        let in_file = cluster.world.durable_range(node, volume, path, range.clone()).unwrap_or_default();
-        let journals =
-            cluster.world.files_in(node, volume, "").into_iter().filter(|(name, _)| is_journal(name));
-        let logged = journals.filter_map(|(journal, _)| {
-            cluster.world.with_durable(node, volume, &journal, |file| logged_bytes(file, chunk))
-        });
-        overlay(range.clone(), &in_file, logged.flatten())
-    })
+    (0..cluster.volumes(node))
+        .find_map(|volume| durable_bytes_on(cluster, (node, volume), chunk, path, &range))
+}
+
+/// Like [`durable_bytes`], for one volume.
+pub(crate) fn durable_bytes_on(
+    cluster: &Cluster,
+    (node, volume): (&str, u16),
+    chunk: ChunkId,
+    path: &str,
+    range: &Range<u64>,
+) -> Option<Bytes> {
+    let in_file = cluster.world.durable_range(node, volume, path, range.clone()).unwrap_or_default();
+    let journals = cluster.world.files_in(node, volume, "").into_iter().filter(|(name, _)| is_journal(name));
+    let logged = journals.filter_map(|(journal, _)| {
+        cluster.world.with_durable(node, volume, &journal, |file| logged_bytes(file, chunk))
+    });
+    overlay(range.clone(), &in_file, logged.flatten())
 }
 
 /// Returns the bytes of `range` after writing `pieces`, in order, over `base`, which begins at the start of

@@ -36,6 +36,7 @@ pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
     liveness::watch(cluster, violations);
     log_agreement::watch(cluster, violations);
     stale_leader::watch(cluster, violations);
+    once::watch(cluster);
     one_leader::watch(cluster, violations);
     one_log::watch(cluster, violations);
     one_primary::watch(cluster, violations);

@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::violation::Violations;
 use crate::workload::access::model::{Acl, READ, Rights, SEARCH, STICKY, WRITE};
 use crate::workload::content::Content;
-use crate::workload::operation::Operation;
+use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{ClientAsUser, RequestResult, master, perform, status, trash};
 use crate::workload::posix::execute::held::{begin_lease, hold_files};
 
@@ -97,7 +97,13 @@ pub(crate) async fn check(cluster: &Cluster, violations: &Violations) {
 
 async fn put(cluster: &Cluster, client: &impl Caller, path: &str) -> RequestResult<FileStatus> {
     let content = Content { number: 8, length: 100 };
-    perform(client, &Operation::put(path, content, false, 100, cluster.shape.storage())).await;
+    let put = Operation::put(path, content, false, 100, cluster.shape.storage());
+    // After the full restart, each connection that the client has not yet found broken costs it a timeout.
+    for _ in cluster.server_names() {
+        if matches!(perform(client, &put).await, Outcome::Stored { .. }) {
+            break;
+        }
+    }
     status(client, "Stat", MasterRequest::Stat { path: path.into() }).await
 }
 

@@ -3,6 +3,7 @@
 //! the deduplication table.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 
 use cairn_core::id::{ClientId, RequestId};
 use cairn_core::master::command::{Change, Command};
@@ -15,8 +16,16 @@ use crate::violation::Violations;
 
 const NAME: &str = "once";
 
-/// Maximum number of records in flight to the log.
-const MAX_IN_FLIGHT: u64 = 32;
+/// Measures how far a record can be ahead of the catalog that admitted it.
+pub fn watch(cluster: &Cluster) {
+    let max_in_flight = cluster.max_in_flight.clone();
+    cluster.world.observe(move |_, _, master: &Master| {
+        let raft_status = master.raft_status();
+        if raft_status.leads && master.is_ready() {
+            max_in_flight.fetch_max(raft_status.end.1.saturating_sub(master.applied_index()), Relaxed);
+        }
+    });
+}
 
 /// Reads the whole log, of which each master may hold a different part.
 pub fn check(cluster: &Cluster, violations: &Violations) {
@@ -51,10 +60,11 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             repeats.extend(other.map(|other| (other.min(*index), other.max(*index), origin)));
         }
     }
+    let max_in_flight = cluster.max_in_flight.load(Relaxed);
     for (first, second, (client, request)) in repeats {
         // A request that was in flight when a directory was delegated is rejected, and is then retried.
         let was_rejected =
-            delegation_grants.range(first.saturating_sub(MAX_IN_FLIGHT)..first).next().is_some();
+            delegation_grants.range(first.saturating_sub(max_in_flight)..first).next().is_some();
         let others: BTreeSet<&ClientId> =
             clients.range(first..second).map(|(_, other)| other).filter(|other| **other != client).collect();
         let is_remembered =

@@ -11,7 +11,7 @@ use cairn_core::message::ReplicaState;
 use runtime_sim::{Damage, DamageKind, IoError};
 
 use crate::cluster::{Cluster, chunk_of_data_or_sidecar, chunk_path, is_new, may_affect, sidecar};
-use crate::journaled::durable_bytes;
+use crate::journaled::durable_bytes_on;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -83,8 +83,14 @@ fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
             let is_lost = cluster_handle
                 .world
                 .has_io_error(name, |error| is_sync(error) && [&*path, ""].contains(&error.path()))
-                && durable_bytes(&cluster_handle, name, chunk, &path, 0..length)
-                    .is_none_or(|bytes| crc32fast::hash(&bytes) != replica.crc);
+                && durable_bytes_on(
+                    &cluster_handle,
+                    (name, replica.volume_index),
+                    chunk,
+                    &path,
+                    &(0..length),
+                )
+                .is_none_or(|bytes| crc32fast::hash(&bytes) != replica.crc);
             let is_other_damage =
                 |damage: &Damage| damage.kind != DamageKind::SyncFailed && may_affect(&damage.path, chunk);
             if is_lost && !cluster_handle.was_damaged(name, is_other_damage) {

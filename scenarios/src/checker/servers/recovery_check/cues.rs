@@ -264,6 +264,8 @@ impl Server {
             Message::FromServer(FromServer::Vote { chunk, version, vote, .. }) => {
                 if let Vote::Prefix { length, .. } = vote {
                     self.votes.insert(*chunk, (*version, *length));
+                } else if *vote == Vote::Damaged {
+                    self.reported_damaged.insert(*chunk);
                 }
                 (Cue::Settled, Some(*chunk))
             }
