@@ -134,6 +134,7 @@ async fn execute_plan(
     }
     if plan.profile == Profile::Space {
         violations.add_err(early_deletion::NAME, space::run(&cluster, plan.seed).await);
+        once::check(&cluster, &violations);
         return Figures { done: 1, ..Figures::default() };
     }
     if plan.may_fork_history() {
