@@ -70,6 +70,12 @@ impl PageCache {
     /// Determines whether the previous process's page cache has survived. A loss in one directory counts for
     /// all of them.
     pub(crate) fn of<'a>(directories: impl Iterator<Item = &'a Arc<DataDir>>) -> PageCache {
+        if !syncfs_reports_errors() {
+            tracing::warn!(
+                "this kernel does not report failed writes to syncfs, so a failing disk can lose a replica unnoticed; \
+                upgrade to Linux 5.8 or later"
+            );
+        }
         let descriptors: Vec<BorrowedFd<'_>> = directories.map(|directory| directory.fd()).collect();
         PageCache::of_directories(&descriptors)
     }
