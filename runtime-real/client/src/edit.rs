@@ -11,6 +11,7 @@ mod stream;
 pub(crate) use recent::Recent;
 pub use stream::FileStream;
 
+use std::io::Write as _;
 use std::pin::Pin;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -156,7 +157,7 @@ impl File {
 /// Writes are visible through this `File` immediately, and to other clients after [`File::sync`] at the
 /// latest: they are also sent whenever 8 MiB are buffered. A write of up to 1 MiB is atomic. After `sync`
 /// returns, the data is as durable as any acknowledged file. Buffered writes are lost if the `File` is
-/// dropped or the process dies.
+/// dropped, which logs a warning, or if the process dies.
 ///
 /// Changes by other clients become visible within a second.
 #[derive(Debug)]
@@ -173,6 +174,23 @@ pub struct File {
     reader: Mutex<Option<Arc<FileReader>>>,
     zeros: std::sync::Mutex<holes::Zeros>,
     ahead: std::sync::Mutex<read_ahead::ReadAhead>,
+}
+
+/// Sending the writes instead could overwrite what the program writes next.
+impl Drop for File {
+    fn drop(&mut self) {
+        let state = self.state();
+        if state.write_buffer.is_empty() || state.failed.is_some() {
+            return;
+        }
+        let text =
+            format!("buffered writes to {:?} are discarded: the file was not synced or closed", self.path);
+        if tracing::enabled!(tracing::Level::WARN) {
+            tracing::warn!("{text}");
+        } else {
+            let _ = writeln!(std::io::stderr(), "cairn: warning: {text}");
+        }
+    }
 }
 
 #[derive(Debug)]
