@@ -2,7 +2,7 @@
 //! writable and keeps its attributes.
 
 use cairn_client::{
-    ClientError, Cluster, CreationMode, FileStatus, FileWriter, MasterError, MasterRequest, Result,
+    ClientError, Cluster, CreationMode, FileStatus, FileWriter, MasterError, MasterRequest, Result, Xattr,
 };
 
 /// The feature level from which the master applies these rules.
@@ -10,11 +10,14 @@ const OVERWRITE_LEVEL: u32 = 8;
 const WRITE_PERMISSION: u16 = 0o2;
 
 /// The file whose attributes the client has to copy, because the masters are too old to do so.
-struct Replaced(Option<(Cluster, FileStatus)>);
+struct Replaced(Option<(Cluster, FileStatus, Vec<Xattr>)>);
 
 impl Replaced {
     async fn pass_on(self, new: FileStatus) -> Result<()> {
-        let Some((cluster, mut old)) = self.0 else { return Ok(()) };
+        let Some((cluster, mut old, xattrs)) = self.0 else { return Ok(()) };
+        for Xattr { name, value } in xattrs {
+            cluster.set_xattr(new.node, name, Some(value)).await?;
+        }
         (old.mode, old.modified, old.modified_ns) = (old.mode & 0o1777, new.modified, new.modified_ns);
         cluster.copy_attributes(&old, &new).await.map(drop)
     }
@@ -46,8 +49,21 @@ async fn overwrite<T, F: Future<Output = Result<T>>>(
         old => old?,
     };
     check_permission(cluster, &old)?;
-    // The group's bits must wait for the right group and ACL.
-    Ok((create(path, old.mode & 0o707).await?, Replaced(Some((cluster.clone(), old)))))
+    let xattrs = readable_xattrs(cluster, &old).await?;
+    // The group's bits must wait for the right group and ACL. Setting an extended attribute needs write permission.
+    let mode = old.mode & 0o707 | 0o200;
+    Ok((create(path, mode).await?, Replaced(Some((cluster.clone(), old, xattrs)))))
+}
+
+async fn readable_xattrs(cluster: &Cluster, file: &FileStatus) -> Result<Vec<Xattr>> {
+    // Masters without file ids have no extended attributes.
+    if file.node.0 == 0 || file.directory {
+        return Ok(Vec::new());
+    }
+    match cluster.xattrs(file.node).await {
+        Err(ClientError::Master(MasterError::PermissionDenied { .. })) => Ok(Vec::new()),
+        xattrs => xattrs,
+    }
 }
 
 fn check_permission(cluster: &Cluster, file: &FileStatus) -> Result<()> {
