@@ -14,7 +14,7 @@ use cairn_core::time::Time;
 use runtime_sim::{Damage, DamageKind};
 
 use crate::cluster::{Cluster, chunk_path, lock};
-use crate::journaled::durable_bytes;
+use crate::journaled::durable_bytes_on;
 use crate::violation::Violations;
 
 const NAME: &str = "drops";
@@ -149,8 +149,10 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
             // After a power loss, a small chunk is only in the journal until recovery has replayed it.
             || cluster.power_cut_at(server).is_some()
                 && server != dropper
-                && durable_bytes(cluster, server, chunk, &path, 0..sealed.length)
-                    .is_some_and(|bytes| crc32fast::hash(&bytes) == sealed.crc)
+                && cluster
+                    .disks(server)
+                    .filter_map(|volume| durable_bytes_on(cluster, (server, volume), chunk, &path, &(0..sealed.length)))
+                    .any(|bytes| crc32fast::hash(&bytes) == sealed.crc)
     };
     let servers = cluster.all_server_names();
     let good = servers.iter().filter(|server| is_good(server)).count();
