@@ -177,6 +177,36 @@ fn a_small_buffer_and_seeks_skip_no_entry_while_listed_files_are_deleted() {
     }
 }
 
+/// Reads one part of a listing through a new descriptor, as an NFS server does.
+fn read_entries_after(path: &Path, position: u64) -> Vec<(String, u64)> {
+    let directory = File::open(path).unwrap();
+    rustix::fs::seek(&directory, rustix::fs::SeekFrom::Start(position)).unwrap();
+    read_entries(&directory)
+}
+
+#[test]
+fn a_listing_that_resumes_on_new_descriptors_skips_no_entry_while_listed_files_are_deleted() {
+    let Some((_dev, mount)) = mounted() else { return };
+    let path = mount.path("d");
+    fs::create_dir(&path).unwrap();
+    let created: Vec<String> = (0..100).map(|number| format!("{number:020}")).collect();
+    created.iter().for_each(|name| fs::write(path.join(name), b"").unwrap());
+
+    let (mut listed, mut position) = (Vec::new(), 0);
+    while let entries @ [.., (_, last)] = &read_entries_after(&path, position)[..] {
+        for (name, _) in entries.iter().filter(|(name, _)| !name.starts_with('.')) {
+            fs::remove_file(path.join(name)).unwrap();
+            listed.push(name.clone());
+        }
+        if position > 0 {
+            // Another listing must not renumber the entries.
+            assert_eq!(fs::read_dir(&path).unwrap().count(), created.len() - listed.len());
+        }
+        position = *last;
+    }
+    assert_eq!(listed, created);
+}
+
 /// Names stay cached for the whole test, so only the check of the path can reveal a change.
 const LONG_CACHE: [&str; 2] = ["-o", "entry_timeout=600,attr_timeout=600"];
 

@@ -504,9 +504,7 @@ impl AsyncFilesystem for Served {
     }
 
     async fn releasedir(&self, number: INodeNo, handle: FileHandle, _flags: OpenFlags) -> Result<()> {
-        if locked(&self.directories).remove(&handle.0).is_some() {
-            locked(&self.nodes).closed(number.0);
-        }
+        self.close_directory(number, handle);
         Ok(())
     }
 

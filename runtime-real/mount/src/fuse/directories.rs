@@ -16,6 +16,7 @@ use super::FileSystem;
 use super::errno::errno;
 use super::names::EntryName;
 use super::pages::Occasion;
+use super::recent_listings::MIN_ENTRIES;
 use super::requests::ClientResult;
 use crate::files::is_missing;
 use crate::{CommitMode, locked};
@@ -30,13 +31,15 @@ pub(super) struct OpenDirectory {
     pub(super) listing: Listing,
     /// The first page was fetched on open and has not been read yet.
     unread: bool,
+    /// Whether it has served a read.
+    is_started: bool,
     as_of: Option<AsOf>,
 }
 
 impl OpenDirectory {
     /// Continues a predecessor's listing.
     pub(super) fn resumed(listing: Listing) -> OpenDirectory {
-        OpenDirectory { listing, ..OpenDirectory::default() }
+        OpenDirectory { listing, is_started: true, ..OpenDirectory::default() }
     }
 }
 
@@ -163,6 +166,37 @@ impl FileSystem {
         Ok(OpenResponse::new(FileHandle(handle), FopenFlags::empty()))
     }
 
+    pub(super) fn close_directory(&self, number: INodeNo, handle: FileHandle) {
+        let Some(directory) = locked(&self.directories).remove(&handle.0) else { return };
+        locked(&self.nodes).closed(number.0);
+        // A recent listing outlives its handle, and needs only its positions.
+        if let Ok(mut open) = directory.try_lock() {
+            open.listing.rewind();
+        }
+    }
+
+    /// Returns the listing that serves a read at `offset`. A handle's first read may join an earlier handle's.
+    async fn listing_for(&self, number: INodeNo, handle: FileHandle, offset: u64) -> Result<Directory> {
+        let own = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::ESTALE)?;
+        if std::mem::replace(&mut own.lock().await.is_started, true) {
+            return Ok(own);
+        }
+        // The positions of `.` and `..` are the same in all listings.
+        let is_resuming = offset > 2;
+        let Some(earlier) = locked(&self.recent_listings).join(number.0, is_resuming) else {
+            if is_resuming {
+                tracing::warn!(
+                    "a program resumed a listing of inode {} that this mount does not remember; \
+                    it may skip or repeat entries if the directory has changed",
+                    number.0
+                );
+            }
+            return Ok(own);
+        };
+        locked(&self.directories).insert(handle.0, earlier.clone());
+        Ok(earlier)
+    }
+
     /// Looks up a listed name again. Returns `None` if it has been removed.
     async fn current_entry(
         &self,
@@ -187,7 +221,7 @@ impl FileSystem {
         is_plus: bool,
         mut add: impl FnMut(Listed<'_>) -> bool,
     ) -> Result<()> {
-        let directory = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::ESTALE)?;
+        let directory = self.listing_for(number, handle, offset).await?;
         let (known, parent) = {
             let nodes = locked(&self.nodes);
             (
@@ -207,7 +241,7 @@ impl FileSystem {
                 return Ok(());
             }
         }
-        let mut has_entries = false;
+        let (mut has_entries, mut is_recorded) = (false, false);
         loop {
             let as_of = open.as_of;
             let after = match open.listing.at(cursor - 2) {
@@ -224,6 +258,9 @@ impl FileSystem {
                 Step::Entries(entries) => {
                     for (position, status) in entries {
                         let next = position + 2;
+                        if *position >= MIN_ENTRIES && !std::mem::replace(&mut is_recorded, true) {
+                            locked(&self.recent_listings).record(number.0, &directory);
+                        }
                         let name = &*status.path;
                         let current;
                         let version = as_of.map_or(0, |as_of| as_of.names);

@@ -21,6 +21,7 @@ mod paths;
 mod permissions;
 mod prefetch;
 mod privileges;
+mod recent_listings;
 mod replay;
 mod requests;
 mod saved_state;
@@ -55,6 +56,7 @@ use flush_interrupts::Flushes;
 use just_opened::JustOpened;
 use pages::Pages;
 use prefetch::Prefetching;
+use recent_listings::RecentListings;
 pub(crate) use replay::InheritedConnection;
 use requests::ServedUsers;
 pub(crate) use session::{Unmounter, mount_in_namespace};
@@ -77,6 +79,7 @@ pub(crate) struct FileSystem {
     /// The access times that programs have set, by inode.
     access_times: Mutex<HashMap<u64, SystemTime>>,
     directories: Mutex<HashMap<u64, Directory>>,
+    recent_listings: Mutex<RecentListings>,
     /// The number of namespace changes made through this mount.
     changes: AtomicU64,
     stale: StaleReplies,
@@ -138,6 +141,7 @@ impl FileSystem {
             files,
             locks,
             directories: Mutex::default(),
+            recent_listings: Mutex::default(),
             changes: AtomicU64::new(0),
             stale: StaleReplies::default(),
             started: std::time::Instant::now(),
