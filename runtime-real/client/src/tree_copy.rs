@@ -30,6 +30,8 @@ pub struct CopiedEntry {
     pub to: String,
     /// Whether the copy has the owner and group of the source. Only root can give a file to another user.
     pub is_ownership_kept: bool,
+    /// Whether the copy has the extended attributes of the source. Only root can set those in `security.`.
+    pub are_xattrs_kept: bool,
 }
 
 /// An entry that could not be copied completely.
@@ -141,11 +143,16 @@ impl TreeCopy {
                     let depth = entry.to.trim_end_matches('/').matches('/').count();
                     self.directories.entry(depth).or_default().push((entry, copy));
                 }
-                Ok(Outcome::Copied { entry: Entry { source, to }, copy, is_ownership_kept }) => {
+                Ok(Outcome::Copied {
+                    entry: Entry { source, to },
+                    copy,
+                    is_ownership_kept,
+                    are_xattrs_kept,
+                }) => {
                     if let Some(known) = self.copies_by_inode.get_mut(&source.node) {
                         *known = Some(copy);
                     }
-                    return Some(Ok(CopiedEntry { source, to, is_ownership_kept }));
+                    return Some(Ok(CopiedEntry { source, to, is_ownership_kept, are_xattrs_kept }));
                 }
                 Err(error) => return Some(Err(error)),
             }

@@ -133,6 +133,7 @@ async fn varied_tree(cluster: &Cluster) {
     for (number, path) in (1..).zip(["/tree/closed/program", "/tree/closed", "/tree/link"]) {
         cluster.chown(path, Some("ann".into()), Some("staff".into())).await.unwrap();
         let node = cluster.stat(path).await.unwrap().node;
+        cluster.set_xattr(node, "security.label", Some(path.into())).await.unwrap();
         if path != "/tree/link" {
             cluster.set_xattr(node, "user.origin", Some(path.into())).await.unwrap();
             cluster.chmod(path, 0o6555).await.unwrap();
@@ -194,13 +195,16 @@ async fn tree_copy_by_another_user_drops_set_id_bits_and_continues_after_errors(
     let (cluster, _daemons, _directory) = root_cluster().await;
     cluster.create_dir_all("/tree").await.unwrap();
     cluster.mkdir("/tree/private", false, 0o700).await.unwrap();
-    cluster.write("/tree/program", "code").await.unwrap();
+    let program = cluster.write("/tree/program", "code").await.unwrap().node;
+    cluster.set_xattr(program, "security.label", Some("secret".into())).await.unwrap();
     cluster.chmod("/tree/program", 0o6755).await.unwrap();
     let mut copy = as_user(&cluster, "bob").copy_tree("/tree", "/copy");
     let mut failed = Vec::new();
     while let Some(entry) = copy.next_entry().await {
         match entry {
-            Ok(entry) => assert!(!entry.is_ownership_kept),
+            Ok(entry) => {
+                assert_eq!((entry.is_ownership_kept, entry.are_xattrs_kept), (false, entry.source.directory))
+            }
             Err(error) => failed.push(error.from),
         }
     }

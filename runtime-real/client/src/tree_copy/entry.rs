@@ -3,6 +3,7 @@
 
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
 use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, Replaces, StorageOptions, Xattr};
 
 use super::{CopyError, check_not_into_itself};
@@ -47,6 +48,7 @@ pub(super) enum Outcome {
         entry: Entry,
         copy: FileId,
         is_ownership_kept: bool,
+        are_xattrs_kept: bool,
     },
 }
 
@@ -81,7 +83,7 @@ impl Task {
                 let copy = entry.create_name(cluster, request, replace).await?;
                 let is_ownership_kept =
                     (&copy.owner, &copy.group) == (&entry.source.owner, &entry.source.group);
-                Ok(Outcome::Copied { entry, copy: file, is_ownership_kept })
+                Ok(Outcome::Copied { entry, copy: file, is_ownership_kept, are_xattrs_kept: true })
             }
             Task::Finish(entry, copy) => entry.finish(cluster, &copy).await,
         }
@@ -152,8 +154,15 @@ impl Entry {
     }
 
     async fn finish(self, cluster: &Cluster, copy: &FileStatus) -> Result<Outcome> {
-        let has_xattrs = has_id(&self.source) && self.source.kind == FileKind::Regular;
-        let xattrs = if has_xattrs { cluster.xattrs(self.source.node).await? } else { Vec::new() };
+        let has_xattrs = match self.source.kind {
+            FileKind::Regular => has_id(&self.source),
+            _ => cluster.feature_level().await? >= levels::DURABILITY,
+        };
+        let xattrs = if has_xattrs { cluster.xattrs(self.source.node).await } else { Ok(Vec::new()) };
+        // A pipe or a device can be copied without read permission.
+        let mut are_xattrs_kept =
+            !matches!(xattrs, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
+        let xattrs = if are_xattrs_kept { xattrs? } else { Vec::new() };
         let (ordinary, privileged): (Vec<_>, Vec<_>) =
             xattrs.into_iter().partition(|xattr| xattr.name.starts_with(Xattr::USER));
         for xattr in ordinary {
@@ -163,11 +172,11 @@ impl Entry {
         // These come last, because a change of owner removes capabilities. As with `cp -a`, only root's copies have them.
         for xattr in privileged {
             match cluster.set_xattr(copy.node, xattr.name, Some(xattr.value)).await {
-                Err(ClientError::Master(MasterError::PermissionDenied { .. })) => break,
+                Err(ClientError::Master(MasterError::PermissionDenied { .. })) => are_xattrs_kept = false,
                 result => result?,
             }
         }
-        Ok(Outcome::Copied { entry: self, copy: copy.node, is_ownership_kept })
+        Ok(Outcome::Copied { entry: self, copy: copy.node, is_ownership_kept, are_xattrs_kept })
     }
 }
 

@@ -40,8 +40,14 @@ impl Copier<'_> {
         Ok(())
     }
 
-    fn report(&self, CopiedEntry { source, to, is_ownership_kept, .. }: &CopiedEntry) -> Result<()> {
+    fn report(&self, entry: &CopiedEntry) -> Result<()> {
+        let CopiedEntry { source, to, is_ownership_kept, are_xattrs_kept, .. } = entry;
         self.preserver.count_ownership(*is_ownership_kept);
+        if !are_xattrs_kept {
+            self.out.print_error(&format!(
+                "warning: {to:?} may lack extended attributes that only root can copy"
+            ));
+        }
         if source.directory {
             return Ok(());
         }

@@ -45,7 +45,7 @@ pub(crate) async fn get(cluster: &Cluster, out: Output, args: GetArgs) -> Result
     copier.claims = Claims::of(&args.sources);
     download_sources(&copier, &args).await?;
     copier.finish_local()?;
-    copier.preserver.report_losses(out)?;
+    copier.preserver.report_losses(out);
     tally.finish("fetched", None)
 }
 

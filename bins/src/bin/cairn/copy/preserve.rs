@@ -258,17 +258,16 @@ impl<'a> Preserver<'a> {
     }
 
     /// Reports the number of entries whose time or owner could not be preserved.
-    pub(super) fn report_losses(&self, out: Output) -> Result<()> {
+    pub(super) fn report_losses(&self, out: Output) {
         if let entries @ 1.. = self.clamped_times.get() {
             out.print_error(&format!(
                 "the time of {entries} entries became 1970-01-01; earlier times can be stored once all masters are upgraded"
             ));
         }
-        match self.lost_owners.get() {
-            0 => Ok(()),
-            entries => out.notice(&format!(
+        if let entries @ 1.. = self.lost_owners.get() {
+            out.print_error(&format!(
                 "owner or group of {entries} entries could not be preserved; only root can change ownership"
-            )),
+            ));
         }
     }
 }

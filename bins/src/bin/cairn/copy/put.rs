@@ -164,7 +164,7 @@ impl Copier<'_> {
             let abort = join_all(uploads.into_iter().map(|upload| self.cluster.abort_upload(upload)));
             let _ = tokio::time::timeout(CLEANUP_TIMEOUT, async { (abort.await, finish().await) }).await;
         }
-        self.preserver.report_losses(self.out)?;
+        self.preserver.report_losses(self.out);
         outcome
     }
 

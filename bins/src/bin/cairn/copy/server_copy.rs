@@ -359,7 +359,8 @@ async fn copy_all_or_fail(outer: &Copier<'_>, from: &str, to: &str, archive: boo
     // Fail before directories get their final modes, so that this user can still remove them.
     tally.finish("copied", None)?;
     copier.finish_directories(|result| result).await?;
-    copier.preserver.report_losses(out)
+    copier.preserver.report_losses(out);
+    Ok(())
 }
 
 /// Removes a failed copy, and purges it from the trash.

@@ -122,7 +122,7 @@ pub(crate) async fn sync(cluster: &Cluster, out: Output, args: SyncArgs, stop: S
     let result = sync.copy_tree().await;
     match &sync.to {
         Location::Remote(_) => sync.copier.clean_up(result).await?,
-        Location::Local(_) => result.and_then(|()| sync.copier.preserver.report_losses(out))?,
+        Location::Local(_) => result.map(|()| sync.copier.preserver.report_losses(out))?,
     }
     sync.print_summary()?;
     if let (Location::Remote(source), Location::Remote(target), false) = (&sync.from, &sync.to, args.dry_run)
