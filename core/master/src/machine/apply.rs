@@ -59,6 +59,13 @@ impl Master {
         for warning in outcome.found.warnings {
             effects.note(Level::Alarm, warning);
         }
+        if let bytes @ 1.. = outcome.found.torn_bytes {
+            let cause = "a crash leaves such an unacknowledged write; without one, check the disk";
+            effects.note(
+                Level::Warn,
+                format!("discarding {bytes} invalid bytes at the end of the log: {cause}"),
+            );
+        }
         self.checkpoints.on_found(outcome.found.checkpoints);
         self.raft.transfer.waiting = outcome.found.received_checkpoint.or(self.raft.transfer.waiting.take());
         self.raft.recovered_commit_index = self.raft.recovered_commit_index.max(outcome.commit_index);

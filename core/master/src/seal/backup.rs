@@ -111,6 +111,20 @@ fn may_have_data(cx: &Context, chunk: ChunkId, entry: &Chunk) -> bool {
     }
 }
 
+/// Names the log whose last chunk is about to be sealed empty, if it may have had records before a restore.
+pub(super) fn warn_if_data_may_be_lost(env: &mut SealEnv<'_>, chunk: ChunkId) {
+    let cx = env.cx;
+    if predates_restore(cx, chunk)
+        && cx.catalog.chunk(chunk).is_some_and(|entry| may_have_data(cx, chunk, &entry))
+    {
+        let path = cx.catalog.chunk_path(chunk).unwrap_or_default();
+        let text = format!(
+            "no chunkserver has data of {chunk} ({path:?}) after the restore; any records in it are lost"
+        );
+        env.out.note(Level::Warn, text);
+    }
+}
+
 /// Returns whether the replicas on any disk are unknown. One disk can hold the only replica of an
 /// erasure-coded chunk. An operator gives up a server's disks by draining it.
 fn has_unreported_disk(cx: &Context, cluster: &Cluster) -> bool {

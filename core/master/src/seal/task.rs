@@ -4,7 +4,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::SealEnv;
-use super::backup::{awaits_seal_since_backup, sealed_since_backup, wait_for_reports};
+use super::backup::{
+    awaits_seal_since_backup, sealed_since_backup, wait_for_reports, warn_if_data_may_be_lost,
+};
 use super::ballot::{Ballot, Decision, Timeouts};
 use super::votes::{self, Prefix};
 use crate::caller::Caller;
@@ -146,6 +148,9 @@ impl SealTask {
         self.request_votes(env, &ballots);
         let (needed, answered) = match decision {
             Decision::Seal { length, crc, holders } => {
+                if length == 0 {
+                    warn_if_data_may_be_lost(env, chunk);
+                }
                 self.propose_seal(env, Prefix { length, crc }, holders);
                 return Progress::Running;
             }

@@ -40,6 +40,8 @@ pub(crate) struct Found {
     pub(crate) records: Vec<(u64, u8, Vec<u8>)>,
     /// Problems that recovery worked around.
     pub(crate) warnings: Vec<String>,
+    /// The length of an incomplete batch that is truncated from the end of the log.
+    pub(crate) torn_bytes: u64,
     /// A checkpoint received from another master and not yet installed: its last log index, and its catalog
     /// if it is readable.
     pub(crate) received_checkpoint: Option<(u64, Option<Box<Catalog>>)>,

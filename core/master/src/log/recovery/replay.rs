@@ -149,6 +149,7 @@ impl Recovery {
         }
         reached!("oplog.torn_tail");
         self.bytes = self.bytes.saturating_sub(torn);
+        self.found.torn_bytes = torn;
         let request = DiskRequest::Truncate { path: self.segment.path.clone(), length: valid_end };
         self.request_disk(State::Truncate, request)
     }

@@ -163,6 +163,7 @@ fn tail_without_replicas_is_sealed_empty_once_the_restore_is_finished() {
     restored.call(MasterRequest::FinishRestore).unwrap();
     restored.advance(3_000, &[1, 2, 3]);
     assert!(!is_open(&restored, &tail));
+    assert_eq!(logged(&restored, "any records in it are lost"), [Level::Warn]);
     assert_eq!((restored.status().missing, restored.status().awaits_finish_restore), (0, false));
     assert!(matches!(restored.call(seal_tail(file, &tail)), Ok(MasterReply::TailEnd { .. })));
     // A server that has the chunk reports late. This log must not drop the replica.

@@ -163,6 +163,9 @@ fn torn_tail_is_truncated_and_acknowledged_changes_survive() {
         assert!(restarted.master.is_ready(), "cut at {cut}: {:?}", restarted.halted);
         assert!(restarted.exists("/kept"));
         assert!(!restarted.exists("/torn"));
+        assert!(
+            cut + 1 < whole || logged(&restarted, "invalid bytes at the end of the log") == [Level::Warn]
+        );
         restarted.mkdir("/later").unwrap();
         restarted.restart();
         assert!(restarted.exists("/later"));
