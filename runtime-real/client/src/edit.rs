@@ -90,7 +90,12 @@ impl OpenEdit {
             // happens here.
             return Err(ClientError::Master(MasterError::denied(status.path, Denial::OpenReadOnlyFile)));
         }
-        File::open(cluster, status, storage.quorum).await
+        let has_object_metadata = !status.notes.is_empty();
+        let file = File::open(cluster, status, storage.quorum).await?;
+        if has_object_metadata {
+            warn(&format!("overwriting or truncating {:?} discards its S3 metadata and tags", file.path));
+        }
+        Ok(file)
     }
 }
 
@@ -183,13 +188,16 @@ impl Drop for File {
         if state.write_buffer.is_empty() || state.failed.is_some() {
             return;
         }
-        let text =
-            format!("buffered writes to {:?} are discarded: the file was not synced or closed", self.path);
-        if tracing::enabled!(tracing::Level::WARN) {
-            tracing::warn!("{text}");
-        } else {
-            let _ = writeln!(std::io::stderr(), "cairn: warning: {text}");
-        }
+        warn(&format!("buffered writes to {:?} are discarded: the file was not synced or closed", self.path));
+    }
+}
+
+/// Reports discarded data, even in a program that has not set up logging.
+fn warn(text: &str) {
+    if tracing::enabled!(tracing::Level::WARN) {
+        tracing::warn!("{text}");
+    } else {
+        let _ = writeln!(std::io::stderr(), "cairn: warning: {text}");
     }
 }
 

@@ -5,21 +5,30 @@ use cairn_client::{
     ClientError, Cluster, CreationMode, FileStatus, FileWriter, MasterError, MasterRequest, Result, Xattr,
 };
 
+use crate::unclosed::warn;
+
 /// The feature level from which the master applies these rules.
 const OVERWRITE_LEVEL: u32 = 8;
 const WRITE_PERMISSION: u16 = 0o2;
 
 /// The file whose attributes the client has to copy, because the masters are too old to do so.
-struct Replaced(Option<(Cluster, FileStatus, Vec<Xattr>)>);
+struct Replaced(Option<(Cluster, FileStatus, Option<Vec<Xattr>>)>);
 
 impl Replaced {
     async fn pass_on(self, new: FileStatus) -> Result<()> {
         let Some((cluster, mut old, xattrs)) = self.0 else { return Ok(()) };
-        for Xattr { name, value } in xattrs {
+        let are_xattrs_kept = xattrs.is_some();
+        for Xattr { name, value } in xattrs.into_iter().flatten() {
             cluster.set_xattr(new.node, name, Some(value)).await?;
         }
         (old.mode, old.modified, old.modified_ns) = (old.mode & 0o1777, new.modified, new.modified_ns);
-        cluster.copy_attributes(&old, &new).await.map(drop)
+        if !(cluster.copy_attributes(&old, &new).await? && are_xattrs_kept) {
+            warn(&format!(
+                "{:?} lost its owner, group or extended attributes; upgrade the masters",
+                old.path
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -55,14 +64,15 @@ async fn overwrite<T, F: Future<Output = Result<T>>>(
     Ok((create(path, mode).await?, Replaced(Some((cluster.clone(), old, xattrs)))))
 }
 
-async fn readable_xattrs(cluster: &Cluster, file: &FileStatus) -> Result<Vec<Xattr>> {
+/// Returns `None` without read permission.
+async fn readable_xattrs(cluster: &Cluster, file: &FileStatus) -> Result<Option<Vec<Xattr>>> {
     // Masters without file ids have no extended attributes.
     if file.node.0 == 0 || file.directory {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
     match cluster.xattrs(file.node).await {
-        Err(ClientError::Master(MasterError::PermissionDenied { .. })) => Ok(Vec::new()),
-        xattrs => xattrs,
+        Err(ClientError::Master(MasterError::PermissionDenied { .. })) => Ok(None),
+        xattrs => xattrs.map(Some),
     }
 }
 

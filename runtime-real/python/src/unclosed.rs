@@ -57,7 +57,11 @@ extern "C" fn store_remaining() {
             },
             None => "could not be stored: a write failed or was still running".into(),
         };
-        let text = format!("{:?} was not closed, and {problem}", file.path.os());
-        let _ = writeln!(std::io::stderr(), "cairnfs: warning: {}", cairn_client::name::printable(&text));
+        warn(&format!("{:?} was not closed, and {problem}", file.path.os()));
     }
+}
+
+/// Warns where Python cannot be called.
+pub(crate) fn warn(text: &str) {
+    let _ = writeln!(std::io::stderr(), "cairnfs: warning: {}", cairn_client::name::printable(text));
 }

@@ -64,6 +64,9 @@ impl FileSystem {
         stored_growth: StoredGrowth,
         open_mode: OpenMode,
     ) -> Result<Arc<Handle>> {
+        if open_mode.writes && !status.notes.is_empty() {
+            tracing::warn!("overwriting or truncating {:?} discards its S3 metadata and tags", status.path);
+        }
         let opener = self.cluster(context).await;
         let request = OpenRequest {
             id: self.files.handle(),
