@@ -2,7 +2,7 @@
 //! term, because it may have missed changes (invariant 50). `linearizability` checks the effect on users, but
 //! detects it only by coincidence.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use cairn_core::error::MasterError;
@@ -20,8 +20,9 @@ const NAME: &str = "old-news";
 struct State {
     /// The latest term in which a master has begun to serve.
     serving_term: Term,
-    /// The value of `serving_term` when each request arrived, by the master that received it.
-    arrival_terms: BTreeMap<(String, Peer, RequestId), Term>,
+    /// The value of `serving_term` when each request arrived, by the master that received it. A retry can arrive on
+    /// the same connection before the first attempt is answered.
+    arrival_terms: BTreeMap<(String, Peer, RequestId), VecDeque<Term>>,
     /// The value of `serving_term` when a change first reached a master. A change has one outcome however often
     /// it is retried, which is sent on every connection that it arrived on.
     first_arrival_terms: BTreeMap<(String, ClientId, RequestId), Term>,
@@ -54,7 +55,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                     .or_insert(state.serving_term),
                 false => state.serving_term,
             };
-            state.arrival_terms.insert((to.to_owned(), peer.clone(), *request), term);
+            state.arrival_terms.entry((to.to_owned(), peer.clone(), *request)).or_default().push_back(term);
         }
     });
     let cluster_handle = cluster.clone();
@@ -64,7 +65,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if !is_master(from) {
             return;
         }
-        let arrival_term = lock(&state).arrival_terms.remove(&(from.to_owned(), to.clone(), *request));
+        let arrival_term = lock(&state)
+            .arrival_terms
+            .get_mut(&(from.to_owned(), to.clone(), *request))
+            .and_then(VecDeque::pop_front);
         // Any master may respond that it is unavailable.
         if matches!(result, Err(MasterError::Unavailable(_) | MasterError::Busy(_))) {
             return;
