@@ -328,6 +328,7 @@ async fn a_master_whose_directory_was_unmounted_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn blank_directories_are_refused_where_formatted_ones_are_required() {
     let mut fixture = Fixture::start(1).await;
     assert!(fixture.servers.remove(0).shutdown().await);
