@@ -56,12 +56,14 @@ fn is_only_fault(cluster: &Cluster, leader: &str) -> bool {
 }
 
 /// Returns whether a majority has a vote without `leader`. A master that lost its disk has none until it has
-/// rejoined.
+/// rejoined, nor has a restarted one until it is confirmed, which can wait for connections that its power cut has left open.
 fn others_have_quorum(cluster: &Cluster, leader: &str) -> bool {
     let is_other_voter = |name: &String| {
         let has_vote = |master: &Master| {
             let seats = || master.catalog().masters().values().filter(|seat| *seat.address.0 == **name);
-            seats().next().is_some() && seats().all(|seat| seat.role == Role::Votes)
+            master.raft_status().is_state_current
+                && seats().next().is_some()
+                && seats().all(|seat| seat.role == Role::Votes)
         };
         name != leader && cluster.inspect_master(name, has_vote) == Some(true)
     };
