@@ -2,11 +2,13 @@
 
 import signal
 import sys
+import time
 from functools import partial
 from pathlib import Path
 
 import databases_client
 from databases_client import LIFETIMES, open_ledger
+from databases_mount import TIMEOUT
 from databases_postgres import Postgres
 from databases_process import Failure, Process, Unavailable, run, spawn, until, wait
 from databases_sql import DATABASES, POSTGRES
@@ -32,6 +34,10 @@ class Writer:
         # SIGBUS is how an I/O error in SQLite's mapped WAL index is reported.
         if self.process.poll() not in (None, 0, -signal.SIGTERM, -signal.SIGKILL, -signal.SIGBUS):
             raise Failure(f"{self.name} exited with {self.process.returncode}")
+
+    def is_retrying_a_lock(self) -> bool:
+        """SQLite repeats a failed lock of its WAL index 100 times before it reports the error, and each attempt can take the timeout."""
+        return self.database == "sqlite-wal" and time.time() - self.ledger.path.stat().st_mtime > 5 * TIMEOUT
 
     def supervise(self) -> None:
         self.check()
@@ -60,7 +66,8 @@ class Progress:
     def every_database_failed(self) -> bool:
         for writer in self.writers:
             writer.supervise()
-        return {writer.database for writer in self.writers if self.errors(writer)} == set(DATABASES)
+        failed = {writer.database for writer in self.writers if self.errors(writer) or writer.is_retrying_a_lock()}
+        return failed == set(DATABASES)
 
     def __str__(self) -> str:
         return f"{sum(map(self.commits, self.writers))} commits, {len(self.all_errors())} errors"
