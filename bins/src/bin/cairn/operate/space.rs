@@ -52,6 +52,7 @@ pub(crate) async fn compact(cluster: &Cluster, out: Output, args: CompactArgs) -
         _ => 0,
     };
     let mut text = match compacted.parts {
+        0 if compacted.left > 0 => "Compaction moved nothing.".into(),
         0 => format!(
             "Nothing to compact: {} are dead, but no chunk reaches the threshold.",
             output::size(dead_bytes.saturating_sub(freed))
@@ -70,6 +71,12 @@ pub(crate) async fn compact(cluster: &Cluster, out: Output, args: CompactArgs) -
         text.push_str(&format!(" Defragmented {} small extents ({size}).", defragmented.parts));
     }
     let Cleaned { parts, bytes, left } = compacted;
+    if left > 0 {
+        out.print_error(&format!(
+            "warning: {left} extents stay where they are: they changed meanwhile, cannot be read, or there is no room \
+             for their copies; see `cairn status`"
+        ));
+    }
     let value = json!({
         "parts": parts, "bytes": bytes, "left": left + defragmented.left, "dead_bytes": dead_bytes,
         "gathered_parts": defragmented.parts, "gathered_bytes": defragmented.bytes,
