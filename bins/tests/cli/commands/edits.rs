@@ -1,5 +1,7 @@
 //! Files that are modified in place.
 
+use runtime_real::client::Replaces;
+
 use super::*;
 
 #[test]
@@ -70,6 +72,18 @@ fn defragmentation_merges_extents_and_keeps_holes() {
     });
     assert!(extent_count() <= before - 500, "{before} extents, then {}", extent_count());
     dev.assert_has("/image", &bytes);
+}
+
+#[test]
+fn write_warns_only_if_it_discards_object_metadata() {
+    let dev = Dev::start();
+    dev.cairn_with(&["put", "-", "/f"], b"object").ok();
+    with_client(&dev, "root", async |client| {
+        client.publish("/f", "/f", Replaces::Anything, "{}").await.unwrap()
+    });
+    let write = || dev.cairn_with(&["write", "--at", "0", "/f"], b"O").err;
+    assert!(write().contains(r#""/f" discards its S3 metadata"#));
+    assert_eq!(write(), "");
 }
 
 #[test]

@@ -64,8 +64,10 @@ impl FileSystem {
         stored_growth: StoredGrowth,
         open_mode: OpenMode,
     ) -> Result<Arc<Handle>> {
-        if open_mode.writes && !status.notes.is_empty() {
-            tracing::warn!("overwriting or truncating {:?} discards its S3 metadata and tags", status.path);
+        // The handle of a truncation by path neither reads nor writes.
+        if (open_mode.writes || !open_mode.reads) && !status.notes.is_empty() {
+            let path = locked(&self.nodes).path(status.node.0).unwrap_or_else(|| status.node.to_string());
+            tracing::warn!("overwriting or truncating {path:?} discards its S3 metadata and tags");
         }
         let opener = self.cluster(context).await;
         let request = OpenRequest {
