@@ -136,8 +136,11 @@ fn handles_survive_eviction_a_remote_rename_and_a_restart_until_the_deletion() {
         eventually("the cached handles are stale", || {
             (is_stale(&file) && is_stale(&directory)).then_some(())
         });
-        evict(&mount);
-        assert!(is_stale(&file) && is_stale(&directory) && is_stale(&link), "{options}");
+        // Another test's child process holds copies of earlier descriptors until its `exec`, which keeps their inodes cached.
+        eventually("the evicted handles are stale", || {
+            evict(&mount);
+            (is_stale(&file) && is_stale(&directory) && is_stale(&link)).then_some(())
+        });
     }
 }
 
