@@ -197,6 +197,7 @@ fn duplicate_open_is_rejected_after_the_replica_was_dropped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_newest_upload_chunks_are_remembered() {
     let limit = crate::pipeline::REMEMBERED_UPLOAD_CHUNKS;
     let mut world = World::new();

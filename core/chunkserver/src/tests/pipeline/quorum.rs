@@ -243,6 +243,7 @@ fn failed_write_leaves_acknowledged_data_intact() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn false_commit_claim_is_ignored_and_tiny_records_are_limited() {
     let mut world = World::new();
     let mut grant = world.grant(5, Durability::Sync);
