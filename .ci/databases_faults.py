@@ -89,7 +89,7 @@ def full_cluster(fixture: Fixture) -> None:
         return cluster.status()["health"] == "no-writes" and bool(fixture.mount.probe(MIB // 2))
 
     def is_noticed() -> bool:
-        return progress.every_database_failed() or (is_full() and progress.every_database_failed())
+        return progress.every_database_failed() or (is_full() and progress.every_database_failed(or_retries=True))
 
     until("the cluster is full", is_full)
     until("every database reports an error", is_noticed)

@@ -63,11 +63,11 @@ class Progress:
     def all_errors(self) -> list[str]:
         return [f"{writer.name}: {error}" for writer in self.writers for error in self.errors(writer)]
 
-    def every_database_failed(self) -> bool:
+    def every_database_failed(self, *, or_retries: bool = False) -> bool:
         for writer in self.writers:
             writer.supervise()
-        failed = {writer.database for writer in self.writers if self.errors(writer) or writer.is_retrying_a_lock()}
-        return failed == set(DATABASES)
+        failed = [writer for writer in self.writers if self.errors(writer) or (or_retries and writer.is_retrying_a_lock())]
+        return {writer.database for writer in failed} == set(DATABASES)
 
     def __str__(self) -> str:
         return f"{sum(map(self.commits, self.writers))} commits, {len(self.all_errors())} errors"
