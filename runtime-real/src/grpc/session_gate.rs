@@ -59,6 +59,9 @@ impl SessionGate {
     async fn drain(self: Arc<Self>) {
         loop {
             let _ = self.inbox.handled().await;
+            // On the master's thread, this task and the master would otherwise take turns for dozens of pages before
+            // tokio polls the sockets, while requests and Raft messages wait unread.
+            tokio::task::yield_now().await;
             let mut state = self.lock();
             let Some((conn, messages)) = state.queue.release() else { return };
             for message in messages {
@@ -66,5 +69,60 @@ impl SessionGate {
             }
             state.paused.remove(&conn);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use cairn_node::mailbox::{Caller, Sink};
+    use tokio::net::UnixStream;
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    /// Holds `None` for a message, and the sender for a barrier.
+    struct Mailbox(mpsc::UnboundedSender<Option<oneshot::Sender<()>>>);
+
+    impl Inbox for Mailbox {
+        fn message(&self, _: Peer, _: Message) {
+            let _ = self.0.send(None);
+        }
+
+        fn lost(&self, _: Peer) {}
+
+        fn new_conn(&self, _: &Caller, _: Sink) -> ConnId {
+            unreachable!("the gate opens no connection")
+        }
+
+        fn handled(&self) -> oneshot::Receiver<()> {
+            let (sender, reached) = oneshot::channel();
+            let _ = self.0.send(Some(sender));
+            reached
+        }
+    }
+
+    #[tokio::test]
+    async fn sockets_are_read_between_pages() {
+        let (mut client, socket) = std::os::unix::net::UnixStream::pair().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let socket = UnixStream::from_std(socket).unwrap();
+        let request = tokio::spawn(async move { socket.readable().await });
+        let (sender, mut events) = mpsc::unbounded_channel();
+        let gate = SessionGate::new(Arc::new(Mailbox(sender)));
+        for conn in 0..100 {
+            gate.push(ConnId(conn), FromServer::BlockReport { report: 1, replicas: Vec::new(), last: true });
+        }
+        let master = tokio::spawn(async move {
+            client.write_all(b"request").unwrap();
+            let mut pages = 0;
+            while !request.is_finished() {
+                pages += usize::from(events.recv().await.unwrap().is_none());
+            }
+            pages
+        });
+        let pages = master.await.unwrap();
+        assert!(pages <= 2, "the request waited for {pages} pages");
     }
 }
