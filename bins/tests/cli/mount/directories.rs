@@ -198,10 +198,8 @@ fn a_listing_that_resumes_on_new_descriptors_skips_no_entry_while_listed_files_a
             fs::remove_file(path.join(name)).unwrap();
             listed.push(name.clone());
         }
-        if position > 0 {
-            // Another listing must not renumber the entries.
-            assert_eq!(fs::read_dir(&path).unwrap().count(), created.len() - listed.len());
-        }
+        // Another listing must not renumber the entries.
+        assert_eq!(fs::read_dir(&path).unwrap().count(), created.len() - listed.len());
         position = *last;
     }
     assert_eq!(listed, created);

@@ -33,6 +33,8 @@ pub(super) struct OpenDirectory {
     unread: bool,
     /// Whether it has served a read.
     is_started: bool,
+    /// The last read returned nothing, so the reader has seen the end.
+    is_finished: bool,
     as_of: Option<AsOf>,
 }
 
@@ -172,6 +174,9 @@ impl FileSystem {
         // A recent listing outlives its handle, and needs only its positions.
         if let Ok(mut open) = directory.try_lock() {
             open.listing.rewind();
+            if !open.is_finished {
+                locked(&self.recent_listings).on_interrupted(&directory);
+            }
         }
     }
 
@@ -234,6 +239,7 @@ impl FileSystem {
         if offset == 0 && (!std::mem::take(&mut open.unread) || self.is_old(open.as_of)) {
             open.listing.rewind();
         }
+        open.is_finished = false;
         let mut cursor = offset;
         for (name, number) in [(".", number.0), ("..", parent)].into_iter().skip(offset as usize) {
             cursor += 1;
@@ -245,7 +251,10 @@ impl FileSystem {
         loop {
             let as_of = open.as_of;
             let after = match open.listing.at(cursor - 2) {
-                Step::End => return Ok(()),
+                Step::End => {
+                    open.is_finished = cursor == offset;
+                    return Ok(());
+                }
                 Step::Expired => {
                     tracing::warn!(
                         "a program returned to a directory position that is too old to be remembered; it must rewind the directory"

@@ -12,14 +12,15 @@ use super::directories::Directory;
 /// A shorter listing fits in one NFS reply, so it need not displace the others.
 pub(super) const MIN_ENTRIES: u64 = 16;
 const MAX_DIRECTORIES: usize = 64;
-/// For this long after a listing was resumed, new listings of the directory share its positions, so that a position
-/// means the same in all of them. Otherwise each has its own, because distant readers replace each other's page.
+/// For this long after a listing was interrupted or resumed, new listings of the directory share its positions, so that
+/// a position means the same in all of them. Otherwise each has its own, because distant readers replace each
+/// other's page.
 const SHARING_TIME: Duration = Duration::from_secs(60);
 
 struct Recent {
     number: u64,
     directory: Directory,
-    resumed_at: Option<Instant>,
+    shared_since: Option<Instant>,
 }
 
 /// The latest listing of each directory, least recently read first.
@@ -35,15 +36,22 @@ impl RecentListings {
         if self.0.len() == MAX_DIRECTORIES {
             self.0.pop_front();
         }
-        self.0.push_back(same.unwrap_or(Recent { number, directory: directory.clone(), resumed_at: None }));
+        self.0.push_back(same.unwrap_or(Recent { number, directory: directory.clone(), shared_since: None }));
+    }
+
+    /// Records that a handle was closed before the end of its listing, which another handle may therefore resume.
+    pub(super) fn on_interrupted(&mut self, directory: &Directory) {
+        if let Some(recent) = self.0.iter_mut().find(|recent| Arc::ptr_eq(&recent.directory, directory)) {
+            recent.shared_since = Some(Instant::now());
+        }
     }
 
     /// Returns the listing that a new handle must use instead of its own.
     pub(super) fn join(&mut self, number: u64, is_resuming: bool) -> Option<Directory> {
         let recent = self.0.iter_mut().find(|recent| recent.number == number)?;
         if is_resuming {
-            recent.resumed_at = Some(Instant::now());
+            recent.shared_since = Some(Instant::now());
         }
-        recent.resumed_at.filter(|at| at.elapsed() < SHARING_TIME).map(|_| recent.directory.clone())
+        recent.shared_since.filter(|at| at.elapsed() < SHARING_TIME).map(|_| recent.directory.clone())
     }
 }
