@@ -92,3 +92,23 @@ fn unfinished_first_copy_is_promoted_only_by_force() {
     target.cairn_line("mirror promote /small/copy --force").ok();
     assert_eq!(target.cairn_line("ls /small/copy").ok(), "");
 }
+
+#[test]
+fn settings_that_end_with_a_renamed_directory_are_reported() {
+    let (east, west) = (Dev::start(), Dev::start());
+    east.cairn_line("mkdir -p /data/team /data/stays").ok();
+    for line in
+        ["quota set /data/team --bytes 1000", "quota set /data/stays --bytes 1000", "feed enable /data/team"]
+    {
+        east.cairn_line(&format!("--user root {line}")).ok();
+    }
+    run_once(&east, &west, "/data /data").ok();
+    east.cairn_line("--user root mirror demote /data").ok();
+    west.cairn_line("--user root mirror promote /data").ok();
+    west.cairn_line("mv /data/team /data/renamed").ok();
+    let cycle = run_once(&west, &east, "/data /data");
+    assert_contains(&cycle.err, "the quota of /data/team has ended");
+    assert_contains(&cycle.err, "the change feed of /data/team has ended");
+    assert!(!cycle.err.contains("/data/stays"), "{}", cycle.err);
+    cycle.ok();
+}

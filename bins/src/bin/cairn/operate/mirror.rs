@@ -1,5 +1,6 @@
 //! `cairn mirror`.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -11,7 +12,7 @@ use cairn_node::membership::Membership;
 use indicatif::HumanDuration;
 use runtime_real::client::{
     ClientError, ClientOptions, Cluster, CycleReport, MasterError, Mirror, MirrorError, MirrorOptions,
-    MirrorProgress, StandbyStatus, membership,
+    MirrorProgress, Side, StandbyStatus, membership,
 };
 use serde_json::{Value, json};
 
@@ -73,7 +74,19 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
                 out.print_error(&format!("mirroring: {}", progress_text(progress)));
             }
         };
-        match mirror.run_cycle(on_progress).await {
+        let settings = settings_below(target, &args.target).await;
+        let result = match settings {
+            Err(error @ (ClientError::Timeout(_) | ClientError::Master(MasterError::Unavailable(_)))) => {
+                Err(MirrorError::Request { side: Side::Target, error })
+            }
+            // The cycle explains any other error better, such as an older master or a user who is not root.
+            settings => {
+                let result = mirror.run_cycle(on_progress).await;
+                warn_of_ended_settings(target, out, &args.target, settings.unwrap_or_default()).await;
+                result
+            }
+        };
+        match result {
             Ok(report) => {
                 print_cycle(out, &args.target, &report, began.elapsed())?;
                 if report.has_s3_settings && !std::mem::replace(&mut has_warned, true) {
@@ -110,6 +123,36 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
                 retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
             }
         }
+    }
+}
+
+/// The path of a directory or file, and the kind of setting that it has.
+type Setting = (String, &'static str);
+
+/// Lists the settings below a standby. They are not mirrored, so they end when a cycle replaces their directory.
+async fn settings_below(target: &Cluster, standby: &str) -> Result<BTreeSet<Setting>, ClientError> {
+    let (quotas, classes, (_, schedules), feeds) =
+        tokio::try_join!(target.quotas(), target.classes(), target.snapshots(None), target.feeds())?;
+    let all = (quotas.into_iter().map(|quota| (quota.path, "quota")))
+        .chain(classes.into_iter().map(|class| (class.from, "storage class")))
+        .chain(schedules.into_iter().map(|schedule| (schedule.path, "snapshot schedule")))
+        .chain(feeds.into_iter().map(|feed| (feed.path, "change feed")));
+    let prefix = format!("{standby}/");
+    Ok(all.filter(|(path, _)| path.starts_with(&prefix)).collect())
+}
+
+async fn warn_of_ended_settings(target: &Cluster, out: Output, standby: &str, before: BTreeSet<Setting>) {
+    if before.is_empty() {
+        return;
+    }
+    match settings_below(target, standby).await {
+        Ok(after) => before.difference(&after).for_each(|(path, kind)| {
+            out.print_error(&format!(
+                "warning: the {kind} of {} has ended at the target, because the source has renamed, replaced or deleted it",
+                escaped(path)
+            ));
+        }),
+        Err(error) => out.print_error(&format!("warning: cannot check the target's quotas and classes: {error}")),
     }
 }
 
