@@ -338,6 +338,14 @@ impl File {
         self.sync().await
     }
 
+    /// Discards the buffered writes, so that dropping the file does not warn of them. Writes since the last `sync`
+    /// may already have been sent.
+    pub fn discard(&mut self) {
+        let mut state = self.state();
+        state.write_buffer = WriteBuffer::default();
+        state.update_unsent(false);
+    }
+
     /// Returns the file's length in bytes, including writes through this `File`.
     pub async fn len(&self) -> Result<u64> {
         if self.state().refreshed_at.elapsed() >= STATUS_TTL {

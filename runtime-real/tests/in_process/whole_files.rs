@@ -98,6 +98,24 @@ async fn dropped_appender_stores_its_buffered_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn dropped_file_warns_of_buffered_writes_unless_they_were_discarded() {
+    let (cluster, _daemons, directory) = cluster().await;
+    for is_discarded in [false, true] {
+        let mut file = cluster.edit("/f").create(true).await.unwrap();
+        file.write_at(0, "unsent").await.unwrap();
+        if is_discarded {
+            file.discard();
+        }
+        let log = directory.path().join("warnings");
+        let subscriber = tracing_subscriber::fmt().with_writer(std::fs::File::create(&log).unwrap()).finish();
+        tracing::subscriber::with_default(subscriber, || drop(file));
+        let text = std::fs::read_to_string(log).unwrap();
+        assert_eq!(text.contains(r#""/f" are discarded"#), !is_discarded, "{text}");
+        assert_eq!(cluster.read("/f").await.unwrap(), "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn upper_bound_of_an_unknown_length_is_not_the_end_of_the_file() {
     let directory = TempDir::new().unwrap();
     let mut options = rig::master_options(directory.path());

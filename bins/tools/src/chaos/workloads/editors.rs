@@ -117,6 +117,15 @@ impl EditedFile {
     }
 }
 
+/// A file whose unsent writes are dropped on purpose, as when its client is killed.
+struct DiscardOnDrop(File);
+
+impl Drop for DiscardOnDrop {
+    fn drop(&mut self) {
+        self.0.discard();
+    }
+}
+
 struct Editor {
     worker: Worker,
     rng: Rng,
@@ -187,18 +196,19 @@ impl Editor {
         let path = self.file.path.clone();
         let storage = self.file.storage;
         let open = client.edit(path).create(true).replication(storage.replication).quorum(storage.quorum);
-        let file = match open.await {
-            Ok(file) => file,
+        let opened = match open.await {
+            Ok(file) => DiscardOnDrop(file),
             Err(error) => {
                 self.report_rejection(&error);
                 return false;
             }
         };
+        let file = &opened.0;
         self.file.was_opened = true;
         for _ in 0..self.rng.between(1, MAX_STEPS_PER_OPEN) {
             let pause = self.rng.below(self.pause_ms + 1);
             let should_stop = self.worker.pause_unless_stopped(pause).await;
-            let result = if should_stop { file.sync().await } else { self.step(client, &file).await };
+            let result = if should_stop { file.sync().await } else { self.step(client, file).await };
             match result {
                 Ok(()) if should_stop => self.mark_synced(),
                 Ok(()) => {}
@@ -218,7 +228,7 @@ impl Editor {
             self.file.contents.discard_pending();
             return false;
         }
-        match file.close().await {
+        match file.sync().await {
             Ok(()) => self.mark_synced(),
             Err(error) => {
                 self.mark_unknown();
