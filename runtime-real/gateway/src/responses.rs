@@ -1,5 +1,7 @@
 //! Building blocks of S3 responses: object headers, owners, ACLs and pages of a bucket listing.
 
+use std::sync::LazyLock;
+
 use async_trait::async_trait;
 use cairn_client::{ClientError, FileKind, FileStatus, MasterError};
 use cairn_core_types::message::{MasterReply, MasterRequest};
@@ -11,6 +13,7 @@ use crate::errors::s3_error_for;
 use crate::metadata::{ObjectMetadata, etag, modified};
 use crate::objects::listing::{Directories, ListQuery, Listed, MAX_KEYS_SCANNED, list};
 use crate::permissions::{READ, SEARCH, is_public_bucket};
+use crate::ttl_cache::TtlCache;
 
 /// The number of directory entries to read per request to the master.
 const PAGE: u32 = 1_000;
@@ -111,6 +114,15 @@ impl Encoding {
     }
 }
 
+/// Logs at most one line for each user in a few seconds.
+fn warn_of_omission(user: &str, directory: &str) {
+    static RECENT: LazyLock<TtlCache<()>> = LazyLock::new(TtlCache::default);
+    if RECENT.get(user).is_none() {
+        RECENT.put(user, ());
+        tracing::warn!("S3: a listing omits directories that {user:?} may not read, such as {directory:?}");
+    }
+}
+
 impl User {
     /// Reads one page of a directory, without resolving links.
     pub(crate) async fn read_directory(
@@ -122,12 +134,14 @@ impl User {
             MasterRequest::List { path: directory.to_owned(), after: after.map(str::to_owned), limit: PAGE };
         match self.cluster.master(request).await {
             Ok(MasterReply::Entries { entries, more }) => Ok((entries, more)),
-            // In a shared bucket, directories that the user may not read are omitted from the listing.
-            Err(ClientError::Master(
-                MasterError::NotFound(_)
-                | MasterError::NotADirectory(_)
-                | MasterError::PermissionDenied { .. },
-            )) => Ok((Vec::new(), false)),
+            Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => {
+                Ok((Vec::new(), false))
+            }
+            // One private directory must not fail every listing of a shared bucket, and S3 has no partial success.
+            Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {
+                warn_of_omission(&self.name, directory);
+                Ok((Vec::new(), false))
+            }
             Ok(other) => Err(s3_error!(InternalError, "unexpected reply to List: {other:?}")),
             Err(error) => Err(s3_error_for(error, "")),
         }

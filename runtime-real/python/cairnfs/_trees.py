@@ -8,6 +8,7 @@ import errno
 import os
 import re
 import stat
+import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from glob import has_magic
@@ -44,6 +45,8 @@ def _handle(error: OSError, on_error: OnError) -> None:
         raise error
     if callable(on_error):
         on_error(error)
+    elif on_error == "warn" and error.errno == errno.EACCES:
+        warnings.warn(f"skipped a directory that cannot be read: {error}", RuntimeWarning, stacklevel=2)
 
 
 class Tree(ABC):
@@ -170,7 +173,7 @@ class Tree(ABC):
         return "/".join(names), []
 
     def match(
-        self, top: str, pattern: list[str], maxdepth: int | None, on_error: OnError = "omit", follow: bool = True
+        self, top: str, pattern: list[str], maxdepth: int | None, on_error: OnError = "warn", follow: bool = True
     ) -> dict[str, Info]:
         """Returns the matches below `top`. `maxdepth` limits the levels from the first `**` on."""
         _check_depth(maxdepth)

@@ -173,7 +173,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: int | None = None,
         withdirs: bool = True,
         detail: bool = False,
-        on_error: OnError = "omit",
+        on_error: OnError = "warn",
         **kwargs: Any,
     ) -> dict[str, Info] | list[str]:
         top, pattern = self._tree.split(path)
@@ -199,7 +199,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         path: PathLike,
         maxdepth: int | None = None,
         topdown: bool = True,
-        on_error: OnError = "omit",
+        on_error: OnError = "warn",
         detail: bool = False,
         **kwargs: Any,
     ) -> Iterator[tuple[str, Any, Any]]:

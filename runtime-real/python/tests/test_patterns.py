@@ -1,5 +1,7 @@
 """Patterns and symbolic links, where Cairn differs from fsspec's own code on purpose."""
 
+import warnings
+
 import pytest
 
 from cairnfs import CairnFileSystem
@@ -81,7 +83,13 @@ def test_only_patterns_omit_a_private_directory(fs, root, tmp_path):
     fill(fs, root, "public/f", "private/f")
     fs.chmod(f"{root}/private", 0o700)
     ann = CairnFileSystem(user="ann")
-    assert ann.glob(f"{root}/*/f") == ann.find(root, on_error="omit") == [f"{root}/public/f"]
+    with pytest.warns(RuntimeWarning, match="private"):
+        assert ann.glob(f"{root}/*/f") == [f"{root}/public/f"]
+    with pytest.warns(RuntimeWarning, match="private"):
+        assert [path for path, _, _ in ann.walk(root)] == [root, f"{root}/public"]
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        assert ann.glob(f"{root}/*/f", on_error="omit") == ann.find(root, on_error="omit") == [f"{root}/public/f"]
     assert ann.glob(f"{root}/pu*/f", on_error="raise") == [f"{root}/public/f"]
     for call in (ann.find, ann.du, lambda path: ann.get(path, tmp_path, recursive=True)):
         with pytest.raises(PermissionError):

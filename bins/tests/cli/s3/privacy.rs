@@ -67,6 +67,9 @@ fn private_buckets_and_objects_are_readable_only_by_their_owner() {
     let others = list(&bob_open).text();
     assert!(others.contains("<Key>plain</Key>") && !others.contains("monday"), "{others}");
     assert!(own_list().contains("diary/monday"));
+    until("the omission is logged", || {
+        gateway.log().contains(r#""bob" may not read, such as "/ann-open/diary""#)
+    });
     // An ACL that cannot be enforced is rejected.
     let authenticated_read = ("x-amz-acl", "authenticated-read");
     assert_eq!(
