@@ -181,11 +181,13 @@ fn flush_volume(directory: BorrowedFd<'_>, file: &File) -> io::Result<()> {
 
 /// Whether `syncfs` reports writeback errors, which it does since Linux 5.8.
 fn syncfs_reports_errors() -> bool {
-    let system = rustix::system::uname();
-    let release = system.release().to_string_lossy();
+    kernel_version(&rustix::system::uname().release().to_string_lossy()) >= (5, 8)
+}
+
+fn kernel_version(release: &str) -> (u32, u32) {
     let mut numbers =
         release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse::<u32>().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (5, 8)
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
 /// Returns the clean-shutdown record for a directory, which lists its journals and their lengths.
@@ -407,6 +409,12 @@ mod tests {
         simulate_remount(&volume);
         assert_ne!(boot(&[&volume]), kernel);
         marker_path(volume.path());
+    }
+
+    #[test]
+    fn kernel_releases_are_parsed_with_any_suffix() {
+        let releases = ["4.18.0-553.el8", "5.7.19", "5.8-rc1", "5.10.0-28-amd64", "6.1"];
+        assert_eq!(releases.map(kernel_version), [(4, 18), (5, 7), (5, 8), (5, 10), (6, 1)]);
     }
 
     #[test]

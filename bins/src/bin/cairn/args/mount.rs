@@ -45,6 +45,8 @@ pub(crate) struct MountArgs {
     ///
     /// `suid`, `dev`: honour set-ID bits, and allow device nodes to be opened. They take effect only for root.
     ///
+    /// `idmap`, `noidmap`: support ID-mapped mounts, or do not (default: only in the host's PID namespace).
+    ///
     /// Also `ro`, `noexec`, `allow_other`, and `nodeleg` or `noloans` (no directory delegations, which is the default).
     #[arg(short, value_name = "OPTION[,OPTION…]", value_delimiter = ',')]
     pub(crate) options: Vec<String>,
