@@ -23,6 +23,8 @@ pub(crate) struct Caller {
     pub(crate) peer: Peer,
     pub(crate) key: RequestKey,
     pub(crate) identity: Identity,
+    /// The request opens a tail, and this master has received it before.
+    pub(crate) repeats_open_tail: bool,
 }
 
 /// A request that waits for a seal or for the length of a tail, and is executed afterwards.

@@ -11,10 +11,12 @@ use crate::cluster::space_demand::Shortage;
 use crate::context::outbox::{ComponentEvent, Outbox};
 use crate::context::{Context, RECONNECT_TIMEOUT};
 use crate::locations::small_sort::sort_few;
+use crate::raft::RaftNode;
 use crate::seal::Seals;
 use crate::snapshots::SnapshotJobs;
 use cairn_core_catalog::Upload;
 use cairn_core_catalog::command::Change;
+use cairn_core_types::access::acl::SET_ID;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ExclusiveWriter, FileId, ServerId, UploadId};
@@ -113,6 +115,23 @@ fn plan_grant(
         durability: options.durability,
         capacity: options.chunk_bytes,
     }))
+}
+
+/// Whether a grant would clear a set-ID bit, or may do so after the changes that are being logged.
+pub(super) fn may_clear_set_id(
+    cx: &Context,
+    raft: &RaftNode,
+    identity: &Identity,
+    args: &OpenTailArgs,
+) -> bool {
+    let sets_bit = |change: &Change| match change {
+        Change::Chmod { mode, .. }
+        | Change::SetAttributes { mode: Some(mode), .. }
+        | Change::SetAttributesNs { mode: Some(mode), .. } => mode & SET_ID != 0,
+        _ => false,
+    };
+    cx.catalog.appendable(identity, args.file, args.term).is_ok()
+        && (cx.catalog.mode_after_append(identity, args.file).is_some() || raft.proposes(sets_bit))
 }
 
 /// Returns the grant of a file's tail, opening a new tail if there is none.

@@ -138,7 +138,8 @@ impl Master {
     fn on_message(&mut self, from: Peer, message: Message, effects: &mut MasterEffects) {
         match message {
             Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
-                let caller = Caller { peer: from, key: RequestKey { client, request }, identity };
+                let key = RequestKey { client, request };
+                let caller = Caller { peer: from, key, identity, repeats_open_tail: false };
                 let timing = RequestTiming { max_staleness_ms: stale_ms, client_time: time, age_ms };
                 self.on_request(caller, timing, body, effects);
             }

@@ -51,6 +51,8 @@ impl Master {
         if !matches!(body, MasterRequest::NextCompaction { .. }) {
             self.clients.count_request();
         }
+        caller.repeats_open_tail =
+            matches!(body, MasterRequest::OpenTail { .. }) && self.clients.record_tail_request(caller.key);
         if !self.cx.catalog.supports_quotas_and_acls() {
             body.apply_umasks();
         }
@@ -221,6 +223,12 @@ impl Master {
             }
             MasterRequest::OpenTail { file, term, avoid } => {
                 let args = OpenTailArgs { file: self.cx.catalog.file_of(file), term, avoid };
+                if caller.repeats_open_tail && grants::may_clear_set_id(&self.cx, &self.raft, identity, &args)
+                {
+                    // It may be a late duplicate. After this error, an appender of any release sends a new request.
+                    let error = MasterError::NotEnoughServers { needed: 0, live: 0 };
+                    return self.respond(&caller, Err(error), effects);
+                }
                 self.with_grants(effects, |env| grants::on_open_tail(env, caller, args));
             }
             MasterRequest::SealTail { file, chunk, version, writer } => {

@@ -98,7 +98,7 @@ fn is_about_to_change(cx: &Context, raft: &RaftNode, files: &[FileToDelete]) -> 
 /// other record comes between them and their preconditions cannot change.
 fn delete_one_by_one(env: &mut DeleteEnv<'_>, caller: Caller, files: Vec<FileToDelete>) {
     let DeleteEnv { cx, raft, clients, out } = env;
-    let Caller { peer, key, identity } = caller;
+    let Caller { peer, key, identity, .. } = caller;
     let early_outcomes = cx.catalog.precheck_deletes(&identity, &files);
     let deletable = files.iter().zip(early_outcomes).filter(|(_, outcome)| outcome.is_none());
     let paths: Vec<String> = deletable.map(|(file, _)| file.path.clone()).collect();

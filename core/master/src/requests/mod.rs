@@ -22,7 +22,7 @@ use cairn_core_catalog::{Catalog, as_root};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{FileId, Peer, UploadId};
-use cairn_core_types::message::{Identity, MasterRequest, PACK_TIMEOUT};
+use cairn_core_types::message::{Identity, MasterReply, MasterRequest, PACK_TIMEOUT};
 use cairn_core_types::reached;
 use cairn_core_types::requests::Rules;
 use cairn_core_types::time::{Time, UnixNs};
@@ -44,6 +44,8 @@ pub(super) struct Clients {
     waiters: BTreeMap<RequestKey, Vec<Peer>>,
     /// Rejections that were not logged, remembered for retries.
     rejections: Dedup,
+    /// The requests to open a tail that have arrived, also at a follower. Their outcomes are not kept.
+    tail_requests: Dedup,
     /// The clients' times of the latest changes that are not proposed yet, oldest first.
     client_times: VecDeque<(RequestKey, UnixNs)>,
     /// The number of requests received.
@@ -52,7 +54,8 @@ pub(super) struct Clients {
 
 impl Hash for Clients {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Clients { uploads, packs, waiters, rejections, client_times, requests: _ } = self;
+        let Clients { uploads, packs, waiters, rejections, client_times, tail_requests: _, requests: _ } =
+            self;
         (uploads, packs, waiters, rejections, client_times).hash(state);
     }
 }
@@ -64,6 +67,7 @@ impl Clients {
             packs: BTreeMap::new(),
             waiters: BTreeMap::new(),
             rejections: Dedup::new(max_clients),
+            tail_requests: Dedup::new(max_clients),
             client_times: VecDeque::new(),
             requests: 0,
         }
@@ -89,10 +93,11 @@ impl Clients {
         self.packs = catalog.packs().map(|pack| (pack, now)).collect();
     }
 
-    /// Forgets everything except the request counter and the rejections when this master stops leading.
+    /// Forgets everything except the request counter and the deduplication tables when this master stops leading.
     pub(crate) fn reset(&mut self, max_clients: u32) {
         let rejections = core::mem::take(&mut self.rejections);
-        *self = Clients { requests: self.requests, rejections, ..Clients::new(max_clients) };
+        let tail_requests = core::mem::take(&mut self.tail_requests);
+        *self = Clients { requests: self.requests, rejections, tail_requests, ..Clients::new(max_clients) };
     }
 
     pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 2] {
@@ -114,6 +119,13 @@ impl Clients {
     /// Records an outcome that does not go through the log, so that a retry gets the same one.
     pub(crate) fn remember(&mut self, key: RequestKey, outcome: Outcome) {
         self.rejections.remember(key.client, key.request, outcome, self.requests);
+    }
+
+    /// Records a request to open a tail, and returns whether it may have arrived before.
+    pub(crate) fn record_tail_request(&mut self, key: RequestKey) -> bool {
+        let is_repeat = self.tail_requests.outcome_of(key.client, key.request).is_some();
+        self.tail_requests.remember(key.client, key.request, Ok(MasterReply::Done), self.requests);
+        is_repeat
     }
 
     /// Returns how many connections now wait for the request.

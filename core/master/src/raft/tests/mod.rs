@@ -66,5 +66,5 @@ fn record(index: u64, change: Change) -> Entry {
 }
 
 fn caller(name: &str) -> Caller {
-    Caller { peer: Peer::Conn(ConnId(1)), key: REQUEST_KEY, identity: user(name) }
+    Caller { peer: Peer::Conn(ConnId(1)), key: REQUEST_KEY, identity: user(name), repeats_open_tail: false }
 }

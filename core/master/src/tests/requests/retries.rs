@@ -23,6 +23,20 @@ fn open_and_seal_retries_succeed_after_their_outcomes_are_evicted() {
 }
 
 #[test]
+fn only_a_new_request_to_open_a_tail_clears_set_id_bits() {
+    let (mut rig, ..) = Rig::with_open_chunk();
+    let file = rig.create("/log", options_with_quorum(2));
+    let open = |rig: &mut Rig, id| rig.call_with_key(request_key(77, id), 77, "ann", open_tail_request(file));
+    let has_set_id = |rig: &Rig| rig.master.catalog().mode_after_append(&identity_of("ann"), file).is_some();
+    assert!(matches!(open(&mut rig, 1), Err(MasterError::PermissionDenied { .. })));
+    rig.call(MasterRequest::Chmod { path: "/log".into(), mode: 0o6777 }).unwrap();
+    assert!(matches!(open(&mut rig, 1), Err(MasterError::NotEnoughServers { .. })));
+    assert!(has_set_id(&rig));
+    assert!(matches!(open(&mut rig, 2), Ok(MasterReply::Tail { .. })));
+    assert!(!has_set_id(&rig));
+}
+
+#[test]
 fn retry_of_a_rejected_request_is_rejected_again() {
     let mut rig = Rig::new();
     rig.settle();
