@@ -190,7 +190,10 @@ impl Repair {
     }
 
     fn fail(&mut self, now: Time, chunk: ChunkId, target: ServerId) {
-        if self.remove_copy(chunk, target).is_some() {
+        if let Some(copy) = self.remove_copy(chunk, target) {
+            if copy.moves {
+                self.moves.on_copy_failed(chunk, now + AVOID_TTL);
+            }
             self.errors += 1;
             self.failed.insert((chunk, target), now + AVOID_TTL);
             self.delayed.insert(chunk, now + RETRY_DELAY);

@@ -88,6 +88,14 @@ impl Moves {
         self.moves.remove(&chunk);
     }
 
+    /// Ends the move of a chunk by `until`. It is kept that long because its copy may have succeeded unnoticed, and to
+    /// delay the next attempt.
+    pub(super) fn on_copy_failed(&mut self, chunk: ChunkId, until: Time) {
+        if let Some(planned) = self.moves.get_mut(&chunk) {
+            planned.until = planned.until.min(until);
+        }
+    }
+
     /// Returns the replica that a move of `chunk` replaces.
     pub(crate) fn source(&self, chunk: ChunkId) -> Option<(ServerId, VolumeId)> {
         self.moves.get(&chunk).map(|planned| (planned.from, planned.volume))
