@@ -18,7 +18,7 @@ use cairn_core_catalog::{Restorable, RestorableScan, as_root};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ServerId, TrashId, VolumeId};
 use cairn_core_types::machine::Level;
-use cairn_core_types::message::{StorageClass, VolumeCondition, VolumeStatus};
+use cairn_core_types::message::{VolumeCondition, VolumeStatus};
 use cairn_core_types::time::{Span, Time};
 use cairn_core_types::{invariant_violated, levels, reached};
 
@@ -101,7 +101,7 @@ impl EarlyDeleter {
         out: &mut Outbox,
     ) -> bool {
         let cx = storage.cx;
-        if !may_delete(cx) || may_space_return(storage, demand, blocked_since) {
+        if !may_delete(cx) || may_space_return(storage, blocked_since) {
             return false;
         }
         if matches!(self.scan, Scan::None) {
@@ -175,8 +175,8 @@ pub(super) fn is_deletion_near(cx: &Context, cluster: &Cluster) -> bool {
     nearly_full > 0 && with_margin < usize::from(cx.config.replication) && may_delete(cx)
 }
 
-/// Whether a chunkserver or disk that may have room is absent, and does not count as dead yet.
-fn may_space_return(storage: &Storage<'_>, demand: Demand, blocked_since: Time) -> bool {
+/// Whether a chunkserver or disk is absent, and does not count as dead yet. Even a full one may return with room.
+fn may_space_return(storage: &Storage<'_>, blocked_since: Time) -> bool {
     let Storage { cx, cluster, .. } = storage;
     let dead_after = ms(cx.config.dead_after_ms);
     let is_starting = |volume: &VolumeStatus| volume.condition == Some(VolumeCondition::Starting);
@@ -184,12 +184,9 @@ fn may_space_return(storage: &Storage<'_>, demand: Demand, blocked_since: Time) 
         cluster.servers.iter().filter(|(id, server)| server.live && cluster.remains_in_cluster(*id));
     cx.has_led_for_less_than(dead_after) && cluster.absent(cx).next().is_some()
         || cluster.awaits_reports(cx)
-        || live.any(|(_, server)| match server.is_usable() {
-            true => cx.now < blocked_since + dead_after && server.volumes.iter().any(is_starting),
-            false => {
-                cluster.fitting_volumes(cx, server, StorageClass::Standard, demand.bytes).next().is_some()
-                    || server.volumes.iter().any(|volume| volume.quarantine_bytes > 0)
-            }
+        || live.any(|(_, server)| {
+            !server.is_usable()
+                || cx.now < blocked_since + dead_after && server.volumes.iter().any(is_starting)
         })
 }
 

@@ -83,6 +83,20 @@ fn trash_is_purged_only_for_a_writer_that_lacks_a_quorum() {
 }
 
 #[test]
+fn trash_stays_while_an_absent_chunkserver_may_return_even_if_it_was_full() {
+    for is_absent in [false, true] {
+        let mut f = Fixture::new("aaa", config());
+        trashed(&mut f, "/deleted", SHORTFALL);
+        reject_write(&mut f);
+        if is_absent {
+            f.stop(3);
+        }
+        f.run(DEAD_AFTER * 3 / 4);
+        assert_eq!(trash(&f).len(), usize::from(is_absent));
+    }
+}
+
+#[test]
 fn only_the_oldest_entries_that_help_are_purged() {
     let rows: [(&[u64], &str); 4] = [
         (&[SHORTFALL - 2, 1], "/0 /1"),
