@@ -141,7 +141,9 @@ impl Ledger {
                         other.outcome != Outcome::Refused && index.unwrap_or(0) >= records
                     }
                     Action::Write(Some(_)) => {
-                        other.action == call.action && stored_calls.contains(other_number)
+                        // A mapped page replaces a buffered write in place, so only the page is rescued.
+                        other.action == call.action
+                            && (stored_calls.contains(other_number) || self.rescued.contains(other_number))
                     }
                     _ => false,
                 };
