@@ -87,7 +87,7 @@ fn unfinished_first_copy_is_promoted_only_by_force() {
     source.put("/data/file", &[7; 100_000]);
     target.cairn_line("mkdir /small").ok();
     target.cairn_line("--user root quota set /small --bytes 1000").ok();
-    run_once(&source, &target, "/data /small/copy").assert_error(3, "quota");
+    run_once(&source, &target, "/data /small/copy").assert_error(3, "raise or clear the quota");
     target.cairn_line("mirror promote /small/copy").assert_error(3, "would leave it empty");
     target.cairn_line("mirror promote /small/copy --force").ok();
     assert_eq!(target.cairn_line("ls /small/copy").ok(), "");

@@ -271,9 +271,11 @@ impl Catalog {
                 plan.require(is_own && current.require_emptiable(identity, obsolete, "").is_ok())?;
                 if scope.pinned.contains(&obsolete) {
                     let has_snapshot = self.snapshots_below(obsolete).next().is_some();
-                    let obstacle = if has_snapshot { "snapshot" } else { "quota" };
+                    let (obstacle, remedy) =
+                        if has_snapshot { ("snapshot", "delete") } else { ("quota", "clear") };
                     return Err(MasterError::InvalidArgument(format!(
-                        "{} would be deleted, but it or a directory below it has a {obstacle}; move it away first",
+                        "{} would be deleted, but it or a directory below it has a {obstacle}; move it away first, \
+                         or {remedy} the {obstacle}",
                         self.visible_name_of(identity, obsolete)
                     )));
                 }

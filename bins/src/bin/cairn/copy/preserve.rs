@@ -266,7 +266,8 @@ impl<'a> Preserver<'a> {
         }
         if let entries @ 1.. = self.lost_owners.get() {
             out.print_error(&format!(
-                "owner or group of {entries} entries could not be preserved; only root can change ownership"
+                "owner or group of {entries} entries could not be preserved; only root can change ownership, \
+                 and a local file can belong only to names that this machine knows"
             ));
         }
     }

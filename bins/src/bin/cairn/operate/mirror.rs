@@ -12,7 +12,7 @@ use cairn_node::membership::Membership;
 use indicatif::HumanDuration;
 use runtime_real::client::{
     ClientError, ClientOptions, Cluster, CycleReport, MasterError, Mirror, MirrorError, MirrorOptions,
-    MirrorProgress, Side, StandbyStatus, membership,
+    MirrorProgress, Reason, Side, StandbyStatus, membership,
 };
 use serde_json::{Value, json};
 
@@ -86,6 +86,9 @@ async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunAr
                 result
             }
         };
+        if result.as_ref().is_err_and(exceeds_quota) {
+            out.print_error("quotas at the target also limit a standby; see `cairn quota list`, and raise or clear the quota");
+        }
         match result {
             Ok(report) => {
                 print_cycle(out, &args.target, &report, began.elapsed())?;
@@ -169,6 +172,10 @@ async fn list_diverged(target: &Cluster, out: Output, path: &str) {
         let kept = format!("{path}/.snapshot/{}", snapshot.name);
         out.print_error(&format!("changes that the source lacks are kept in {}", escaped(&kept)));
     }
+}
+
+fn exceeds_quota(error: &MirrorError) -> bool {
+    error.client_error().is_some_and(|error| error.reason() == Some(Reason::QuotaExceeded))
 }
 
 fn is_worth_retrying(error: &MirrorError) -> bool {
