@@ -68,3 +68,15 @@ fn with_mutant_plan_that_no_longer_exposes_its_mutant_is_reported() {
     std::fs::remove_file(&path).unwrap();
     assert_eq!(problem, "namespace detects rename-keeps-source in none of 20 worlds");
 }
+
+#[test]
+#[cfg_attr(not(feature = "planted"), ignore = "needs mutants: run `cairn-sim mutants --tests`")]
+fn with_mutant_plan_in_the_readme_fails_in_its_first_world() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions/no-read-verify.json");
+    let file = PlanFile::load(&path).unwrap();
+    let found = violations(&file.plan, 0, file.defect());
+    assert!(
+        !found.is_empty(),
+        "change the plan's seed to a world that fails, and update the README's output"
+    );
+}

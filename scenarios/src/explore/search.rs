@@ -126,6 +126,7 @@ fn run(
                         invariant: "state machines never panic or halt",
                         text: fault.to_string(),
                     };
+                    outcome.depth += 1;
                     return Some((number, Some(step_index), violation));
                 }
                 let before = next.words.len();

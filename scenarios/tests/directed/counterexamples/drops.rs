@@ -5,13 +5,14 @@ use super::*;
 /// The order is for a short, fenced replica, which is sealed before the order arrives.
 #[test]
 fn rule_14_late_drop_order_spares_a_replica_with_a_newer_version() {
-    run_scenario(None, Some(ReplicaState::Sealed));
+    run_scenario(None);
     if HAS_MUTANTS {
-        run_scenario(Defect::by_name("drop-any-version"), None);
+        let result = std::panic::catch_unwind(|| run_scenario(Defect::by_name("drop-any-version")));
+        assert!(result.is_err(), "the mutant must make this scenario fail");
     }
 }
 
-fn run_scenario(defect: Option<Defect>, expected_state: Option<ReplicaState>) {
+fn run_scenario(defect: Option<Defect>) {
     world(async move |world| {
         switch(defect);
         let isolated = IsolatedServers::start(world).await;
@@ -21,6 +22,6 @@ fn run_scenario(defect: Option<Defect>, expected_state: Option<ReplicaState>) {
         let (version, volume) = (grant.version, grant.members[0].volume);
         let order = ToServer::Drop { chunk: grant.chunk, version, volume, reason: DropReason::Stale };
         isolated.order("cs0", order).await;
-        assert_eq!(isolated.state("cs0", grant.chunk), expected_state);
+        assert_eq!(isolated.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
     });
 }

@@ -63,8 +63,8 @@ fn run_scenario(
         switch(defect);
         scenario(ProtocolFixture::start(world, replicas, quorum).await).await
     });
-    let result = outcome.result.unwrap_or_else(|failure| panic!("{}\n{failure}", outcome.trace));
-    (result, outcome.trace)
+    // An assertion in a state machine may fail before the scenario's own check.
+    (outcome.result.unwrap_or_else(|failure| Err(failure.to_string())), outcome.trace)
 }
 
 impl ProtocolFixture {

@@ -32,7 +32,8 @@ fn other_directory_with_the_name_of_a_delegated_one_is_not_mistaken_for_it() {
         .call(MasterRequest::Mkdir { path: "/other/top/file".into(), parents: true, mode: 0o755 })
         .unwrap();
     let request = stat_from_root(&mut host, "other/top/file");
-    assert!(expect_status(host.complete(request)).directory);
+    assert!(expect_status(host.complete(request.clone())).directory);
+    assert!(expect_status(host.complete(request)).directory, "the first call must not record a route");
     let request = stat_from_root(&mut host, "above/top/file");
     assert!(!expect_status(host.complete(request)).directory);
 }
