@@ -11,22 +11,19 @@ use crate::workload::perform::{master, trash};
 
 /// The interval between two looks at the status. A log is recovered if both list it.
 const STATUS_INTERVAL: Span = Span::from_ms(3_000);
-/// How long the operator waits for chunkservers after healing.
-const RESTART_TIMEOUT: Span = Span::from_ms(20_000);
 const POLL_INTERVAL: Span = Span::from_ms(200);
 
 /// Recovers the logs that stay stuck. Only disk errors can cost a tail more replicas than the guarantees
-/// allow, so in any other run the master must manage alone.
-pub(crate) async fn recover_stuck_logs(cluster: Cluster) {
+/// allow, so in any other run the master must manage alone. The `stopped` nodes count as lost, but will return.
+pub(crate) async fn recover_stuck_logs(cluster: Cluster, stopped: Vec<String>) {
     let mut previous = Vec::new();
-    let deadline = cluster.world.now() + RESTART_TIMEOUT;
     let connected =
         |master: &Master| Background(master).servers().iter().filter(|server| server.is_connected).count();
     while !cluster.disk_errors().is_empty() {
         let stuck = cluster.master(Master::stuck_tails).unwrap_or_default();
-        // Recovery discards the records on absent chunkservers, so the operator lets them start first.
-        let is_waiting =
-            cluster.world.now() < deadline && cluster.master(connected).unwrap_or(0) < cluster.server_count();
+        // Recovery discards the records on absent chunkservers, so the operator waits for those that can return.
+        let is_waiting = cluster.master(connected).unwrap_or(0) < cluster.server_count()
+            || stopped.iter().any(|node| cluster.is_lost(node));
         for tail in stuck.iter().filter(|tail| !is_waiting && previous.contains(*tail)) {
             cluster.world.within(REQUEST_TIMEOUT, recover_log(&cluster, tail.chunk)).await;
         }

@@ -207,7 +207,8 @@ async fn execute_plan(
         return figures;
     }
     masters::readd_abandoned_masters(&cluster).await;
-    let log_recovery = world.spawn(operator::recover_stuck_logs(cluster.clone()));
+    let log_recovery =
+        world.spawn(operator::recover_stuck_logs(cluster.clone(), stopped_nodes.clone().unwrap_or_default()));
     let watchdog = world.spawn(progress.clone().watchdog(
         world.clone(),
         plan.shape.client.operation_deadline_ms,
