@@ -90,6 +90,11 @@ pub(crate) fn is_administrator(thread: u32) -> Option<bool> {
     Some(capabilities & CAP_SYS_ADMIN != 0 && namespace(thread) == namespace(std::process::id()))
 }
 
+/// Returns whether a thread belongs to the kernel, as those of its NFS server do. Such a thread has no memory of its own.
+pub(crate) fn is_kernel_thread(thread: u32) -> bool {
+    read(thread, "status").is_some_and(|status| field(&status, "VmSize").is_none())
+}
+
 /// Returns whether a thread has a fatal signal pending, or is exiting because of one.
 pub(crate) fn is_dying(thread: u32) -> bool {
     let Some(status) = read(thread, "status") else { return false };

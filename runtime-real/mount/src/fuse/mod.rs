@@ -28,6 +28,7 @@ mod saved_state;
 mod session;
 mod space;
 mod stale;
+mod system_calls;
 mod waiting;
 mod xattrs;
 

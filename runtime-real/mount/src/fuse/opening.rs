@@ -186,8 +186,7 @@ impl FileSystem {
         self.acls.record(&status, true);
         let mut nodes = self.names();
         // The kernel counts this as a lookup, although there is no name.
-        nodes.found(number, parent.0, "", known);
-        nodes.vanished(parent.0, "");
+        nodes.found_without_name(number, known);
         nodes.opened(number);
         drop(nodes);
         Ok((self.entry(number, &known, false), opened(handle.id, handle.open_mode)))

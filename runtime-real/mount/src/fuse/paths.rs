@@ -7,6 +7,7 @@ use std::sync::MutexGuard;
 
 use cairn_client::{ClientError, FileStatus, MasterError, MasterRequest};
 use cairn_core_mount::{Nodes, Route};
+use cairn_core_types::message::FileKind;
 use cairn_core_types::time::Time;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{Errno, INodeNo};
@@ -15,6 +16,7 @@ use super::FileSystem;
 use super::errno::errno;
 use super::names::EntryName;
 use super::stale::is_creating_a_name;
+use super::system_calls::opens_without_a_path;
 use crate::files::is_missing;
 use crate::locked;
 
@@ -100,14 +102,24 @@ impl FileSystem {
     /// Checks the path of a directory in which a name is about to be created. The lookup of that name has already asked the master.
     pub(super) fn check_parent(&self, context: &RequestContext, parent: INodeNo) -> Result<()> {
         let is_ambiguous_route = is_ambiguous_route(context, &self.names().route(parent.0));
-        match is_ambiguous_route && !self.stale.is_create_retry(context.pid(), self.file(parent)) {
+        // An overlay also creates files in calls that do not ask for one.
+        let is_requested = || !opens_without_a_path(context.pid()) || is_creating_a_name(context.pid());
+        match is_ambiguous_route
+            && is_requested()
+            && !self.stale.is_create_retry(context.pid(), self.file(parent))
+        {
             true => Err(Errno::ESTALE),
             false => Ok(()),
         }
     }
 
-    /// Fails with `ESTALE`, unless the kernel has just looked up the caller's whole path again.
+    /// Fails with `ESTALE`, unless the kernel has just looked up the caller's whole path again, or the call has no path.
     pub(super) fn require_fresh_walk(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
+        // Any call by path can follow a link.
+        let is_link = locked(&self.nodes).known(number.0).is_some_and(|known| known.kind == FileKind::Link);
+        if !is_link && opens_without_a_path(context.pid()) {
+            return Ok(());
+        }
         if self.stale.is_open_retry(context.pid(), self.file(number)) { Ok(()) } else { Err(Errno::ESTALE) }
     }
 

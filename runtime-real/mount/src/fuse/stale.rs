@@ -141,7 +141,7 @@ impl StaleReplies {
 }
 
 /// Returns the number and the arguments of the system call in which a thread waits. Reading them needs the right to trace it.
-fn system_call(thread: u32) -> Option<String> {
+pub(super) fn system_call(thread: u32) -> Option<String> {
     // The thread may not have gone to sleep yet. On a busy machine, it first has to wait for a processor.
     for attempt in 0..200 {
         let line = std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
