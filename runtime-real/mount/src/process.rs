@@ -1,8 +1,14 @@
 //! Reads from `/proc` what a FUSE request does not say about the calling thread: its credentials and pending
 //! signals.
 
+mod mounts;
+mod privileges;
+
 use std::os::unix::fs::MetadataExt;
 use std::sync::LazyLock;
+
+pub(crate) use mounts::{may_map_ids, sees_only_overlays_of_the_host};
+pub(crate) use privileges::Privileges;
 
 /// Signals whose default action does not terminate the process.
 const NON_FATAL_SIGNALS: [i32; 8] = [
@@ -18,7 +24,6 @@ const NON_FATAL_SIGNALS: [i32; 8] = [
 
 /// The bit of a thread's flags that says that a signal has killed it (`PF_SIGNALED`).
 const KILLED_FLAG: u64 = 0x400;
-const CAP_SYS_ADMIN: u64 = 1 << 21;
 /// The inode number of the PID namespace that contains all others (`PROC_PID_INIT_INO`).
 const INITIAL_PID_NAMESPACE: u64 = 0xefff_fffc;
 
@@ -81,13 +86,6 @@ impl Credentials {
     pub(crate) fn is_in_group(&self, gid: u32) -> bool {
         self.gid == gid || self.groups.as_ref().is_some_and(|groups| groups.contains(&gid))
     }
-}
-
-/// Returns whether a thread has `CAP_SYS_ADMIN` in this process's user namespace, or `None` if it is not visible.
-pub(crate) fn is_administrator(thread: u32) -> Option<bool> {
-    let capabilities = u64::from_str_radix(field(&read(thread, "status")?, "CapEff")?, 16).ok()?;
-    let namespace = |thread| std::fs::read_link(format!("/proc/{thread}/ns/user")).ok();
-    Some(capabilities & CAP_SYS_ADMIN != 0 && namespace(thread) == namespace(std::process::id()))
 }
 
 /// Returns whether a thread belongs to the kernel, as those of its NFS server do. Such a thread has no memory of its own.

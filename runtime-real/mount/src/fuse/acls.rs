@@ -8,14 +8,15 @@ use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest, 
 use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::write_path::AttributeChanges;
 use cairn_core_types::access::acl::xattr::{self, ACCESS_NAME, DEFAULT_NAME};
-use cairn_core_types::access::acl::{Acl, Qualifier};
+use cairn_core_types::access::acl::{Acl, Qualifier, SET_GROUP_ID};
 use cairn_core_types::message::NodeAcls;
 use cairn_core_types::time::UnixNs;
-use fuser::asynchronous::{RequestContext, Result};
-use fuser::{Errno, INodeNo};
+use fuser::asynchronous::{RequestContext, Result, SetAttr};
+use fuser::{Errno, INodeNo, Mode};
 
 use super::FileSystem;
 use super::errno::is_in_snapshot;
+use super::requests::acting_as;
 use crate::locked;
 
 const MAX_CACHED: usize = 16_384;
@@ -119,18 +120,46 @@ impl FileSystem {
         move |qualifier, name| *if qualifier == Qualifier::User { &users } else { &groups }.get(name)?
     }
 
-    /// Sets an ACL, or removes it if the value is empty.
-    pub(super) async fn set_acl(
+    /// Sets an ACL, or removes it if the value is empty. `drops_set_group_id` is the kernel's request to clear that bit.
+    pub(super) async fn change_acl(
         &self,
         context: &RequestContext,
         number: INodeNo,
         kind: AclKind,
         value: &[u8],
+        drops_set_group_id: bool,
     ) -> Result<()> {
         if is_in_snapshot(self.file(number)) {
             return Err(Errno::EROFS);
         }
         let acl = decode(value).await?;
+        // Another host may have changed the owner or added an ACL. A file that is still being created saves the request.
+        if !self.writes.state().may_defer(self.file(number)) {
+            self.fetch_attributes(context, number, None).await?;
+        }
+        let mode = self.known(number.0).ok_or(Errno::ESTALE)?.mode;
+        let affects_set_group_id = kind == AclKind::Access && acl.is_some() && mode & SET_GROUP_ID != 0;
+        // Without the kernel's decision, the master goes by the caller's own groups.
+        let mut changes = SetAttr::default();
+        if affects_set_group_id && self.kernel_features().flags_acls && !drops_set_group_id {
+            changes.mode = Some(Mode::from_bits_truncate(mode));
+        }
+        let owner = self.cluster_as_owner(context, number, &changes).await?;
+        if affects_set_group_id && drops_set_group_id {
+            let cleared =
+                AttributeChanges { mode: Some(mode & !SET_GROUP_ID), ..AttributeChanges::default() };
+            acting_as(owner.clone(), self.set_attributes(context, number, cleared, false)).await?;
+        }
+        acting_as(owner, self.set_acl(context, number, kind, acl)).await
+    }
+
+    async fn set_acl(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        kind: AclKind,
+        acl: Option<Acl>,
+    ) -> Result<()> {
         let known = self.known(number.0).ok_or(Errno::ESTALE)?;
         let has_no_acl = !kind.exists_on(&known);
         match &acl {

@@ -5,35 +5,23 @@ use std::time::{Duration, SystemTime};
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest, UnixMs};
 use cairn_core_mount::write_path::{AttributeChanges, FileCall};
 use cairn_core_mount::{ROOT, SeenAttributes};
-use cairn_core_types::access::acl::{self, SET_ID};
+use cairn_core_types::access::acl::SET_ID;
 use cairn_core_types::message::Xattr;
 use cairn_core_types::time::NOW;
 use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
-use fuser::{Errno, FileHandle, INodeNo, TimeOrNow};
+use fuser::{AccessFlags, Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::FileSystem;
 use super::errno::{errno, is_in_snapshot};
 use super::pages::Occasion;
-use super::requests::{FAST_FAIL_TIMEOUT, acting_as, caller_of};
+use super::permissions::is_root;
+use super::requests::{FAST_FAIL_TIMEOUT, acting_as};
+use super::rights::Right;
+use super::set_id::{counts_as_write, is_copy_up};
+use super::system_calls::SystemCall;
 use crate::files::is_missing;
 use crate::locked;
-
-/// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
-fn without_set_id(context: &RequestContext, known: &SeenAttributes) -> Option<u16> {
-    let is_in_group = || {
-        caller_of(context).is_none_or(|caller| {
-            caller.uid == 0 || caller.groups.is_none() || caller.is_in_group(known.owner.1)
-        })
-    };
-    if known.directory { None } else { acl::without_set_id(known.mode, is_in_group) }
-}
-
-/// Returns whether a change of owner is the last step of an overlay's copy-up, which must keep the set-ID bits and capabilities.
-/// The kernel flags it like any `chown`. It is recognized by its unnamed file of root, on which no other user can have set them.
-pub(super) fn is_copy_up(known: &SeenAttributes, changes: &SetAttr) -> bool {
-    changes.uid.is_some() && known.names == 0 && known.owner.0 == 0 && !known.directory
-}
 
 impl FileSystem {
     /// Records a status from the master. Returns the latest known attributes.
@@ -117,9 +105,7 @@ impl FileSystem {
         }
         let mut requested = self.with_owner_names(changes).await;
         let before = self.known(number.0);
-        let is_copy_up = before.is_some_and(|known| is_copy_up(&known, changes));
         if changes.size.is_none()
-            && !is_copy_up
             && let Some(known) = self.try_defer(context, number, &requested).await
         {
             self.keep_access_time(number, changes, before);
@@ -130,32 +116,43 @@ impl FileSystem {
             false => self.settle_attributes(context, number).await?,
         }
         let cluster = self.cluster_for_changes(context, number, changes).await?;
+        let copy = before.filter(|known| handle.is_none() && is_copy_up(context.pid(), known, changes));
         let mut capability = None;
-        if is_copy_up {
-            let current = self.fetch_attributes(context, number, handle).await?;
-            requested.mode = requested.mode.or(Some(current.mode).filter(|_| current.owner.0 == 0));
-            if current.may_have_capability {
-                capability = match self.get_xattr(context, number, Xattr::CAPABILITY.as_ref()).await {
-                    Err(Errno::ENODATA) => None,
-                    stored => Some(stored?),
-                };
+        if copy.is_some_and(|copy| copy.may_have_capability) {
+            capability = match self.get_xattr(context, number, Xattr::CAPABILITY.as_ref()).await {
+                Err(Errno::ENODATA) => None,
+                stored => Some(stored?),
+            };
+        }
+        if changes.uid.or(changes.gid).is_some() && requested.mode.is_none() {
+            if let Some(copy) = copy {
+                requested.mode = Some(copy.mode);
+            } else if drops_set_id {
+                // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
+                let current = self.fetch_attributes(context, number, handle).await?;
+                requested.mode = self.without_set_id(context, &current);
             }
-        } else if drops_set_id
-            && requested.mode.is_none()
-            && (changes.size.is_none() || self.has_set_id(context, number))
-        {
-            // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
-            requested.mode = without_set_id(context, &self.fetch_attributes(context, number, handle).await?);
         }
         if let Some(size) = changes.size {
+            if handle.is_none() {
+                self.check_truncation(context, number, size).await?;
+            }
             self.resize(context, number, size, handle).await?;
         }
         let is_touch = [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2];
         // A new access time is not stored, but it needs ownership and updates `ctime`.
-        let seen = match requested == AttributeChanges::default() && changes.atime.is_none() {
+        let mut seen = match requested == AttributeChanges::default() && changes.atime.is_none() {
             true => self.fetch_attributes(context, number, handle).await?,
             false => acting_as(cluster, self.set_attributes(context, number, requested, is_touch)).await?,
         };
+        if seen.mode & SET_ID != 0
+            && changes.mode.is_none()
+            && counts_as_write(context.pid(), changes, drops_set_id)
+            && let Some(mode) = self.without_set_id(context, &seen)
+        {
+            let cleared = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            seen = self.set_attributes(context, number, cleared, false).await?;
+        }
         if capability.is_some() {
             self.set_xattr(context, number, Xattr::CAPABILITY.as_ref(), capability, None).await?;
         }
@@ -313,6 +310,7 @@ impl FileSystem {
         let is_denied = matches!(result, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
         if is_denied && is_touch && self.masters.support_file_numbers() {
             // `touch` only needs write permission, in which case the master's clock is used.
+            self.confirm_right(context, number, Right::Touch).await?;
             let request = MasterRequest::SetAttributes {
                 file,
                 mode: None,
@@ -327,25 +325,15 @@ impl FileSystem {
             .await)
     }
 
-    fn has_set_id(&self, context: &RequestContext, number: INodeNo) -> bool {
-        locked(&self.nodes).known(number.0).is_some_and(|known| without_set_id(context, &known).is_some())
-    }
-
-    /// Clears the set-user-ID and set-group-ID bits of a file that is being written.
-    pub(super) async fn drop_set_id(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        if self.has_set_id(context, number)
-            && let Some(mode) = without_set_id(context, &self.fetch_attributes(context, number, None).await?)
-        {
-            let requested = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-            // The writer may have lost its permission since it opened the file.
-            let cluster = self.data_cluster(self.cluster(context).await);
-            let file = self.file(number);
-            let result = self.await_result(context, cluster.file_status(requested.request(file))).await?;
-            self.record_status(number.0, &result.map_err(|error| self.errno_for(context, &error, &[file]))?)
-                .await;
-            self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
+    /// Checks a truncation by path of a file that is open here. It would otherwise use the caller's descriptor, as `O_TRUNC` does.
+    async fn check_truncation(&self, context: &RequestContext, number: INodeNo, size: u64) -> Result<()> {
+        let is_by_path = || SystemCall::of(context.pid()).map_or(size > 0, |call| call.truncates_by_path());
+        let has_effect = size > 0 || self.known(number.0).is_some_and(|known| known.length > 0);
+        let is_open = self.files.has_handles(number.0);
+        if !has_effect || !is_open || is_root(&self.cluster(context).await) || !is_by_path() {
+            return Ok(());
         }
-        Ok(())
+        self.check_access(context, &self.status_of(context, number).await?, AccessFlags::W_OK).await
     }
 
     async fn is_written_by_others(&self, context: &RequestContext, number: u64) -> bool {

@@ -14,19 +14,23 @@ use fuser::asynchronous::{
 };
 use fuser::{
     AccessFlags, Errno, FallocateFlags, FileHandle, FileType, INodeNo, InitFlags, KernelConfig, LockOwner,
-    LockType, Mode, OpenFlags, Owner, RenameFlags, Whence, WriteFlags, XattrFlags,
+    LockType, Mode, OpenFlags, Owner, RenameFlags, SecurityContext, Version, Whence, WriteFlags, XattrFlags,
 };
 
 use super::acls::AclKind;
 use super::directories::Listed;
 use super::dispatch::Served;
-use super::errno;
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
 use super::names::{EntryName, RenameOptions, escaped};
 use super::privileges::unprivileged;
 use super::requests::{FAST_FAIL_TIMEOUT, acting_as};
+use super::set_id::is_empty;
+use super::{KernelFeatures, errno};
 use crate::locked;
+
+/// The protocol of Linux 6.1, the first version after the kernel began to strip the set-group-ID bit of new files.
+const STRIPS_SET_GROUP_ID: Version = Version(7, 37);
 
 impl AsyncFilesystem for Served {
     async fn init(&self, config: &mut KernelConfig) -> std::io::Result<()> {
@@ -48,15 +52,19 @@ impl AsyncFilesystem for Served {
         ] {
             let _ = config.add_capabilities(requested);
         }
+        // `fuser` requests these by default. The first would reorder the parts of a direct write.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
         // This makes the kernel check permissions, which it does only in a shared mount. In a private one it
         // lacks a secure cluster's groups, and passes the ACL attributes through without this.
-        if self.is_shared() {
-            let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL);
-        }
-        // Only the kernel can check the callers of an ID-mapped mount.
-        if self.allows_id_mapping && self.trusts_kernel() {
-            let _ = config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP);
-        }
+        let checks_acls = self.is_shared() && config.add_capabilities(InitFlags::FUSE_POSIX_ACL).is_ok();
+        let _ = self.kernel_features.set(KernelFeatures {
+            // Only the kernel can check the callers of an ID-mapped mount.
+            maps_ids: self.allows_id_mapping
+                && self.trusts_kernel()
+                && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_ok(),
+            flags_acls: checks_acls && config.add_capabilities(InitFlags::FUSE_SETXATTR_EXT).is_ok(),
+            strips_set_group_id: config.kernel_abi() >= STRIPS_SET_GROUP_ID,
+        });
         Ok(())
     }
 
@@ -92,17 +100,12 @@ impl AsyncFilesystem for Served {
     ) -> Result<AttrResponse> {
         self.check_handle(handle)?;
         self.adopt(context, number).await?;
-        // The kernel sends an empty change for `fallocate` and for `chown(-1, -1)`, which must still clear
-        // the set-ID bits.
-        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = &changes;
-        let is_empty =
-            mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none();
         let mut cluster = self.cluster(context).await;
-        // For the latter, it has checked nothing.
-        if is_empty && self.files.find(number.0, |open| open.open_mode.writes).is_none() {
+        // For `chown(-1, -1)`, the kernel has checked nothing.
+        if is_empty(&changes) && self.files.find(number.0, |open| open.open_mode.writes).is_none() {
             cluster = unprivileged(&cluster);
         }
-        let changing = self.change_attributes(context, number, &changes, kill_suid_gid || is_empty, handle);
+        let changing = self.change_attributes(context, number, &changes, kill_suid_gid, handle);
         let changed = acting_as(cluster, changing).await;
         self.just_opened.forget(number.0);
         changed
@@ -122,15 +125,17 @@ impl AsyncFilesystem for Served {
         umask: Mode,
         device: u32,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
     ) -> Result<EntryResponse> {
         let kind = errno::kind_of(kind).ok_or(Errno::EINVAL)?;
         let (major, minor) = errno::major_minor(device);
         let is_device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
         let target = if is_device { format!("{major}:{minor}") } else { String::new() };
         let name = EntryName { parent, name: &escaped(name) };
+        let creator = self.file_creator(context, parent, mode, owner).await?;
         let mode = self.creation_mode(context, parent, mode, umask).await?;
         let creating = self.make_node(context, name, mode, kind, target);
-        let status = acting_as(self.creator(context, owner).await, creating).await?;
+        let status = acting_as(creator, creating).await?;
         Ok(self.record_entry(name, &status).await)
     }
 
@@ -142,6 +147,7 @@ impl AsyncFilesystem for Served {
         mode: Mode,
         umask: Mode,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
     ) -> Result<EntryResponse> {
         let mode = self.creation_mode(context, parent, mode, umask).await?;
         let name = EntryName { parent, name: &escaped(name) };
@@ -155,6 +161,7 @@ impl AsyncFilesystem for Served {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
     ) -> Result<EntryResponse> {
         let name = EntryName { parent, name: &escaped(name) };
         let target = name::escape_target(target.as_os_str().as_bytes()).into_owned();
@@ -177,10 +184,12 @@ impl AsyncFilesystem for Served {
         flags: OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
     ) -> Result<(EntryResponse, OpenResponse)> {
+        let creator = self.file_creator(context, parent, mode, owner).await?;
         let mode = self.creation_mode(context, parent, mode, umask).await?;
         let name = EntryName { parent, name: &escaped(name) };
-        acting_as(self.creator(context, owner).await, self.create_file(context, name, mode, flags)).await
+        acting_as(creator, self.create_file(context, name, mode, flags)).await
     }
 
     async fn tmpfile(
@@ -192,9 +201,11 @@ impl AsyncFilesystem for Served {
         flags: OpenFlags,
         _kill_suid_gid: bool,
         owner: Owner,
+        _labels: &[SecurityContext<'_>],
     ) -> Result<(EntryResponse, OpenResponse)> {
+        let creator = self.file_creator(context, parent, mode, owner).await?;
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        acting_as(self.creator(context, owner).await, self.create_unnamed(context, parent, mode, flags)).await
+        acting_as(creator, self.create_unnamed(context, parent, mode, flags)).await
     }
 
     async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
@@ -212,7 +223,9 @@ impl AsyncFilesystem for Served {
         new_parent: INodeNo,
         new_name: &OsStr,
     ) -> Result<EntryResponse> {
-        self.hard_link(context, number, EntryName { parent: new_parent, name: &escaped(new_name) }).await
+        let cluster = self.as_caller(context, self.cluster_for_link(context, number)).await?;
+        let name = EntryName { parent: new_parent, name: &escaped(new_name) };
+        acting_as(cluster, self.hard_link(context, number, name)).await
     }
 
     async fn rename(
@@ -368,11 +381,11 @@ impl AsyncFilesystem for Served {
         name: &OsStr,
         value: &[u8],
         flags: XattrFlags,
+        kill_sgid: bool,
     ) -> Result<()> {
         self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
-            let owner = self.cluster_as_owner(context, number, &SetAttr::default()).await?;
-            return acting_as(owner, self.set_acl(context, number, kind, value)).await;
+            return self.as_caller(context, self.change_acl(context, number, kind, value, kill_sgid)).await;
         }
         let exists = if flags.contains(XattrFlags::XATTR_CREATE) {
             Some(false)
@@ -381,7 +394,7 @@ impl AsyncFilesystem for Served {
         } else {
             None
         };
-        self.set_xattr(context, number, name, Some(value.to_vec()), exists).await
+        self.as_caller(context, self.set_xattr(context, number, name, Some(value.to_vec()), exists)).await
     }
 
     async fn getxattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<Vec<u8>> {
@@ -406,10 +419,9 @@ impl AsyncFilesystem for Served {
         }
         self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
-            let owner = self.cluster_as_owner(context, number, &SetAttr::default()).await?;
-            return acting_as(owner, self.set_acl(context, number, kind, &[])).await;
+            return self.as_caller(context, self.change_acl(context, number, kind, &[], false)).await;
         }
-        self.set_xattr(context, number, name, None, Some(true)).await
+        self.as_caller(context, self.set_xattr(context, number, name, None, Some(true))).await
     }
 
     async fn getlk(

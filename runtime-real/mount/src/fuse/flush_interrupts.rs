@@ -15,7 +15,7 @@ use fuser::{
     AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, Forget, INodeNo, KernelConfig, LockOwner, Mode,
     OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
     ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    RequestId, TimeOrNow, WriteFlags,
+    RequestId, SecurityContext, TimeOrNow, WriteFlags,
 };
 use tokio::sync::Notify;
 
@@ -257,19 +257,21 @@ impl Filesystem for WithFlushInterrupts {
         lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry);
         readlink(ino: INodeNo, reply: ReplyData);
         mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner,
-            reply: ReplyEntry);
-        mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner, reply: ReplyEntry);
+            labels: &[SecurityContext<'_>], reply: ReplyEntry);
+        mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner,
+            labels: &[SecurityContext<'_>], reply: ReplyEntry);
         unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty);
         rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty);
-        symlink(parent: INodeNo, name: &OsStr, target: &Path, owner: Owner, reply: ReplyEntry);
+        symlink(parent: INodeNo, name: &OsStr, target: &Path, owner: Owner,
+            labels: &[SecurityContext<'_>], reply: ReplyEntry);
         rename(parent: INodeNo, name: &OsStr, new_parent: INodeNo, new_name: &OsStr, flags: RenameFlags,
             owner: Option<Owner>, reply: ReplyEmpty);
         link(ino: INodeNo, new_parent: INodeNo, new_name: &OsStr, reply: ReplyEntry);
         open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen);
         create(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool,
-            owner: Owner, reply: ReplyCreate);
+            owner: Owner, labels: &[SecurityContext<'_>], reply: ReplyCreate);
         tmpfile(parent: INodeNo, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner,
-            reply: ReplyCreate);
+            labels: &[SecurityContext<'_>], reply: ReplyCreate);
         release(ino: INodeNo, fh: FileHandle, flags: OpenFlags, owner: Option<LockOwner>, flush: bool,
             reply: ReplyEmpty);
         fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
@@ -282,7 +284,8 @@ impl Filesystem for WithFlushInterrupts {
         fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
         statfs(ino: INodeNo, reply: ReplyStatfs);
         syncfs(ino: INodeNo, reply: ReplyEmpty);
-        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, reply: ReplyEmpty);
+        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, kill_sgid: bool,
+            reply: ReplyEmpty);
         listxattr(ino: INodeNo, size: u32, reply: ReplyXattr);
         removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty);
         access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);

@@ -12,7 +12,6 @@ use fuser::asynchronous::SetAttr;
 use fuser::{FileAttr, FileHandle, INodeNo, OpenFlags, Request, WriteFlags};
 
 use super::FileSystem;
-use super::attributes::is_copy_up;
 use super::bytes::buffered_kind;
 use super::errno::is_in_snapshot;
 use crate::locked;
@@ -111,9 +110,6 @@ impl FileSystem {
         let caller = if_ready(self.cluster_of(request.uid().zip(request.gid()), request.pid()))?;
         let requested = if_ready(self.with_owner_names(changes))?;
         let before = self.known(number.0);
-        if before.is_some_and(|known| is_copy_up(&known, changes)) {
-            return None;
-        }
         let known = self.defer(number, &caller, &requested)?;
         self.keep_access_time(number, changes, before);
         Some((self.timeouts.attributes, self.file_attr(number.0, &known)))

@@ -24,8 +24,10 @@ mod privileges;
 mod recent_listings;
 mod replay;
 mod requests;
+mod rights;
 mod saved_state;
 mod session;
+mod set_id;
 mod space;
 mod stale;
 mod system_calls;
@@ -64,10 +66,22 @@ pub(crate) use session::{Unmounter, mount_in_namespace};
 use stale::StaleReplies;
 use waiting::Waiting;
 
+/// What the kernel does on this connection. An earlier release may have negotiated it.
+#[derive(Clone, Copy, Default)]
+struct KernelFeatures {
+    /// It allows ID-mapped mounts.
+    maps_ids: bool,
+    /// It says whether a new ACL clears the set-group-ID bit.
+    flags_acls: bool,
+    /// It clears the set-group-ID bit of a new file if the creator may not have it.
+    strips_set_group_id: bool,
+}
+
 pub(crate) struct FileSystem {
     masters: Arc<Masters>,
     served_users: ServedUsers,
     allows_id_mapping: bool,
+    kernel_features: OnceLock<KernelFeatures>,
     uses_trash: bool,
     mode: CommitMode,
     writes: Arc<Writes>,
@@ -131,6 +145,7 @@ impl FileSystem {
             masters,
             served_users,
             allows_id_mapping: options.allows_id_mapping.unwrap_or_else(process::sees_all_threads),
+            kernel_features: OnceLock::new(),
             uses_trash: options.uses_trash,
             mode: options.mode,
             writes,
@@ -164,6 +179,10 @@ impl FileSystem {
 
     pub(crate) fn rescuer(&self) -> Arc<Rescuer> {
         self.rescuer.clone()
+    }
+
+    fn kernel_features(&self) -> KernelFeatures {
+        self.kernel_features.get().copied().unwrap_or_default()
     }
 
     /// Returns the cluster's id for an inode number.

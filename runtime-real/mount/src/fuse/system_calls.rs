@@ -19,6 +19,14 @@ const OPENS_BY_PATH: &[c_long] = calls![
     libc::SYS_openat, libc::SYS_openat2, libc::SYS_open_by_handle_at, libc::SYS_execve, libc::SYS_execveat, libc::SYS_io_uring_enter;
     libc::SYS_open, libc::SYS_creat
 ];
+// A 64-bit program can also call the 32-bit ABI. The plain numbers are from that, so that it cannot disguise these calls.
+const CHOWNS: &[c_long] =
+    calls![libc::SYS_fchownat, libc::SYS_fchown; libc::SYS_chown, libc::SYS_lchown, 95, 182, 207, 212, 298];
+const XATTR_LISTINGS: &[c_long] =
+    calls![libc::SYS_listxattr, libc::SYS_llistxattr, libc::SYS_flistxattr, SYS_LISTXATTRAT; 232, 233, 234];
+const ON_ATTRIBUTES_OF_A_DESCRIPTOR: &[c_long] =
+    &[libc::SYS_fchmod, libc::SYS_fchown, libc::SYS_fgetxattr, libc::SYS_fsetxattr, libc::SYS_fremovexattr];
+const SYS_LISTXATTRAT: c_long = 465;
 /// Calls of the x32 ABI have this bit in their numbers.
 const X32_BIT: c_long = 1 << 30;
 
@@ -26,6 +34,8 @@ const X32_BIT: c_long = 1 << 30;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct SystemCall {
     number: c_long,
+    /// The first two.
+    arguments: [u64; 2],
 }
 
 impl SystemCall {
@@ -41,7 +51,26 @@ impl SystemCall {
         let number = fields.first()?.parse().ok()?;
         // A 32-bit program has other numbers, and a thread of the kernel has no stack pointer.
         let is_native = value(7)? > u64::from(u32::MAX) && number < X32_BIT;
-        is_native.then_some(SystemCall { number })
+        is_native.then_some(SystemCall { number, arguments: [value(1)?, value(2)?] })
+    }
+
+    pub(super) fn is_chown(&self) -> bool {
+        CHOWNS.contains(&self.number)
+    }
+
+    pub(super) fn lists_xattrs(&self) -> bool {
+        XATTR_LISTINGS.contains(&self.number)
+    }
+
+    pub(super) fn truncates_by_path(&self) -> bool {
+        self.number == libc::SYS_truncate
+    }
+
+    /// Returns the descriptor, if the call reads or changes attributes through one.
+    pub(super) fn descriptor_for_attributes(&self) -> Option<i32> {
+        let [descriptor, path] = self.arguments;
+        let is_futimens = self.number == libc::SYS_utimensat && path == 0;
+        (is_futimens || ON_ATTRIBUTES_OF_A_DESCRIPTOR.contains(&self.number)).then_some(descriptor as i32)
     }
 }
 

@@ -4,17 +4,31 @@
 use std::ffi::{OsStr, OsString};
 
 use cairn_client::{ClientError, Cluster, MasterError, MasterReply, MasterRequest};
-use cairn_core_types::access::Privilege;
 use cairn_core_types::message::Xattr;
-use fuser::asynchronous::{RequestContext, Result};
+use fuser::asynchronous::{RequestContext, Result, SetAttr};
 use fuser::{Errno, INodeNo};
+use rustix::thread::CapabilitySet;
 
 use super::FileSystem;
 use super::errno::is_in_snapshot;
 use super::privileges::is_privileged;
+use super::rights::{Right, as_owner};
 use super::stale::is_gone;
+use super::system_calls::SystemCall;
 use crate::files::is_missing;
-use crate::{locked, process};
+use crate::locked;
+use crate::process::{self, Privileges};
+
+/// Returns whether a listing may have the `trusted` names. The kernel guards their values itself.
+fn lists_trusted_names(context: &RequestContext) -> bool {
+    let thread = context.pid();
+    let Some(caller) = Privileges::of(thread) else { return context.uid() == Some(0) };
+    // In any other call the names stay in the kernel, where an overlay is copying the file up with its creator's credentials.
+    let is_copy_up = || SystemCall::of(thread).is_some_and(|call| !call.lists_xattrs());
+    // An overlay that a user namespace has created would fail at a name whose value it may not read.
+    let may_read_values = || !caller.is_confined() || process::sees_only_overlays_of_the_host(thread);
+    caller.has(CapabilitySet::SYS_ADMIN) || is_copy_up() && may_read_values()
+}
 
 impl FileSystem {
     /// Returns an attribute's name and namespace, if the cluster can store it.
@@ -68,7 +82,16 @@ impl FileSystem {
     ) -> Result<Vec<u8>> {
         let (name, namespace) = self.stored_name(name).ok_or(Errno::ENODATA)?;
         let all = match namespace {
-            Xattr::USER => self.xattrs(context, self.cluster(context).await, number).await?,
+            Xattr::USER => {
+                let reading = async {
+                    let stored = self.xattrs(context, self.cluster(context).await, number);
+                    // Side by side, because file servers read an attribute of every file that they list.
+                    let (confirmed, stored) =
+                        tokio::join!(self.confirm_right(context, number, Right::ReadXattr), stored);
+                    confirmed.and(stored)
+                };
+                self.as_caller(context, reading).await?
+            }
             _ => self.unrestricted_xattrs(context, number).await?,
         };
         all.into_iter()
@@ -85,9 +108,7 @@ impl FileSystem {
     ) -> Result<Vec<OsString>> {
         let mut stored = self.unrestricted_xattrs(context, number).await?;
         let is_trusted = |attribute: &Xattr| attribute.name.starts_with(Xattr::TRUSTED);
-        if stored.iter().any(is_trusted)
-            && !process::is_administrator(context.pid()).unwrap_or(context.uid() == Some(0))
-        {
+        if stored.iter().any(is_trusted) && !lists_trusted_names(context) {
             stored.retain(|attribute| !is_trusted(attribute));
         }
         let names = stored.into_iter().map(|attribute| OsString::from(attribute.name));
@@ -113,7 +134,15 @@ impl FileSystem {
         if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {
             return Err(Errno::ENOSPC);
         }
-        if name == Xattr::CAPABILITY && value.is_some() {
+        let mut cluster = self.cluster(context).await;
+        if namespace == Xattr::USER {
+            self.confirm_right(context, number, Right::ChangeXattr).await?;
+        } else if name == Xattr::CAPABILITY && value.is_some() {
+            // The root of a user namespace may set it only while the file belongs to that namespace.
+            if is_privileged(&cluster) {
+                self.fetch_attributes(context, number, None).await?;
+                self.cluster_as_owner(context, number, &SetAttr::default()).await?;
+            }
             // Data or an owner that is sent afterwards would remove it.
             self.settle(context, number.0).await?;
             self.end_deferral(number);
@@ -121,9 +150,8 @@ impl FileSystem {
             // The kernel removes it before a write, which must not fail if the master has just done the same.
             exists = None;
         }
-        let mut cluster = self.cluster(context).await;
         if namespace != Xattr::USER && is_privileged(&cluster) {
-            cluster = cluster.with_identity(Privilege::Ownership.grant(cluster.identity()));
+            cluster = as_owner(&cluster);
         }
         let request = MasterRequest::SetXattr { file, name: name.to_owned(), value, exists };
         let result = self.await_result(context, cluster.master(request)).await;

@@ -1,0 +1,202 @@
+//! Confirms the right to read or change a file's attributes, which the kernel has granted from its cache.
+//!
+//! The caller's own ids may give it the right under the current permissions. If they do not, the kernel has used a capability, an ID
+//! mapping or the credentials of an overlay. Its decision stands if it knew the current permissions, and is made again otherwise.
+
+use cairn_client::{Cluster, FileStatus};
+use cairn_core_mount::SeenAttributes;
+use cairn_core_types::access::Privilege;
+use cairn_core_types::access::acl::{self, SET_GROUP_ID, STICKY};
+use cairn_core_types::message::FileKind;
+use fuser::asynchronous::{RequestContext, Result, SetAttr};
+use fuser::{AccessFlags, Errno, INodeNo, TimeOrNow};
+use rustix::thread::CapabilitySet;
+
+use super::FileSystem;
+use super::permissions::allows;
+use super::privileges::is_privileged;
+use super::requests::caller_of;
+use super::system_calls::SystemCall;
+use crate::locked;
+use crate::process::{self, Credentials, Privileges};
+
+/// A right that depends on a file's mode and ACL.
+#[derive(Clone, Copy)]
+pub(super) enum Right {
+    /// To read a `user` attribute.
+    ReadXattr,
+    /// To set or remove one.
+    ChangeXattr,
+    /// To set both times to now.
+    Touch,
+    /// To give the file another name.
+    Link,
+}
+
+impl Right {
+    /// Applies the rules of Linux.
+    fn check(self, caller: &Cluster, capabilities: CapabilitySet, status: &FileStatus) -> Result<()> {
+        let may = |access, capability| allows(caller, status, access) || capabilities.intersects(capability);
+        let may_write = may(AccessFlags::W_OK, CapabilitySet::DAC_OVERRIDE);
+        let is_owner = status.owner == caller.identity().user || capabilities.contains(CapabilitySet::FOWNER);
+        let (is_allowed, denial) = match self {
+            Right::ReadXattr => {
+                let capability = CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
+                (may(AccessFlags::R_OK, capability), Errno::EACCES)
+            }
+            Right::ChangeXattr if status.directory && status.mode & STICKY != 0 && !is_owner => {
+                (false, Errno::EPERM)
+            }
+            Right::ChangeXattr => (may_write, Errno::EACCES),
+            Right::Touch => (is_owner || may_write, Errno::EACCES),
+            Right::Link => {
+                let is_safe = status.kind == FileKind::Regular
+                    && acl::without_set_id(status.mode, || true).is_none()
+                    && may(AccessFlags::R_OK | AccessFlags::W_OK, CapabilitySet::DAC_OVERRIDE);
+                (is_owner || is_safe, Errno::EPERM)
+            }
+        };
+        if is_allowed { Ok(()) } else { Err(denial) }
+    }
+}
+
+/// Returns whether the kernel has checked that the caller may act as the file's owner. Truncating and touching need only write permission.
+fn needs_ownership(changes: &SetAttr) -> bool {
+    let is_touch = [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2];
+    let sets_times = changes.atime.or(changes.mtime).is_some() && changes.size.is_none() && !is_touch;
+    sets_times || changes.mode.is_some() || changes.uid.or(changes.gid).is_some()
+}
+
+/// Returns the capabilities without which the caller cannot make these changes as they are.
+fn needed_capabilities(caller: &Credentials, known: &SeenAttributes, changes: &SetAttr) -> CapabilitySet {
+    let (owner, group) = known.owner;
+    let is_chown = changes.uid.or(changes.gid).is_some();
+    let gives_away = changes.uid.is_some_and(|uid| uid != owner)
+        || changes.gid.is_some_and(|gid| gid != group && !caller.is_in_group(gid));
+    let sets_group_id = changes.mode.is_some_and(|mode| mode.bits() & SET_GROUP_ID != 0);
+    let mut needed = CapabilitySet::empty();
+    needed.set(CapabilitySet::CHOWN, gives_away || is_chown && caller.uid != owner);
+    needed.set(CapabilitySet::FOWNER, !is_chown && caller.uid != owner);
+    needed.set(CapabilitySet::FSETID, sets_group_id && !caller.is_in_group(changes.gid.unwrap_or(group)));
+    needed
+}
+
+/// Returns a handle for which the master makes any change of attributes.
+pub(super) fn as_owner(cluster: &Cluster) -> Cluster {
+    cluster.with_identity(Privilege::Ownership.grant(cluster.identity()))
+}
+
+impl FileSystem {
+    /// Fails if another host has taken a right from the caller, and the master would not check that.
+    pub(super) async fn confirm_right(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        right: Right,
+    ) -> Result<()> {
+        let cluster = self.cluster(context).await;
+        if !is_privileged(&cluster) {
+            return Ok(());
+        }
+        let status = self.status_of(context, number).await?;
+        if right.check(&cluster, CapabilitySet::empty(), &status).is_ok() {
+            return Ok(());
+        }
+        let current = self.record_status(number.0, &status).await;
+        if !locked(&self.nodes).has_unreported_permissions(number.0) {
+            return Ok(());
+        }
+        right.check(&cluster, self.reconsider(context, number, &current).await?, &status)
+    }
+
+    /// Returns the handle with which to give a file another name.
+    pub(super) async fn cluster_for_link(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+    ) -> Result<Cluster> {
+        self.confirm_right(context, number, Right::Link).await?;
+        let cluster = self.cluster(context).await;
+        // The master lets only the owner name a file from `O_TMPFILE`.
+        let is_unnamed = self.known(number.0).is_some_and(|known| known.names == 0);
+        Ok(if is_unnamed && is_privileged(&cluster) { as_owner(&cluster) } else { cluster })
+    }
+
+    /// Returns the handle with which to make a change of attributes that the kernel has allowed.
+    pub(super) async fn cluster_for_changes(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        changes: &SetAttr,
+    ) -> Result<Cluster> {
+        let cluster = self.cluster(context).await;
+        if !needs_ownership(changes) || !is_privileged(&cluster) {
+            return Ok(cluster);
+        }
+        // The master asks for no ownership if a write could have caused the change: a new `ctime`, or cleared set-ID bits.
+        let is_directory = self.known(number.0).is_some_and(|known| known.directory);
+        let is_checked_by_master = changes.mtime.is_some()
+            || changes.uid.or(changes.gid).is_some()
+            || changes.mode.is_some() && is_directory;
+        if !is_checked_by_master {
+            self.fetch_attributes(context, number, None).await?;
+        }
+        self.cluster_as_owner(context, number, changes).await
+    }
+
+    /// Returns the handle for a caller that the kernel has allowed to act as a file's owner, and to make `changes`.
+    pub(super) async fn cluster_as_owner(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        changes: &SetAttr,
+    ) -> Result<Cluster> {
+        let cluster = self.cluster(context).await;
+        let Some(caller) = is_privileged(&cluster).then(|| caller_of(context)).flatten() else {
+            return Ok(cluster);
+        };
+        if self.known(number.0).is_none_or(|known| needed_capabilities(&caller, &known, changes).is_empty()) {
+            return Ok(cluster);
+        }
+        self.settle_attributes(context, number).await?;
+        let current = self.fetch_attributes(context, number, None).await?;
+        let is_in_doubt = {
+            let mut nodes = locked(&self.nodes);
+            let is_unreported = nodes.has_unreported_owner(number.0);
+            let is_former_owner = nodes.former_owner(number.0) == Some(caller.uid);
+            // The kernel may have authorized this call before it learned of the new owner, but no later one.
+            if is_former_owner && !is_unreported {
+                nodes.forget_former_owner(number.0);
+            }
+            is_unreported || is_former_owner
+        };
+        if !is_in_doubt {
+            return Ok(as_owner(&cluster));
+        }
+        let capabilities = self.reconsider(context, number, &current).await?;
+        match capabilities.contains(needed_capabilities(&caller, &current, changes)) {
+            true => Ok(as_owner(&cluster)),
+            false if caller.uid == current.owner.0 => Ok(cluster),
+            false => Err(Errno::EPERM),
+        }
+    }
+
+    /// Handles a call that the kernel may have authorized with outdated permissions. `ESTALE` makes it decide again, but only once, and
+    /// only for a call by path. Otherwise this returns the caller's capabilities for the file, with which the mount decides.
+    async fn reconsider(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        current: &SeenAttributes,
+    ) -> Result<CapabilitySet> {
+        self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
+        let thread = context.pid();
+        let descriptor = SystemCall::of(thread).and_then(|call| call.descriptor_for_attributes());
+        let is_final = descriptor.is_some() || self.stale.is_retry(thread, self.file(number));
+        // Only the kernel knows who the caller is under an ID mapping.
+        if !is_final || self.kernel_features().maps_ids && process::may_map_ids(thread, descriptor) {
+            return Err(Errno::ESTALE);
+        }
+        Ok(Privileges::of(thread).ok_or(Errno::ESTALE)?.over(current.owner))
+    }
+}

@@ -1,0 +1,117 @@
+//! Keeps and clears the set-user-ID and set-group-ID bits as a local disk does.
+//!
+//! The kernel decides for `chmod`, an ACL and a new file. For a write, a truncation and `chown` it says at most that the bits should go. It
+//! does not say whether the caller is in the file's group, and behind an overlay it judges the overlay's creator instead of the caller.
+
+use cairn_client::Cluster;
+use cairn_core_mount::SeenAttributes;
+use cairn_core_mount::write_path::AttributeChanges;
+use cairn_core_types::access::acl::{self, SET_GROUP_ID, SET_ID};
+use cairn_core_types::message::FileKind;
+use fuser::asynchronous::{RequestContext, Result, SetAttr};
+use fuser::{INodeNo, Mode, Owner};
+use rustix::thread::CapabilitySet;
+
+use super::FileSystem;
+use super::privileges::is_privileged;
+use super::requests::acting_as;
+use super::rights::as_owner;
+use super::system_calls::SystemCall;
+use crate::locked;
+use crate::process::Privileges;
+
+/// The mode bits of a program that runs as its group.
+const RUNS_AS_GROUP: u16 = SET_GROUP_ID | 0o010;
+
+/// The kernel sends an empty change before a write or `fallocate` that ends a file's privileges, and for `chown(-1, -1)`.
+pub(super) fn is_empty(changes: &SetAttr) -> bool {
+    let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
+    mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none()
+}
+
+/// Returns whether an overlay is giving the size or the owner to a copy of a file, which must keep its set-ID bits and capabilities.
+pub(super) fn is_copy_up(thread: u32, known: &SeenAttributes, changes: &SetAttr) -> bool {
+    let is_unnamed = known.names == 0;
+    if known.directory || known.kind == FileKind::Regular && !is_unnamed {
+        return false;
+    }
+    // Before a program's truncation, the kernel has removed the capabilities. The overlay sets the mode afterwards.
+    if changes.size.is_some() {
+        return known.may_have_capability;
+    }
+    let Some(owner) = changes.uid.zip(changes.gid) else { return false };
+    if known.mode & SET_ID == 0 && !known.may_have_capability {
+        return false;
+    }
+    match SystemCall::of(thread) {
+        // If `chown` has caused a copy-up, its own change follows.
+        Some(call) => !call.is_chown(),
+        // In these cases, no user gains anything by keeping the bits.
+        None => is_unnamed && (known.owner.0 == 0 || known.owner == owner),
+    }
+}
+
+/// Returns whether a change without an owner or a mode clears the set-ID bits. `is_flagged` is the kernel's request to do so.
+pub(super) fn counts_as_write(thread: u32, changes: &SetAttr, is_flagged: bool) -> bool {
+    let may_keep = || Privileges::of(thread).map(|caller| caller.has(CapabilitySet::FSETID));
+    if changes.size.is_some() {
+        return is_flagged || may_keep() == Some(false);
+    }
+    // For a writer that may keep the bits, the empty change only accompanies the removal of the capabilities.
+    is_empty(changes)
+        && (SystemCall::of(thread).is_none_or(|call| call.is_chown()) || may_keep() != Some(true))
+}
+
+impl FileSystem {
+    /// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
+    pub(super) fn without_set_id(&self, context: &RequestContext, known: &SeenAttributes) -> Option<u16> {
+        let is_in_group = || {
+            Privileges::of(context.pid()).is_none_or(|caller| {
+                // A container's volumes have the mapping of its user namespace. A wrong guess keeps a bit that gives no privilege.
+                let mapped = caller.mapped(known.owner).filter(|_| self.kernel_features().maps_ids);
+                mapped.into_iter().chain([known.owner]).any(|owner| caller.keeps_set_group_id(owner))
+            })
+        };
+        if known.directory { None } else { acl::without_set_id(known.mode, is_in_group) }
+    }
+
+    /// Clears the set-user-ID and set-group-ID bits of a file that is being written.
+    pub(super) async fn drop_set_id(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
+        let known = locked(&self.nodes).known(number.0);
+        if known.is_some_and(|known| self.without_set_id(context, &known).is_some())
+            && let Some(mode) =
+                self.without_set_id(context, &self.fetch_attributes(context, number, None).await?)
+        {
+            let requested = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
+            // The writer may have lost its permission since it opened the file.
+            let cluster = self.data_cluster(self.cluster(context).await);
+            let file = self.file(number);
+            let result = self.await_result(context, cluster.file_status(requested.request(file))).await?;
+            self.record_status(number.0, &result.map_err(|error| self.errno_for(context, &error, &[file]))?)
+                .await;
+            self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the handle with which to create a file. The master clears the set-group-ID bit of a new program unless the creator has
+    /// the group that it inherits. The kernel has applied that rule already, and has counted capabilities and mapped groups.
+    pub(super) async fn file_creator(
+        &self,
+        context: &RequestContext,
+        parent: INodeNo,
+        mode: Mode,
+        owner: Owner,
+    ) -> Result<Cluster> {
+        let creator = self.creator(context, owner).await;
+        if mode.bits() & RUNS_AS_GROUP != RUNS_AS_GROUP
+            || !is_privileged(&creator)
+            || !self.kernel_features().strips_set_group_id
+        {
+            return Ok(creator);
+        }
+        acting_as(creator.clone(), self.fetch_attributes(context, parent, None)).await?;
+        let is_outdated = locked(&self.nodes).has_unreported_permissions(parent.0);
+        Ok(if is_outdated { creator } else { as_owner(&creator) })
+    }
+}
