@@ -44,6 +44,8 @@ pub(crate) struct Handle {
     pub(crate) opened: Instant,
     /// The kernel has released it. It stays for as long as it holds the file for unstored data.
     pub(crate) is_released: AtomicBool,
+    /// The file had S3 metadata when it was opened, and this handle has not changed it yet.
+    pub(crate) has_object_metadata: AtomicBool,
 }
 
 /// The access mode of a handle.
@@ -135,6 +137,7 @@ impl Files {
             opener,
             opened: Instant::now(),
             is_released: false.into(),
+            has_object_metadata: (!status.notes.is_empty()).into(),
         });
         locked(&self.handles).insert(id, handle.clone());
         self.changes.fetch_add(1, Ordering::Release);

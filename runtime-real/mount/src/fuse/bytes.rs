@@ -79,6 +79,9 @@ impl FileSystem {
         }
         let has_flag = |flag: i32| flags.is_some_and(|flags| flags.0 & flag != 0);
         let position = if has_flag(libc::O_APPEND) { None } else { Some(offset) };
+        if position.is_some() {
+            self.warn_of_discarded_metadata(&handle);
+        }
         let is_direct = handle.open_mode.is_direct && flags.is_some();
         let kind = match flags {
             None => WriteKind::Mapped,
@@ -213,6 +216,7 @@ impl FileSystem {
         if size > handle.file.max_length {
             return Err(Errno::EFBIG);
         }
+        self.warn_of_discarded_metadata(handle);
         let call = FileCall::Resize(Resize::To(size), self.masters.cluster.now());
         match self.file_call(context, handle.target(context.pid()), call).await {
             Ok(_) => self.cached(handle.file.number, |cached| cached.resized(size)),

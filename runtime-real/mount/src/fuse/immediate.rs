@@ -89,6 +89,7 @@ impl FileSystem {
         if !self.writes.step(|path| path.try_write(handle.target(request.pid()), write, data)) {
             return None;
         }
+        self.warn_of_discarded_metadata(&handle);
         self.cached(number, |cached| cached.written(offset..end));
         Some(())
     }

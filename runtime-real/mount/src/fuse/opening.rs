@@ -64,11 +64,6 @@ impl FileSystem {
         stored_growth: StoredGrowth,
         open_mode: OpenMode,
     ) -> Result<Arc<Handle>> {
-        // The handle of a truncation by path neither reads nor writes.
-        if (open_mode.writes || !open_mode.reads) && !status.notes.is_empty() {
-            let path = locked(&self.nodes).path(status.node.0).unwrap_or_else(|| status.node.to_string());
-            tracing::warn!("overwriting or truncating {path:?} discards its S3 metadata and tags");
-        }
         let opener = self.cluster(context).await;
         let request = OpenRequest {
             id: self.files.handle(),
@@ -81,6 +76,15 @@ impl FileSystem {
         self.await_result(context, opening)
             .await?
             .map_err(|error| self.errno_for(context, &error, &[status.node]))
+    }
+
+    /// Warns before a handle first changes an S3 object. Many programs open a file for writing and only read it.
+    pub(super) fn warn_of_discarded_metadata(&self, handle: &Handle) {
+        if handle.has_object_metadata.swap(false, Ordering::Relaxed) {
+            let number = handle.file.number;
+            let path = locked(&self.nodes).path(number).unwrap_or_else(|| format!("inode {number}"));
+            tracing::warn!("overwriting or truncating {path:?} discards its S3 metadata and tags");
+        }
     }
 
     /// Counts a handle that the kernel is about to get.

@@ -97,6 +97,7 @@ impl FileSystem {
         if keeps_size && !zeroes {
             return Ok(());
         }
+        self.warn_of_discarded_metadata(&handle);
         let resize =
             if zeroes { Resize::Hole { offset, end, may_extend: !keeps_size } } else { Resize::AtLeast(end) };
         let call = FileCall::Resize(resize, self.masters.cluster.now());
