@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 pub(super) use self::plan::Plan;
 use super::delegations::recall_pending;
-use super::id_skip::IdSkip;
+use super::id_skip::{IdSkip, lowest_file_id};
 use super::mounts::NO_TRASH_ENTRY;
 use super::xattrs::SetXattr;
 use super::{Applied, Catalog, Event};
@@ -22,6 +22,13 @@ use cairn_core_types::message::MasterReply;
 use cairn_core_types::time::UnixMs;
 
 impl Catalog {
+    /// Skips the file ids that other clusters, and other logs from the same backup, may assign.
+    fn separate_file_ids(&mut self, at: UnixMs) {
+        if self.rules.level >= levels::DISTINCT_FILE_IDS {
+            self.namespace.skip_to(lowest_file_id(self.cluster, at));
+        }
+    }
+
     /// Applies one command of the log. Deterministic: depends on the catalog and the command only.
     pub fn apply(&mut self, command: &Command) -> Applied {
         self.applied += 1;
@@ -139,6 +146,7 @@ impl Catalog {
             Plan::Start => {
                 self.epoch += 1;
                 self.history.begin(self.applied, at);
+                self.separate_file_ids(at);
                 self.track_unconfirmed_releases();
                 self.abandon_pending_stripes(events);
             }
@@ -234,6 +242,7 @@ impl Catalog {
                 self.newly_accepted = false;
                 self.start_generations(rules.level);
                 self.rules = rules;
+                self.separate_file_ids(at);
                 // A master that starts on a directory of an earlier release raises its level first.
                 self.track_unconfirmed_releases();
                 if rules.level >= levels::DURABILITY {

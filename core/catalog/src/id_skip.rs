@@ -5,7 +5,10 @@
 //! old replica on a returning chunkserver would be mistaken for the new chunk. The clock alone cannot
 //! separate them, since it may have been set back or may show the same time at every boot. The master
 //! therefore draws a random distance and writes it into the record.
+//!
+//! File ids also skip ahead at every start, for the sake of file handles: see [`lowest_file_id`].
 
+use cairn_core_types::id::{ClusterId, FileId};
 use cairn_core_types::levels;
 use cairn_core_types::time::UnixMs;
 
@@ -20,6 +23,8 @@ const RANDOM_ID_RANGE_SECS: u64 = 1 << 24;
 const RANDOM_EPOCH_RANGE: u32 = 1 << 22;
 /// A clock that shows more seconds than this is treated as wrong, because ids and epochs would soon run out.
 const MAX_PLAUSIBLE_SECS: u64 = 1 << 31;
+/// The range of the distance between the file ids of two clusters. With the time, it stays well below [`FileId::SNAPSHOT_BIT`].
+const CLUSTER_ID_RANGE: u64 = 1 << 48;
 
 /// How far a log skips ahead.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +75,16 @@ pub(super) fn draw_past(next: u64, last: u64, random: u64) -> u64 {
     let max = RANDOM_ID_RANGE_SECS - 1;
     let min = (last.saturating_sub(next) / IDS_PER_SECOND + 1).min(max);
     (random >> 32 << 32) | (min + jitter).min(max)
+}
+
+/// Returns the lowest file id that a master may assign after it has started at `at`.
+///
+/// A file handle of a mount is only the file's id, and NFS clients keep it across a failover to another cluster, or to an
+/// older copy of this one that nothing reveals as such. Neither may use that id for another file. A generation in the handle
+/// could not ensure that: mounts of earlier releases always report 0, and their handles must stay valid.
+pub(super) fn lowest_file_id(cluster: ClusterId, at: UnixMs) -> FileId {
+    let within_second = at.0 % 1_000 * (IDS_PER_SECOND / 1_000);
+    FileId(cluster.0 % CLUSTER_ID_RANGE + seconds(at) * IDS_PER_SECOND + within_second)
 }
 
 fn seconds(at: UnixMs) -> u64 {

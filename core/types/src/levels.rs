@@ -125,8 +125,11 @@ pub const DURABILITY: u32 = 8;
 /// Adds change feeds and standbys. Only root changes the snapshots of mirrors.
 pub const MIRRORING: u32 = 8;
 
+/// File ids continue at a point that depends on the cluster and on the time of each start.
+pub const DISTINCT_FILE_IDS: u32 = 9;
+
 /// The level of this release.
-pub const LATEST: u32 = DURABILITY;
+pub const LATEST: u32 = DISTINCT_FILE_IDS;
 
 /// The released name of level 3.
 #[doc(hidden)]

@@ -161,6 +161,11 @@ impl Namespace {
         self.next.0 = id_skip.id(self.next.0);
     }
 
+    /// Skips the ids below `lowest`.
+    pub(crate) fn skip_to(&mut self, lowest: FileId) {
+        self.next = self.next.max(lowest);
+    }
+
     /// Reserves `count` consecutive ids and returns the first.
     pub(crate) fn reserve(&mut self, count: u64) -> FileId {
         self.replace_next_id(FileId(self.next.0 + count))

@@ -165,3 +165,41 @@ fn only_ids_outside_the_gap_of_an_accepted_backup_count_as_allocated() {
         [true, true, false, false, false, false]
     );
 }
+
+/// Creates some directories, and returns their ids.
+fn new_ids(fixture: &mut Fixture, prefix: &str) -> core::ops::Range<FileId> {
+    let first = fixture.catalog.namespace.reserve(0);
+    (0..20).for_each(|number| fixture.directories(&[&format!("/{prefix}{number}")]));
+    first..fixture.catalog.namespace.reserve(0)
+}
+
+#[test]
+fn clusters_and_copies_of_a_log_share_file_ids_only_below_level_9() {
+    for (level, is_shared) in [(levels::DURABILITY, true), (levels::DISTINCT_FILE_IDS, false)] {
+        let mut original = Fixture::at_level(level);
+        let mut other = Fixture { catalog: Catalog::default(), now: 1_000 };
+        other.ok(Change::Format { cluster: ClusterId(0x0123_4567_89ab_cdef) });
+        other.ok(Change::Start {});
+        other.ok(raise(level));
+        let mut copy = Fixture { catalog: original.checkpointed(), now: original.now + 100 };
+        copy.ok(Change::Start {});
+        let ids = new_ids(&mut original, "a");
+        for fixture in [&mut other, &mut copy] {
+            let others = new_ids(fixture, "b");
+            assert_eq!(ids.start < others.end && others.start < ids.end, is_shared, "level {level}");
+        }
+    }
+}
+
+#[test]
+fn file_ids_stay_in_order_and_in_range_whatever_the_clock_shows() {
+    let mut fixture = Fixture::at_latest_level();
+    let mut previous = FileId(0);
+    for now in [1_800_000_000_000, 5_000, (1 << 31) * 1_000 - 2, 1 << 50] {
+        fixture.now = now;
+        fixture.ok(Change::Start {});
+        let ids = new_ids(&mut fixture, &format!("at{now}-"));
+        assert!(previous <= ids.start && ids.end.of_present() == ids.end, "{ids:?} at {now}");
+        previous = ids.end;
+    }
+}

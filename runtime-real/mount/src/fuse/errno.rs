@@ -125,7 +125,7 @@ impl FileSystem {
         // report that.
         let is_uncached = is_old || is_in_snapshot(FileId(number));
         let attribute_ttl = if is_uncached { Duration::ZERO } else { self.timeouts.attributes };
-        // Inode numbers are never reused.
+        // Inode numbers are never reused, not even by another cluster.
         EntryResponse::new(attribute_ttl, entry_ttl, self.file_attr(number, known), Generation(0))
     }
 }

@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn level_line_names_the_masters_that_need_an_upgrade() {
-        let masters = [("a:1", Some(8)), ("b:1", Some(6)), ("c:1", None)].map(|(address, feature_level)| {
+        let masters = [("a:1", Some(9)), ("b:1", Some(6)), ("c:1", None)].map(|(address, feature_level)| {
             let address = Address::new(address);
             MasterStatus {
                 address,
@@ -131,8 +131,8 @@ mod tests {
                 ..ClusterStatus::default()
             })
         };
-        assert_eq!(line(Some(6)).unwrap(), "\nfeature level 6; level 8 waits for the upgrade of b:1, c:1");
-        assert_eq!(line(Some(8)).unwrap(), "\nfeature level 8");
+        assert_eq!(line(Some(6)).unwrap(), "\nfeature level 6; level 9 waits for the upgrade of b:1, c:1");
+        assert_eq!(line(Some(9)).unwrap(), "\nfeature level 9");
         assert_eq!(line(None), None);
     }
 }
