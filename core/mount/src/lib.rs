@@ -25,7 +25,7 @@ pub use handover::fuzz_saved_mount;
 pub use handover::{
     LockWait, MAX_SAVED_BYTES, Negotiated, SavedFile, SavedHandle, SavedHolder, SavedMount, SavedMountError,
 };
-pub use listing::{Listing, Step};
+pub use listing::{DOT_ENTRIES, Listing, Offsets, RecentNames, Seek, Sought, Step};
 pub use locks::{Locks, Owner, SavedLocks};
 pub use nodes::{Nodes, ROOT, Route, SavedNodes, SeenAttributes};
 pub use prefetch::{Miss, Prefetch, Prefetcher, locate_batch, read_batch};

@@ -4,12 +4,17 @@
 //! A position therefore identifies an entry, not an index: it means "after this name", whatever is created or deleted meanwhile. Only one page is held
 //! in full. For earlier pages the listing keeps the range of names and a fingerprint of each name. To return to such a page it fetches that range again,
 //! and the surviving entries get their former positions. Names that are new in the range are omitted until the next rewind, as POSIX allows.
+//!
+//! Positions belong to one listing. Programs get [`offsets`] instead.
+
+mod offsets;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+pub use self::offsets::{DOT_ENTRIES, Offsets, RecentNames, Seek, Sought};
 use cairn_core_types::hash::fnv1a;
 use cairn_core_types::message::FileStatus;
 
@@ -46,6 +51,7 @@ struct LoadedPage {
     /// Its key in [`Listing::pages`]; `None` if the directory has no entries there.
     base: Option<u64>,
     entries: Vec<Entry>,
+    offsets: Offsets,
     is_last: bool,
 }
 
@@ -54,8 +60,6 @@ struct LoadedPage {
 enum Request {
     /// The entries after a position, which is at this name.
     Continue { position: u64, after: Option<String> },
-    /// The next page on the way to a position that was never handed out.
-    Skip { after: Option<String> },
     /// The entries of an earlier page. New names may have spread its range over several replies.
     Reload { base: u64, after: Option<String>, found: Vec<Entry> },
 }
@@ -78,6 +82,13 @@ pub struct Listing {
     loaded: Option<LoadedPage>,
     #[serde(skip)]
     request: Request,
+    /// Whether a program may hold a plain position as its offset. Mount processes of 0.3.0 handed out nothing else.
+    #[serde(skip, default = "possible_after_handover")]
+    has_plain_positions: bool,
+}
+
+fn possible_after_handover() -> bool {
+    true
 }
 
 /// What follows a position.
@@ -89,11 +100,11 @@ pub enum Step<'a> {
     Ask(Option<String>),
     /// The end of the directory.
     End,
-    /// The position is too old to be remembered. Guessing would skip or repeat entries.
+    /// The position is too old to be remembered, or was never handed out. Guessing would skip or repeat entries.
     Expired,
 }
 
-/// Fingerprints are compared only within one page.
+/// NFS clients keep the offsets that derive from this, so it must not change.
 fn fingerprint(name: &str) -> u64 {
     fnv1a(name.as_bytes())
 }
@@ -106,9 +117,6 @@ impl Listing {
         }
         if position == START {
             return self.begin_request(Request::default());
-        }
-        if position > self.highest_position {
-            return self.skip();
         }
         let Some((&base, page)) = self.pages.range(..position).next_back() else { return Step::Expired };
         let end = base + page.fingerprints.len() as u64;
@@ -142,22 +150,8 @@ impl Listing {
         }
     }
 
-    /// A position from another handle of the directory is reached by counting entries.
-    fn skip(&mut self) -> Step<'_> {
-        let newest = self.pages.last_key_value();
-        let is_end = |loaded: &LoadedPage| {
-            loaded.is_last && loaded.base.is_none_or(|base| newest.is_some_and(|(key, _)| *key == base))
-        };
-        if self.loaded.as_ref().is_some_and(is_end) {
-            return Step::End;
-        }
-        let after = newest.map(|(_, page)| page.last.clone());
-        self.begin_request(Request::Skip { after })
-    }
-
     fn begin_request(&mut self, request: Request) -> Step<'_> {
-        let (Request::Continue { after, .. } | Request::Skip { after } | Request::Reload { after, .. }) =
-            &request;
+        let (Request::Continue { after, .. } | Request::Reload { after, .. }) = &request;
         let after = after.clone();
         self.request = request;
         Step::Ask(after)
@@ -178,37 +172,48 @@ impl Listing {
     /// Takes the reply to the last [`Step::Ask`], or the first page if there was none. `more` says that the directory has further entries.
     pub fn take(&mut self, entries: Vec<FileStatus>, more: bool) {
         self.loaded = match core::mem::take(&mut self.request) {
-            Request::Continue { position, after } => {
-                Some(self.add_page(Some(position), after, entries, more))
-            }
-            Request::Skip { after } => Some(self.add_page(None, after, entries, more)),
+            Request::Continue { position, after } => Some(self.add_page(position, after, entries, more)),
             Request::Reload { base, found, .. } => self.reload(base, found, entries, more),
         };
     }
 
     fn add_page(
         &mut self,
-        follows: Option<u64>,
+        follows: u64,
         after: Option<String>,
         entries: Vec<FileStatus>,
         more: bool,
     ) -> LoadedPage {
+        let follows = Some(follows);
         let Some(last) = entries.last().map(|entry| entry.path.clone()) else {
-            return LoadedPage { follows, base: None, entries: Vec::new(), is_last: true };
+            return LoadedPage {
+                follows,
+                base: None,
+                entries: Vec::new(),
+                offsets: Offsets::default(),
+                is_last: true,
+            };
         };
         let page = Page {
             after,
             last,
             fingerprints: entries.iter().map(|entry| fingerprint(&entry.path)).collect(),
         };
-        // An unchanged page keeps its positions, so that rereading a directory takes no more memory. Skipping must advance, so it takes new ones.
-        let existing_page =
-            follows.and_then(|_| self.pages.iter().rev().find(|(_, existing_page)| **existing_page == page));
+        // An unchanged page keeps its positions, so that rereading a directory takes no more memory.
+        let existing_page = self.pages.iter().rev().find(|(_, existing_page)| **existing_page == page);
         let base = match existing_page {
             Some((base, _)) => *base,
             None => self.assign_positions(page),
         };
-        LoadedPage { follows, base: Some(base), entries: (base + 1..).zip(entries).collect(), is_last: !more }
+        let offsets = Offsets::of_page(base, &self.pages[&base]);
+        self.has_plain_positions |= offsets.has_plain_positions();
+        LoadedPage {
+            follows,
+            base: Some(base),
+            entries: (base + 1..).zip(entries).collect(),
+            offsets,
+            is_last: !more,
+        }
     }
 
     /// Assigns new positions to a page, and returns its base.
@@ -249,7 +254,13 @@ impl Listing {
             self.request = Request::Reload { base, after: continue_after, found };
             return None;
         }
-        Some(LoadedPage { follows: None, base: Some(base), entries: found, is_last: false })
+        Some(LoadedPage {
+            follows: None,
+            base: Some(base),
+            entries: found,
+            offsets: Offsets::of_page(base, page),
+            is_last: false,
+        })
     }
 }
 

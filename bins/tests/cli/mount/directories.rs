@@ -205,6 +205,22 @@ fn a_listing_that_resumes_on_new_descriptors_skips_no_entry_while_listed_files_a
     assert_eq!(listed, created);
 }
 
+#[test]
+fn another_mount_resumes_a_listing_unless_its_last_name_is_deleted() {
+    let Some((_dev, local, remote)) = mounted_twice() else { return };
+    fs::create_dir(local.path("d")).unwrap();
+    (10..30).for_each(|number| fs::write(local.path(&format!("d/{number}")), b"").unwrap());
+    let listed = read_entries_after(&local.path("d"), 0);
+    listed[2..8].iter().for_each(|(name, _)| fs::remove_file(local.path("d").join(name)).unwrap());
+
+    let directory = File::open(remote.path("d")).unwrap();
+    rustix::fs::seek(&directory, rustix::fs::SeekFrom::Start(listed[7].1)).unwrap();
+    let mut buffer = [std::mem::MaybeUninit::uninit(); 1024];
+    assert_eq!(rustix::fs::RawDir::new(&directory, &mut buffer).next().unwrap().err(), Some(Errno::STALE));
+    assert_eq!(read_entries_after(&remote.path("d"), listed[9].1), listed[10..]);
+    assert_eq!(read_entries_after(&local.path("d"), listed[7].1), listed[8..]);
+}
+
 /// Names stay cached for the whole test, so only the check of the path can reveal a change.
 const LONG_CACHE: [&str; 2] = ["-o", "entry_timeout=600,attr_timeout=600"];
 

@@ -10,27 +10,46 @@ struct Directory {
     names: BTreeSet<u32>,
     page_size: usize,
     listing: Listing,
+    recent: RecentNames,
     requests: usize,
 }
 
 impl Directory {
     fn new(names: impl IntoIterator<Item = u32>, page_size: usize) -> Directory {
-        Directory { names: names.into_iter().collect(), page_size, listing: Listing::default(), requests: 0 }
+        Directory {
+            names: names.into_iter().collect(),
+            page_size,
+            listing: Listing::default(),
+            recent: RecentNames::default(),
+            requests: 0,
+        }
     }
 
-    /// One `getdents` call with room for `capacity` entries. Returns their positions and names.
-    fn read(&mut self, position: u64, capacity: usize) -> Vec<(u64, u32)> {
-        let mut listed = Vec::new();
-        let mut next = position;
+    fn seek(&mut self, offset: u64) -> Option<u64> {
+        let mut seek = Seek::new(7, offset);
         loop {
+            match self.listing.seek(&mut seek, &self.recent) {
+                Sought::Position(position) => return Some(position),
+                Sought::Ask(after) => self.fetch(after),
+                Sought::Unknown => return None,
+            }
+        }
+    }
+
+    /// One `getdents` call with room for `capacity` entries. Returns their offsets and names.
+    fn read(&mut self, offset: u64, capacity: usize) -> Vec<(u64, u32)> {
+        let mut listed = Vec::new();
+        let mut next = self.seek(offset).unwrap();
+        loop {
+            let offsets = self.listing.offsets();
             match self.listing.at(next) {
                 // The mount fills its reply from the whole page, and the kernel discards what does not fit.
                 Step::Entries(entries) => {
-                    listed.extend(
-                        entries
-                            .iter()
-                            .map(|(position, entry)| (*position, entry.path.parse::<u32>().unwrap())),
-                    );
+                    for (position, FileStatus { path, .. }) in entries {
+                        let offset = offsets.after(*position, path);
+                        self.recent.record(7, offset, path);
+                        listed.push((offset, path.parse::<u32>().unwrap()));
+                    }
                     next = entries.last().unwrap().0;
                 }
                 Step::Ask(after) if listed.is_empty() => self.fetch(after),
@@ -85,6 +104,7 @@ fn seeking_back_resumes_after_the_same_name_even_if_it_was_deleted() {
     directory.names.retain(|name| ![0, 10, 30].contains(name));
     // These spread the first page over several replies.
     directory.names.extend(11..19);
+    directory.recent = RecentNames::default();
     assert_eq!(directory.read_to_end(all[1].0).first(), Some(&all[2]));
     assert_eq!(names(&directory.read_to_end(all[3].0)), [40, 50, 60, 70, 80]);
 }
@@ -102,12 +122,42 @@ fn rewinding_shows_new_entries_and_keeps_earlier_positions_valid() {
 }
 
 #[test]
-fn a_position_from_another_handle_is_reached_by_counting() {
-    for position in 0..12 {
-        let rest = Directory::new(0..8, 3).read_to_end(position.into());
-        assert_eq!(names(&rest), Vec::from_iter(position.min(8)..8), "position {position}");
+fn another_mount_continues_after_a_name_that_exists_and_rejects_other_offsets() {
+    let all = Directory::new(0..8, 3).read_to_end(0);
+    for (offset, name) in all {
+        let mut other = Directory::new([2, 3, 5, 6, 7], 2);
+        match other.names.contains(&name) {
+            true => assert_eq!(
+                names(&other.read_to_end(offset)),
+                Vec::from_iter(other.names.split_off(&(name + 1)))
+            ),
+            false => assert_eq!(other.seek(offset), None, "{name}"),
+        }
     }
-    assert_eq!(Directory::new([], 3).read_to_end(u64::MAX), []);
+    let mut directory = Directory::new(0..8, 3);
+    directory.read_to_end(0);
+    assert_eq!([3, 5, 1 << 30, 1 << 40, u64::MAX].map(|offset| directory.seek(offset)), [None; 5]);
+}
+
+#[test]
+fn offset_that_a_32_bit_program_has_truncated_works_on_its_own_handle() {
+    let mut directory = Directory::new(0..8, 3);
+    for (offset, name) in directory.read_to_end(0) {
+        let truncated = u64::try_from(offset as i32).unwrap();
+        assert_eq!(names(&directory.read_to_end(truncated)), Vec::from_iter(name + 1..8));
+        assert_eq!(Directory::new(0..8, 3).seek(truncated), None);
+    }
+}
+
+#[test]
+fn inherited_listing_continues_at_the_plain_position_of_an_earlier_release() {
+    let mut directory = Directory::new(0..8, 3);
+    directory.read_to_end(0);
+    let saved = cairn_core_types::codec::encode(&directory.listing);
+    directory.listing = cairn_core_types::codec::decode::<_, 4096>(&saved).unwrap();
+    directory.names.retain(|name| *name > 4);
+    assert_eq!(names(&directory.read_to_end(DOT_ENTRIES + 4)), [5, 6, 7]);
+    assert_eq!(directory.listing.at(500), Step::Expired);
 }
 
 #[test]
@@ -130,7 +180,7 @@ proptest! {
     fn entries_that_exist_throughout_follow_each_position_exactly_once(
         initial in prop::collection::btree_set(0..60_u32, 0..40),
         page_size in 1..7_usize,
-        operations in prop::collection::vec((0..8_u8, 0..60_u32), 0..120),
+        operations in prop::collection::vec((0..9_u8, 0..60_u32), 0..120),
     ) {
         let mut directory = Directory::new(initial.clone(), page_size);
         let mut permanent = initial;
@@ -142,6 +192,8 @@ proptest! {
                 0 => drop(directory.names.insert(number)),
                 1 | 2 => drop((directory.names.remove(&number), permanent.remove(&number))),
                 3 => current = positions[number as usize % positions.len()],
+                // An NFS server continues on a new handle.
+                4 => directory.listing = Listing::default(),
                 _ => {
                     if current.0 == 0 {
                         directory.listing.rewind();

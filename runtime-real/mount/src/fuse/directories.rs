@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use cairn_client::{ClientError, FileStatus, MasterReply, MasterRequest};
-use cairn_core_mount::{Listing, ROOT, SeenAttributes, Step};
+use cairn_core_mount::{DOT_ENTRIES, Listing, ROOT, Seek, SeenAttributes, Sought, Step};
 use cairn_core_types::name;
 use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
@@ -16,7 +16,6 @@ use super::FileSystem;
 use super::errno::errno;
 use super::names::EntryName;
 use super::pages::Occasion;
-use super::recent_listings::MIN_ENTRIES;
 use super::requests::ClientResult;
 use crate::files::is_missing;
 use crate::{CommitMode, locked};
@@ -31,17 +30,13 @@ pub(super) struct OpenDirectory {
     pub(super) listing: Listing,
     /// The first page was fetched on open and has not been read yet.
     unread: bool,
-    /// Whether it has served a read.
-    is_started: bool,
-    /// The last read returned nothing, so the reader has seen the end.
-    is_finished: bool,
     as_of: Option<AsOf>,
 }
 
 impl OpenDirectory {
     /// Continues a predecessor's listing.
     pub(super) fn resumed(listing: Listing) -> OpenDirectory {
-        OpenDirectory { listing, is_started: true, ..OpenDirectory::default() }
+        OpenDirectory { listing, ..OpenDirectory::default() }
     }
 }
 
@@ -64,6 +59,15 @@ pub(super) struct Listed<'a> {
     pub(super) known: SeenAttributes,
     /// Whether it may be out of date.
     pub(super) is_old: bool,
+}
+
+/// No errno makes an NFS server report a bad cookie, and `ENOENT` would pass for the end of the directory.
+fn unknown_offset(number: INodeNo) -> Errno {
+    tracing::warn!(
+        "a program resumed a listing of inode {} at a position that this mount does not know; it must list the directory again",
+        number.0
+    );
+    Errno::ESTALE
 }
 
 impl FileSystem {
@@ -169,37 +173,30 @@ impl FileSystem {
     }
 
     pub(super) fn close_directory(&self, number: INodeNo, handle: FileHandle) {
-        let Some(directory) = locked(&self.directories).remove(&handle.0) else { return };
-        locked(&self.nodes).closed(number.0);
-        // A recent listing outlives its handle, and needs only its positions.
-        if let Ok(mut open) = directory.try_lock() {
-            open.listing.rewind();
-            if !open.is_finished {
-                locked(&self.recent_listings).on_interrupted(&directory);
-            }
+        if locked(&self.directories).remove(&handle.0).is_some() {
+            locked(&self.nodes).closed(number.0);
         }
     }
 
-    /// Returns the listing that serves a read at `offset`. A handle's first read may join an earlier handle's.
-    async fn listing_for(&self, number: INodeNo, handle: FileHandle, offset: u64) -> Result<Directory> {
-        let own = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::ESTALE)?;
-        if std::mem::replace(&mut own.lock().await.is_started, true) {
-            return Ok(own);
-        }
-        // The positions of `.` and `..` are the same in all listings.
-        let is_resuming = offset > 2;
-        let Some(earlier) = locked(&self.recent_listings).join(number.0, is_resuming) else {
-            if is_resuming {
-                tracing::warn!(
-                    "a program resumed a listing of inode {} that this mount does not remember; \
-                    it may skip or repeat entries if the directory has changed",
-                    number.0
-                );
+    /// Returns the position in this listing of an offset, which any listing may have handed out.
+    async fn position_of(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        open: &mut OpenDirectory,
+        offset: u64,
+    ) -> Result<u64> {
+        let mut seek = Seek::new(number.0, offset);
+        loop {
+            let sought = open.listing.seek(&mut seek, &locked(&self.recent_names));
+            match sought {
+                Sought::Position(position) => return Ok(position),
+                Sought::Ask(after) => {
+                    self.page(context, number, open, after).await?.map_err(|error| errno(&error))?
+                }
+                Sought::Unknown => return Err(unknown_offset(number)),
             }
-            return Ok(own);
-        };
-        locked(&self.directories).insert(handle.0, earlier.clone());
-        Ok(earlier)
+        }
     }
 
     /// Looks up a listed name again. Returns `None` if it has been removed.
@@ -226,7 +223,7 @@ impl FileSystem {
         is_plus: bool,
         mut add: impl FnMut(Listed<'_>) -> bool,
     ) -> Result<()> {
-        let directory = self.listing_for(number, handle, offset).await?;
+        let directory = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::ESTALE)?;
         let (known, parent) = {
             let nodes = locked(&self.nodes);
             (
@@ -239,37 +236,25 @@ impl FileSystem {
         if offset == 0 && (!std::mem::take(&mut open.unread) || self.is_old(open.as_of)) {
             open.listing.rewind();
         }
-        open.is_finished = false;
-        let mut cursor = offset;
-        for (name, number) in [(".", number.0), ("..", parent)].into_iter().skip(offset as usize) {
-            cursor += 1;
-            if !add(Listed { offset: cursor, name: name.as_ref(), number, known, is_old: false }) {
+        let dots = (1..=DOT_ENTRIES).zip([(".", number.0), ("..", parent)]);
+        for (next, (name, number)) in dots.filter(|(next, _)| *next > offset) {
+            if !add(Listed { offset: next, name: name.as_ref(), number, known, is_old: false }) {
                 return Ok(());
             }
         }
-        let (mut has_entries, mut is_recorded) = (false, false);
+        let mut cursor = self.position_of(context, number, &mut open, offset).await?;
+        let mut has_entries = false;
         loop {
             let as_of = open.as_of;
-            let after = match open.listing.at(cursor - 2) {
-                Step::End => {
-                    open.is_finished = cursor == offset;
-                    return Ok(());
-                }
-                Step::Expired => {
-                    tracing::warn!(
-                        "a program returned to a directory position that is too old to be remembered; it must rewind the directory"
-                    );
-                    return Err(Errno::ESTALE);
-                }
+            let offsets = open.listing.offsets();
+            let after = match open.listing.at(cursor) {
+                Step::End => return Ok(()),
+                Step::Expired => return Err(unknown_offset(number)),
                 // Return the entries already added instead of waiting for the next page.
                 Step::Ask(_) if has_entries => return Ok(()),
                 Step::Ask(after) => after,
                 Step::Entries(entries) => {
                     for (position, status) in entries {
-                        let next = position + 2;
-                        if *position >= MIN_ENTRIES && !std::mem::replace(&mut is_recorded, true) {
-                            locked(&self.recent_listings).record(number.0, &directory);
-                        }
                         let name = &*status.path;
                         let current;
                         let version = as_of.map_or(0, |as_of| as_of.names);
@@ -278,7 +263,7 @@ impl FileSystem {
                         let status = if is_contradicted {
                             current = self.current_entry(context, EntryName { parent: number, name }).await?;
                             let Some(current) = &current else {
-                                cursor = next;
+                                cursor = *position;
                                 continue;
                             };
                             current
@@ -303,6 +288,7 @@ impl FileSystem {
                             None => known,
                         };
                         let bytes = name::unescape(name);
+                        let next = offsets.after(*position, name);
                         if !add(Listed {
                             offset: next,
                             name: OsStr::from_bytes(&bytes),
@@ -312,12 +298,13 @@ impl FileSystem {
                         }) {
                             return Ok(());
                         }
+                        locked(&self.recent_names).record(number.0, next, name);
                         match (is_plus, is_old) {
                             (true, true) => self.names().found_in_listing(entry_number, number.0, name, seen),
                             (true, false) => drop(self.names().found(entry_number, number.0, name, seen)),
                             (false, _) => {}
                         }
-                        cursor = next;
+                        cursor = *position;
                         has_entries = true;
                     }
                     continue;

@@ -21,7 +21,6 @@ mod paths;
 mod permissions;
 mod prefetch;
 mod privileges;
-mod recent_listings;
 mod replay;
 mod requests;
 mod rights;
@@ -41,7 +40,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use cairn_client::{FileId, FileStatus, current_identity};
-use cairn_core_mount::{Nodes, SeenAttributes};
+use cairn_core_mount::{Nodes, RecentNames, SeenAttributes};
 use cairn_core_types::time::Span;
 use fuser::{INodeNo, Notifier};
 
@@ -59,7 +58,6 @@ use flush_interrupts::Flushes;
 use just_opened::JustOpened;
 use pages::Pages;
 use prefetch::Prefetching;
-use recent_listings::RecentListings;
 pub(crate) use replay::InheritedConnection;
 use requests::ServedUsers;
 pub(crate) use session::{Unmounter, mount_in_namespace};
@@ -94,7 +92,7 @@ pub(crate) struct FileSystem {
     /// The access times that programs have set, by inode.
     access_times: Mutex<HashMap<u64, SystemTime>>,
     directories: Mutex<HashMap<u64, Directory>>,
-    recent_listings: Mutex<RecentListings>,
+    recent_names: Mutex<RecentNames>,
     /// The number of namespace changes made through this mount.
     changes: AtomicU64,
     stale: StaleReplies,
@@ -157,7 +155,7 @@ impl FileSystem {
             files,
             locks,
             directories: Mutex::default(),
-            recent_listings: Mutex::default(),
+            recent_names: Mutex::default(),
             changes: AtomicU64::new(0),
             stale: StaleReplies::default(),
             started: std::time::Instant::now(),
