@@ -1,9 +1,12 @@
 //! Sets up a process's logging, as text or as JSON.
 
-use std::io::IsTerminal;
+mod rate_limit;
+
+use std::io::{IsTerminal, Stderr};
 
 use tracing_subscriber::EnvFilter;
 
+pub use self::rate_limit::RateLimited;
 use crate::config::ConfigError;
 pub use crate::config::LogFormat;
 
@@ -19,6 +22,17 @@ pub fn init(format: LogFormat, configured: &str) -> Result<(), ConfigError> {
         LogFormat::Text => builder.with_target(false).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
     };
+    Ok(())
+}
+
+/// Like [`init`] with the text format, but omits frequent warnings, and calls `stderr` for each message.
+///
+/// # Errors
+/// Fails if the filter is invalid.
+pub fn init_rate_limited(configured: &str, stderr: fn() -> Stderr) -> Result<(), ConfigError> {
+    let builder = tracing_subscriber::fmt().with_env_filter(filter(configured)?).with_writer(stderr);
+    let builder = builder.with_ansi(std::io::stderr().is_terminal()).with_target(false);
+    let _ = builder.map_event_format(RateLimited::new).try_init();
     Ok(())
 }
 

@@ -31,7 +31,11 @@ async fn main() -> ExitCode {
     let command = Command::parse();
     let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new("info,fuser=error"));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
-    log.with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal()).init();
+    let log = log.with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
+    match command {
+        Command::ServeMount => log.map_event_format(runtime_real::log::RateLimited::new).init(),
+        _ => log.init(),
+    }
     let result = match command {
         Command::Controller(args) => controller::run(args).await,
         Command::Node(args) => node::run(args).await,

@@ -3,6 +3,7 @@
 //! The caches and logic are in [`cairn_core_mount`]. `fuse` handles the FUSE protocol and is the only
 //! module that depends on `fuser`.
 
+mod default_log;
 mod delegations;
 mod file_mutex;
 mod files;
@@ -18,11 +19,11 @@ mod rescuer;
 pub mod table;
 mod write_path;
 
+pub use default_log::DefaultLog;
 pub use handover::{
     Connection, MAX_SAVED_BYTES, Negotiated, Predecessor, SavedMount, SavedMountError, Takeover, take_over,
 };
 pub use namespace::{MountNamespace, mount_table};
-pub use rescue::open_default_log;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -41,7 +42,7 @@ use rescuer::Rescuer;
 use write_path::Writes;
 
 /// The prefix of Cairn's sources in the mount table. The file system type cannot identify them, because it is
-/// plain `fuse` for every mount by root.
+/// plain `fuse` for the mounts of earlier releases.
 pub const SCHEME: &str = "cairn://";
 
 /// Returns the mount table's name for a cluster and path. Shell metacharacters are percent-encoded, because
@@ -56,6 +57,9 @@ pub fn source(masters: &[String], path: &str) -> String {
 
 /// The extended attribute of a mount's root directory that describes an unacknowledged loss. Removing it acknowledges the loss.
 pub const LOSS_ATTRIBUTE: &str = "system.cairn.loss";
+
+/// The extended attribute of a mount's root directory that holds [`MountOptions::as_given`].
+pub const OPTIONS_ATTRIBUTE: &str = "system.cairn.options";
 
 /// When a mount commits the changes that programs make.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,6 +119,8 @@ pub struct MountOptions {
     pub timeouts: CacheTimeouts,
     /// The namespace that has the mount point.
     pub namespace: MountNamespace,
+    /// The options as the user wrote them, separated by commas. A remount may repeat these.
+    pub as_given: String,
 }
 
 /// The reason why mounting failed.

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use cairn_core_client::delegation::{Location, Unsent, UnsentFile};
@@ -35,30 +35,6 @@ pub(crate) fn parents(chosen: Option<&Path>, mount_point: &Path) -> Vec<PathBuf>
         Some(std::env::temp_dir()),
     ];
     all.into_iter().flatten().filter(|parent| !parent.starts_with(mount_point)).collect()
-}
-
-/// Opens the default log of a mount in the background, next to its rescue directories, which the log names.
-/// A log that has grown large replaces the previous one.
-///
-/// # Errors
-/// The log cannot be created.
-pub fn open_default_log(rescue_dir: Option<&Path>, mount_point: &Path) -> io::Result<File> {
-    const MAX_BYTES: u64 = 1 << 20;
-    let open = |parent: &PathBuf| {
-        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-        let path = parent.join("cairn-mount.log");
-        if std::fs::symlink_metadata(&path).is_ok_and(|log| log.len() > MAX_BYTES) {
-            std::fs::rename(&path, path.with_extension("log.1"))?;
-        }
-        let no_links = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
-        OpenOptions::new().create(true).append(true).mode(0o600).custom_flags(no_links).open(path)
-    };
-    let parents = parents(rescue_dir, mount_point);
-    // A fixed name is not safe in a directory that all users can write to.
-    let is_private = |parent: &&PathBuf| {
-        !std::fs::metadata(parent).is_ok_and(|metadata| metadata.permissions().mode() & 0o002 != 0)
-    };
-    parents.iter().find(is_private).map_or(Err(io::ErrorKind::NotFound.into()), open)
 }
 
 /// Saves changes in a new directory below the first parent that has room for them. `path_of` gives the cluster path of a location.

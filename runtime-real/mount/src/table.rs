@@ -17,6 +17,8 @@ pub struct Entry {
     pub device: String,
     /// Whether this mount is read-only. Another one of the same file system need not be.
     pub read_only: bool,
+    /// The options of this mount, followed by those of its file system.
+    pub options: Vec<String>,
 }
 
 /// Returns all Cairn mounts, most recent last.
@@ -43,7 +45,10 @@ fn parse(table: &[u8]) -> Vec<Entry> {
         let source = unescaped(fields.get(dash + 2)?).to_string_lossy().strip_prefix(SCHEME)?.to_owned();
         fields.get(dash + 1)?.starts_with(b"fuse").then(|| unescaped(fields[4]).into()).map(|at| {
             let device = String::from_utf8_lossy(fields[2]).into_owned();
+            let lists = [Some(&fields[5]), fields.get(dash + 3)].into_iter().flatten();
+            let options = lists.flat_map(|list| list.split(|byte| *byte == b','));
             Entry {
+                options: options.map(|option| String::from_utf8_lossy(option).into_owned()).collect(),
                 at,
                 source,
                 device,
@@ -55,7 +60,7 @@ fn parse(table: &[u8]) -> Vec<Entry> {
 }
 
 /// Decodes octal escapes, such as `\040` for a space.
-fn unescaped(field: &[u8]) -> OsString {
+pub fn unescaped(field: &[u8]) -> OsString {
     let (mut bytes, mut remaining) = (Vec::new(), field);
     while let Some((first, rest)) = remaining.split_first() {
         let digits = rest.get(..3).filter(|_| *first == b'\\');
@@ -91,8 +96,13 @@ mod tests {
             source: "m1:7400,m2:7400/".into(),
             device: "0:51".into(),
             read_only: true,
+            options: ["ro", "nosuid", "nodev", "ro", "user_id=0"].map(String::from).into(),
         };
         assert_eq!(parse(table.as_bytes()), [entry]);
+        assert_eq!(
+            parse(table.replace("fuse cairn:", "fuse.cairn cairn:").as_bytes()),
+            parse(table.as_bytes())
+        );
         assert_eq!(unescaped(br"a\134b\09\"), r"a\b\09\");
     }
 

@@ -79,6 +79,10 @@ fn main() -> ExitCode {
             Output { json: cli.global.json, quiet: cli.global.quiet, only_prints: false },
             &args.mount_point,
         ),
+        Command::Mount(args) if mount::remount::is_requested(&args) => mount::remount::remount(
+            Output { json: cli.global.json, quiet: cli.global.quiet, only_prints: false },
+            &args,
+        ),
         Command::Mount(args) if mount::needs_background_process(&args) => mount::mount_in_background(
             Output { json: cli.global.json, quiet: cli.global.quiet, only_prints: false },
             &args,

@@ -12,6 +12,8 @@ mod data_sets;
 mod directories;
 mod durability;
 mod exports;
+mod fstab;
+mod log;
 mod open_files;
 mod outages;
 mod processes;

@@ -401,6 +401,9 @@ impl AsyncFilesystem for Served {
         if is_loss_attribute(number, name) {
             return self.describe_loss(context).await;
         }
+        if number.0 == cairn_core_mount::ROOT && name == crate::OPTIONS_ATTRIBUTE {
+            return Ok(self.options_as_given.clone().into_bytes());
+        }
         self.adopt(context, number).await?;
         match AclKind::of(name) {
             Some(kind) => self.get_acl(context, number, kind).await,

@@ -17,6 +17,8 @@ use crate::{CommitMode, MountNamespace, MountOptions, OnExit, SCHEME, locked, mo
 
 /// The kernel's read-ahead size for sequential reads.
 const READ_AHEAD_KIB: &str = "4096";
+/// The mount table shows the type `fuse.` plus this.
+const SUBTYPE: &str = "cairn";
 
 /// Ends a mount.
 #[derive(Clone)]
@@ -42,6 +44,16 @@ impl Unmounter {
     }
 }
 
+/// `fuser` passes a subtype only to `fusermount3`, and a custom option also to the kernel, which accepts this one from Linux 5.4.
+fn subtype_option() -> MountOption {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let version: Vec<u32> = release.split('.').take(2).flat_map(str::parse).collect();
+    match version[..] {
+        [major, minor] if (major, minor) < (5, 4) => MountOption::Subtype(SUBTYPE.to_owned()),
+        _ => MountOption::CUSTOM(format!("subtype={SUBTYPE}")),
+    }
+}
+
 pub(super) fn config(options: &MountOptions) -> Config {
     let mut config = Config::default();
     config.mount_options = vec![
@@ -49,6 +61,7 @@ pub(super) fn config(options: &MountOptions) -> Config {
         if options.allows_set_id { MountOption::Suid } else { MountOption::NoSuid },
         if options.allows_devices { MountOption::Dev } else { MountOption::NoDev },
         MountOption::FSName(format!("{SCHEME}{}", options.source)),
+        subtype_option(),
     ];
     if options.no_programs {
         config.mount_options.push(MountOption::NoExec);
@@ -83,7 +96,8 @@ pub(crate) fn mount_in_namespace(at: &Path, options: &MountOptions) -> io::Resul
         if options.everybody { ",allow_other,default_permissions" } else { "" },
     ))?;
     let source = format!("{SCHEME}{}", options.source);
-    options.namespace.enter(|| rustix::mount::mount(&source, at, "fuse", flags, data.as_c_str()))??;
+    let kind = format!("fuse.{SUBTYPE}");
+    options.namespace.enter(|| rustix::mount::mount(&source, at, &kind, flags, data.as_c_str()))??;
     Ok(device.into())
 }
 

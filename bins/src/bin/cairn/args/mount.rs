@@ -47,6 +47,8 @@ pub(crate) struct MountArgs {
     ///
     /// `idmap`, `noidmap`: support ID-mapped mounts, or do not (default: only in the host's PID namespace).
     ///
+    /// `remount`: change `ro`, `rw`, `suid`, `dev`, `exec` or their opposites on an existing mount. Requires root.
+    ///
     /// Also `ro`, `noexec`, `allow_other`, and `nodeleg` or `noloans` (no directory delegations, which is the default).
     #[arg(short, value_name = "OPTION[,OPTION…]", value_delimiter = ',')]
     pub(crate) options: Vec<String>,

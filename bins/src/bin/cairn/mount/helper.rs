@@ -7,19 +7,39 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// The helper name that mount(8) looks for.
-const HELPER_NAME: &[u8] = b"mount.cairn";
+use super::omitted_options;
+use super::remount::REMOUNT;
+
+/// The helper names that mount(8) looks for: by the type in the fstab, and for a remount by the type in the mount table.
+const HELPER_NAMES: [&[u8]; 2] = [b"mount.cairn", b"mount.fuse.cairn"];
 const DEFAULT_PORT: &str = "7400";
 /// The exit codes of mount(8) for a usage error and for a failed mount.
 const EXIT_USAGE: u8 = 1;
 const EXIT_FAILED: u8 = 32;
 
-/// Returns whether this program was invoked as `mount.cairn`.
+/// Returns whether this program was invoked as `mount.cairn`, or in its place.
 pub(crate) fn is_invoked_as_helper(arguments: &[OsString]) -> bool {
-    arguments
-        .first()
-        .and_then(|name| Path::new(name).file_name())
-        .is_some_and(|name| name.as_bytes() == HELPER_NAME)
+    let name = arguments.first().and_then(|name| Path::new(name).file_name());
+    name.is_some_and(|name| HELPER_NAMES.contains(&name.as_bytes())) || is_invoked_by_fuse_helper(arguments)
+}
+
+/// Without `mount.fuse.cairn`, mount(8) passes a remount to `mount.fuse`, which runs `cairn SOURCE DIRECTORY -o OPTIONS`.
+fn is_invoked_by_fuse_helper(arguments: &[OsString]) -> bool {
+    matches!(arguments, [_, source, _, flag, _] if source.as_bytes().starts_with(cairn_mount::SCHEME.as_bytes()) && flag == "-o")
+}
+
+fn as_global_option(option: &str) -> Option<(&str, &str)> {
+    option.split_once('=').filter(|(name, _)| ["identity", "timeout", "user"].contains(name))
+}
+
+/// Returns the options after `-o` that become global options of `cairn`.
+pub(super) fn global_options(arguments: &[OsString]) -> Vec<String> {
+    let lists = arguments.windows(2).filter(|pair| pair[0] == "-o").filter_map(|pair| pair[1].to_str());
+    lists
+        .flat_map(|list| list.split(','))
+        .filter(|option| as_global_option(option).is_some())
+        .map(String::from)
+        .collect()
 }
 
 /// Returns the exit code that mount(8) expects.
@@ -59,31 +79,37 @@ pub(crate) fn translate_arguments(arguments: &[OsString]) -> Result<Option<Vec<O
     let [source, mount_point] = positionals[..] else {
         return Err("usage: mount.cairn HOST[:PORT][,HOST…]:/PATH DIRECTORY [-o OPTIONS]".into());
     };
-    let source = source.to_str().ok_or("the source is not UTF-8")?;
-    let (masters, path) =
-        split_source(source).ok_or_else(|| format!("{source:?} is not HOST[:PORT][,HOST…]:/PATH"))?;
+    let passed = options.iter().filter_map(|options| options.to_str()).flat_map(|options| options.split(','));
+    // `mount.fuse` adds these two of its own accord.
+    let is_added = |option: &&str| is_invoked_by_fuse_helper(arguments) && ["suid", "dev"].contains(option);
+    let mut options: Vec<&str> = omitted_options::recover(source, Path::new(mount_point));
+    options.extend(passed.filter(|option| !is_added(option)));
+    let mut command_line: Vec<OsString> = vec![arguments[0].clone()];
+    let mut mount_options = Vec::new();
+    if options.contains(&REMOUNT) {
+        mount_options = options;
+        command_line.push("mount".into());
+    } else {
+        let source = source.to_str().ok_or("the source is not UTF-8")?;
+        let (masters, path) =
+            split_source(source).ok_or_else(|| format!("{source:?} is not HOST[:PORT][,HOST…]:/PATH"))?;
+        if !masters.is_empty() {
+            command_line.extend(["--master".into(), masters.into()]);
+        }
+        for option in options {
+            match as_global_option(option) {
+                Some((name, value)) => command_line.extend([format!("--{name}").into(), value.into()]),
+                // mount(8) passes `rw` by default.
+                None if option.is_empty() || option == "rw" => {}
+                None if is_sloppy && !super::options::is_known(option) => {}
+                None => mount_options.push(option),
+            }
+        }
+        command_line.extend(["mount".into(), "--path".into(), path.into()]);
+    }
     if is_fake {
         return Ok(None);
     }
-    let mut command_line: Vec<OsString> = vec![arguments[0].clone()];
-    if !masters.is_empty() {
-        command_line.extend(["--master".into(), masters.into()]);
-    }
-    // Options to pass on with `-o`. The others become global options of `cairn`.
-    let mut mount_options = Vec::new();
-    for option in options.iter().filter_map(|options| options.to_str()).flat_map(|options| options.split(','))
-    {
-        match option.split_once('=') {
-            Some((name @ ("identity" | "timeout" | "user"), value)) => {
-                command_line.extend([format!("--{name}").into(), value.into()]);
-            }
-            // mount(8) passes `rw` by default.
-            _ if option.is_empty() || *option == *"rw" => {}
-            _ if is_sloppy && !super::options::is_known(option) => {}
-            _ => mount_options.push(option),
-        }
-    }
-    command_line.extend(["mount".into(), "--path".into(), path.into()]);
     if let Some(namespace) = namespace {
         command_line.extend(["--namespace".into(), namespace.clone()]);
     }
@@ -129,6 +155,10 @@ mod tests {
                 "--master m1:7400,m2:7,[::1]:7400 mount --path /data -- /mnt",
             ),
             ("mount.cairn :/ /mnt -N /proc/7/fd/4", "mount --path / --namespace /proc/7/fd/4 -- /mnt"),
+            (
+                "mount.cairn cairn://m1:7/ /mnt -o rw,remount,timeout=9",
+                "mount -o rw,remount,timeout=9 -- /mnt",
+            ),
             ("mount.cairn :/ /mnt -o ro,_netdev", "mount --path / -o ro,_netdev -- /mnt"),
             ("mount.cairn m1:/a:b/c /mnt -sn -o odd", "--master m1:7400 mount --path /a:b/c -- /mnt"),
             (
@@ -140,6 +170,8 @@ mod tests {
             assert_eq!(translate_line(line), Ok(Some(format!("mount.cairn {command_line}"))), "{line}");
         }
         assert_eq!(translate_line("mount.cairn m1:/ /mnt -f"), Ok(None));
+        let by_fuse_helper = translate_line("cairn cairn://m1:7/ /mnt -o ro,remount,dev,suid");
+        assert_eq!(by_fuse_helper.unwrap().unwrap(), "cairn mount -o ro,remount -- /mnt");
         for line in [
             "mount.cairn",
             "mount.cairn m1 /mnt",

@@ -15,8 +15,12 @@ const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
 /// Returns what the mount at `mount_point` lost and where it saved the data, if there is an unacknowledged loss.
 pub(super) fn describe(mount_point: &Path) -> Result<Option<String>, Errno> {
+    read_attribute(mount_point, LOSS_ATTRIBUTE)
+}
+
+pub(super) fn read_attribute(mount_point: &Path, name: &str) -> Result<Option<String>, Errno> {
     let mut text = vec![0; MAX_ATTRIBUTE_BYTES];
-    match rustix::fs::getxattr(mount_point, LOSS_ATTRIBUTE, &mut text[..]) {
+    match rustix::fs::getxattr(mount_point, name, &mut text[..]) {
         Ok(length) => Ok(Some(String::from_utf8_lossy(&text[..length]).into_owned())),
         Err(Errno::NODATA) => Ok(None),
         Err(error) => Err(error),

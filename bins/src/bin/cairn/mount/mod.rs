@@ -2,10 +2,12 @@
 //! the mount is ready.
 
 pub(crate) mod helper;
+mod log;
 pub(crate) mod loss;
+mod omitted_options;
 mod options;
+pub(crate) mod remount;
 
-use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,12 +16,13 @@ use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
 use cairn_common::mount::{mount_cluster_at, resolve_mount_point, table, unmount_with_fallback};
 use cairn_common::output::Output;
-use cairn_mount::MountNamespace;
+use cairn_mount::{MountNamespace, MountOptions};
 use runtime_real::client::Cluster;
 use rustix::io::Errno;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::log::LogFile;
 use crate::args::{MountArgs, UmountArgs};
 use crate::waiting::report_unresponsive_master;
 
@@ -93,8 +96,11 @@ pub(crate) fn mount_in_background(out: Output, args: &MountArgs) -> Result<()> {
 /// Mounts the cluster, and serves it until it is unmounted or a signal arrives.
 pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, args: MountArgs) -> Result<()> {
     let (namespace, mount_point) = locate_mount_point(&args)?;
-    let options = options::parse(&args, masters, &namespace, &mount_point)?;
     let arguments: Vec<_> = std::env::args_os().collect();
+    let options = MountOptions {
+        as_given: [options::with_flags(&args), helper::global_options(&arguments)].concat().join(","),
+        ..options::parse(&args, masters, &namespace, &mount_point)?
+    };
     if helper::is_invoked_as_helper(&arguments)
         && namespace.enter(|| is_already_mounted(&mount_point, &options.source))??
     {
@@ -102,8 +108,10 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         writeln!(std::io::stdout(), "{READY_LINE}")?;
         return Ok(());
     }
-    let log = open_log(&args, &options, &mount_point)?;
-    runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,fuser=error").map_err(usage)?;
+    let log = std::env::var_os(BACKGROUND_VAR)
+        .map(|_| LogFile::open(args.log.as_deref(), options.rescue_dir.as_deref(), &mount_point))
+        .transpose()?;
+    log::init()?;
     // Install the handlers before mounting, so that a signal cannot leave a dead mount behind.
     let mut signals =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
@@ -116,8 +124,8 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         result = report_unresponsive_master(cluster, out) => return result,
     };
     let device = table::in_namespace(&namespace, &mount_point)?.map(|entry| entry.device);
-    let announced = match std::env::var_os(BACKGROUND_VAR) {
-        Some(_) => detach_and_report_ready(&log),
+    let announced = match log {
+        Some(log) => detach_and_report_ready(log),
         None => out.print_result(
             &format!(
                 "Mounted {} of the cluster at {}. Ctrl-C unmounts it.",
@@ -160,22 +168,8 @@ fn is_already_mounted(mount_point: &Path, source: &str) -> Result<bool> {
     Ok(is_listed && std::fs::metadata(mount_point).is_ok())
 }
 
-/// Opens the log file of a background mount.
-fn open_log(args: &MountArgs, options: &cairn_mount::MountOptions, mount_point: &Path) -> Result<File> {
-    if args.log.is_none()
-        && !options.read_only
-        && std::env::var_os(BACKGROUND_VAR).is_some()
-        && let Ok(log) = cairn_mount::open_default_log(options.rescue_dir.as_deref(), mount_point)
-    {
-        return Ok(log);
-    }
-    let log = args.log.as_deref().unwrap_or(Path::new("/dev/null"));
-    let opened = OpenOptions::new().create(true).append(true).open(log);
-    opened.map_err(|error| usage(format!("{}: {error}", log.display())))
-}
-
 /// Detaches from the terminal, and tells the waiting parent that the mount is ready.
-fn detach_and_report_ready(log: &File) -> Result<()> {
+fn detach_and_report_ready(log: LogFile) -> Result<()> {
     // This fails for a process group leader, which is harmless.
     let _ = rustix::process::setsid();
     std::env::set_current_dir("/")?;
@@ -183,9 +177,7 @@ fn detach_and_report_ready(log: &File) -> Result<()> {
     writeln!(stdout, "{READY_LINE}")
         .and_then(|()| stdout.flush())
         .context("reporting that the mount is ready")?;
-    rustix::stdio::dup2_stderr(log)?;
-    rustix::stdio::dup2_stdout(log)?;
-    Ok(())
+    log.replace_standard_streams()
 }
 
 pub(crate) fn umount(out: Output, args: &UmountArgs) -> Result<()> {

@@ -58,12 +58,22 @@ const IGNORED_OPTIONS: [&str; 19] = [
     "nodiratime",
 ];
 
+pub(super) fn is_ignored(option: &str) -> bool {
+    let is_comment = option.starts_with("x-") || option.starts_with("comment=");
+    option.is_empty() || is_comment || IGNORED_OPTIONS.contains(&option)
+}
+
+/// Returns the options after `-o`, and those that the flags stand for.
+pub(super) fn with_flags(args: &MountArgs) -> Vec<String> {
+    let flags = [args.allow_other.then_some("allow_other"), args.read_only.then_some("ro")];
+    args.options.iter().cloned().chain(flags.into_iter().flatten().map(String::from)).collect()
+}
+
 /// Whether an option of mount(8) is known.
 pub(super) fn is_known(option: &str) -> bool {
-    let is_comment = option.starts_with("x-") || option.starts_with("comment=");
     let has_value =
         [RESCUE, ATTR_TIMEOUT, ENTRY_TIMEOUT, BOTH_TIMEOUTS].iter().any(|name| option.starts_with(name));
-    FLAGS.contains(&option) || has_value || IGNORED_OPTIONS.contains(&option) || is_comment
+    FLAGS.contains(&option) || has_value || is_ignored(option)
 }
 
 pub(super) fn parse(
@@ -72,7 +82,7 @@ pub(super) fn parse(
     namespace: &MountNamespace,
     mount_point: &Path,
 ) -> Result<MountOptions> {
-    if let Some(other) = args.options.iter().find(|option| !option.is_empty() && !is_known(option)) {
+    if let Some(other) = args.options.iter().find(|option| !is_known(option)) {
         return Err(usage(format!("-o {other}: unknown mount option")));
     }
     let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
@@ -94,6 +104,7 @@ pub(super) fn parse(
             .transpose()?,
         timeouts: cache_timeouts(&args.options).map_err(usage)?,
         namespace: namespace.clone(),
+        ..MountOptions::default()
     })
 }
 
