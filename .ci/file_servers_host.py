@@ -1,4 +1,4 @@
-"""The host of `.ci/file-servers`: a cluster, the guide's mount and servers, and a second mount that plays another host."""
+"""The host of `.ci/file-servers`: a cluster, the guide's mounts and servers, and a further mount that plays another host."""
 
 import os
 import re
@@ -14,8 +14,7 @@ from typing import TypeVar
 
 GUIDE = Path(__file__).resolve().parent.parent / "docs/guides/smb-and-nfs.md"
 PACKAGES = ["acl", "iproute2", "libnfs13", "nfs-ganesha", "nfs-ganesha-vfs", "rpcbind", "samba", "samba-vfs-modules", "smbclient"]
-MOUNT = Path("/srv/cairn")
-SHARE = MOUNT / "projects"
+EXPORT = Path("/srv/projects")
 OTHER_MOUNT = Path("/srv/other")
 OTHER = OTHER_MOUNT / "projects"
 LOGS = Path("/var/log")
@@ -206,12 +205,13 @@ class Host:
 
     def remount(self) -> None:
         """Mounts again with another device number, as after a reboot. The kernel assigns the lowest free one."""
-        (command,) = [command for command in commands("Prepare the host") if command.startswith("cairn mount")]
-        device = MOUNT.stat().st_dev
-        while MOUNT.stat().st_dev == device:
-            until("the mount is unused", lambda: [run("cairn", "umount", MOUNT)])
-            run("mount", "-t", "tmpfs", "tmpfs", tempfile.mkdtemp(dir="/run"))
-            run("sh", "-c", command)
+        for command in [command for command in commands("Prepare the host") if command.startswith("cairn mount")]:
+            mount = Path(command.split()[-1])
+            device = mount.stat().st_dev
+            while mount.stat().st_dev == device:
+                until("the mount is unused", lambda: [run("cairn", "umount", mount)])  # noqa: B023
+                run("mount", "-t", "tmpfs", "tmpfs", tempfile.mkdtemp(dir="/run"))
+                run("sh", "-c", command)
 
 
 def describe() -> str:

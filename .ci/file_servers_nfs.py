@@ -5,19 +5,26 @@ import errno
 import fcntl
 import os
 import pwd
+import struct
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from ctypes import byref, c_char_p, c_int, c_uint32, c_uint64, c_void_p
 from functools import cache
 
-from file_servers_host import DEADLINE, SHARE, Failed
+from file_servers_host import DEADLINE, EXPORT, Failed
 
 
 class Entry(ctypes.Structure):
     """The start of `struct nfsdirent`."""
 
     _fields_ = (("next", c_void_p), ("name", c_char_p))
+
+
+class Handle(ctypes.Structure):
+    """The start of `struct nfsfh`."""
+
+    _fields_ = (("length", c_int), ("bytes", c_void_p))
 
 
 class Lock(ctypes.Structure):
@@ -46,10 +53,10 @@ class Nfs:
         libnfs().nfs4_set_client_name(self.context, uuid.uuid4().hex.encode())
         libnfs().nfs_set_uid(self.context, account.pw_uid)
         # libnfs sends no supplementary groups.
-        libnfs().nfs_set_gid(self.context, SHARE.stat().st_gid if group is None else group)
+        libnfs().nfs_set_gid(self.context, EXPORT.stat().st_gid if group is None else group)
         libnfs().nfs_set_dircache(self.context, 0)
         libnfs().nfs_set_timeout(self.context, DEADLINE * 1000)
-        self.call("mount", "127.0.0.1", str(SHARE / directory))
+        self.call("mount", "127.0.0.1", str(EXPORT / directory))
         # Only version 3 reconnects by default.
         libnfs().rpc_set_autoreconnect(c_void_p(libnfs().nfs_get_rpc_context(self.context)), -1)
 
@@ -112,6 +119,12 @@ class NfsFile:
         while piece := content[offset : offset + size]:
             offset += self.client.call("pwrite", self.handle, c_uint64(offset), c_uint64(len(piece)), piece)
         self.client.call("fsync", self.handle)
+
+    def redirect(self, old_inode: int, new_inode: int) -> None:
+        """Changes the inode number in the handle."""
+        handle = Handle.from_address(self.handle.value or 0)
+        old, new = (struct.pack("II", inode >> 32, inode & 0xFFFFFFFF) for inode in (old_inode, new_inode))
+        ctypes.memmove(handle.bytes + ctypes.string_at(handle.bytes, handle.length).index(old), new, len(new))
 
     def stat(self) -> None:
         self.client.call("fstat64", self.handle, ctypes.create_string_buffer(256))

@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import pwd
 import struct
 import subprocess
 import sys
@@ -151,6 +152,29 @@ def nfs_checks_only_the_mode(_: Host) -> None:
         require(bob.get("/with-acl") == b"text", "Ganesha obeys ACLs")
 
 
+def nfs_handles_are_confined_to_the_export(_: Host) -> None:
+    files = [OTHER / "first", OTHER / "second", OTHER_MOUNT / "office/outside"]
+    for file in files:
+        file.write_bytes(file.name.encode())
+    first, second, outside = (file.stat().st_ino for file in files)
+    handle = Nfs(3, "ann").open("/first", os.O_RDONLY)
+    handle.redirect(first, second)
+    require(handle.read() == b"second", "the test cannot construct handles")
+    handle.redirect(second, outside)
+    require("STALE" in refusal(handle.stat), "the handle fails for another reason")
+
+
+def nfs_needs_a_privileged_port(_: Host) -> None:
+    for version in (3, 4):
+        Nfs(version, "ann").names("/")
+        os.seteuid(pwd.getpwnam("bob").pw_uid)
+        try:
+            error = refusal(partial(lambda version: Nfs(version, "ann").names("/"), version))
+        finally:
+            os.seteuid(0)
+        print(error)
+
+
 class Lockable(Protocol):
     def try_lock(self, offset: int, length: int) -> bool: ...
 
@@ -240,6 +264,8 @@ TESTS: list[Test] = [
     streams_are_stored,
     nfs_stores_files,
     nfs_checks_only_the_mode,
+    nfs_handles_are_confined_to_the_export,
+    nfs_needs_a_privileged_port,
     byte_range_locks_cover_all_protocols,
     share_modes_cover_only_samba,
     handles_survive_a_restart,
