@@ -353,7 +353,13 @@ fn idle_uploads_expire_and_their_chunks_are_freed() {
 #[test]
 fn upload_with_the_same_id_keeps_a_pack_alive_but_not_its_locks() {
     for (has_lock, survives) in [(false, true), (true, false)] {
-        let mut rig = Rig::with_servers(3);
+        // Later levels keep file ids far from upload ids.
+        let max_level = cairn_core_types::levels::DURABILITY;
+        let mut rig = Rig::started(MemoryDisk::new(), MasterConfig { max_level, ..fast_start_config() });
+        for server in 1..=3 {
+            rig.register(server, server);
+            rig.orders(server);
+        }
         let pack = match rig.call(MasterRequest::BeginPack { options: options_with_quorum(2) }) {
             Ok(MasterReply::Pack(pack)) => pack.file,
             other => panic!("a pack, not {other:?}"),
