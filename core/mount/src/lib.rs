@@ -9,7 +9,9 @@ extern crate std;
 mod addressing;
 mod attribute_view;
 mod cached;
+pub mod calls;
 mod handover;
+mod holds;
 mod listing;
 mod locks;
 mod nodes;
@@ -25,8 +27,9 @@ pub use handover::fuzz_saved_mount;
 pub use handover::{
     LockWait, MAX_SAVED_BYTES, Negotiated, SavedFile, SavedHandle, SavedHolder, SavedMount, SavedMountError,
 };
+pub use holds::{HOLD_DELAY, HOLD_INTERVAL, Holds, OpenUse};
 pub use listing::{DOT_ENTRIES, Listing, Offsets, RecentNames, Seek, Sought, Step};
 pub use locks::{Locks, Owner, SavedLocks};
 pub use nodes::{Nodes, ROOT, Route, SavedNodes, SeenAttributes};
-pub use prefetch::{Miss, Prefetch, Prefetcher, locate_batch, read_batch};
+pub use prefetch::{Batch, Miss, Prefetch, Prefetcher, locate_batch, read_batch};
 pub use write_buffer::{Overlay, WriteBuffer};

@@ -4,8 +4,10 @@
 //! node ids, which survive renames and content changes. The table also records the directory in which each
 //! file was found, so that it can build full paths for masters of older releases.
 
+mod acls;
 mod dentries;
 mod permission_changes;
+mod replies;
 mod routes;
 mod saved;
 
@@ -25,7 +27,7 @@ pub use self::saved::SavedNodes;
 use super::{Cached, ContentVersion};
 use cairn_core_types::config::MAX_PATH_BYTES;
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{FileKind, FileStatus};
+use cairn_core_types::message::{FileKind, FileStatus, NodeAcls};
 use cairn_core_types::name;
 use cairn_core_types::time::{Span, Time, UnixNs};
 
@@ -149,6 +151,11 @@ struct Node {
     cached: Cached,
     former: Option<Box<FormerName>>,
     permission_change: PermissionChange,
+    acls: Option<Arc<NodeAcls>>,
+    /// The value of [`Nodes::invalidations`] after this inode's last one.
+    last_invalidation: u64,
+    /// When the kernel last ignored a reply with its attributes.
+    ignored_at: Option<Time>,
 }
 
 impl Node {
@@ -165,6 +172,9 @@ impl Node {
             cached,
             former: None,
             permission_change: PermissionChange::default(),
+            acls: None,
+            last_invalidation: 0,
+            ignored_at: None,
         }
     }
 }
@@ -186,6 +196,8 @@ pub struct Nodes {
     snapshots: BTreeMap<u64, (Arc<str>, u64)>,
     /// An earlier process of this mount crashed, so the kernel may hold inodes that are not in the table.
     is_incomplete: bool,
+    last_acls: Option<Arc<NodeAcls>>,
+    invalidations: u64,
 }
 
 impl Nodes {
@@ -201,6 +213,8 @@ impl Nodes {
             now: Time::ZERO,
             snapshots: BTreeMap::new(),
             is_incomplete: false,
+            last_acls: None,
+            invalidations: 0,
         }
     }
 
@@ -296,7 +310,6 @@ impl Nodes {
         }
         let node = self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete));
         node.permission_change.observe(&node.known, &seen);
-        node.permission_change.mark_reported();
         node.known = seen.newest(node.known);
         node.lookups += 1;
         let known = node.known;

@@ -11,9 +11,10 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes};
-use core::ops::Range;
+use core::ops::{DerefMut, Range};
 
 use crate::ContentVersion;
+use crate::calls::unexpected;
 use cairn_core_client::{Caller, ClientRequest, ClientResponse};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
@@ -59,7 +60,7 @@ pub enum Prefetch {
     Nothing,
     /// A batch in flight may bring the file.
     Wait,
-    /// Run [`locate_batch`], [`Prefetcher::select`] and [`read_batch`], and then [`Prefetcher::finish`] in any case.
+    /// Run [`Batch::fetch`].
     Start {
         /// The name after which the batch begins. With `None` it includes the file that is being read.
         after: Option<String>,
@@ -219,8 +220,35 @@ impl Prefetcher {
     }
 }
 
-fn unexpected<T>() -> Result<T, ClientError> {
-    Err(ClientError::Master(MasterError::Protocol("unexpected response while prefetching".into())))
+/// The small files of a directory that are to be prefetched.
+#[derive(Debug)]
+pub struct Batch {
+    /// The directory's inode number.
+    pub directory: u64,
+    /// The path by which to refer to it.
+    pub path: String,
+    /// The name after which the batch begins.
+    pub after: Option<String>,
+    /// The user for whom the files are fetched.
+    pub reader: Identity,
+}
+
+impl Batch {
+    /// Fetches the files through a client that acts as the reader. `prefetcher` locks the cache.
+    pub async fn fetch<P: DerefMut<Target = Prefetcher>>(
+        self,
+        client: &impl Caller,
+        prefetcher: impl Fn() -> P,
+        now: impl Fn() -> Time,
+    ) {
+        let fetching = async {
+            let located = locate_batch(client, self.path, self.after).await?;
+            let selected = prefetcher().select(located);
+            read_batch(client, selected).await
+        };
+        let fetched = fetching.await;
+        prefetcher().finish(now(), self.directory, self.reader, fetched);
+    }
 }
 
 /// Locates the small files of the directory at `path` that follow the name `after`.
@@ -231,7 +259,7 @@ pub async fn locate_batch(
 ) -> Result<SmallFiles, ClientError> {
     match client.call(ClientRequest::Master(MasterRequest::LocateSmallFiles { path, after })).await? {
         ClientResponse::Master(MasterReply::SmallFiles(located)) => Ok(located),
-        _ => unexpected(),
+        _ => Err(unexpected()),
     }
 }
 
@@ -242,7 +270,7 @@ pub async fn read_batch(
 ) -> Result<Vec<(FileId, Bytes)>, ClientError> {
     let SmallFiles { files, plan } = selected;
     let ClientResponse::Data(parts) = client.call(ClientRequest::Fetch(plan)).await? else {
-        return unexpected();
+        return Err(unexpected());
     };
     let mut parts = VecDeque::from(parts);
     let mut read = Vec::new();
@@ -251,7 +279,7 @@ pub async fn read_batch(
         let length = file.length as usize;
         let mut data = Vec::with_capacity(length);
         while data.len() < length {
-            let Some(part) = parts.front_mut() else { return unexpected() };
+            let Some(part) = parts.front_mut() else { return Err(unexpected()) };
             let count = part.len().min(length - data.len());
             data.extend_from_slice(&part[..count]);
             part.advance(count);

@@ -8,16 +8,17 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_client::{ClientError, Cluster, File, FileId, FileStatus, Identity, MasterError, Result, TrashId};
-use cairn_core_mount::write_path::{FileCall, StoredGrowth, Target};
+use cairn_client::{ClientError, Cluster, File, FileId, FileStatus, Identity, Result, TrashId};
+use cairn_core_mount::ContentVersion;
+use cairn_core_mount::calls::REMOTE_UNLINK_GRACE;
+pub(crate) use cairn_core_mount::calls::{OpenHandle, OpenMode, is_missing};
+use cairn_core_mount::write_path::{StoredGrowth, Target};
 use cairn_core_types::config::MAX_EDITED_EXTENTS;
 use cairn_core_types::payload::MAX_BATCH;
+use cairn_core_types::time::Span;
 
 use crate::locked;
 use crate::write_path::Writes;
-
-/// How long an unlinked file is retained for hosts that have it open and do not hold it yet.
-pub(crate) const REMOTE_UNLINK_GRACE: Duration = Duration::from_secs(60);
 
 /// What all handles of a file with the same identity share.
 #[derive(Debug)]
@@ -46,15 +47,6 @@ pub(crate) struct Handle {
     pub(crate) is_released: AtomicBool,
     /// The file had S3 metadata when it was opened, and this handle has not changed it yet.
     pub(crate) has_object_metadata: AtomicBool,
-}
-
-/// The access mode of a handle.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OpenMode {
-    pub(crate) reads: bool,
-    pub(crate) writes: bool,
-    /// It bypasses the page cache.
-    pub(crate) is_direct: bool,
 }
 
 type Unlinked = (Cluster, TrashId, Instant);
@@ -88,6 +80,37 @@ impl Handle {
     /// Returns the target of a call that `thread` makes through this handle.
     pub(crate) fn target(&self, thread: u32) -> Target {
         Target { file: FileId(self.file.number), handle: self.id, thread }
+    }
+}
+
+impl OpenHandle for Handle {
+    fn target(&self, thread: u32) -> Target {
+        Handle::target(self, thread)
+    }
+
+    fn mode(&self) -> OpenMode {
+        self.open_mode
+    }
+
+    fn age(&self) -> Span {
+        Span(self.opened.elapsed().as_nanos() as u64)
+    }
+
+    fn version(&self) -> ContentVersion {
+        self.file.reader.seen()
+    }
+
+    async fn read_stored(&self, version: ContentVersion, offset: u64, length: usize) -> Result<Bytes> {
+        let file = self.file.clone();
+        file.reader.observe(version);
+        // Other handles share the reader, so the read runs to its end even if the caller stops waiting.
+        let reading = tokio::spawn(async move { file.reader.read_cached(offset, length).await });
+        reading.await.unwrap_or(Err(ClientError::Closed))
+    }
+
+    fn recall(&self, version: ContentVersion, offset: u64, length: usize) -> Option<Bytes> {
+        self.file.reader.observe(version);
+        self.file.reader.recall(offset, length)
     }
 }
 
@@ -167,41 +190,6 @@ impl Files {
         locked(&self.by_file).contains_key(&number)
     }
 
-    /// Returns whether a program may have a writable shared mapping of the file, whose dirty pages only the kernel knows.
-    pub(crate) fn may_be_mapped(&self, number: u64) -> bool {
-        self.find(number, |handle| handle.open_mode.reads && handle.open_mode.writes).is_some()
-    }
-
-    /// Reads a range, including buffered writes. Also returns whether the bytes include appends whose offsets may still change.
-    pub(crate) async fn read(
-        &self,
-        handle: &Handle,
-        thread: u32,
-        offset: u64,
-        size: usize,
-    ) -> Result<(Bytes, bool)> {
-        let target = handle.target(thread);
-        self.writes.call(target, FileCall::Read).await?;
-        // Check the buffer first: whatever has left it is already stored.
-        let (overlay, version) = self.writes.state().read(target, offset, size)?;
-        let mut stored = Bytes::new();
-        if let Some(version) = version {
-            handle.file.reader.observe(version);
-            stored = handle.file.reader.read_cached(offset, size).await?;
-            self.share_version(handle);
-        }
-        let is_provisional = overlay.is_provisional;
-        Ok((overlay.apply(stored), is_provisional))
-    }
-
-    /// Passes on a newer version that a handle's reader has found.
-    pub(crate) fn share_version(&self, handle: &Handle) {
-        let (target, mut path) = (handle.target(0), self.writes.state());
-        if !path.is_stale(target) {
-            path.open_file_view(target.file, handle.file.reader.seen());
-        }
-    }
-
     /// Records that an open file was unlinked. It is freed when its last handle closes.
     pub(crate) fn unlink(&self, number: u64, cluster: &Cluster, entry: TrashId) {
         locked(&self.unlinked).insert(number, (cluster.clone(), entry, Instant::now()));
@@ -230,16 +218,12 @@ impl Files {
         }
         let Some((cluster, entry, since)) = locked(&self.unlinked).remove(&number) else { return };
         tokio::spawn(async move {
-            tokio::time::sleep(REMOTE_UNLINK_GRACE.saturating_sub(since.elapsed())).await;
+            tokio::time::sleep(Duration::from_nanos(REMOTE_UNLINK_GRACE.0).saturating_sub(since.elapsed()))
+                .await;
             if let Err(error) = cluster.purge_trash(&[entry]).await {
                 // The trash entry expires on its own after a few days.
                 tracing::warn!("cannot purge a file that was deleted while open: {error}");
             }
         });
     }
-}
-
-/// Whether there is no such file.
-pub(crate) fn is_missing(error: &ClientError) -> bool {
-    matches!(error, ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_)))
 }

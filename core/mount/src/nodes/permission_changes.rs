@@ -8,14 +8,20 @@ pub(super) struct PermissionChange {
     is_unreported: bool,
     /// The kernel may have another owner or group than the mount has seen.
     is_owner_unreported: bool,
+    /// The kernel may have cached other ACLs than the mount has seen.
+    pub(super) is_acl_unreported: bool,
     /// A call that the kernel authorized for this uid may still be in flight when the new owner is reported.
     former_owner: Option<u32>,
 }
 
 impl PermissionChange {
     /// For an inode that an earlier process has given to the kernel.
-    pub(super) const UNKNOWN: PermissionChange =
-        PermissionChange { is_unreported: true, is_owner_unreported: true, former_owner: None };
+    pub(super) const UNKNOWN: PermissionChange = PermissionChange {
+        is_unreported: true,
+        is_owner_unreported: true,
+        is_acl_unreported: true,
+        former_owner: None,
+    };
 
     pub(super) fn observe(&mut self, before: &SeenAttributes, after: &SeenAttributes) {
         let permissions = |known: &SeenAttributes| (known.mode, known.owner, known.has_acl);
@@ -26,13 +32,13 @@ impl PermissionChange {
         }
     }
 
-    pub(super) fn mark_reported(&mut self) {
-        (self.is_unreported, self.is_owner_unreported) = (false, false);
+    fn mark_reported(&mut self) {
+        *self = PermissionChange { former_owner: self.former_owner, ..PermissionChange::default() };
     }
 }
 
 impl Nodes {
-    fn permission_change(&self, number: u64) -> PermissionChange {
+    pub(super) fn permission_change(&self, number: u64) -> PermissionChange {
         self.nodes.get(&number).map(|node| node.permission_change).unwrap_or_default()
     }
 
@@ -56,11 +62,14 @@ impl Nodes {
     }
 
     /// Records a change of the entries of a file's ACL, which its attributes do not show.
-    pub fn on_acl_changed(&mut self, number: u64) {
-        self.update_permission_change(number, |change| change.is_unreported = true);
+    pub(super) fn on_acl_changed(&mut self, number: u64) {
+        self.update_permission_change(number, |change| {
+            change.is_unreported = true;
+            change.is_acl_unreported = true;
+        });
     }
 
-    /// Records that the kernel is getting a file's attributes.
+    /// Records that the kernel is taking over a file's attributes, and has dropped its ACLs.
     pub fn on_attributes_reported(&mut self, number: u64) {
         self.update_permission_change(number, PermissionChange::mark_reported);
     }
@@ -90,6 +99,7 @@ mod tests {
         nodes.on_attributes_reported(7);
         assert_eq!(state(&nodes), (false, Some(1)));
         nodes.found(7, ROOT, "file", owned_by(3));
+        nodes.on_attributes_reported(7);
         assert_eq!(state(&nodes), (false, Some(2)));
         nodes.forget_former_owner(7);
         assert_eq!(state(&nodes), (false, None));

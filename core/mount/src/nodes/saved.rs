@@ -64,7 +64,10 @@ impl Nodes {
                 Box::new(FormerName { key: (directory, name.into()), until })
             });
             let permission_change = PermissionChange::UNKNOWN;
-            self.nodes.insert(number, Node { known, lookups, open, cached, former, permission_change });
+            self.nodes.insert(
+                number,
+                Node { lookups, open, cached, former, permission_change, ..Node::new(known, false) },
+            );
         }
         for (directory, name, number) in saved.names {
             let key = (directory, name.into());

@@ -2,15 +2,13 @@
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
-use std::sync::Mutex;
 
-use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest, account};
+use cairn_client::{ClientError, MasterError, MasterRequest, account};
 use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::write_path::AttributeChanges;
 use cairn_core_types::access::acl::xattr::{self, ACCESS_NAME, DEFAULT_NAME};
 use cairn_core_types::access::acl::{Acl, Qualifier, SET_GROUP_ID};
 use cairn_core_types::message::NodeAcls;
-use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{RequestContext, Result, SetAttr};
 use fuser::{Errno, INodeNo, Mode};
 
@@ -19,7 +17,6 @@ use super::errno::is_in_snapshot;
 use super::requests::acting_as;
 use crate::locked;
 
-const MAX_CACHED: usize = 16_384;
 /// How many times to try an ACL that other clients keep changing.
 const MAX_ATTEMPTS: u32 = 10;
 
@@ -51,31 +48,6 @@ impl AclKind {
     }
 }
 
-/// The ACLs that came with recent attributes, and their `ctime`. The kernel and `ls -l` ask for them
-/// constantly.
-#[derive(Default)]
-pub(super) struct AclCache(Mutex<HashMap<FileId, (UnixNs, NodeAcls)>>);
-
-impl AclCache {
-    /// `is_fresh` is false for a status from a listing, which may be older than what is cached. Returns whether the
-    /// entries of the access ACL may have changed.
-    pub(super) fn record(&self, status: &FileStatus, is_fresh: bool) -> bool {
-        if status.acl.is_none() && status.default_acl.is_none() {
-            return false;
-        }
-        let mut cache = locked(&self.0);
-        let has_changed = cache.get(&status.node).and_then(|(_, acls)| acls.access.extended.as_ref())
-            != status.acl.as_deref();
-        if cache.len() >= MAX_CACHED {
-            cache.clear();
-        }
-        if is_fresh || cache.get(&status.node).is_none_or(|(changed, _)| *changed <= status.changed_at()) {
-            cache.insert(status.node, (status.changed_at(), status.acls()));
-        }
-        has_changed
-    }
-}
-
 impl FileSystem {
     /// Returns the names of the ACL attributes that a file has.
     pub(super) fn acl_names(&self, number: INodeNo) -> impl Iterator<Item = OsString> {
@@ -90,11 +62,11 @@ impl FileSystem {
         number: INodeNo,
         kind: AclKind,
     ) -> Result<Vec<u8>> {
-        let known = self.known(number.0).filter(|known| kind.exists_on(known)).ok_or(Errno::ENODATA)?;
-        let cached = locked(&self.acls.0).get(&self.file(number)).map(|(_, acls)| acls.clone());
+        let known = self.known(number.0).ok_or(Errno::ENODATA)?;
+        let cached = locked(&self.nodes).acls_for_kernel(number.0, known.mode);
         let acls = match cached {
-            // A `chmod` changes the mask, and may still be deferred.
-            Some(acls) => NodeAcls { access: Acl::new(known.mode, acls.access.extended), ..acls },
+            _ if !kind.exists_on(&known) => return Err(Errno::ENODATA),
+            Some(acls) => acls,
             None => {
                 self.settle_attributes(context, number).await?;
                 let status = self.status_of(context, number).await?;
@@ -184,7 +156,7 @@ impl FileSystem {
         self.just_opened.forget(number.0);
         // The mode has changed, which the kernel expects only with `FUSE_POSIX_ACL`.
         if kind == AclKind::Access && !self.is_shared() {
-            self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
+            self.caches().invalidate_attributes(number.0).await;
         }
         Ok(())
     }

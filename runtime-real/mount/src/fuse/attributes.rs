@@ -3,8 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest, UnixMs};
-use cairn_core_mount::write_path::{AttributeChanges, FileCall};
-use cairn_core_mount::{ROOT, SeenAttributes};
+use cairn_core_mount::SeenAttributes;
+use cairn_core_mount::calls::Attributes;
+use cairn_core_mount::write_path::AttributeChanges;
 use cairn_core_types::access::acl::SET_ID;
 use cairn_core_types::message::Xattr;
 use cairn_core_types::time::NOW;
@@ -13,24 +14,19 @@ use fuser::asynchronous::{AttrResponse, RequestContext, Result, SetAttr};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, TimeOrNow};
 
 use super::FileSystem;
-use super::errno::{errno, is_in_snapshot};
+use super::errno::{errno_of, is_in_snapshot};
 use super::pages::Occasion;
 use super::permissions::is_root;
-use super::requests::{FAST_FAIL_TIMEOUT, acting_as};
+use super::requests::acting_as;
 use super::rights::Right;
 use super::set_id::{counts_as_write, is_copy_up};
 use super::system_calls::SystemCall;
-use crate::files::is_missing;
 use crate::locked;
 
 impl FileSystem {
     /// Records a status from the master. Returns the latest known attributes.
     pub(super) async fn record_status(&self, number: u64, status: &FileStatus) -> SeenAttributes {
-        if self.acls.record(status, true) {
-            locked(&self.nodes).on_acl_changed(number);
-        }
-        let seen = SeenAttributes::of(status, self.owners.of(status).await);
-        locked(&self.nodes).seen(number, seen)
+        self.caches().record_status(number, status).await
     }
 
     /// Fetches a file's current attributes, without unsent changes.
@@ -40,35 +36,8 @@ impl FileSystem {
         number: INodeNo,
         handle: Option<FileHandle>,
     ) -> Result<SeenAttributes> {
-        // Use the opener's identity: a descriptor can be passed to a user who could not have opened the file.
-        let open = handle.and_then(|handle| self.files.at(handle.0));
-        let cluster = match open.or_else(|| self.files.find(number.0, |_| true)) {
-            Some(open) => open.file.cluster.clone(),
-            None => self.cluster(context).await,
-        };
-        let file = self.file(number);
-        let request = self.await_result(context, cluster.file_status(MasterRequest::StatFile { file }));
-        let result = match number.0 {
-            ROOT => match tokio::time::timeout(FAST_FAIL_TIMEOUT, request).await {
-                Ok(result) => result?,
-                Err(_) => return locked(&self.nodes).known(ROOT).ok_or(Errno::EIO),
-            },
-            _ => request.await?,
-        };
-        match result {
-            Ok(status) => Ok(self.record_status(number.0, &status).await),
-            // Another client deleted or replaced it. An open file or a working directory keeps its last known
-            // attributes.
-            Err(error) if is_missing(&error) => {
-                let mut nodes = locked(&self.nodes);
-                let is_in_use = nodes.handles(number.0) > 0 || self.stale.is_retry(context.pid(), file);
-                if !is_in_use {
-                    return Err(Errno::ESTALE);
-                }
-                nodes.mark_unlinked(number.0).ok_or(Errno::ESTALE)
-            }
-            Err(error) => Err(errno(&error)),
-        }
+        let handle = handle.and_then(|handle| self.files.at(handle.0));
+        self.call(context).fetch_attributes(number.0, handle).await.map_err(errno_of)
     }
 
     pub(super) async fn attributes(
@@ -77,18 +46,12 @@ impl FileSystem {
         number: INodeNo,
         handle: Option<FileHandle>,
     ) -> Result<AttrResponse> {
-        let seen = match self.ignored(number.0) {
-            Some(seen) => seen,
-            None => self.fetch_attributes(context, number, handle).await?,
-        };
-        let known = self.refresh_cache(number.0, seen, Occasion::Stat).await;
-        let mut attributes = self.file_attr(number.0, &known);
+        let handle = handle.and_then(|handle| self.files.at(handle.0));
+        let Attributes { known, is_provisional } =
+            self.call(context).attributes(number.0, handle).await.map_err(errno_of)?;
+        let mut attributes = self.convert_attributes(number.0, &known);
         attributes.ino = INodeNo(locked(&self.nodes).visible_inode_number(number.0, &known));
-        let ttl = if self.is_length_provisional(number.0, &known) {
-            Duration::ZERO
-        } else {
-            self.timeouts.attributes
-        };
+        let ttl = if is_provisional { Duration::ZERO } else { self.timeouts.attributes };
         Ok(AttrResponse::new(ttl, attributes))
     }
 
@@ -112,7 +75,7 @@ impl FileSystem {
             return Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)));
         }
         match requested == AttributeChanges::default() {
-            true => self.try_settle_attributes(context, number).await?,
+            true => self.call(context).try_settle_attributes(number.0).await.map_err(errno_of)?,
             false => self.settle_attributes(context, number).await?,
         }
         let cluster = self.cluster_for_changes(context, number, changes).await?;
@@ -165,8 +128,8 @@ impl FileSystem {
             locked(&self.nodes).forget_former_owner(number.0);
         }
         let known = match changes.size {
-            Some(_) => self.with_written(number.0, seen),
-            None => self.refresh_cache(number.0, seen, Occasion::Stat).await,
+            Some(_) => self.caches().with_written(number.0, seen),
+            None => self.caches().refresh(number.0, seen, Occasion::Stat).await,
         };
         self.keep_access_time(number, changes, before);
         Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)))
@@ -272,21 +235,6 @@ impl FileSystem {
         if has_deferred { self.settle(context, number.0).await } else { Ok(()) }
     }
 
-    /// Like `settle_attributes`, for opening and truncating, which must work while the file's data cannot be stored.
-    pub(super) async fn try_settle_attributes(
-        &self,
-        context: &RequestContext,
-        number: INodeNo,
-    ) -> Result<()> {
-        let file = self.file(number);
-        let has_deferred = self.writes.state().has_deferred(file);
-        if has_deferred {
-            self.file_call(context, file.into(), FileCall::TryFlush).await.map(drop)
-        } else {
-            Ok(())
-        }
-    }
-
     pub(super) async fn set_attributes(
         &self,
         context: &RequestContext,
@@ -346,8 +294,6 @@ impl FileSystem {
 
     /// Fetches a file's status by id, under the caller's identity.
     pub(super) async fn status_of(&self, context: &RequestContext, number: INodeNo) -> Result<FileStatus> {
-        let file = self.file(number);
-        let found = self.status(context, MasterRequest::StatFile { file }).await?;
-        found.map_err(|error| self.errno_for(context, &error, &[file]))
+        self.call(context).status_of(number.0).await.map_err(errno_of)
     }
 }

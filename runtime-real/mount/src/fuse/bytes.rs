@@ -11,7 +11,7 @@ use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, OpenFlags, Whence};
 
 use super::FileSystem;
-use super::errno::{errno, io_errno};
+use super::errno::{errno, errno_of, io_errno};
 use crate::files::{Handle, OpenMode};
 use crate::{CommitMode, delegations};
 
@@ -43,22 +43,10 @@ impl FileSystem {
         size: usize,
     ) -> Result<ReadResponse> {
         let handle = self.handle(handle)?;
-        let files = self.files.clone();
-        let thread = context.pid();
         let _busy = (!handle.open_mode.is_direct)
             .then(|| self.pages.busy(handle.file.number, context.request_id().0));
-        if let Some(bytes) = self.prefetch(&handle, offset, size).await {
-            return Ok(ReadResponse::new(bytes));
-        }
-        // Update the length first: the kernel treats a short read as the end of the file, or pads it with
-        // zeros.
-        let number = handle.file.number;
-        self.known(number);
-        let reading = async move { files.read(&handle, thread, offset, size).await };
-        let (bytes, is_provisional) = self.on_file(context, Box::pin(reading)).await.map_err(io_errno)?;
-        if is_provisional {
-            self.cached(number, |cached| cached.mark_pages_invalid());
-        }
+        let bytes =
+            self.call(context).read(&handle, offset, size).await.map_err(errno_of).map_err(io_errno)?;
         Ok(ReadResponse::new(bytes))
     }
 
@@ -110,7 +98,7 @@ impl FileSystem {
             .is_some()
         {
             // The kernel is about to increase the file's length, so invalidate stale pages first.
-            self.notify_from_cache(number).await;
+            self.caches().refresh_from_cache(number).await;
         }
         Ok(length)
     }
@@ -142,23 +130,12 @@ impl FileSystem {
         self.file_call(context, target, FileCall::Flush).await.map(drop).map_err(io_errno)
     }
 
-    /// Like `settle`, before a file gets a new name. That must not put an incomplete file in the place of a good one.
-    pub(super) async fn settle_for_new_name(&self, context: &RequestContext, number: u64) -> Result<()> {
-        let target = Target { thread: context.pid(), ..FileId(number).into() };
-        match self.file_call(context, target, FileCall::Publish).await.map_err(io_errno) {
-            // The kernel would repeat the call.
-            Err(Errno::ESTALE) => Err(Errno::EIO),
-            result => result.map(drop),
-        }
-    }
-
     pub(super) async fn sync(&self, context: &RequestContext, handle: FileHandle) -> Result<()> {
         let handle = self.handle(handle)?;
         let synced = self.file_call(context, handle.target(context.pid()), FileCall::Sync).await;
         if synced.is_err() && self.files.is_stale(&handle) {
             // Only the attributes: the kernel holds back the writes of dirty pages during `fsync`. The next read asks for them, and fails.
-            let number = INodeNo(handle.file.number);
-            self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
+            self.caches().invalidate_attributes(handle.file.number).await;
         }
         synced.map(drop).map_err(io_errno)
     }
@@ -242,7 +219,7 @@ impl FileSystem {
             (offset < end).then_some(if is_hole { end } else { offset })
         });
         // The caller is likely to read the data next, so the kernel needs the current length.
-        self.notify_from_cache(number).await;
+        self.caches().refresh_from_cache(number).await;
         found.ok_or(Errno::ENXIO)
     }
 
@@ -263,13 +240,13 @@ impl FileSystem {
         let Some(before) = accepted() else { return Ok(None) };
         let seeking = async move { file.reader.seek(offset, is_hole).await };
         let found = self.on_file(context, Box::pin(seeking)).await.map_err(io_errno)?;
-        self.files.share_version(handle);
+        self.caches().share_version(handle);
         // Invalidating what would be reported as a hole makes the kernel write back its dirty pages there.
         let end = handle.file.reader.seen().1;
         let hole =
             if is_hole { found.map_or(0..0, |at| at..end.min(at + 1)) } else { offset..found.unwrap_or(end) };
-        if !hole.is_empty() && self.files.may_be_mapped(number) {
-            self.invalidate_pages(number, hole.start, Some(hole.end - hole.start)).await;
+        if !hole.is_empty() && self.caches().may_be_mapped(number) {
+            self.caches().invalidate_pages(number, hole.start, Some(hole.end - hole.start)).await;
         }
         Ok((accepted() == Some(before)).then_some(found))
     }

@@ -4,6 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use cairn_core_mount::calls::{Entry, EntryName, RenameOptions};
 use cairn_core_types::config::MAX_PATH_BYTES;
 use cairn_core_types::message::{FileKind, Lock, LockPlace};
 use cairn_core_types::name;
@@ -17,16 +18,17 @@ use fuser::{
     LockType, Mode, OpenFlags, Owner, RenameFlags, SecurityContext, Version, Whence, WriteFlags, XattrFlags,
 };
 
+use super::KernelFeatures;
 use super::acls::AclKind;
 use super::directories::Listed;
 use super::dispatch::Served;
+use super::errno::{self, errno_of};
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
-use super::names::{EntryName, RenameOptions, escaped};
+use super::names::escaped;
 use super::privileges::unprivileged;
 use super::requests::{FAST_FAIL_TIMEOUT, acting_as};
 use super::set_id::is_empty;
-use super::{KernelFeatures, errno};
 use crate::locked;
 
 /// The protocol of Linux 6.1, the first version after the kernel began to strip the set-group-ID bit of new files.
@@ -72,7 +74,10 @@ impl AsyncFilesystem for Served {
         match name.as_bytes() {
             b"." => self.find_itself(context, parent).await,
             b".." => self.find_parent(context, parent).await,
-            _ => self.find(context, EntryName { parent, name: &escaped(name) }).await,
+            _ => {
+                let name = EntryName { parent: parent.0, name: &escaped(name) };
+                Ok(self.entry(self.call(context).lookup(name).await.map_err(errno_of)?))
+            }
         }
     }
 
@@ -112,7 +117,8 @@ impl AsyncFilesystem for Served {
     }
 
     async fn readlink(&self, context: &RequestContext, number: INodeNo) -> Result<PathBuf> {
-        self.link_target(context, number).await
+        let target = self.call(context).link_target(number.0).await.map_err(errno_of)?;
+        Ok(OsStr::from_bytes(&name::unescape_target(&target)).into())
     }
 
     async fn mknod(
@@ -131,12 +137,12 @@ impl AsyncFilesystem for Served {
         let (major, minor) = errno::major_minor(device);
         let is_device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
         let target = if is_device { format!("{major}:{minor}") } else { String::new() };
-        let name = EntryName { parent, name: &escaped(name) };
+        let name = EntryName { parent: parent.0, name: &escaped(name) };
         let creator = self.file_creator(context, parent, mode, owner).await?;
         let mode = self.creation_mode(context, parent, mode, umask).await?;
         let creating = self.make_node(context, name, mode, kind, target);
         let status = acting_as(creator, creating).await?;
-        Ok(self.record_entry(name, &status).await)
+        Ok(self.record_entry(context, name, &status).await)
     }
 
     async fn mkdir(
@@ -150,8 +156,10 @@ impl AsyncFilesystem for Served {
         _labels: &[SecurityContext<'_>],
     ) -> Result<EntryResponse> {
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        let name = EntryName { parent, name: &escaped(name) };
-        acting_as(self.creator(context, owner).await, self.make_directory(context, name, mode)).await
+        let name = EntryName { parent: parent.0, name: &escaped(name) };
+        let call = self.call(context);
+        let created = acting_as(self.creator(context, owner).await, call.make_directory(name, mode)).await;
+        Ok(self.entry(created.map_err(errno_of)?))
     }
 
     async fn symlink(
@@ -163,7 +171,7 @@ impl AsyncFilesystem for Served {
         owner: Owner,
         _labels: &[SecurityContext<'_>],
     ) -> Result<EntryResponse> {
-        let name = EntryName { parent, name: &escaped(name) };
+        let name = EntryName { parent: parent.0, name: &escaped(name) };
         let target = name::escape_target(target.as_os_str().as_bytes()).into_owned();
         // The kernel has only checked the length before escaping.
         if target.len() > MAX_PATH_BYTES {
@@ -171,7 +179,7 @@ impl AsyncFilesystem for Served {
         }
         let creating = self.make_node(context, name, 0o777, FileKind::Link, target);
         let status = acting_as(self.creator(context, owner).await, creating).await?;
-        Ok(self.record_entry(name, &status).await)
+        Ok(self.record_entry(context, name, &status).await)
     }
 
     async fn create(
@@ -188,7 +196,7 @@ impl AsyncFilesystem for Served {
     ) -> Result<(EntryResponse, OpenResponse)> {
         let creator = self.file_creator(context, parent, mode, owner).await?;
         let mode = self.creation_mode(context, parent, mode, umask).await?;
-        let name = EntryName { parent, name: &escaped(name) };
+        let name = EntryName { parent: parent.0, name: &escaped(name) };
         acting_as(creator, self.create_file(context, name, mode, flags)).await
     }
 
@@ -209,11 +217,13 @@ impl AsyncFilesystem for Served {
     }
 
     async fn unlink(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
-        self.remove_name(context, EntryName { parent, name: &escaped(name) }, false).await
+        let name = EntryName { parent: parent.0, name: &escaped(name) };
+        self.as_caller(context, self.call(context).unlink(name)).await.map_err(errno_of)
     }
 
     async fn rmdir(&self, context: &RequestContext, parent: INodeNo, name: &OsStr) -> Result<()> {
-        self.remove_name(context, EntryName { parent, name: &escaped(name) }, true).await
+        let name = EntryName { parent: parent.0, name: &escaped(name) };
+        self.as_caller(context, self.call(context).remove_directory(name)).await.map_err(errno_of)
     }
 
     async fn link(
@@ -224,8 +234,8 @@ impl AsyncFilesystem for Served {
         new_name: &OsStr,
     ) -> Result<EntryResponse> {
         let cluster = self.as_caller(context, self.cluster_for_link(context, number)).await?;
-        let name = EntryName { parent: new_parent, name: &escaped(new_name) };
-        acting_as(cluster, self.hard_link(context, number, name)).await
+        let name = EntryName { parent: new_parent.0, name: &escaped(new_name) };
+        Ok(self.entry(acting_as(cluster, self.call(context).link(number.0, name)).await.map_err(errno_of)?))
     }
 
     async fn rename(
@@ -238,10 +248,10 @@ impl AsyncFilesystem for Served {
         flags: RenameFlags,
         owner: Option<Owner>,
     ) -> Result<()> {
-        let from = EntryName { parent, name: &escaped(name) };
-        let to = EntryName { parent: new_parent, name: &escaped(new_name) };
+        let from = EntryName { parent: parent.0, name: &escaped(name) };
+        let to = EntryName { parent: new_parent.0, name: &escaped(new_name) };
         if flags == RenameFlags::RENAME_EXCHANGE {
-            return self.exchange(context, from, to).await;
+            return self.call(context).exchange(from, to).await.map_err(errno_of);
         }
         if !(flags - RenameFlags::RENAME_NOREPLACE - RenameFlags::RENAME_WHITEOUT).is_empty() {
             return Err(Errno::EINVAL);
@@ -254,7 +264,7 @@ impl AsyncFilesystem for Served {
             Some(whiteout_owner) => self.creator(context, whiteout_owner).await,
             None => self.cluster(context).await,
         };
-        acting_as(cluster, self.rename_entry(context, from, to, options)).await
+        acting_as(cluster, self.call(context).rename(from, to, options)).await.map_err(errno_of)
     }
 
     async fn open(
@@ -512,7 +522,7 @@ impl AsyncFilesystem for Served {
         mut builder: DirEntPlusListBuilder,
     ) -> Result<DirEntPlusList> {
         let add = |Listed { offset, name, number, known, is_old }: Listed<'_>| {
-            builder.add(offset, name, &self.entry(number, &known, is_old)).is_ok()
+            builder.add(offset, name, &self.entry(Entry { number, known, is_old })).is_ok()
         };
         self.list(context, number, handle, offset, true, add).await?;
         Ok(builder.build())

@@ -7,15 +7,14 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use cairn_client::{ClientError, FileStatus, MasterReply, MasterRequest};
+use cairn_core_mount::calls::{Entry, PageAge};
 use cairn_core_mount::{DOT_ENTRIES, Listing, ROOT, Seek, SeenAttributes, Sought, Step};
 use cairn_core_types::name;
 use fuser::asynchronous::{OpenResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo};
 
 use super::FileSystem;
-use super::errno::errno;
-use super::names::EntryName;
-use super::pages::Occasion;
+use super::errno::{errno, errno_of};
 use super::requests::ClientResult;
 use crate::files::is_missing;
 use crate::{CommitMode, locked};
@@ -125,7 +124,7 @@ impl FileSystem {
     ) -> Result<bool> {
         // A write-back mount answers the separate requests from its delegations.
         let is_supported = self.masters.support_containers() && self.mode != CommitMode::WriteBack;
-        let Some(path) = self.unambiguous_path(context, number).filter(|_| is_supported) else {
+        let Some(path) = self.call(context).unambiguous_path(number.0).filter(|_| is_supported) else {
             return Ok(false);
         };
         let request = MasterRequest::OpenDirectory { path, directory: self.file(number), limit: PAGE };
@@ -150,22 +149,21 @@ impl FileSystem {
                 self.fetch_attributes(context, number, None).await?;
             }
             // Fetch the first page now: it checks read permission, and most callers go on to read it.
-            let (checked, page) = tokio::join!(
-                self.check_directory(context, number),
-                self.page(context, number, &mut open, None)
-            );
-            checked?;
+            let call = self.call(context);
+            let (checked, page) =
+                tokio::join!(call.check_directory(number.0), self.page(context, number, &mut open, None));
+            checked.map_err(errno_of)?;
             match page? {
                 Ok(()) => open.unread = true,
                 Err(error) if !is_missing(&error) => return Err(errno(&error)),
                 // A deleted directory can still be opened as a working directory.
                 Err(_) => {
-                    self.check_deleted_handle(context, number)?;
-                    self.require_fresh_walk(context, number)?;
+                    call.check_deleted_handle(number.0).map_err(errno_of)?;
+                    call.require_fresh_walk(number.0).map_err(errno_of)?;
                 }
             }
         }
-        self.stale.clear(context.pid());
+        self.call(context).on_call_finished();
         let handle = self.files.handle();
         locked(&self.directories).insert(handle, Arc::new(tokio::sync::Mutex::new(open)));
         locked(&self.nodes).opened(number.0);
@@ -199,17 +197,22 @@ impl FileSystem {
         }
     }
 
-    /// Looks up a listed name again. Returns `None` if it has been removed.
-    async fn current_entry(
+    /// Passes one entry to `add`, and returns false if the buffer is full. With `plus`, which has the age of the
+    /// entry's page, the kernel counts the entry as a lookup.
+    async fn list_entry(
         &self,
         context: &RequestContext,
-        name: EntryName<'_>,
-    ) -> Result<Option<FileStatus>> {
-        match self.status(context, MasterRequest::Stat { path: self.child(name)? }).await? {
-            Ok(status) => Ok(Some(status)),
-            Err(error) if is_missing(&error) => Ok(None),
-            Err(error) => Err(errno(&error)),
-        }
+        directory: INodeNo,
+        status: &FileStatus,
+        plus: Option<Option<AsOf>>,
+        add: impl FnOnce(Entry) -> bool + Send,
+    ) -> Result<bool> {
+        let Some(as_of) = plus else {
+            let known = self.caches().attributes_of(status).await;
+            return Ok(add(Entry { number: status.node.0, known, is_old: true }));
+        };
+        let age = PageAge { names: as_of.map_or(0, |as_of| as_of.names), is_old: self.is_old(as_of) };
+        self.call(context).add_listed(directory.0, status, age, add).await.map_err(errno_of)
     }
 
     /// Calls `add` with each entry from `offset` onwards, until it reports that the buffer is full. The first
@@ -221,7 +224,7 @@ impl FileSystem {
         handle: FileHandle,
         offset: u64,
         is_plus: bool,
-        mut add: impl FnMut(Listed<'_>) -> bool,
+        mut add: impl FnMut(Listed<'_>) -> bool + Send,
     ) -> Result<()> {
         let directory = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::ESTALE)?;
         let (known, parent) = {
@@ -255,57 +258,18 @@ impl FileSystem {
                 Step::Ask(after) => after,
                 Step::Entries(entries) => {
                     for (position, status) in entries {
-                        let name = &*status.path;
-                        let current;
-                        let version = as_of.map_or(0, |as_of| as_of.names);
-                        let is_contradicted = is_plus
-                            && locked(&self.nodes).contradicts(status.node.0, (number.0, name), version);
-                        let status = if is_contradicted {
-                            current = self.current_entry(context, EntryName { parent: number, name }).await?;
-                            let Some(current) = &current else {
-                                cursor = *position;
-                                continue;
-                            };
-                            current
-                        } else {
-                            status
+                        let name = name::unescape(&status.path);
+                        let offset = offsets.after(*position, &status.path);
+                        let add_entry = |Entry { number, known, is_old }| {
+                            has_entries = true;
+                            add(Listed { offset, name: OsStr::from_bytes(&name), number, known, is_old })
                         };
-                        let entry_number = status.node.0;
-                        self.acls.record(status, false);
-                        let seen = SeenAttributes::of(status, self.owners.of(status).await);
-                        let known = if is_plus {
-                            self.refresh_cache(entry_number, seen, Occasion::Stat).await
-                        } else {
-                            seen
-                        };
-                        let is_old = self.is_length_provisional(entry_number, &known)
-                            || !is_contradicted && self.is_old(as_of);
-                        // The kernel authorizes calls with what it gets here, so an old page must not undo a `chown`.
-                        let known = match self.known(entry_number).filter(|_| is_old) {
-                            Some(SeenAttributes { mode, owner, .. }) => {
-                                SeenAttributes { mode, owner, ..known }
-                            }
-                            None => known,
-                        };
-                        let bytes = name::unescape(name);
-                        let next = offsets.after(*position, name);
-                        if !add(Listed {
-                            offset: next,
-                            name: OsStr::from_bytes(&bytes),
-                            number: entry_number,
-                            known,
-                            is_old,
-                        }) {
+                        let plus = is_plus.then_some(as_of);
+                        if !self.list_entry(context, number, status, plus, add_entry).await? {
                             return Ok(());
                         }
-                        locked(&self.recent_names).record(number.0, next, name);
-                        match (is_plus, is_old) {
-                            (true, true) => self.names().found_in_listing(entry_number, number.0, name, seen),
-                            (true, false) => drop(self.names().found(entry_number, number.0, name, seen)),
-                            (false, _) => {}
-                        }
+                        locked(&self.recent_names).record(number.0, offset, &status.path);
                         cursor = *position;
-                        has_entries = true;
                     }
                     continue;
                 }

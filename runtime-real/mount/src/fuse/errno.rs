@@ -4,8 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, FileId, MasterError};
 use cairn_core_mount::SeenAttributes;
+pub(super) use cairn_core_mount::calls::is_in_snapshot;
+use cairn_core_mount::calls::{Entry, Failure};
 use cairn_core_types::message::FileKind;
-use fuser::asynchronous::EntryResponse;
+use fuser::asynchronous::{EntryResponse, RequestContext};
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo};
 
 use super::FileSystem;
@@ -28,6 +30,27 @@ pub(super) fn errno(error: &ClientError) -> Errno {
     Errno::from_i32(errno)
 }
 
+/// Maps the failure of a call to an errno.
+pub(super) fn errno_of(failure: Failure) -> Errno {
+    match failure {
+        Failure::Cluster(error) => errno(&error),
+        Failure::Unstored(cause) => match io_errno(errno_of(*cause)) {
+            // The kernel would repeat the call.
+            Errno::ESTALE => Errno::EIO,
+            other => other,
+        },
+        Failure::Stale => Errno::ESTALE,
+        Failure::NotFound => Errno::ENOENT,
+        Failure::Denied => Errno::EACCES,
+        Failure::ReadOnly => Errno::EROFS,
+        Failure::CrossDevice => Errno::EXDEV,
+        Failure::Unsupported => Errno::EINVAL,
+        Failure::NoSpace => Errno::ENOSPC,
+        Failure::Interrupted => Errno::EINTR,
+        Failure::Unavailable => Errno::EIO,
+    }
+}
+
 /// Maps an errno to one that `read`, `write`, `fsync` and `close` may return. Their callers do not expect
 /// name or permission errors.
 pub(super) fn io_errno(error: Errno) -> Errno {
@@ -39,11 +62,6 @@ pub(super) fn io_errno(error: Errno) -> Errno {
             Errno::EIO
         }
     }
-}
-
-/// Returns whether a file is in a snapshot, or is a list of snapshots.
-pub(super) fn is_in_snapshot(file: FileId) -> bool {
-    file.of_present() != file
 }
 
 pub(super) fn file_type(known: &SeenAttributes) -> FileType {
@@ -111,22 +129,31 @@ pub(super) fn major_minor(device: u32) -> (u32, u32) {
 }
 
 impl FileSystem {
-    /// Converts attributes for a reply to the kernel.
+    /// Returns the errno for a rejected request that named these files by id.
+    pub(super) fn errno_for(&self, context: &RequestContext, error: &ClientError, files: &[FileId]) -> Errno {
+        errno_of(self.call(context).failure_for(error.clone(), files))
+    }
+
+    /// Converts attributes for a reply that the kernel always accepts.
     pub(super) fn file_attr(&self, number: u64, known: &SeenAttributes) -> FileAttr {
         locked(&self.nodes).on_attributes_reported(number);
+        self.convert_attributes(number, known)
+    }
+
+    pub(super) fn convert_attributes(&self, number: u64, known: &SeenAttributes) -> FileAttr {
         attributes(number, known, locked(&self.access_times).get(&number).copied())
     }
 
     /// Builds the reply to a lookup. An entry that may be outdated gets a TTL of zero, so the kernel
     /// revalidates it before use.
-    pub(super) fn entry(&self, number: u64, known: &SeenAttributes, is_old: bool) -> EntryResponse {
+    pub(super) fn entry(&self, Entry { number, known, is_old }: Entry) -> EntryResponse {
         let entry_ttl = if is_old { Duration::ZERO } else { self.timeouts.entries };
         // A file in a snapshot shows an `st_ino` that differs from its inode number, and only `getattr` can
         // report that.
         let is_uncached = is_old || is_in_snapshot(FileId(number));
         let attribute_ttl = if is_uncached { Duration::ZERO } else { self.timeouts.attributes };
         // Inode numbers are never reused, not even by another cluster.
-        EntryResponse::new(attribute_ttl, entry_ttl, self.file_attr(number, known), Generation(0))
+        EntryResponse::new(attribute_ttl, entry_ttl, self.convert_attributes(number, &known), Generation(0))
     }
 }
 

@@ -1,16 +1,14 @@
 //! Lookups of `.` and `..`. The kernel sends them when `open_by_handle_at` names an inode that it no longer caches.
 
 use cairn_client::{FileStatus, MasterRequest};
-use cairn_core_mount::{ROOT, SeenAttributes};
+use cairn_core_mount::ROOT;
 use fuser::asynchronous::{EntryResponse, RequestContext, Result};
 use fuser::{Errno, INodeNo};
 
 use super::FileSystem;
 use super::errno::errno;
-use super::pages::Occasion;
-use super::stale::is_opening_by_handle;
+use crate::CommitMode;
 use crate::files::is_missing;
-use crate::{CommitMode, locked};
 
 impl FileSystem {
     /// Looks up an inode by its number.
@@ -20,7 +18,7 @@ impl FileSystem {
         number: INodeNo,
     ) -> Result<EntryResponse> {
         let status = self.status_in_mount(context, number).await?;
-        Ok(self.found_by_number(number.0, &status).await)
+        Ok(self.entry(self.call(context).record_unnamed_entry(number.0, &status).await))
     }
 
     /// Looks up the parent of a directory.
@@ -37,14 +35,7 @@ impl FileSystem {
         let path = if parent_path.is_empty() { "/" } else { parent_path }.to_owned();
         let status = self.existing(context, MasterRequest::Stat { path }).await?;
         let parent = if status.node == self.file(INodeNo(ROOT)) { ROOT } else { status.node.0 };
-        Ok(self.found_by_number(parent, &status).await)
-    }
-
-    /// Fails if a deleted file is being opened by its handle. The kernel does not look up an inode that it caches, and the
-    /// cluster keeps the file for a while. As on a local disk, the handle works while a program here has the file open.
-    pub(super) fn check_deleted_handle(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
-        let is_open = locked(&self.nodes).handles(number.0) > 0;
-        if !is_open && is_opening_by_handle(context.pid()) { Err(Errno::ESTALE) } else { Ok(()) }
+        Ok(self.entry(self.call(context).record_unnamed_entry(parent, &status).await))
     }
 
     /// Returns the status of an inode that still has a name below the mounted directory. A handle may come from another mount.
@@ -72,14 +63,5 @@ impl FileSystem {
         self.await_result(context, cluster.file_status(request))
             .await?
             .map_err(|error| if is_missing(&error) { Errno::ESTALE } else { errno(&error) })
-    }
-
-    async fn found_by_number(&self, number: u64, status: &FileStatus) -> EntryResponse {
-        self.acls.record(status, true);
-        let seen = SeenAttributes::of(status, self.owners.of(status).await);
-        locked(&self.nodes).found_without_name(number, seen);
-        let known =
-            self.refresh_cache(number, self.record_status(number, status).await, Occasion::Stat).await;
-        self.entry(number, &known, true)
     }
 }

@@ -46,7 +46,7 @@ impl FileSystem {
     pub(super) fn read_now(&self, handle: FileHandle, offset: u64, size: u32) -> Option<Bytes> {
         let handle = self.files.at(handle.0)?;
         self.just_opened.read(handle.file.number);
-        self.read_cached(&handle, offset, size as usize)
+        self.caches().read_cached(&handle, offset, size as usize)
     }
 
     pub(super) fn getattr_now(&self, request: &Request, number: INodeNo) -> Option<(Duration, FileAttr)> {

@@ -108,7 +108,7 @@ impl FileSystem {
         if lock.kind != LockKind::Free {
             // The page cache may predate what other clients wrote under their locks.
             let seen = self.fetch_attributes(context, number, Some(id)).await?;
-            self.refresh_cache(number.0, seen, Occasion::Lock).await;
+            self.caches().refresh(number.0, seen, Occasion::Lock).await;
         }
         Ok(())
     }

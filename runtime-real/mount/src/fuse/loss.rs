@@ -28,7 +28,7 @@ impl FileSystem {
             // During a handover, no process would answer the requests for which an invalidation can wait.
             for number in self.rescuer.take_spoiled().into_iter().filter(|_| !self.calls.is_draining()) {
                 let file_system = self.clone();
-                tokio::spawn(async move { file_system.invalidate_pages(number, 0, None).await });
+                tokio::spawn(async move { file_system.caches().invalidate_pages(number, 0, None).await });
             }
         }
     }

@@ -17,18 +17,17 @@ mod loss;
 mod names;
 mod opening;
 mod pages;
-mod paths;
 mod permissions;
 mod prefetch;
 mod privileges;
 mod replay;
 mod requests;
 mod rights;
+mod runtime;
 mod saved_state;
 mod session;
 mod set_id;
 mod space;
-mod stale;
 mod system_calls;
 mod waiting;
 mod xattrs;
@@ -40,6 +39,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use cairn_client::{FileId, FileStatus, current_identity};
+use cairn_core_mount::calls::StaleReplies;
 use cairn_core_mount::{Nodes, RecentNames, SeenAttributes};
 use cairn_core_types::time::Span;
 use fuser::{INodeNo, Notifier};
@@ -51,7 +51,6 @@ use crate::owners::Owners;
 use crate::rescuer::Rescuer;
 use crate::write_path::Writes;
 use crate::{CacheTimeouts, CommitMode, Masters, MountOptions, process, rescue};
-use acls::AclCache;
 use directories::Directory;
 use dispatch::Calls;
 use flush_interrupts::Flushes;
@@ -61,7 +60,6 @@ use prefetch::Prefetching;
 pub(crate) use replay::InheritedConnection;
 use requests::ServedUsers;
 pub(crate) use session::{Unmounter, mount_in_namespace};
-use stale::StaleReplies;
 use waiting::Waiting;
 
 /// What the kernel does on this connection. An earlier release may have negotiated it.
@@ -78,6 +76,8 @@ struct KernelFeatures {
 pub(crate) struct FileSystem {
     masters: Arc<Masters>,
     served_users: ServedUsers,
+    /// All data is read and written as root, which no later change of permissions affects.
+    acts_as_root: bool,
     allows_id_mapping: bool,
     kernel_features: OnceLock<KernelFeatures>,
     uses_trash: bool,
@@ -89,15 +89,14 @@ pub(crate) struct FileSystem {
     files: Arc<Files>,
     locks: Arc<Locks>,
     holds: Arc<Holds>,
-    acls: AclCache,
     /// The access times that programs have set, by inode.
     access_times: Mutex<HashMap<u64, SystemTime>>,
     directories: Mutex<HashMap<u64, Directory>>,
     recent_names: Mutex<RecentNames>,
     /// The number of namespace changes made through this mount.
     changes: AtomicU64,
-    stale: StaleReplies,
-    /// The start of the clock by which cached names expire.
+    stale: Mutex<StaleReplies>,
+    /// The start of the clock by which caches expire.
     started: std::time::Instant,
     pages: Pages,
     prefetching: Arc<Prefetching>,
@@ -133,6 +132,7 @@ impl FileSystem {
         };
         let mut nodes = Nodes::new(&root.path, known);
         nodes.set_entry_timeout(Span(options.timeouts.entries.as_nanos() as u64));
+        nodes.record_first_acls(cairn_core_mount::ROOT, root);
         let nodes = Arc::new(Mutex::new(nodes));
         let writes = masters.writes.clone();
         let files = Arc::new(Files::new(writes.clone()));
@@ -141,6 +141,8 @@ impl FileSystem {
         let rescuer =
             Arc::new(Rescuer::new(masters.clone(), files.clone(), nodes.clone(), at.to_owned(), parents));
         FileSystem {
+            acts_as_root: masters.cluster.identity().user == "root",
+            holds: Arc::new(Holds::new(masters.cluster.clone(), files.clone())),
             masters,
             served_users,
             allows_id_mapping: options.allows_id_mapping.unwrap_or_else(process::sees_all_threads),
@@ -151,15 +153,13 @@ impl FileSystem {
             writes,
             rescuer,
             nodes,
-            holds: Arc::new(Holds::new(files.clone())),
-            acls: AclCache::default(),
             access_times: Mutex::default(),
             files,
             locks,
             directories: Mutex::default(),
             recent_names: Mutex::default(),
             changes: AtomicU64::new(0),
-            stale: StaleReplies::default(),
+            stale: Mutex::default(),
             started: std::time::Instant::now(),
             pages: Pages::default(),
             prefetching: Arc::default(),

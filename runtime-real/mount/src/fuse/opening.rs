@@ -5,19 +5,17 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use cairn_client::{FileStatus, MasterRequest};
-use cairn_core_mount::SeenAttributes;
+use cairn_core_mount::calls::{Entry, EntryName, Opening, allows, is_privileged};
 use cairn_core_mount::write_path::{FileCall, Reply, StoredGrowth};
 use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
 
 use super::FileSystem;
-use super::errno::{io_errno, is_in_snapshot};
+use super::errno::{errno_of, io_errno, is_in_snapshot};
 use super::immediate::if_ready;
-use super::names::EntryName;
 use super::pages::Occasion;
-use super::permissions::allows;
-use super::privileges::is_privileged;
+use super::permissions::permission_bits;
 use crate::files::{Handle, OpenMode, OpenRequest};
 use crate::{CommitMode, locked};
 
@@ -103,27 +101,13 @@ impl FileSystem {
         flags: OpenFlags,
     ) -> Result<OpenResponse> {
         let since = self.begin_open(number.0, context.pid(), open_mode_of(flags).writes);
-        self.try_settle_attributes(context, number).await?;
-        let stored_growth = self.writes.state().stored_growth();
-        let status = match self.status_by_route(context, number).await? {
-            Some(status) => status,
-            None => self.status_of(context, number).await?,
-        };
-        self.stale.clear(context.pid());
-        if status.names == 0 {
-            self.check_deleted_handle(context, number)?;
-        }
-        let mut required_access = required_access(flags);
-        // Executing needs no read permission, but the master would refuse the reads of any user but root.
-        if required_access.contains(AccessFlags::X_OK) && self.acts_as_root() {
-            required_access.remove(AccessFlags::R_OK);
-        }
-        self.check_access(context, &status, required_access).await?;
-        let seen = self.record_status(number.0, &status).await;
+        let needs = permission_bits(required_access(flags));
+        let Opening { status, seen, stored_growth } =
+            self.call(context).prepare_open(number.0, needs).await.map_err(errno_of)?;
         let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
         self.record_open(&handle);
         // Close-to-open consistency: an open sees what other clients have written.
-        let known = self.refresh_cache(number.0, seen, Occasion::Open).await;
+        let known = self.caches().refresh(number.0, seen, Occasion::Open).await;
         self.just_opened.opened(number.0, since, known);
         Ok(opened(handle.id, handle.open_mode))
     }
@@ -138,7 +122,7 @@ impl FileSystem {
         let stored_growth = self.writes.state().stored_growth();
         let since = Instant::now();
         let (status, is_new) = self.make_or_find(context, name, mode, flags).await?;
-        self.stale.clear(context.pid());
+        self.call(context).on_call_finished();
         let number = status.node.0;
         let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
         if !is_new && flags.0 & libc::O_TRUNC != 0 {
@@ -150,15 +134,15 @@ impl FileSystem {
         if is_new && handle.open_mode.writes && self.mode != CommitMode::Sync {
             self.writes.step(|path| path.begin_deferral(status.node, handle.opener.clone()));
         }
-        self.record_entry(name, &status).await;
+        self.record_entry(context, name, &status).await;
         self.record_open(&handle);
         let known =
-            self.refresh_cache(number, self.record_status(number, &status).await, Occasion::Open).await;
+            self.caches().refresh(number, self.record_status(number, &status).await, Occasion::Open).await;
         // The length after an append is only known once it is stored.
         if is_new && !handle.open_mode.is_direct {
             self.record_creation(number, context.pid(), since);
         }
-        Ok((self.entry(number, &known, false), opened(handle.id, handle.open_mode)))
+        Ok((self.entry(Entry { number, known, is_old: false }), opened(handle.id, handle.open_mode)))
     }
 
     /// Handles `O_TMPFILE`.
@@ -176,24 +160,20 @@ impl FileSystem {
             return Err(Errno::EOPNOTSUPP);
         }
         self.check_fence()?;
-        self.check_directory(context, parent).await?;
+        self.call(context).check_directory(parent.0).await.map_err(errno_of)?;
         let directory = self.path(parent)?;
         let options = self.masters.cluster.storage();
         let stored_growth = self.writes.state().stored_growth();
         let created = self.status(context, MasterRequest::MakeUnnamed { directory, mode, options }).await?;
         let status = created.map_err(|error| self.errno_for(context, &error, &[self.file(parent)]))?;
-        self.stale.clear(context.pid());
+        self.call(context).on_call_finished();
         let number = status.node.0;
-        let known = SeenAttributes::of(&status, self.owners.of(&status).await);
         let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
         self.keep_creators_access(context, &status, handle.id).await?;
-        self.acls.record(&status, true);
-        let mut nodes = self.names();
         // The kernel counts this as a lookup, although there is no name.
-        nodes.found_without_name(number, known);
-        nodes.opened(number);
-        drop(nodes);
-        Ok((self.entry(number, &known, false), opened(handle.id, handle.open_mode)))
+        let known = self.call(context).record_unnamed_entry(number, &status).await.known;
+        locked(&self.nodes).opened(number);
+        Ok((self.entry(Entry { number, known, is_old: false }), opened(handle.id, handle.open_mode)))
     }
 
     /// A program may read the file that it has just created, whatever the mode.
@@ -223,14 +203,16 @@ impl FileSystem {
                 Err(Errno::EEXIST) if flags.0 & libc::O_EXCL == 0 => {}
                 created => return Ok((created?, true)),
             }
-            match self.stat_entry(context, name).await {
+            match self.call(context).stat_entry(name).await.map_err(errno_of) {
                 Ok(status) if status.directory => return Err(Errno::EISDIR),
                 // The kernel has to follow links itself.
                 Ok(status) if status.kind != FileKind::Regular => break,
                 Ok(status) => {
-                    let cluster = self.cluster(context).await;
+                    let caller = self.cluster(context).await.identity();
                     // The kernel has checked only the directory, and checks the file when it retries.
-                    if is_privileged(&cluster) && !allows(&cluster, &status, required_access(flags)) {
+                    if is_privileged(&caller)
+                        && !allows(&caller, &status, permission_bits(required_access(flags)))
+                    {
                         break;
                     }
                     self.check_access(context, &status, required_access(flags)).await?;

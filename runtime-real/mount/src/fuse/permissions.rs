@@ -2,15 +2,13 @@
 
 use cairn_client::{ClientError, Cluster, FileStatus, MasterError, MasterRequest};
 use cairn_core_mount::SeenAttributes;
+use cairn_core_mount::calls::EntryName;
 use cairn_core_mount::write_path::AttributeChanges;
-use cairn_core_types::access::Privilege;
 use fuser::asynchronous::{RequestContext, Result};
 use fuser::{AccessFlags, Errno, INodeNo};
 
 use super::FileSystem;
-use super::errno::{errno, is_in_snapshot};
-use super::names::EntryName;
-use super::privileges::is_privileged;
+use super::errno::{errno, errno_of};
 use super::requests::ServedUsers;
 use crate::locked;
 
@@ -18,16 +16,8 @@ pub(super) fn is_root(cluster: &Cluster) -> bool {
     cluster.identity().user == "root"
 }
 
-/// Returns whether a file's mode and ACL give a user and its real groups an access.
-pub(super) fn allows(cluster: &Cluster, status: &FileStatus, requested: AccessFlags) -> bool {
-    let identity = cluster.identity();
-    let needs = requested.bits() as u16 & 7;
-    let is_allowed = match Privilege::real_groups(&identity.groups) {
-        // In a secure cluster, only the master knows a user's groups.
-        [] => status.permissions().could_allow(&identity.user, needs),
-        groups => status.permissions().allows(&identity.user, groups, needs),
-    };
-    is_allowed && !(requested.contains(AccessFlags::W_OK) && status.write_access.is_denied)
+pub(super) fn permission_bits(requested: AccessFlags) -> u16 {
+    requested.bits() as u16 & 7
 }
 
 impl FileSystem {
@@ -36,14 +26,9 @@ impl FileSystem {
         matches!(self.served_users, ServedUsers::AllUsers)
     }
 
-    /// Returns whether all data is read and written as root, which no later change of permissions affects.
-    pub(super) fn acts_as_root(&self) -> bool {
-        is_root(&self.masters.cluster)
-    }
-
     /// Returns the handle through which to access a file that `opener` was allowed to open.
     pub(super) fn data_cluster(&self, opener: Cluster) -> Cluster {
-        if self.acts_as_root() { self.masters.cluster.clone() } else { opener }
+        if self.acts_as_root { self.masters.cluster.clone() } else { opener }
     }
 
     /// Returns whether these changes could take a permission away from a program that has a file open.
@@ -63,7 +48,7 @@ impl FileSystem {
     pub(super) async fn hold_open_files(&self, context: &RequestContext, number: INodeNo) -> Result<()> {
         let is_directory = locked(&self.nodes).known(number.0).is_some_and(|known| known.directory);
         let is_affected = is_directory || self.files.has_handles(number.0);
-        if !is_affected || self.acts_as_root() || !self.masters.support_all_features() {
+        if !is_affected || self.acts_as_root || !self.masters.support_all_features() {
             return Ok(());
         }
         match self.await_result(context, self.holds.hold_all()).await? {
@@ -80,15 +65,7 @@ impl FileSystem {
         status: &FileStatus,
         requested: AccessFlags,
     ) -> Result<()> {
-        if requested.contains(AccessFlags::W_OK) && is_in_snapshot(status.node) {
-            return Err(Errno::EROFS);
-        }
-        let cluster = self.cluster(context).await;
-        match allows(&cluster, status, requested) {
-            true => Ok(()),
-            false if is_privileged(&cluster) => self.confirm_access(status).await,
-            false => Err(Errno::EACCES),
-        }
+        self.call(context).check_access(status, permission_bits(requested)).await.map_err(errno_of)
     }
 
     /// Handles `access`.
@@ -113,7 +90,9 @@ impl FileSystem {
             });
         }
         if requested.contains(AccessFlags::X_OK) && status.directory {
-            probes.push(MasterRequest::Stat { path: self.child(EntryName { parent: number, name: "-" })? });
+            probes.push(MasterRequest::Stat {
+                path: self.caches().child(EntryName { parent: number.0, name: "-" }).map_err(errno_of)?,
+            });
         }
         for probe in probes {
             if let Err(ClientError::Master(MasterError::PermissionDenied { .. })) =

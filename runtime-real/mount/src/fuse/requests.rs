@@ -3,18 +3,18 @@
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use cairn_client::{ClientError, Cluster, ClusterStatus, FileStatus, MasterReply, MasterRequest, Reason};
+use cairn_client::{ClientError, Cluster, ClusterStatus, FileStatus, MasterReply, MasterRequest};
+use cairn_core_mount::calls::{self, Runtime};
 use cairn_core_mount::write_path::{FileCall, Reply, Target};
 use cairn_core_types::access::Privilege;
+use fuser::Owner;
 use fuser::asynchronous::{RequestContext, Result};
-use fuser::{Errno, Owner};
 
 use super::FileSystem;
-use super::errno::errno;
+use super::errno::{errno, errno_of};
 use crate::process::Credentials;
 
-/// The timeout for the root's attributes and for `statfs`: `df` queries all mounts and must not hang.
-pub(super) const FAST_FAIL_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const FAST_FAIL_TIMEOUT: Duration = Duration::from_nanos(calls::FAST_FAIL_TIMEOUT.0);
 
 pub(super) type ClientResult<T> = std::result::Result<T, ClientError>;
 
@@ -144,26 +144,10 @@ impl FileSystem {
     }
 
     pub(super) async fn with_errno<T>(&self, result: ClientResult<T>) -> Result<T> {
-        let error = match result {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
-        // A program that learns of a loss must find the data in the rescue directory.
-        self.rescuer.save_losses().await;
-        Err(if self.is_full(&error).await { Errno::ENOSPC } else { errno(&error) })
-    }
-
-    /// Returns whether the error was caused by a full cluster.
-    async fn is_full(&self, error: &ClientError) -> bool {
-        if error.reason() != Some(Reason::NotEnoughServers) {
-            return false;
+        match result {
+            Ok(value) => Ok(value),
+            Err(error) => Err(errno_of(self.explain_data_error(error).await)),
         }
-        let Ok(Ok(status)) = tokio::time::timeout(FAST_FAIL_TIMEOUT, self.masters.cluster.status()).await
-        else {
-            return false;
-        };
-        let live = status.servers.iter().filter(|server| server.live && !server.draining).count();
-        live > 0 && live >= usize::from(status.quorum)
     }
 
     /// Returns the cluster's status.

@@ -5,6 +5,7 @@
 
 use cairn_client::{Cluster, FileStatus};
 use cairn_core_mount::SeenAttributes;
+use cairn_core_mount::calls::allows;
 use cairn_core_types::access::Privilege;
 use cairn_core_types::access::acl::{self, SET_GROUP_ID, STICKY};
 use cairn_core_types::message::FileKind;
@@ -13,7 +14,7 @@ use fuser::{AccessFlags, Errno, INodeNo, TimeOrNow};
 use rustix::thread::CapabilitySet;
 
 use super::FileSystem;
-use super::permissions::allows;
+use super::permissions::permission_bits;
 use super::privileges::is_privileged;
 use super::requests::caller_of;
 use super::system_calls::SystemCall;
@@ -36,7 +37,9 @@ pub(super) enum Right {
 impl Right {
     /// Applies the rules of Linux.
     fn check(self, caller: &Cluster, capabilities: CapabilitySet, status: &FileStatus) -> Result<()> {
-        let may = |access, capability| allows(caller, status, access) || capabilities.intersects(capability);
+        let may = |access, capability| {
+            allows(&caller.identity(), status, permission_bits(access)) || capabilities.intersects(capability)
+        };
         let may_write = may(AccessFlags::W_OK, CapabilitySet::DAC_OVERRIDE);
         let is_owner = status.owner == caller.identity().user || capabilities.contains(CapabilitySet::FOWNER);
         let (is_allowed, denial) = match self {
@@ -189,10 +192,10 @@ impl FileSystem {
         number: INodeNo,
         current: &SeenAttributes,
     ) -> Result<CapabilitySet> {
-        self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
+        self.caches().invalidate_attributes(number.0).await;
         let thread = context.pid();
         let descriptor = SystemCall::of(thread).and_then(|call| call.descriptor_for_attributes());
-        let is_final = descriptor.is_some() || self.stale.is_retry(thread, self.file(number));
+        let is_final = descriptor.is_some() || self.call(context).is_retry(self.file(number));
         // Only the kernel knows who the caller is under an ID mapping.
         if !is_final || self.kernel_features().maps_ids && process::may_map_ids(thread, descriptor) {
             return Err(Errno::ESTALE);

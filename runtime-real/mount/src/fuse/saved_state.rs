@@ -56,7 +56,7 @@ impl FileSystem {
         }
         let access_times =
             locked(&self.access_times).iter().map(|(number, at)| (*number, UnixNs::from(*at))).collect();
-        let nodes = self.names().save();
+        let nodes = self.caches().names().save();
         SavedMount { nodes, files, directories, access_times, locks, locking_handles, holders, lock_waits }
     }
 
@@ -79,13 +79,13 @@ impl FileSystem {
             }
             return Ok(Vec::new());
         };
-        self.names().restore(saved.nodes);
+        self.caches().names().restore(saved.nodes);
         locked(&self.access_times)
             .extend(saved.access_times.into_iter().map(|(number, at)| (number, SystemTime::from(at))));
         locked(&self.directories).extend(saved.directories.into_iter().map(|(handle, listing)| {
             (handle, Arc::new(tokio::sync::Mutex::new(OpenDirectory::resumed(listing))))
         }));
-        self.holds.restore(&self.masters.cluster, saved.holders).await;
+        self.holds.restore(saved.holders).await;
         let unlocked: HashSet<FileId> = self.locks.restore(saved.locks, saved.locking_handles).await?;
 
         let mut by_inode: BTreeMap<u64, Vec<SavedFile>> = BTreeMap::new();

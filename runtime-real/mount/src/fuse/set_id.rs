@@ -89,7 +89,7 @@ impl FileSystem {
             let result = self.await_result(context, cluster.file_status(requested.request(file))).await?;
             self.record_status(number.0, &result.map_err(|error| self.errno_for(context, &error, &[file]))?)
                 .await;
-            self.notify(Box::new(move |notifier| notifier.inval_inode(number, -1, 0))).await;
+            self.caches().invalidate_attributes(number.0).await;
         }
         Ok(())
     }

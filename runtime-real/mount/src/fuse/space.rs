@@ -102,7 +102,7 @@ impl FileSystem {
             if zeroes { Resize::Hole { offset, end, may_extend: !keeps_size } } else { Resize::AtLeast(end) };
         let call = FileCall::Resize(resize, self.masters.cluster.now());
         self.file_call(context, handle.target(context.pid()), call).await.map_err(io_errno)?;
-        self.notify_from_cache(number).await;
+        self.caches().refresh_from_cache(number).await;
         Ok(())
     }
 }

@@ -3,9 +3,11 @@
 //! A request does not say that. But an overlay or another stacked file system opens, lists and changes files in the middle of unrelated
 //! calls, and the kernel repeats only calls by path after `ESTALE`.
 
+use std::time::Duration;
+
+use cairn_core_mount::calls::SystemCallKind;
 use libc::c_long;
 
-use super::stale::system_call;
 use crate::process;
 
 /// Lists the numbers of calls: those of all architectures, and then those that only x86-64 has.
@@ -16,7 +18,7 @@ macro_rules! calls {
 }
 
 const OPENS_BY_PATH: &[c_long] = calls![
-    libc::SYS_openat, libc::SYS_openat2, libc::SYS_open_by_handle_at, libc::SYS_execve, libc::SYS_execveat, libc::SYS_io_uring_enter;
+    libc::SYS_openat, libc::SYS_openat2, libc::SYS_execve, libc::SYS_execveat, libc::SYS_io_uring_enter;
     libc::SYS_open, libc::SYS_creat
 ];
 // A 64-bit program can also call the 32-bit ABI. The plain numbers are from that, so that it cannot disguise these calls.
@@ -27,6 +29,10 @@ const XATTR_LISTINGS: &[c_long] =
 const ON_ATTRIBUTES_OF_A_DESCRIPTOR: &[c_long] =
     &[libc::SYS_fchmod, libc::SYS_fchown, libc::SYS_fgetxattr, libc::SYS_fsetxattr, libc::SYS_fremovexattr];
 const SYS_LISTXATTRAT: c_long = 465;
+const CREATES_NAME: &[c_long] = calls![
+    libc::SYS_mkdirat, libc::SYS_mknodat, libc::SYS_symlinkat, libc::SYS_linkat, libc::SYS_bind;
+    libc::SYS_mkdir, libc::SYS_mknod, libc::SYS_symlink, libc::SYS_link
+];
 /// Calls of the x32 ABI have this bit in their numbers.
 const X32_BIT: c_long = 1 << 30;
 
@@ -74,11 +80,28 @@ impl SystemCall {
     }
 }
 
-/// Returns whether a thread opens a file that it has not reached by a path. The kernel would not repeat that after `ESTALE`.
-pub(super) fn opens_without_a_path(thread: u32) -> bool {
-    match SystemCall::of(thread) {
-        Some(call) => !OPENS_BY_PATH.contains(&call.number),
-        None => process::is_kernel_thread(thread),
+/// Returns the number and the arguments of the system call in which a thread waits. Reading them needs the right to trace it.
+pub(super) fn system_call(thread: u32) -> Option<String> {
+    // The thread may not have gone to sleep yet. On a busy machine, it first has to wait for a processor.
+    for attempt in 0..200 {
+        let line = std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
+        if !line.starts_with("running") {
+            // A thread that waits in a page fault has the number -1.
+            return line.starts_with(|c: char| c.is_ascii_digit()).then_some(line);
+        }
+        if attempt < 100 { std::thread::yield_now() } else { std::thread::sleep(Duration::from_millis(1)) }
+    }
+    None
+}
+
+/// Returns what a thread's system call does.
+pub(super) fn kind_of(thread: u32) -> SystemCallKind {
+    match SystemCall::of(thread).map(|call| call.number) {
+        Some(libc::SYS_open_by_handle_at) => SystemCallKind::OpensHandle,
+        Some(number) if OPENS_BY_PATH.contains(&number) => SystemCallKind::OpensPath,
+        Some(number) if CREATES_NAME.contains(&number) => SystemCallKind::CreatesName,
+        None if !process::is_kernel_thread(thread) => SystemCallKind::Unknown,
+        _ => SystemCallKind::Other,
     }
 }
 

@@ -4,6 +4,7 @@
 use std::ffi::{OsStr, OsString};
 
 use cairn_client::{ClientError, Cluster, MasterError, MasterReply, MasterRequest};
+use cairn_core_mount::calls::is_gone;
 use cairn_core_types::message::Xattr;
 use fuser::asynchronous::{RequestContext, Result, SetAttr};
 use fuser::{Errno, INodeNo};
@@ -13,7 +14,6 @@ use super::FileSystem;
 use super::errno::is_in_snapshot;
 use super::privileges::is_privileged;
 use super::rights::{Right, as_owner};
-use super::stale::is_gone;
 use super::system_calls::SystemCall;
 use crate::files::is_missing;
 use crate::locked;

@@ -1,0 +1,83 @@
+//! Fetches a file's attributes and ACLs for the kernel.
+
+use alloc::sync::Arc;
+
+use cairn_core_types::message::{FileStatus, MasterRequest};
+
+use super::{Caches, Call, FAST_FAIL_TIMEOUT, Failure, Occasion, Result, Runtime, is_missing, status_in};
+use crate::{ROOT, SeenAttributes};
+
+/// The reply to a request for attributes.
+#[derive(Clone, Copy, Debug)]
+pub struct Attributes {
+    /// The attributes, including local writes.
+    pub known: SeenAttributes,
+    /// The kernel must not cache them.
+    pub is_provisional: bool,
+}
+
+impl<R: Runtime> Caches<'_, R> {
+    /// Converts a status from the master.
+    pub async fn attributes_of(&self, status: &FileStatus) -> SeenAttributes {
+        SeenAttributes::of(status, self.0.owner_ids(status).await)
+    }
+
+    /// Records a status from the master. Returns the latest known attributes.
+    pub async fn record_status(&self, number: u64, status: &FileStatus) -> SeenAttributes {
+        let seen = self.attributes_of(status).await;
+        let mut nodes = self.0.nodes();
+        let known = nodes.seen(number, seen);
+        nodes.record_acls(number, status);
+        known
+    }
+}
+
+impl<R: Runtime> Call<'_, R> {
+    /// Fetches a file's current attributes, without unsent changes.
+    pub async fn fetch_attributes(
+        &self,
+        number: u64,
+        handle: Option<Arc<R::Handle>>,
+    ) -> Result<SeenAttributes> {
+        // Use the opener's identity: a descriptor can be passed to a user who could not have opened the file.
+        let client = match handle.or_else(|| self.runtime.find_handle(number, |_| true)) {
+            Some(handle) => self.runtime.client_of(&handle),
+            None => self.runtime.caller(self.context).await,
+        };
+        let file = self.file(number);
+        let request = self.request_as(&client, MasterRequest::StatFile { file });
+        let response = match number {
+            ROOT => match self.caches().within(FAST_FAIL_TIMEOUT, request).await {
+                Some(response) => response?,
+                None => return self.runtime.nodes().known(ROOT).ok_or(Failure::Unavailable),
+            },
+            _ => request.await?,
+        };
+        match response.and_then(status_in) {
+            Ok(status) => Ok(self.caches().record_status(number, &status).await),
+            // Another client deleted or replaced it. An open file or a working directory keeps its last known
+            // attributes.
+            Err(error) if is_missing(&error) => {
+                let is_open = self.runtime.nodes().handles(number) > 0;
+                if !is_open && !self.is_retry(file) {
+                    return Err(Failure::Stale);
+                }
+                self.runtime.nodes().mark_unlinked(number).ok_or(Failure::Stale)
+            }
+            Err(error) => Err(Failure::Cluster(error)),
+        }
+    }
+
+    /// Serves a request for attributes, before which the kernel has dropped the file's cached ACLs.
+    pub async fn attributes(&self, number: u64, handle: Option<Arc<R::Handle>>) -> Result<Attributes> {
+        let caches = self.caches();
+        let ignored = caches.names().take_ignored_reply(number);
+        let seen = match ignored {
+            Some(seen) => seen,
+            None => self.fetch_attributes(number, handle).await?,
+        };
+        let known = caches.refresh(number, seen, Occasion::Stat).await;
+        self.runtime.nodes().on_reply(number, self.began);
+        Ok(Attributes { known, is_provisional: caches.is_length_provisional(number, &known) })
+    }
+}
