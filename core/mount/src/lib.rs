@@ -31,5 +31,5 @@ pub use holds::{HOLD_DELAY, HOLD_INTERVAL, Holds, OpenUse};
 pub use listing::{DOT_ENTRIES, Listing, Offsets, RecentNames, Seek, Sought, Step};
 pub use locks::{Locks, Owner, SavedLocks};
 pub use nodes::{Nodes, ROOT, Route, SavedNodes, SeenAttributes};
-pub use prefetch::{Batch, Miss, Prefetch, Prefetcher, locate_batch, read_batch};
+pub use prefetch::{Batch, Miss, Prefetch, Prefetcher};
 pub use write_buffer::{Overlay, WriteBuffer};

@@ -252,7 +252,7 @@ impl Batch {
 }
 
 /// Locates the small files of the directory at `path` that follow the name `after`.
-pub async fn locate_batch(
+async fn locate_batch(
     client: &impl Caller,
     path: String,
     after: Option<String>,
@@ -264,10 +264,7 @@ pub async fn locate_batch(
 }
 
 /// Reads the files that [`Prefetcher::select`] returned.
-pub async fn read_batch(
-    client: &impl Caller,
-    selected: SmallFiles,
-) -> Result<Vec<(FileId, Bytes)>, ClientError> {
+async fn read_batch(client: &impl Caller, selected: SmallFiles) -> Result<Vec<(FileId, Bytes)>, ClientError> {
     let SmallFiles { files, plan } = selected;
     let ClientResponse::Data(parts) = client.call(ClientRequest::Fetch(plan)).await? else {
         return Err(unexpected());

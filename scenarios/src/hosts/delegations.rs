@@ -168,7 +168,7 @@ impl Hosts {
         if master_attributes.is_empty() || self.unsettled.contains(&file) || self.torn.contains(&file) {
             return Ok(());
         }
-        match self.hosts[host].mount.refresh_attributes(target.file.0, false).await {
+        match self.hosts[host].mount.stat(target.file.0).await {
             Ok(attributes) if !master_attributes.contains(&(attributes.length, attributes.modified)) => {
                 Err(format!(
                     "a sync of {file:?} succeeded with {attributes:?}, but the masters had {master_attributes:?}"

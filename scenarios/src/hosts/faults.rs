@@ -41,7 +41,7 @@ impl Hosts {
         if lock(&self.exited_clients.0).remove(client.name()) {
             let away_until = self.hosts[host].away_until;
             self.hosts[host] =
-                Host::new(Mount::new(&self.cluster, client.clone(), self.identity.clone(), &self.root));
+                Host::new(Mount::new(&self.cluster, client.clone(), &self.options, &self.root));
             self.hosts[host].away_until = away_until;
         }
         Ok(world.is_up(client.name()) && world.now() >= self.hosts[host].away_until)

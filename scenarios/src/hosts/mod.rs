@@ -2,24 +2,26 @@
 //! single disk would give: an `open` sees everything that was closed before (invariant 64).
 //!
 //! The programs take turns, so the expected result of each call is known, and they keep files and directories
-//! open in between. `mount` is the product's side of a host, `program` generates calls, `model` gives a local
-//! disk's results, and `oracle` handles calls with an unknown outcome.
+//! open in between. `mount` runs the product below a model of the `kernel`, `program` generates calls, `model`
+//! gives a local disk's results, and `oracle` handles calls with an unknown outcome.
 
 mod delegations;
 mod faults;
+mod kernel;
 mod model;
 mod mount;
 mod oracle;
-mod pages;
 mod program;
 mod quotas;
 mod revocations;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::error::{ClientError, MasterError};
+use cairn_core::id::FileId;
 use cairn_core::master::levels;
-use cairn_core::message::{FileStatus, Identity, MasterReply, MasterRequest};
+use cairn_core::message::{FileStatus, MasterReply, MasterRequest};
 use cairn_core::mount::write_path::Target;
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
@@ -27,7 +29,7 @@ use runtime_sim::ClientHandle;
 
 use self::faults::ExitedClients;
 use self::model::{Call, CallResult, TOP, Tag};
-use self::mount::Mount;
+use self::mount::{Mount, MountOptions};
 use self::oracle::TreeOracle;
 use self::program::{Claim, Host, NAMES, NAMES_WITH_ESCAPE, Node, ROOT_NODE};
 use self::quotas::{Operator, is_over_quota};
@@ -46,6 +48,11 @@ const MOUNTED: &str = "/mounted";
 const CALLS: u64 = 250;
 const SMALL_CALLS: u64 = 80;
 
+/// How long the master retains an unlinked file in a calm run, in which the mounts' holds must keep it from then on.
+const SHORT_UNLINK_GRACE: Span = Span::from_ms(3_000);
+/// The same in other runs, in which holds may expire and clocks may jump.
+const LONG_UNLINK_GRACE: Span = Span::from_ms(7 * 24 * 3_600_000);
+
 /// After healing, everything must be readable within this time.
 const WITHIN: Span = Span::from_ms(35_000);
 
@@ -56,7 +63,7 @@ pub struct Hosts {
     /// The time at which the programs stop.
     until: Time,
     root: FileStatus,
-    identity: Identity,
+    options: MountOptions,
     names: [&'static str; 3],
     clients: Vec<ClientHandle>,
     exited_clients: ExitedClients,
@@ -116,7 +123,7 @@ pub fn start_workload(
         let revocations = Revocations::watch(&cluster, &violations, is_calm);
         let mut rng = Rng::stream(plan.seed, "programs of hosts");
         let user = if rng.chance(1, 2) { "root" } else { "worker" };
-        let identity = Identity { user: user.into(), groups: vec![user.into()] };
+        let identity = users::identity(user);
         let modes = match &injection.fault {
             Fault::Mounts { write_back } => Some(write_back.clone()),
             _ => None,
@@ -129,7 +136,14 @@ pub fn start_workload(
         cluster.world.clone().spawn(async move {
             cluster.world.sleep(at).await;
             let until = cluster.world.now() + duration;
-            let mut hosts = Hosts::begin(cluster, clients, identity, rng, retains_open_files, until).await?;
+            let options = MountOptions {
+                identity,
+                is_shared: rng.chance(3, 4),
+                timeout: Span::from_ms([1_000, 60_000][rng.below(2) as usize]),
+                unlink_grace: if is_calm { SHORT_UNLINK_GRACE } else { LONG_UNLINK_GRACE },
+                until,
+            };
+            let mut hosts = Hosts::begin(cluster, clients, options, rng, retains_open_files).await?;
             hosts.stops_mounts = modes.is_some();
             hosts.shares_files = shares_files;
             let modes = modes.unwrap_or_else(|| vec![hosts.rng.chance(2, 3); count]);
@@ -198,29 +212,15 @@ fn to_call_result<T>(
     }
 }
 
-impl Tag {
-    /// Encodes the tag in the permission bits. The owner's bits are always set, and the sticky bit doubles
-    /// the number of tags.
-    fn mode(self) -> u16 {
-        let (Tag::Directory(number) | Tag::File(number)) = self;
-        0o700 | number & 0o77 | (number & 0o100) << 3
-    }
-
-    fn of(status: &FileStatus) -> Tag {
-        let number = status.mode & 0o77 | (status.mode & 0o1000) >> 3;
-        if status.directory { Tag::Directory(number) } else { Tag::File(number) }
-    }
-}
-
 impl Hosts {
     async fn begin(
         cluster: Cluster,
         clients: Vec<ClientHandle>,
-        identity: Identity,
+        options: MountOptions,
         rng: Rng,
         retains_open_files: bool,
-        until: Time,
     ) -> Option<Hosts> {
+        let until = options.until;
         let root = loop {
             let (path, mode) = (MOUNTED.to_owned(), TOP.mode());
             let _ =
@@ -238,8 +238,7 @@ impl Hosts {
         } else {
             NAMES
         };
-        let mount =
-            |client: &ClientHandle| Host::new(Mount::new(&cluster, client.clone(), identity.clone(), &root));
+        let mount = |client: &ClientHandle| Host::new(Mount::new(&cluster, client.clone(), &options, &root));
         let hosts = clients.iter().map(mount).collect();
         let exited_clients = ExitedClients::watch(&cluster.world);
 
@@ -248,7 +247,7 @@ impl Hosts {
             rng,
             until,
             root,
-            identity,
+            options,
             names,
             clients,
             exited_clients,
@@ -334,16 +333,15 @@ impl Hosts {
         self.oracle.record_call(host, call, result, is_unsent)
     }
 
-    /// Returns the tag of a file or directory, and checks that its inode number never changes or is shared.
-    fn tag(&mut self, status: &FileStatus) -> Result<Tag, String> {
-        let (tag, number) = (Tag::of(status), status.node.0);
+    /// Checks that the inode number of a file or directory never changes and is not shared.
+    fn check_number(&mut self, Node { tag, number }: Node) -> Result<(), String> {
         self.numbers.entry(tag).or_insert(number);
         match self.numbers.iter().find(|(other, other_number)| (**other == tag) != (**other_number == number))
         {
             Some((other, other_number)) => {
                 Err(format!("{tag:?} has the number {number}, and {other:?} had {other_number}"))
             }
-            None => Ok(tag),
+            None => Ok(()),
         }
     }
 
@@ -351,6 +349,7 @@ impl Hosts {
         for host in 0..self.hosts.len() {
             self.reboot(host)?;
         }
+        self.hosts[0].mount.connect().await;
         let world = self.cluster.world.clone();
         let (until, mut pending) = (world.now() + WITHIN, vec![ROOT_NODE]);
         while let Some(directory) = pending.pop() {
@@ -371,39 +370,41 @@ impl Hosts {
     /// Reads the files of a directory, and returns the directories in it.
     async fn read_directory(&mut self, directory: Node) -> Result<RequestResult<Vec<Node>>, String> {
         let entries = match self.list(0, directory).await? {
-            Ok(entries) => entries,
+            Ok(page) => page.entries,
             Err(error) => return Ok(Err(error)),
         };
         let mut subdirectories = Vec::new();
         for entry in entries {
             let name = self.names.into_iter().find(|name| entry.path == *name).unwrap_or_default();
-            let status = match self.find(0, directory, name).await? {
-                Ok(status) => status,
-                Err(error) => return Ok(Err(error)),
-            };
-            let (number, tag) = (status.node.0, Tag::of(&status));
-            if status.directory {
-                subdirectories.push(Node { number, tag });
-                continue;
-            }
-            self.handles += 1;
-            let attributes = self.hosts[0].mount.open(self.handles, &status);
-            self.record_call(
-                0,
-                Call::Look(tag, Vec::new()),
-                Some(CallResult::Attributes(attributes.length, Some(attributes.modified))),
-            )?;
-            match self.hosts[0]
-                .mount
-                .read(Target { file: status.node, handle: self.handles, thread: 0 })
-                .await
-            {
-                Ok(bytes) => {
-                    self.record_call(0, Call::Read(tag, Vec::new()), Some(CallResult::Bytes(bytes)))?
+            let read = match self.find(0, directory, name).await? {
+                Ok(node @ Node { tag: Tag::Directory(_), .. }) => {
+                    subdirectories.push(node);
+                    continue;
                 }
-                Err(error) => return Ok(Err(error)),
+                Ok(node) => self.read_file(node).await?,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = read {
+                return Ok(Err(error));
             }
         }
         Ok(Ok(subdirectories))
+    }
+
+    async fn read_file(&mut self, Node { number, tag }: Node) -> Result<RequestResult<()>, String> {
+        self.handles += 1;
+        let target = Target { file: FileId(number), handle: self.handles, thread: 0 };
+        let known = match self.hosts[0].mount.open(target.handle, number, false).await {
+            Ok(known) => known,
+            Err(error) => return Ok(Err(error)),
+        };
+        let attributes = CallResult::Attributes(known.length, Some(known.modified));
+        self.record_call(0, Call::Look(tag, Vec::new()), Some(attributes))?;
+        let read = self.hosts[0].mount.read(target).await;
+        let _ = self.hosts[0].mount.release(target).await;
+        if let Ok(bytes) = &read {
+            self.record_call(0, Call::Read(tag, Vec::new()), Some(CallResult::Bytes(bytes.clone())))?;
+        }
+        Ok(read.map(drop))
     }
 }

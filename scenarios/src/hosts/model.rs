@@ -3,7 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_core::access::acl::{Acl, ExtendedAcl};
+use cairn_core::message::FileStatus;
+use cairn_core::mount::SeenAttributes;
 use cairn_core::time::UnixNs;
+
+use super::users::{id_of, is_permitted};
 
 /// Identifies a file or directory regardless of its name and inode number. Each is created with unique
 /// permission bits.
@@ -11,6 +16,44 @@ use cairn_core::time::UnixNs;
 pub(super) enum Tag {
     Directory(u16),
     File(u16),
+}
+
+impl Tag {
+    /// Encodes the tag in the permission bits. The owner's bits are always set, and the sticky bit doubles
+    /// the number of tags.
+    pub(super) fn mode(self) -> u16 {
+        let (Tag::Directory(number) | Tag::File(number)) = self;
+        0o700 | number & 0o77 | (number & 0o100) << 3
+    }
+
+    /// Returns the ACL with at most one named entry that leaves the permission bits as they are.
+    pub(super) fn acl(self, entry: Option<AclEntry>) -> Acl {
+        let extended = entry.map(|(user, permissions)| ExtendedAcl {
+            users: BTreeMap::from([(user.to_owned(), permissions)]),
+            ..ExtendedAcl::default()
+        });
+        Acl::new(self.mode(), extended)
+    }
+
+    pub(super) fn of_attributes(known: &SeenAttributes) -> Tag {
+        let number = known.mode & 0o77 | (known.mode & 0o1000) >> 3;
+        if known.directory { Tag::Directory(number) } else { Tag::File(number) }
+    }
+
+    pub(super) fn of(status: &FileStatus) -> Tag {
+        Tag::of_attributes(&SeenAttributes::of(status, (0, 0)))
+    }
+}
+
+/// A guest and its permission bits.
+pub(super) type AclEntry = (&'static str, u8);
+
+/// A change of who may open a file.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Grant {
+    Owner(&'static str),
+    /// Replaces the ACL's only named entry.
+    Entry(Option<AclEntry>),
 }
 
 /// The directory that all hosts have mounted.
@@ -34,6 +77,10 @@ pub(super) enum Call {
     /// The flag says whether the replaced file must stay available.
     Move(DirectoryEntry, DirectoryEntry, bool),
     Exchange(DirectoryEntry, DirectoryEntry),
+    Link(Tag, DirectoryEntry),
+    Grant(Tag, Grant),
+    /// A guest opens a file for these permission bits.
+    Access(Tag, &'static str, u16),
     /// Buffered writes are sent.
     Store(Tag, Vec<Write>),
     Resize(Tag, u64, UnixNs),
@@ -52,6 +99,7 @@ pub(super) enum Call {
 pub(super) enum CallResult {
     Done,
     Refused,
+    Denied,
     /// A quota has rejected the change. The checker of the log decides whether it was right to.
     OverQuota,
     Found(Tag),
@@ -67,6 +115,9 @@ struct File {
     written: Option<UnixNs>,
     /// A program has set that time, so no clock can have replaced it.
     is_time_set: bool,
+    /// `None` is the user who created it.
+    owner: Option<&'static str>,
+    acl_entry: Option<AclEntry>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,13 +131,22 @@ pub(super) struct Tree {
 
 impl Call {
     pub(super) fn is_change(&self) -> bool {
-        !matches!(self, Call::Find(_) | Call::Resolve(_) | Call::List(_) | Call::Look(..) | Call::Read(..))
+        !matches!(
+            self,
+            Call::Find(_)
+                | Call::Resolve(_)
+                | Call::List(_)
+                | Call::Look(..)
+                | Call::Read(..)
+                | Call::Access(..)
+        )
     }
 
     /// The file that it creates or whose content or attributes it changes.
     pub(super) fn changed(&self) -> Option<Tag> {
         match self {
             Call::Make(_, file) => Some(*file),
+            Call::Grant(..) => None,
             _ if self.is_change() => self.file(),
             _ => None,
         }
@@ -98,6 +158,8 @@ impl Call {
             Call::Store(file, _)
             | Call::Resize(file, ..)
             | Call::Touch(file, _)
+            | Call::Grant(file, _)
+            | Call::Access(file, ..)
             | Call::Look(file, _)
             | Call::Read(file, _) => Some(*file),
             _ => None,
@@ -127,7 +189,10 @@ impl Tree {
             return Ok(());
         }
         if *result == CallResult::OverQuota
-            && matches!(call, Call::Make(..) | Call::Move(..) | Call::Exchange(..))
+            && matches!(
+                call,
+                Call::Make(..) | Call::Move(..) | Call::Exchange(..) | Call::Link(..) | Call::Grant(..)
+            )
         {
             return Ok(());
         }
@@ -183,9 +248,10 @@ impl Tree {
                 if !self.is_reachable(to.0) || self.ancestors_of(to.0).any(|ancestor| ancestor == moved) {
                     return None;
                 }
-                if from != to
-                    && let Some(existing) = self.names.get(to)
-                {
+                if let Some(existing) = self.names.get(to) {
+                    if *existing == moved {
+                        return Some(CallResult::Done);
+                    }
                     let is_same_kind = matches!(moved, Tag::File(_)) == matches!(existing, Tag::File(_));
                     self.remove_name(*to, is_same_kind, *retains_open_files)?;
                 }
@@ -201,6 +267,21 @@ impl Tree {
                     return None;
                 }
                 self.names.extend([(*first, other), (*second, one)]);
+            }
+            Call::Link(tag, entry) => {
+                if !self.is_reachable(*tag) || !self.is_reachable(entry.0) || self.names.contains_key(entry) {
+                    return None;
+                }
+                self.names.insert(*entry, *tag);
+            }
+            Call::Grant(tag, Grant::Owner(owner)) => self.files.get_mut(tag)?.owner = Some(owner),
+            Call::Grant(tag, Grant::Entry(entry)) => self.files.get_mut(tag)?.acl_entry = *entry,
+            Call::Access(tag, guest, needs) => {
+                let file = self.files.get(tag)?;
+                let owner = id_of(file.owner.unwrap_or("root"));
+                if !is_permitted(guest, *needs, owner, tag.mode(), &tag.acl(file.acl_entry)) {
+                    return Some(CallResult::Denied);
+                }
             }
             Call::Store(tag, writes) => {
                 let file = self.files.get_mut(tag)?;
@@ -249,10 +330,24 @@ impl Tree {
             return None;
         }
         self.names.remove(&entry);
-        if retains_open_files {
+        // Only the removal of the last name decides how long the file stays.
+        if retains_open_files && !self.is_reachable(existing) {
             self.retained.insert(existing);
         }
         Some(())
+    }
+
+    /// Returns the paths of all regular files.
+    pub(super) fn paths_of_files(&self) -> Vec<Vec<&'static str>> {
+        let mut paths = Vec::new();
+        let mut pending = vec![(TOP, Vec::new())];
+        while let Some((tag, path)) = pending.pop() {
+            pending.extend(self.children(tag).map(|(name, child)| (child, [&path[..], &[name]].concat())));
+            if matches!(tag, Tag::File(_)) {
+                paths.push(path);
+            }
+        }
+        paths
     }
 
     fn children(&self, directory: Tag) -> impl Iterator<Item = (&'static str, Tag)> {

@@ -90,6 +90,11 @@ impl TreeOracle {
         self.worlds.iter().all(|world| world.unapplied.is_empty())
     }
 
+    /// Returns the paths of the regular files in one of the possible trees.
+    pub(super) fn paths_of_files(&self) -> Vec<Vec<&'static str>> {
+        self.worlds.first().map_or(Vec::new(), |world| world.tree.paths_of_files())
+    }
+
     /// The number of the next call.
     pub(super) fn next(&self) -> usize {
         self.events.len()

@@ -3,6 +3,7 @@
 mod locks;
 mod names;
 mod paths;
+mod renames;
 mod sharing;
 mod stop;
 mod trees;
@@ -11,14 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::message::FileStatus;
 use cairn_core::mount::ROOT;
-use cairn_core::mount::write_path::{FileCall, Target};
+use cairn_core::mount::calls::{Entry, EntryName};
+use cairn_core::mount::write_path::Target;
 use cairn_core::time::Time;
 
 use super::delegations::Changes;
 use super::model::{Call, CallResult, TOP, Tag, Write};
-use super::mount::{Mount, Name};
+use super::mount::{Mount, Page};
 use super::quotas::is_over_quota;
 use super::{Hosts, to_call_result};
 use crate::workload::perform::RequestResult;
@@ -44,12 +45,16 @@ pub(super) struct Node {
 pub(super) const ROOT_NODE: Node = Node { number: ROOT, tag: TOP };
 
 impl Node {
-    fn of(status: &FileStatus) -> Node {
-        Node { number: status.node.0, tag: Tag::of(status) }
+    fn of(entry: &Entry) -> Node {
+        Node { number: entry.number, tag: Tag::of_attributes(&entry.known) }
     }
 
-    fn entry(self, name: &'static str) -> Name {
-        Name { directory: self.number, name }
+    fn is_directory(self) -> bool {
+        matches!(self.tag, Tag::Directory(_))
+    }
+
+    fn entry(self, name: &'static str) -> EntryName<'static> {
+        EntryName { parent: self.number, name }
     }
 }
 
@@ -95,7 +100,7 @@ pub(super) struct Host {
     /// Files that no other host has changed since they were opened or locked here.
     fresh: BTreeSet<Tag>,
     /// A directory that has been opened and will be read later.
-    listing: Option<(u64, Vec<FileStatus>)>,
+    listing: Option<Page>,
 }
 
 impl Host {
@@ -139,7 +144,10 @@ impl Hosts {
             return self.rebuild(host).await;
         }
         if self.rng.chance(1, 12) {
-            return self.follow_route(host).await;
+            return self.read_by_path(host).await;
+        }
+        if self.options.is_shared && self.rng.chance(1, 12) {
+            return self.visit(host).await;
         }
         let handles = &self.hosts[host].handles;
         let handle = if self.rng.chance(1, 2) { handles.last() } else { self.rng.pick(handles) };
@@ -161,6 +169,7 @@ impl Hosts {
         let tag = handle.tag;
         let now = self.hosts[host].mount.wall();
         match self.rng.below(20) {
+            0 if !is_log(tag) => self.write_mapped(host, handle).await,
             0..=5 => self.write(host, handle).await.map(drop),
             6..=9 => self.read(host, handle).await,
             10 => self.check_attributes(host, handle, false).await.map(drop),
@@ -210,6 +219,33 @@ impl Hosts {
         self.record_change(host, handle.node(), Call::Store(tag, vec![write]), sent.map(drop)).await
     }
 
+    /// Changes a byte through a shared mapping, perhaps looks at the file while the page is dirty, and syncs it.
+    async fn write_mapped(&mut self, host: usize, handle: Handle) -> Result<(), String> {
+        if !self.dirty_page(host, handle).await? {
+            return Ok(());
+        }
+        if self.rng.chance(1, 2) {
+            let _ = self.hosts[host].mount.stat(handle.number).await;
+        }
+        self.flush(host, handle.node()).await.map(drop)
+    }
+
+    /// Changes a byte through a shared mapping. Returns whether it did. The caller must have the page written back
+    /// before the host makes another change to the file.
+    async fn dirty_page(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
+        if !self.flush_all(host).await? {
+            return Ok(false);
+        }
+        let mount = &self.hosts[host].mount;
+        let Ok(bytes) = mount.read(handle.target()).await else { return Ok(false) };
+        let offset = self.rng.below(bytes.len() as u64 + 1);
+        let Some(write) = mount.store_mapped(handle.number, offset, self.rng.below(256) as u8) else {
+            return Ok(false);
+        };
+        self.hosts[host].unsent_writes.entry(handle.tag).or_default().push(write);
+        Ok(true)
+    }
+
     /// Sends all buffers of a host, before a call that may make the mount do so. Returns whether that succeeded.
     async fn flush_all(&mut self, host: usize) -> Result<bool, String> {
         for handle in self.hosts[host].handles.clone() {
@@ -234,7 +270,9 @@ impl Hosts {
         handle: Handle,
         is_strict: bool,
     ) -> Result<bool, String> {
-        let attributes = self.hosts[host].mount.refresh_attributes(handle.number, is_strict).await;
+        let mount = &self.hosts[host].mount;
+        let attributes =
+            if is_strict { mount.revalidate(handle.number).await } else { mount.stat(handle.number).await };
         let call = Call::Look(handle.tag, self.unsent_writes(host, handle.tag));
         self.record_call(
             host,
@@ -265,16 +303,29 @@ impl Hosts {
 
     /// Sends a file's buffered writes. Returns whether the file is still usable.
     async fn flush(&mut self, host: usize, node: Node) -> Result<bool, String> {
-        let tag = node.tag;
-        let Some(writes) = self.hosts[host].unsent_writes.remove(&tag) else { return Ok(true) };
-        let mount = &self.hosts[host].mount;
-        let partial_batches_before = self.hosts[host].mount.partial_batches();
-        let sent = mount.call(FileId(node.number).into(), FileCall::Flush).await;
-        // After another host's truncation, the first attempt may have stored some of the writes.
-        if sent.is_err() && mount.partial_batches() > partial_batches_before {
-            self.torn.insert(tag);
+        if !self.hosts[host].unsent_writes.contains_key(&node.tag) {
+            return Ok(true);
         }
-        self.record_change(host, node, Call::Store(tag, writes), sent.map(drop)).await
+        let mount = &self.hosts[host].mount;
+        let partial_batches = mount.partial_batches();
+        let sent = mount.flush(node.number).await;
+        self.record_flush(host, node, partial_batches, sent).await
+    }
+
+    /// Records the outcome of a flush, before which the mount had counted `partial_batches`.
+    async fn record_flush(
+        &mut self,
+        host: usize,
+        node: Node,
+        partial_batches: u64,
+        sent: RequestResult<()>,
+    ) -> Result<bool, String> {
+        let Some(writes) = self.hosts[host].unsent_writes.remove(&node.tag) else { return Ok(true) };
+        // After another host's truncation, the first attempt may have stored some of the writes.
+        if sent.is_err() && self.hosts[host].mount.partial_batches() > partial_batches {
+            self.torn.insert(node.tag);
+        }
+        self.record_change(host, node, Call::Store(node.tag, writes), sent).await
     }
 
     /// Records a change of a file's contents. On an error, the host's programs close the file.
@@ -340,7 +391,7 @@ impl Hosts {
     /// handle.
     async fn release(&mut self, host: usize, handle: Handle, has_locks: bool) {
         self.hosts[host].handles.retain(|other| other.id != handle.id);
-        let mount = &mut self.hosts[host].mount;
+        let mount = &self.hosts[host].mount;
         let has_locks = has_locks && !mount.is_stale(handle.target());
         let is_freed = mount.release(handle.target()).await.is_ok();
         self.release_claim(handle, is_freed && has_locks);

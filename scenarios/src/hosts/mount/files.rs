@@ -1,62 +1,96 @@
-//! Passes the calls on open files to the production write path, and plays the kernel's part in them.
+//! System calls on open files.
+
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use cairn_core::access::acl::{READ, WRITE};
 use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::error::ClientError;
 use cairn_core::id::FileId;
-use cairn_core::message::{FileStatus, Identity, Lock, LockKind, MasterRequest};
+use cairn_core::message::{Lock, LockKind};
+use cairn_core::mount::calls::{Occasion, OpenMode, Opening, Runtime, SystemCallKind};
 use cairn_core::mount::write_path::{FileCall, Reply, Resize, Target, Write, WriteKind, WritePath};
-use cairn_core::mount::{
-    DelegationCall, Miss, Owner, Prefetch, Prefetcher, QueueReport, SeenAttributes, locate_batch, read_batch,
-};
+use cairn_core::mount::{DelegationCall, Owner, QueueReport, SeenAttributes};
 use cairn_core::time::UnixNs;
 
-use super::{Mount, RequestResult, known, unexpected};
+use super::runtime::{Process, SimHandle};
+use super::{Mount, error_of, with_retry};
+use crate::cluster::lock;
 use crate::hosts::model;
+use crate::workload::perform::RequestResult;
 
 impl Mount {
-    pub(super) fn with_written(&mut self, number: u64, fetched: SeenAttributes) -> SeenAttributes {
-        self.nodes.with_written(number, fetched, |version| {
-            self.writes.step(|path| path.open_file_view(FileId(number), version))
-        })
+    /// Opens a file that was just looked up. Returns its attributes.
+    pub(in crate::hosts) async fn open(
+        &self,
+        handle: u64,
+        number: u64,
+        writes: bool,
+    ) -> RequestResult<SeenAttributes> {
+        let process = self.process(SystemCallKind::OpensPath, ("open", number));
+        let needs = if writes { READ | WRITE } else { READ };
+        let opening =
+            with_retry(|| async { self.request(&process).prepare_open(number, needs).await }).await?;
+        Ok(self.add_handle(&process, handle, opening, writes).await)
     }
 
-    /// Opens a file that was just looked up or created. Returns the attributes that the kernel receives.
-    pub(in crate::hosts) fn open(&mut self, handle: u64, status: &FileStatus) -> SeenAttributes {
-        self.writes.step(|path| path.open(handle, status, path.stored_growth(), self.identity.clone(), true));
-        let number = status.node.0;
-        let fetched = self.nodes.seen(status.node.0, known(status));
-        self.nodes.opened(number);
-        self.attributes_for_kernel(number, fetched, true)
+    pub(super) async fn add_handle(
+        &self,
+        process: &Process,
+        handle: u64,
+        opening: Opening,
+        writes: bool,
+    ) -> SeenAttributes {
+        let Opening { status, seen, stored_growth } = opening;
+        let runtime = &self.runtime;
+        let identity = if runtime.settings().acts_as_root { &runtime.identity } else { &process.identity };
+        runtime.writes.step(|path| path.open(handle, &status, stored_growth, identity.clone(), writes));
+        let open = SimHandle {
+            target: Target { file: status.node, handle, thread: 0 },
+            mode: OpenMode { reads: true, writes, is_direct: false },
+            client: runtime.client_as(identity),
+            world: runtime.world.clone(),
+            opened: runtime.world.now(),
+            version: Mutex::new((status.id, status.length)),
+        };
+        lock(&runtime.handles).insert(handle, Arc::new(open));
+        runtime.nodes().opened(status.node.0);
+        self.caches().refresh(status.node.0, seen, Occasion::Open).await
     }
 
     pub(in crate::hosts) async fn call(&self, target: Target, call: FileCall) -> RequestResult<Reply> {
-        match self.writes.call(target, call).await? {
+        match self.runtime.writes.call(target, call).await? {
             Reply::LockFailed(error) => Err(error),
             reply => Ok(reply),
         }
     }
 
+    /// Stores a file's dirty pages and buffered writes, as `close` does.
+    pub(in crate::hosts) async fn flush(&self, number: u64) -> RequestResult<()> {
+        self.runtime.write_back(number).await?;
+        self.call(FileId(number).into(), FileCall::Flush).await.map(drop)
+    }
+
     pub(in crate::hosts) fn partial_batches(&self) -> u64 {
-        self.writes.partial_batches()
+        self.runtime.writes.partial_batches()
     }
 
     pub(in crate::hosts) fn is_stale(&self, target: Target) -> bool {
-        self.writes.step(|path| path.is_stale(target))
+        self.runtime.writes.step(|path| path.is_stale(target))
     }
 
     /// Buffers a write, and returns false if the mount would have to wait or to send it.
-    pub(in crate::hosts) fn try_write(&mut self, target: Target, write: &model::Write) -> bool {
+    pub(in crate::hosts) fn try_write(&self, target: Target, write: &model::Write) -> bool {
         let (offset, bytes, modified) = write;
         let write = Write { offset: *offset, modified: *modified, kind: WriteKind::Whole };
-        let is_buffered = self.writes.step(|path| path.try_write(target, write, bytes));
+        let is_buffered = self.runtime.writes.step(|path| path.try_write(target, write, bytes));
         self.cache_write(target.file.0, offset.filter(|_| is_buffered), bytes);
         is_buffered
     }
 
     /// Writes and flushes.
     pub(in crate::hosts) async fn write_through(
-        &mut self,
+        &self,
         target: Target,
         write: &model::Write,
     ) -> RequestResult<Reply> {
@@ -68,147 +102,100 @@ impl Mount {
     }
 
     /// Appends bypass the kernel's page cache.
-    fn cache_write(&mut self, number: u64, offset: Option<u64>, bytes: &[u8]) {
-        if let Some((offset, cached)) = offset.zip(self.nodes.cached(number)) {
-            cached.written(offset..offset + bytes.len() as u64);
-            self.pages.entry(number).or_default().written(offset, bytes);
+    fn cache_write(&self, number: u64, offset: Option<u64>, bytes: &[u8]) {
+        if let Some(offset) = offset {
+            self.caches().update_cached(number, |cached| cached.written(offset..offset + bytes.len() as u64));
+            self.kernel().inode(number).pages.written(offset, bytes);
         }
     }
 
-    /// Gives up a file's buffer as a stopping mount does, and acknowledges the loss. The checker in `writers` follows retained buffers instead.
-    pub(in crate::hosts) fn stop_file(&mut self, number: u64) {
-        self.writes.step(|path| {
+    /// Changes a byte of a page that was just read, through a shared mapping. The mount does not learn of that.
+    /// Returns the write that will store the page.
+    pub(in crate::hosts) fn store_mapped(&self, number: u64, offset: u64, byte: u8) -> Option<model::Write> {
+        let now = self.wall();
+        self.kernel().inode(number).pages.store_mapped(offset, byte, now)
+    }
+
+    /// Gives up a file's buffer as a stopping mount does, and acknowledges the loss. The checker in `writers`
+    /// follows retained buffers instead.
+    pub(in crate::hosts) fn stop_file(&self, number: u64) {
+        self.kernel().inode(number).pages.take_dirty();
+        self.runtime.writes.step(|path| {
             path.stop_file(FileId(number));
             path.acknowledge_loss(FileId(number));
             path.take_lost();
         });
-        self.nodes.cached(number).into_iter().for_each(|cached| cached.mark_pages_invalid());
+        self.caches().update_cached(number, |cached| cached.mark_pages_invalid());
     }
 
     pub(in crate::hosts) async fn resize(
-        &mut self,
+        &self,
         target: Target,
         length: u64,
         at: UnixNs,
     ) -> RequestResult<()> {
         self.call(target, FileCall::Resize(Resize::To(length), at)).await?;
-        self.nodes.cached(target.file.0).into_iter().for_each(|cached| cached.resized(length));
-        let pages = self.pages.entry(target.file.0).or_default();
+        self.caches().update_cached(target.file.0, |cached| cached.resized(length));
+        let mut kernel = self.kernel();
+        let pages = &mut kernel.inode(target.file.0).pages;
         pages.drop_from(0);
         pages.set_size(length);
         Ok(())
     }
 
     /// Reads a whole file as a program would, up to the length that the kernel knows.
-    pub(in crate::hosts) async fn read(&mut self, target: Target) -> RequestResult<Vec<u8>> {
-        let (file, number) = (target.file, target.file.0);
-        let (offset, length) = self.pages.entry(number).or_default().missing();
-        let (overlay, version) = self.writes.step(|path| path.read(target, offset, length))?;
-        let mut stored = Vec::new();
-        if let Some(version) = version
-            && length > 0
-        {
-            stored = match self.read_stored(number, version, offset, length as u32).await {
-                // The file's content has changed meanwhile.
-                Err(ClientError::Master(_) | ClientError::Stale(_)) => {
-                    let status = self.status(MasterRequest::StatFile { file }).await?;
-                    self.writes.step(|path| path.open_file_view(file, (status.id, status.length)));
-                    self.read_stored(number, (status.id, status.length), offset, length as u32).await?
-                }
-                read => read?,
-            };
+    pub(in crate::hosts) async fn read(&self, target: Target) -> RequestResult<Vec<u8>> {
+        let number = target.file.0;
+        let handle =
+            lock(&self.runtime.handles).get(&target.handle).cloned().ok_or(ClientError::BadHandle)?;
+        let process = self.process(SystemCallKind::Other, ("read", number));
+        // A read refreshes expired attributes, and so does the next one if the kernel has ignored the reply.
+        for _ in 0..2 {
+            if !self.kernel().has_valid_attributes(number, self.runtime.now()) {
+                self.get_attributes(&process, number).await.map_err(error_of)?;
+            }
         }
-        Ok(self.pages.entry(number).or_default().fill(&overlay.apply(stored.into())))
-    }
-
-    /// Returns the bytes from the prefetched files, after fetching the file's neighbours if that is due.
-    async fn read_prefetched(
-        &mut self,
-        number: u64,
-        version: (FileId, u64),
-        range: (u64, usize),
-    ) -> Option<Vec<u8>> {
-        let reader = Identity::default();
-        let mut now = self.world.clock(self.client.name());
-        let range = range.0..range.0.saturating_add(range.1 as u64);
-        if let Some(bytes) = self.prefetcher.read(now, &reader, version, range.clone()) {
-            return Some(bytes.into());
+        let (offset, length) = self.kernel().inode(number).pages.missing();
+        let mut bytes = Bytes::new();
+        if length > 0 {
+            bytes = self.request(&process).read(&handle, offset, length).await.map_err(error_of)?;
         }
-        let (directory, name) = self.nodes.place(number).filter(|_| Prefetcher::is_small(version.1))?;
-        let entries = self.nodes.known(directory)?.length;
-        let path = self.naming.directory(&self.nodes, directory)?;
-        if let Prefetch::Start { after } =
-            self.prefetcher.on_miss(now, Miss { directory, entries, name: &name })
-        {
-            let batch = match locate_batch(&self.client, path, after).await {
-                Ok(located) => read_batch(&self.client, self.prefetcher.select(located)).await,
-                Err(error) => Err(error),
-            };
-            now = self.world.clock(self.client.name());
-            self.prefetcher.finish(now, directory, reader.clone(), batch);
-        }
-        let bytes = self.prefetcher.read(now, &reader, version, range);
-        self.prefetcher.bypassed(now, version.0);
-        bytes.map(Vec::from)
-    }
-
-    async fn read_stored(
-        &mut self,
-        number: u64,
-        version: (FileId, u64),
-        offset: u64,
-        length: u32,
-    ) -> RequestResult<Vec<u8>> {
-        if let Some(bytes) = self.read_prefetched(number, version, (offset, length as usize)).await {
-            return Ok(bytes);
-        }
-        let file = version.0;
-        let handle = match self.client.call(ClientRequest::OpenFile { file }).await? {
-            ClientResponse::Opened { handle, .. } => handle,
-            other => unexpected(other),
-        };
-        let read = self.client.call(ClientRequest::Read { handle, offset, length }).await;
-        self.client.call(ClientRequest::Release { handle }).await?;
-        match read? {
-            ClientResponse::Data(parts) => Ok(parts.concat()),
-            other => unexpected(other),
-        }
+        Ok(self.kernel().inode(number).pages.fill(&bytes))
     }
 
     /// Releases a handle. An error means that its locks may still be held.
-    pub(in crate::hosts) async fn release(&mut self, target: Target) -> RequestResult<()> {
+    pub(in crate::hosts) async fn release(&self, target: Target) -> RequestResult<()> {
         let released = self.call(target, FileCall::Release).await;
         let number = target.file.0;
-        if let Some(fetched) = self.nodes.known(number) {
-            self.with_written(number, fetched);
-        }
-        self.nodes.closed(number);
-        self.writes.step(|path| path.remove(target.file, target.handle));
+        self.caches().known(number);
+        self.runtime.nodes().closed(number);
+        lock(&self.runtime.handles).remove(&target.handle);
+        self.runtime.writes.step(|path| path.remove(target.file, target.handle));
         released.map(drop)
     }
 
     /// Acquires or releases an `flock`. Returns whether it succeeded without a conflict.
-    pub(in crate::hosts) async fn flock(&mut self, target: Target, acquires: bool) -> RequestResult<bool> {
+    pub(in crate::hosts) async fn flock(&self, target: Target, acquires: bool) -> RequestResult<bool> {
         let free = Owner { file: target.file, id: target.handle, whole: true }.free();
         let kind = if acquires { LockKind::Exclusive } else { LockKind::Free };
         Ok(self.call(target, FileCall::Lock(Lock { kind, ..free })).await? == Reply::Done)
     }
 
     pub(in crate::hosts) fn renew_locks(&self) {
-        self.writes.step(WritePath::renew_locks);
+        self.runtime.writes.step(WritePath::renew_locks);
     }
 
     pub(in crate::hosts) async fn delegations(&self, call: DelegationCall) -> RequestResult<ClientResponse> {
-        self.client.call(ClientRequest::Delegations(call)).await
+        self.runtime.client.call(ClientRequest::Delegations(call)).await
     }
 
     /// Passes a loss of the write-back queue on to the write path.
-    pub(in crate::hosts) async fn poll_queue(&mut self) {
+    pub(in crate::hosts) async fn poll_queue(&self) {
         if let Ok(ClientResponse::Queue(QueueReport::Lost(loss))) =
             self.delegations(DelegationCall::Poll { copy: false }).await
         {
-            self.writes.step(|path| path.on_queue_lost(|file| loss.affected.contains(&file)));
-            loss.affected.iter().for_each(|file| self.nodes.lost(file.0));
+            self.runtime.writes.step(|path| path.on_queue_lost(|file| loss.affected.contains(&file)));
+            loss.affected.iter().for_each(|file| self.runtime.nodes().lost(file.0));
         }
     }
 }

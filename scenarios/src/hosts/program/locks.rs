@@ -26,8 +26,11 @@ impl Hosts {
         if !is_granted(&self.claims, handle.id) || until > self.until || !self.is_available(other)? {
             return Ok(());
         }
-        let Ok(status) = self.hosts[other].mount.find_listed(handle.number).await else { return Ok(()) };
-        self.open(other, &status).await?;
+        if self.hosts[other].mount.find_by_number(handle.number).await.is_err()
+            || !self.open(other, handle.node()).await?
+        {
+            return Ok(());
+        }
         let Some(other_handle) = self.hosts[other].handles.last().copied() else { return Ok(()) };
         world.sleep(until.since(world.now())).await;
         if self.has_open_handle(other, other_handle)? {

@@ -1,10 +1,13 @@
 //! Calls on names: looking up, creating, opening, listing, renaming and deleting.
 
-use cairn_core::message::FileStatus;
+use cairn_core::mount::SeenAttributes;
+use cairn_core::mount::calls::{EntryName, is_missing};
+use cairn_core::time::Span;
 
 use super::{Handle, MAX_OPEN, MAX_TAGS, Node, ROOT_NODE};
 use crate::hosts::model::{Call, CallResult, TOP, Tag};
-use crate::hosts::{Hosts, to_call_result};
+use crate::hosts::mount::Page;
+use crate::hosts::{Hosts, SHORT_UNLINK_GRACE, to_call_result};
 use crate::workload::perform::RequestResult;
 
 impl Hosts {
@@ -23,42 +26,29 @@ impl Hosts {
         if self.rng.chance(1, 6) {
             return self.list_with_attributes(host, directory).await;
         }
-        let (mount_entry, model_entry) = (directory.entry(name), (directory.tag, name));
-        let Ok(status) = self.find(host, directory, name).await? else {
+        let Ok(node) = self.find(host, directory, name).await? else {
             let is_directory = self.rng.chance(if directory.tag == TOP { 3 } else { 1 }, 4);
             return self.make(host, directory, name, is_directory).await.map(drop);
         };
         match self.rng.below(8) {
-            0 | 1 => self.unlink(host, directory, name, status.directory).await,
+            0 | 1 => self.unlink(host, directory, name, node.is_directory()).await,
             2 | 3 => {
-                let (new_directory, new_name) = self.random_entry(host);
-                // The kernel looks up both names, and the mount first sends the buffered writes.
-                let lookup = self.find(host, new_directory, new_name).await?;
-                if to_call_result(&lookup, |_| CallResult::Done).is_none()
-                    || !self.flush(host, Node::of(&status)).await?
-                {
-                    return Ok(());
-                }
-                if self.hosts[host].mount.is_upgraded
-                    && self.rng.chance(if lookup.is_ok() { 4 } else { 1 }, 10)
-                {
-                    return self.exchange(host, directory, name, new_directory, new_name).await;
-                }
-                let retains_open_files =
-                    self.retains_open_files && self.hosts[host].mount.is_open(new_directory.entry(new_name));
-                let outcome = self.hosts[host].mount.rename(mount_entry, new_directory.entry(new_name)).await;
-                self.record_call(
-                    host,
-                    Call::Move(model_entry, (new_directory.tag, new_name), retains_open_files),
-                    to_call_result(&outcome, |()| CallResult::Done),
-                )
+                let new = self.random_entry(host);
+                self.move_name(host, node, (directory, name), new).await
             }
-            4 | 5 if status.directory && directory.tag == TOP => {
-                self.open(host, &status).await?;
-                self.move_away(host, name, Node::of(&status)).await
+            4 | 5 if node.is_directory() && directory.tag == TOP => {
+                self.open(host, node).await?;
+                self.move_away(host, name, node).await
             }
-            _ => self.open(host, &status).await,
+            _ => self.open(host, node).await.map(drop),
         }
+    }
+
+    /// Returns whether the file with this name must stay available to the host's handles without a hold.
+    pub(super) fn retains(&self, host: usize, name: EntryName<'_>) -> bool {
+        let mount = &self.hosts[host].mount;
+        let relies_on_holds = mount.is_upgraded() && self.options.unlink_grace == SHORT_UNLINK_GRACE;
+        self.retains_open_files && mount.open_inode(name).is_some() && !relies_on_holds
     }
 
     pub(super) async fn unlink(
@@ -69,13 +59,36 @@ impl Hosts {
         is_directory: bool,
     ) -> Result<(), String> {
         let mount_entry = directory.entry(name);
-        let retains_open_files = self.retains_open_files && self.hosts[host].mount.is_open(mount_entry);
+        let retains_open_files = self.retains(host, mount_entry);
+        let open = self.hosts[host].mount.open_inode(mount_entry);
         let outcome = self.hosts[host].mount.unlink(mount_entry, is_directory).await;
         self.record_call(
             host,
             Call::Unlink((directory.tag, name), is_directory, retains_open_files),
             to_call_result(&outcome, |()| CallResult::Done),
-        )
+        )?;
+        match open {
+            Some(number) if outcome.is_ok() => self.outlast_grace(host, number).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Sometimes waits until only its hold keeps a file that was unlinked while open, and checks that it exists.
+    async fn outlast_grace(&mut self, host: usize, number: u64) -> Result<(), String> {
+        let world = self.cluster.world.clone();
+        let duration = Span(self.options.unlink_grace.0 + Span::from_ms(1_500).0);
+        let is_promised =
+            self.retains_open_files && self.is_undisturbed() && self.hosts[host].mount.is_upgraded();
+        if !is_promised || world.now() + duration >= self.until || !self.rng.chance(1, 4) {
+            return Ok(());
+        }
+        world.sleep(duration).await;
+        match self.hosts[host].mount.stat(number).await {
+            Err(error) if is_missing(&error) => {
+                Err(format!("the open inode {number} was freed after its unlink"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Has another host rename a directory that a program has just entered, and then lists it from that
@@ -83,17 +96,21 @@ impl Hosts {
     async fn move_away(&mut self, host: usize, name: &'static str, entered: Node) -> Result<(), String> {
         let other = (host + 1) % self.hosts.len();
         let new_name = self.names[self.rng.below(3) as usize];
-        if !self.is_available(other)? || self.find(other, ROOT_NODE, name).await?.is_err() {
+        if !self.is_available(other)? {
             return Ok(());
         }
-        if to_call_result(&self.find(other, ROOT_NODE, new_name).await?, |_| CallResult::Done).is_some() {
-            let outcome =
-                self.hosts[other].mount.rename(ROOT_NODE.entry(name), ROOT_NODE.entry(new_name)).await;
-            self.record_call(
-                other,
-                Call::Move((TOP, name), (TOP, new_name), false),
-                to_call_result(&outcome, |()| CallResult::Done),
-            )?;
+        let paths = self.oracle.paths_of_files();
+        let below = paths.into_iter().find(|path| path[0] == name);
+        // The first host caches a path that leads through the directory.
+        if let Some(path) = &below {
+            self.read_path(host, path.clone()).await?;
+        }
+        let Ok(moved) = self.find(other, ROOT_NODE, name).await? else { return Ok(()) };
+        self.move_name(other, moved, (ROOT_NODE, name), (ROOT_NODE, new_name)).await?;
+        if let Some(path) = below
+            && self.is_available(host)?
+        {
+            self.read_path(host, path).await?;
         }
         if self.is_available(host)? {
             self.list(host, entered).await.map(drop)?;
@@ -106,14 +123,14 @@ impl Hosts {
         host: usize,
         directory: Node,
         name: &'static str,
-    ) -> Result<RequestResult<FileStatus>, String> {
-        let lookup = self.hosts[host].mount.find(directory.entry(name)).await;
+    ) -> Result<RequestResult<Node>, String> {
+        let lookup = self.hosts[host].mount.find(directory.entry(name)).await.map(|entry| Node::of(&entry));
         self.record_call(
             host,
             Call::Find((directory.tag, name)),
-            to_call_result(&lookup, |status| CallResult::Found(Tag::of(status))),
+            to_call_result(&lookup, |node| CallResult::Found(node.tag)),
         )?;
-        lookup.iter().try_for_each(|status| self.tag(status).map(drop))?;
+        lookup.iter().try_for_each(|node| self.check_number(*node))?;
         Ok(lookup)
     }
 
@@ -130,38 +147,60 @@ impl Hosts {
         }
         self.last_tag += 1;
         let tag = if is_directory { Tag::Directory(self.last_tag) } else { Tag::File(self.last_tag) };
-        let created = self.hosts[host].mount.make(directory.entry(name), tag.mode(), is_directory).await;
+        self.handles += 1;
+        let id = self.handles;
+        let mount = &self.hosts[host].mount;
+        let created = if is_directory {
+            mount.make_directory(directory.entry(name), tag.mode()).await
+        } else {
+            mount.create(id, directory.entry(name), tag.mode()).await
+        };
         self.record_call(
             host,
             Call::Make((directory.tag, name), tag),
             to_call_result(&created, |_| CallResult::Done),
         )?;
-        let Ok(status) = created else { return Ok(false) };
-        self.tag(&status)?;
-        self.open(host, &status).await.map(|()| true)
+        let Ok(entry) = created else { return Ok(false) };
+        let node = Node::of(&entry);
+        self.check_number(node)?;
+        if is_directory {
+            return self.open(host, node).await;
+        }
+        self.on_opened(host, Handle { id, number: node.number, tag }, entry.known).await.map(|()| true)
     }
 
-    /// Opens a file, or enters a directory.
-    pub(super) async fn open(&mut self, host: usize, status: &FileStatus) -> Result<(), String> {
-        let number = status.node.0;
-        let tag = Tag::of(status);
-        let host_state = &mut self.hosts[host];
-        if status.directory {
-            host_state.directories.push(Node { number, tag });
-            host_state.directories.drain(..host_state.directories.len().saturating_sub(MAX_OPEN));
-            return Ok(());
+    /// Opens a file, or enters a directory. Returns whether that succeeded.
+    pub(super) async fn open(&mut self, host: usize, node: Node) -> Result<bool, String> {
+        let Node { number, tag } = node;
+        if node.is_directory() {
+            let directories = &mut self.hosts[host].directories;
+            directories.push(node);
+            directories.drain(..directories.len().saturating_sub(MAX_OPEN));
+            return Ok(true);
         }
         self.handles += 1;
-        let attributes = host_state.mount.open(self.handles, status);
-        host_state.handles.push(Handle { id: self.handles, number, tag });
-        host_state.fresh.insert(tag);
+        let id = self.handles;
+        let opened = self.hosts[host].mount.open(id, number, true).await;
+        match opened {
+            Ok(known) => self.on_opened(host, Handle { id, number, tag }, known).await?,
+            Err(_) => {
+                self.record_call(
+                    host,
+                    Call::Look(tag, Vec::new()),
+                    to_call_result(&opened, |_| CallResult::Done),
+                )?;
+            }
+        }
+        Ok(opened.is_ok())
+    }
+
+    async fn on_opened(&mut self, host: usize, handle: Handle, known: SeenAttributes) -> Result<(), String> {
+        let host_state = &mut self.hosts[host];
+        host_state.handles.push(handle);
+        host_state.fresh.insert(handle.tag);
         let oldest = host_state.handles.first().copied().filter(|_| host_state.handles.len() > MAX_OPEN);
-        let call = Call::Look(tag, self.unsent_writes(host, tag));
-        self.record_call(
-            host,
-            call,
-            Some(CallResult::Attributes(attributes.length, Some(attributes.modified))),
-        )?;
+        let call = Call::Look(handle.tag, self.unsent_writes(host, handle.tag));
+        self.record_call(host, call, Some(CallResult::Attributes(known.length, Some(known.modified))))?;
         match oldest {
             Some(oldest) => self.close(host, oldest).await,
             None => Ok(()),
@@ -172,12 +211,12 @@ impl Hosts {
         &mut self,
         host: usize,
         directory: Node,
-    ) -> Result<RequestResult<Vec<FileStatus>>, String> {
+    ) -> Result<RequestResult<Page>, String> {
         // A late change could take effect between two pages, and so appear in only one.
         let limit = if self.oracle.is_certain() { 1 + self.rng.below(4) as u32 } else { 1_000 };
         let listed = self.hosts[host].mount.list(directory.number, limit).await;
-        let names = |entries: &Vec<FileStatus>| {
-            CallResult::Names(entries.iter().map(|entry| (entry.path.clone(), Tag::of(entry))).collect())
+        let names = |page: &Page| {
+            CallResult::Names(page.entries.iter().map(|entry| (entry.path.clone(), Tag::of(entry))).collect())
         };
         self.record_call(host, Call::List(directory.tag), to_call_result(&listed, names))?;
         Ok(listed)
@@ -186,20 +225,18 @@ impl Hosts {
     /// Consumes the listing that was fetched last, and fetches this directory's. Stale entries must not roll
     /// back what the kernel knows about open files.
     async fn list_with_attributes(&mut self, host: usize, directory: Node) -> Result<(), String> {
-        let (listed_directory, entries) = self.hosts[host].listing.take().unwrap_or_default();
-        for status in entries {
-            let attributes = self.hosts[host].mount.listed(listed_directory, &status);
-            let tag = Tag::of(&status);
-            if self.is_fresh(host, tag) && self.hosts[host].handles.iter().any(|handle| handle.tag == tag) {
-                self.record_call(
-                    host,
-                    Call::Look(tag, self.unsent_writes(host, tag)),
-                    Some(CallResult::Attributes(attributes.length, None)),
-                )?;
+        if let Some(page) = self.hosts[host].listing.take() {
+            for status in &page.entries {
+                let Some(entry) = self.hosts[host].mount.read_entry(&page, status).await else { continue };
+                let tag = Node::of(&entry).tag;
+                if self.is_fresh(host, tag) && self.hosts[host].handles.iter().any(|handle| handle.tag == tag)
+                {
+                    let call = Call::Look(tag, self.unsent_writes(host, tag));
+                    self.record_call(host, call, Some(CallResult::Attributes(entry.known.length, None)))?;
+                }
             }
         }
-        self.hosts[host].listing =
-            self.list(host, directory).await?.ok().map(|entries| (directory.number, entries));
+        self.hosts[host].listing = self.list(host, directory).await?.ok();
         Ok(())
     }
 }

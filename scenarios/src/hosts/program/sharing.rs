@@ -16,10 +16,12 @@ impl Hosts {
 
     async fn open_shared_file(&mut self, host: usize) -> Result<(), String> {
         let name = self.names[if self.rng.chance(3, 4) { 0 } else { 2 }];
-        let Ok(status) = self.find(host, ROOT_NODE, name).await? else {
+        let Ok(node) = self.find(host, ROOT_NODE, name).await? else {
             return self.make(host, ROOT_NODE, name, false).await.map(drop);
         };
-        self.open(host, &status).await?;
+        if !self.open(host, node).await? {
+            return Ok(());
+        }
         match self.hosts[host].handles.last().copied() {
             Some(handle) => self.read(host, handle).await,
             None => Ok(()),

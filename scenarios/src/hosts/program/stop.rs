@@ -52,7 +52,7 @@ impl Hosts {
         self.reboot(host)
     }
 
-    fn is_undisturbed(&self) -> bool {
+    pub(super) fn is_undisturbed(&self) -> bool {
         self.is_alone
             && self.disturbed_until.is_none_or(|until| self.cluster.world.now() > until + RECOVERY_TIME)
     }

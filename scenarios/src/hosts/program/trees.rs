@@ -53,7 +53,7 @@ impl Hosts {
                 return Ok(());
             }
             match self.find(host, directory, name).await? {
-                Ok(status) => self.unlink(host, directory, name, status.directory).await?,
+                Ok(node) => self.unlink(host, directory, name, node.is_directory()).await?,
                 Err(_) => drop(self.make(host, directory, name, false).await?),
             }
         }
