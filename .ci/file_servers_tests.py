@@ -169,10 +169,10 @@ def nfs_needs_a_privileged_port(_: Host) -> None:
         Nfs(version, "ann").names("/")
         os.seteuid(pwd.getpwnam("bob").pw_uid)
         try:
-            error = refusal(partial(lambda version: Nfs(version, "ann").names("/"), version))
+            error = refusal(partial(Nfs, version, "ann"))
         finally:
             os.seteuid(0)
-        print(error)
+        require(f"NFS version {version}, mount" in error, f"it failed for another reason: {error}")
 
 
 class Lockable(Protocol):

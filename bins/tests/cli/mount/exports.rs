@@ -78,6 +78,72 @@ fn handles_open_uncached_files_unless_they_are_deleted_or_outside_the_mount() {
     assert_eq!([gone, outside].map(|handle| errno_of(open(&remote, &handle))), [Errno::STALE; 2]);
 }
 
+fn is_stale(mount: &Mount, handle: &Handle) -> bool {
+    open(mount, handle).is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::STALE))
+}
+
+fn may_open_handles(mount: &Mount) -> bool {
+    let is_permitted = open(mount, &handle_of(&mount.mount_point)).is_ok();
+    if !is_permitted {
+        let _ = writeln!(io::stderr(), "skipped: this user is not permitted to open file handles");
+    }
+    is_permitted
+}
+
+#[test]
+fn handles_are_stale_on_another_cluster_with_the_same_history() {
+    let Some(((_east, here), (_west, there))) = mounted().zip(mounted()) else { return };
+    if !may_open_handles(&here) {
+        return;
+    }
+    for mount in [&here, &there] {
+        (0..10).for_each(|number| fs::write(mount.path(&number.to_string()), b"bytes").unwrap());
+    }
+    for handle in (0..10).map(|number| handle_of(&here.path(&number.to_string()))) {
+        assert!(open(&here, &handle).is_ok() && is_stale(&there, &handle));
+    }
+}
+
+#[test]
+fn no_handle_opens_a_file_outside_the_mounted_directory() {
+    let Some((dev, whole)) = mounted() else { return };
+    if !may_open_handles(&whole) {
+        return;
+    }
+    for options in ["allow_other", "writeback"] {
+        let [top, outside] = ["", "-outside"].map(|suffix| format!("{options}{suffix}"));
+        dev.cairn(&["mkdir", "-p", &format!("/{top}/directory"), &format!("/{outside}")]).ok();
+        for name in ["directory/below", "file", "stays"] {
+            dev.put(&format!("/{top}/{name}"), b"inside");
+        }
+        let [secret, trashed] = ["secret", "trashed"].map(|name| format!("{outside}/{name}"));
+        [&secret, &trashed].iter().for_each(|path| fs::write(whole.path(path), b"outside").unwrap());
+        let never_inside = [&outside, &secret, &trashed].map(|path| handle_of(&whole.path(path)));
+        dev.cairn(&["rm", &format!("/{trashed}")]).ok();
+        dev.cairn(&["snapshot", "create", &format!("/{top}"), "now"]).ok();
+        let mount = Mount::new(&dev, options, &["--path", &format!("/{top}"), "-o", options]);
+        // The upper bits of the inode number select the snapshot, which shares the tables of the whole cluster.
+        let mut in_snapshot = never_inside[1];
+        in_snapshot[2] |= handle_of(&mount.path(".snapshot/now/stays"))[2] & 0xfff0_0000;
+        assert!(
+            never_inside.iter().chain([&in_snapshot]).all(|handle| is_stale(&mount, handle)),
+            "{options}"
+        );
+
+        let [stays, moved @ ..] =
+            ["stays", "file", "directory", "directory/below"].map(|name| handle_of(&mount.path(name)));
+        let directory = File::open(mount.path("directory")).unwrap();
+        for (from, to) in [("stays", &top), ("file", &outside), ("directory", &outside)] {
+            fs::rename(whole.path(&top).join(from), whole.path(to).join(format!("new-{from}"))).unwrap();
+        }
+        for _ in 0..2 {
+            assert_eq!(moved.map(|handle| is_stale(&mount, &handle)), [true; 3], "{options}");
+            open(&mount, &stays).unwrap();
+        }
+        rustix::fs::openat(&directory, "below", OFlags::CLOEXEC, Mode::empty()).unwrap();
+    }
+}
+
 /// Makes the kernel forget the unused inodes of one mount, which it does on a remount.
 fn evict(mount: &Mount) {
     let context = fspick(CWD, &mount.mount_point, FsPickFlags::FSPICK_CLOEXEC).unwrap();
@@ -129,9 +195,7 @@ fn handles_survive_eviction_a_remote_rename_and_a_restart_until_the_deletion() {
 
         assert!(mount.path("new/file").exists() && mount.path("new/directory").exists());
         fs::remove_dir_all(top.join("new")).unwrap();
-        let is_stale = |handle| {
-            open(&mount, handle).is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::STALE))
-        };
+        let is_stale = |handle| is_stale(&mount, handle);
         // The kernel reports a `close` asynchronously, and a handle works for as long as its file is open.
         eventually("the cached handles are stale", || {
             (is_stale(&file) && is_stale(&directory)).then_some(())

@@ -119,6 +119,12 @@ impl Listing {
         self.loaded.as_ref().map(|loaded| loaded.offsets.clone()).unwrap_or_default()
     }
 
+    /// Returns the state to hand over. After a rollback, 0.3.0 takes a hash for a plain position, and would count up to one that it has not assigned.
+    /// With all of them marked as assigned, it fails instead.
+    pub fn for_successor(&self) -> Listing {
+        Listing { highest_position: self.highest_position.max(hashed(u64::MAX)), ..self.clone() }
+    }
+
     /// Translates an offset, which may come from any listing of the directory.
     pub fn seek(&mut self, seek: &mut Seek, recent: &RecentNames) -> Sought {
         let offset = seek.offset;

@@ -153,7 +153,7 @@ fn offset_that_a_32_bit_program_has_truncated_works_on_its_own_handle() {
 fn inherited_listing_continues_at_the_plain_position_of_an_earlier_release() {
     let mut directory = Directory::new(0..8, 3);
     directory.read_to_end(0);
-    let saved = cairn_core_types::codec::encode(&directory.listing);
+    let saved = cairn_core_types::codec::encode(&directory.listing.for_successor());
     directory.listing = cairn_core_types::codec::decode::<_, 4096>(&saved).unwrap();
     directory.names.retain(|name| *name > 4);
     assert_eq!(names(&directory.read_to_end(DOT_ENTRIES + 4)), [5, 6, 7]);

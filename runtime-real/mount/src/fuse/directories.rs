@@ -164,6 +164,7 @@ impl FileSystem {
             }
         }
         self.call(context).on_call_finished();
+        self.check_moved_out(context, number).await?;
         let handle = self.files.handle();
         locked(&self.directories).insert(handle, Arc::new(tokio::sync::Mutex::new(open)));
         locked(&self.nodes).opened(number.0);

@@ -47,11 +47,17 @@ impl FileSystem {
         let relative = status.path.strip_prefix(root.path.trim_end_matches('/'));
         let is_inside = status.names > 0
             && status.node != root.node
+            // The master also accepts a content id, which would give the file a second inode.
+            && status.node.0 == number.0
             && relative.is_some_and(|rest| rest.starts_with('/'));
         if is_inside || number.0 == ROOT { Ok(status) } else { Err(Errno::ESTALE) }
     }
 
-    async fn existing(&self, context: &RequestContext, request: MasterRequest) -> Result<FileStatus> {
+    pub(super) async fn existing(
+        &self,
+        context: &RequestContext,
+        request: MasterRequest,
+    ) -> Result<FileStatus> {
         let mut cluster = self.cluster(context).await;
         if self.mode == CommitMode::WriteBack {
             // A delegation would answer from memory, where files have no paths. It serves only the very identity that holds it.

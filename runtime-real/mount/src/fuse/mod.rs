@@ -14,6 +14,7 @@ mod immediate;
 mod just_opened;
 mod locking;
 mod loss;
+mod moved_out;
 mod names;
 mod opening;
 mod pages;

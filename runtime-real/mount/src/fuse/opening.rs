@@ -104,6 +104,7 @@ impl FileSystem {
         let needs = permission_bits(required_access(flags));
         let Opening { status, seen, stored_growth } =
             self.call(context).prepare_open(number.0, needs).await.map_err(errno_of)?;
+        self.check_moved_out(context, number).await?;
         let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
         self.record_open(&handle);
         // Close-to-open consistency: an open sees what other clients have written.

@@ -52,7 +52,7 @@ impl FileSystem {
         let open: Vec<_> = locked(&self.directories).iter().map(|(id, open)| (*id, open.clone())).collect();
         let mut directories = Vec::new();
         for (handle, directory) in open {
-            directories.push((handle, directory.lock().await.listing.clone()));
+            directories.push((handle, directory.lock().await.listing.for_successor()));
         }
         let access_times =
             locked(&self.access_times).iter().map(|(number, at)| (*number, UnixNs::from(*at))).collect();

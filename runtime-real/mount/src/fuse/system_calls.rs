@@ -64,6 +64,10 @@ impl SystemCall {
         CHOWNS.contains(&self.number)
     }
 
+    pub(super) fn opens_by_handle(&self) -> bool {
+        self.number == libc::SYS_open_by_handle_at
+    }
+
     pub(super) fn lists_xattrs(&self) -> bool {
         XATTR_LISTINGS.contains(&self.number)
     }
