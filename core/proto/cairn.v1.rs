@@ -688,6 +688,40 @@ pub struct TestLockRequest {
     #[prost(message, optional, tag = "4")]
     pub lock: ::core::option::Option<Lock>,
 }
+/// SetLock, unless it is the turn of another waiter.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcquireLockRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub holder: u64,
+    #[prost(uint64, tag = "3")]
+    pub file: u64,
+    #[prost(message, optional, tag = "4")]
+    pub lock: ::core::option::Option<Lock>,
+    /// Identifies a blocking call among those of the holder. 0 for a call that does not wait.
+    #[prost(uint64, tag = "5")]
+    pub waiter: u64,
+    #[prost(uint64, tag = "6")]
+    pub waited_ms: u64,
+}
+/// Waits briefly for a waiter's turn. A lock of the kind FREE leaves the queue.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitLockRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub holder: u64,
+    #[prost(uint64, tag = "3")]
+    pub file: u64,
+    #[prost(message, optional, tag = "4")]
+    pub lock: ::core::option::Option<Lock>,
+    /// As in AcquireLockRequest.
+    #[prost(uint64, tag = "5")]
+    pub waiter: u64,
+    #[prost(uint64, tag = "6")]
+    pub waited_ms: u64,
+}
 /// The master applies the steps in order and stops at the first one that it rejects.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangesRequest {
@@ -4941,7 +4975,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -5147,6 +5181,10 @@ pub mod master_request {
         ListHardLinks(super::ListHardLinksRequest),
         #[prost(message, tag = "257")]
         OpenDirectory(super::OpenDirectoryRequest),
+        #[prost(message, tag = "258")]
+        AcquireLock(super::AcquireLockRequest),
+        #[prost(message, tag = "259")]
+        AwaitLock(super::AwaitLockRequest),
     }
 }
 /// Any successful reply.

@@ -132,6 +132,32 @@ impl Catalog {
         Ok(self.locks.conflict(file, holder, wanted))
     }
 
+    /// Returns the locks on a file, each with the pack that holds it.
+    pub fn locks_of(&self, file: FileId) -> &[(FileId, Lock)] {
+        self.locks.of(file)
+    }
+
+    /// Checks that a caller could lock a file if no other lock conflicted.
+    pub fn check_lock_access(
+        &self,
+        identity: &Identity,
+        holder: FileId,
+        file: FileId,
+    ) -> Result<(), MasterError> {
+        self.pack_of(identity, holder)?;
+        self.check_lockable(identity, file)
+    }
+
+    fn check_lockable(&self, identity: &Identity, file: FileId) -> Result<(), MasterError> {
+        // Databases also lock files that they only read, including files in a snapshot.
+        let is_in_snapshot =
+            self.rules.level >= levels::SNAPSHOT_MANAGEMENT && self.snapshot_node(identity, file)?.is_some();
+        if !is_in_snapshot && self.check_ancestors(identity, file)? && !self.is_unlinked(file) {
+            return Err(MasterError::NotFound(format!("{file}")));
+        }
+        Ok(())
+    }
+
     pub(super) fn prepare_lock<'a>(
         &self,
         identity: &Identity,
@@ -143,12 +169,7 @@ impl Catalog {
             return Err(MasterError::Taken { path: format!("a lock of {file}"), term: 0 });
         }
         if lock.kind != LockKind::Free {
-            // Databases also lock files that they only read, including files in a snapshot.
-            let is_in_snapshot = self.rules.level >= levels::SNAPSHOT_MANAGEMENT
-                && self.snapshot_node(identity, file)?.is_some();
-            if !is_in_snapshot && self.check_ancestors(identity, file)? && !self.is_unlinked(file) {
-                return Err(MasterError::NotFound(format!("{file}")));
-            }
+            self.check_lockable(identity, file)?;
             if self.locks.of(file).len() >= MAX_LOCKS {
                 let text = format!("{file} has {MAX_LOCKS} locks, and can't have more");
                 return Err(MasterError::InvalidArgument(text));

@@ -24,6 +24,7 @@ mod gc;
 mod grants;
 mod history;
 mod locations;
+mod lock_queues;
 mod log;
 mod machine;
 mod raft;
@@ -269,6 +270,7 @@ impl Master {
             ("seals", self.leader.seals.len()),
             uploads,
             waiters,
+            ("lock waiters", self.leader.lock_queues.len()),
             ("early registrations", self.early_registrations.len()),
             ("witnesses", self.log_authority.len()),
             ("changes waiting for the log", self.raft.backlog()),

@@ -95,11 +95,13 @@ pub(super) fn is_change(request: &ClientRequest) -> bool {
 
 /// Whether a call may depend on earlier changes. Locks, holds and their packs must still be taken and released after a loss.
 pub(super) fn depends_on_earlier_changes(request: &ClientRequest) -> bool {
-    use MasterRequest::{BeginPack, EndPack, HoldFiles, SetLock};
+    use MasterRequest::{AcquireLock, BeginPack, EndPack, HoldFiles, SetLock};
     is_change(request)
         && !matches!(
             request,
-            ClientRequest::Master(SetLock { .. } | HoldFiles { .. } | BeginPack { .. } | EndPack { .. })
+            ClientRequest::Master(
+                SetLock { .. } | AcquireLock { .. } | HoldFiles { .. } | BeginPack { .. } | EndPack { .. }
+            )
         )
 }
 
@@ -413,6 +415,7 @@ impl Memory {
             // Keep-alives must not wait.
             ClientRequest::Master(
                 MasterRequest::TestLock { .. }
+                | MasterRequest::AwaitLock { .. }
                 | MasterRequest::ClusterStatus
                 | MasterRequest::Masters
                 | MasterRequest::FeatureLevel,

@@ -150,6 +150,10 @@ impl Master {
             Change::ReclaimTrash { .. } => {
                 self.run(effects, |master, out| master.leader.deletion.on_trash_reclaimed(&master.cx, out))
             }
+            Change::SetLock { holder, file, lock, .. } if applied.reply.is_ok() => self
+                .run(effects, |master, out| {
+                    master.leader.lock_queues.on_lock_set(&master.cx, file, (holder, &lock), out)
+                }),
             Change::Recount { .. } => self.step_recount(),
             Change::SetTargets { .. } => self.leader.class_scan.on_change_applied(),
             Change::BeginStripe { data, .. } => self.with_stripes(effects, |stripes, env| {

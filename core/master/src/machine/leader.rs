@@ -7,6 +7,7 @@ use crate::compaction::Compaction;
 use crate::delegations::Delegations;
 use crate::deletion::ReplicaDeletion;
 use crate::gc::GarbageCollector;
+use crate::lock_queues::LockQueues;
 use crate::repair::Repair;
 use crate::reports::ReportFetches;
 use crate::reports::lookups::Lookups;
@@ -24,6 +25,7 @@ use crate::tails::OpenTails;
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct LeaderState {
     pub(crate) delegations: Delegations,
+    pub(crate) lock_queues: LockQueues,
     pub(crate) reports: ReportFetches,
     pub(crate) lookups: Lookups,
     pub(crate) repair: Repair,

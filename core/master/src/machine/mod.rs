@@ -118,6 +118,7 @@ impl Machine for Master {
             (log, "the log"),
             (self.raft.next_raft_tick(), "masters"),
             (self.leader.seals.next_wake(), "seal"),
+            (self.leader.lock_queues.next_wake(), "lock waiters"),
             (self.leader.reports.next_wake(), "block reports"),
             (self.leader.lookups.next_wake(), "replicas for readers"),
             (self.cluster.servers.next_death(ms(self.cx.config.dead_after_ms)), "server silent"),
@@ -186,6 +187,7 @@ impl Master {
         self.request_report_pages(effects);
         self.run(effects, |master, out| master.leader.lookups.send_batch(now, &master.cluster, out));
         self.with_seals(effects, |seals, env| seals.advance_due_seals(env));
+        self.run(effects, |master, out| master.leader.lock_queues.on_wake(&master.cx, out));
         if self.is_ready()
             && self.leader.class_scan.next_class_scan_step(&self.cx).is_some_and(|at| now >= at)
         {

@@ -12,6 +12,7 @@ use crate::gc::GcEnv;
 use crate::gc::ScanQuery;
 use crate::gc::pages::ListPartsArgs;
 use crate::grants::{OpenChunkArgs, OpenTailArgs};
+use crate::lock_queues::LockRequest;
 use crate::reads::stale;
 use crate::requests::changes::to_change;
 use crate::requests::deletes::DeleteEnv;
@@ -291,6 +292,23 @@ impl Master {
                 let result = self
                     .with_delegations(effects, |delegations, env| delegations.renew(env, &caller, holder));
                 self.respond(&caller, result, effects);
+            }
+            MasterRequest::AcquireLock { holder, file, lock, waiter, waited_ms } => {
+                let request = LockRequest { holder, file, lock: lock.clone(), waiter, waited_ms };
+                match self.leader.lock_queues.admit(&self.cx, identity, &request) {
+                    Ok(()) => self.execute_on_catalog(
+                        caller,
+                        MasterRequest::SetLock { holder, file, lock },
+                        effects,
+                    ),
+                    Err(error) => self.reject(caller, error, effects),
+                }
+            }
+            MasterRequest::AwaitLock { holder, file, lock, waiter, waited_ms } => {
+                let request = LockRequest { holder, file, lock, waiter, waited_ms };
+                self.run(effects, |master, out| {
+                    master.leader.lock_queues.on_await(&master.cx, caller, &request, out)
+                });
             }
             MasterRequest::DeleteFiles { files } => self.run(effects, |master, out| {
                 let mut env =

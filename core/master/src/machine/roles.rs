@@ -194,7 +194,7 @@ impl Master {
     /// at the new leader.
     fn discard_leader_state(&mut self, raft_waiters: Vec<Peer>, effects: &mut MasterEffects) {
         let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
-        let waiting = self.clients.waiting_peers();
+        let waiting = self.clients.waiting_peers().chain(self.leader.lock_queues.waiting_peers());
         let sealing = self.leader.seals.waiting_peers();
         let reading = self.leader.tails.waiting_peers().chain(raft_waiters);
         let peers: Vec<Peer> = sessions.chain(waiting).chain(sealing).chain(reading).collect();

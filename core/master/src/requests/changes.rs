@@ -227,6 +227,8 @@ pub(crate) fn to_change(
         | MasterRequest::DeleteFiles { .. }
         | MasterRequest::Changes { .. }
         | MasterRequest::Renew { .. }
+        | MasterRequest::AcquireLock { .. }
+        | MasterRequest::AwaitLock { .. }
         | MasterRequest::Join { .. }
         | MasterRequest::AddMaster { .. }
         | MasterRequest::RemoveMaster { .. }) => return Err(other),

@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["context", "raft"],
     &["servers"],
     &["cluster"],
-    &["class_scan", "history", "repair", "reports", "requests", "tails"],
+    &["class_scan", "history", "lock_queues", "repair", "reports", "requests", "tails"],
     &["delegations", "seal", "stripes"],
     &["balance", "compaction", "deletion", "drain", "reads", "snapshots"],
     &["class_progress", "gc", "grants"],

@@ -399,6 +399,17 @@ pub struct LockPlace {
     pub to: u64,
 }
 
+impl Lock {
+    /// Whether two different owners cannot hold these locks together.
+    #[doc(hidden)]
+    pub fn excludes(&self, other: &Lock) -> bool {
+        let kinds = [self.kind, other.kind];
+        self.place.overlaps(&other.place)
+            && kinds.contains(&LockKind::Exclusive)
+            && !kinds.contains(&LockKind::Free)
+    }
+}
+
 impl LockPlace {
     /// Whether two locks of the same family (`flock` or byte range) have a byte in common.
     #[doc(hidden)]

@@ -1361,6 +1361,44 @@ requests! { $
         rules: Rules { stale: Stale::Yes, read_subject: Subject::Path(path), ..READ },
         paths: [path],
     }
+    /// Like `SetLock`, but also fails with [`MasterError::Taken`](crate::error::MasterError::Taken) if another waiter comes first. →
+    /// [`MasterReply::Lock`]
+    AcquireLock {
+        /// A pack of the caller, as in `SetLock`.
+        holder: FileId,
+        /// The id of the file.
+        file: FileId,
+        /// The lock to acquire.
+        lock: Lock,
+        /// Identifies a blocking call among those of the holder, and gives it a place in the file's queue. 0 for a call that does not wait.
+        waiter: u64,
+        /// How long the call has waited, from which a new leader restores the order.
+        waited_ms: u64,
+    } => {
+        rpc: AcquireLock(AcquireLockRequest) -> SetLockReply, set_lock_reply { Lock },
+        line: ("AcquireLock id={} holder={} {lock:?}", file.0, holder.0),
+        rules: Rules { pack: Some(*holder), ..CHANGE },
+        paths: [],
+    }
+    /// Keeps a waiter in the file's queue, and waits up to half a second for its turn. → [`MasterReply::Lock`], with
+    /// [`LockKind::Free`](super::LockKind::Free) if the turn has come
+    AwaitLock {
+        /// A pack of the caller, as in `SetLock`.
+        holder: FileId,
+        /// The id of the file.
+        file: FileId,
+        /// The lock to wait for. With [`LockKind::Free`](super::LockKind::Free), the waiter leaves the queue.
+        lock: Lock,
+        /// As in `AcquireLock`.
+        waiter: u64,
+        /// As in `AcquireLock`.
+        waited_ms: u64,
+    } => {
+        rpc: AwaitLock(AwaitLockRequest) -> TestLockReply, test_lock_reply { Lock },
+        line: ("AwaitLock id={} holder={} {lock:?}", file.0, holder.0),
+        rules: Rules { pack: Some(*holder), ..READ },
+        paths: [],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

@@ -3,6 +3,7 @@
 mod deletes;
 mod evicted_clients;
 mod handling;
+mod lock_queues;
 mod namespace;
 mod pending_changes;
 mod pending_moves;
