@@ -311,6 +311,7 @@ impl Master {
             log_authority: &self.log_authority,
             clients: &self.clients,
             delegations: &self.leader.delegations,
+            lock_queues: &self.leader.lock_queues,
             repair: &self.leader.repair,
             stripes: &self.leader.stripes,
             balancer: &self.leader.balancer,

@@ -42,6 +42,36 @@ fn owners_of(file: FileId) -> RangeInclusive<Owner> {
     Owner { file, id: 0, whole: false }..=Owner { file, id: u64::MAX, whole: true }
 }
 
+/// Returns whether a lock covers every byte that a program can name.
+pub(crate) fn covers_file(lock: &Lock) -> bool {
+    lock.place.from == 0 && lock.place.to >= i64::MAX as u64
+}
+
+/// An owner's part in using a file as shared memory. See `calls/locks/shared_memory.rs`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    #[default]
+    Ordinary,
+    /// A predecessor of this process knew it.
+    Unknown,
+    /// It has found itself alone, and holds this byte exclusively.
+    First(u64),
+    /// It shares the liveness byte, and has taken this many further locks without mapping the file.
+    Unmapped { byte: u64, locks: u8 },
+    /// It has a marker. A confined file has shown that its other locks, too, are only for processes that share the liveness byte.
+    Member { byte: Option<u64>, is_confined: bool },
+    /// It shares the liveness byte, but another mount has marked the file first.
+    Refused,
+}
+
+/// What is known about an owner's locks, beyond the state for a successor.
+#[derive(Clone, Copy, Debug, Default)]
+struct OwnerDetails {
+    /// A range that contains all of its exclusive locks.
+    exclusive: Option<LockPlace>,
+    role: Role,
+}
+
 /// All locks of a mount.
 #[derive(Debug, Default)]
 pub struct Locks {
@@ -49,6 +79,7 @@ pub struct Locks {
     holder_pack: Option<(FileId, Time)>,
     /// The owners that may hold locks, and the handles through which they took them.
     locks: BTreeMap<Owner, BTreeSet<u64>>,
+    details: BTreeMap<Owner, OwnerDetails>,
 }
 
 /// The locks of a mount in the form in which a successor receives them.
@@ -68,7 +99,16 @@ impl Locks {
     /// Takes over a predecessor's locks. The master must confirm the holder pack in response to a request sent at
     /// `sent_at`, or else the caller must [end](Locks::end) them.
     pub fn restore(saved: SavedLocks, sent_at: Time) -> Locks {
-        Locks { holder_pack: saved.holder.map(|holder_pack| (holder_pack, sent_at)), locks: saved.locks }
+        let unknown = |owner: &Owner| {
+            let role = if owner.whole { Role::Ordinary } else { Role::Unknown };
+            (*owner, OwnerDetails { exclusive: Some(owner.free().place), role })
+        };
+        let details = saved.locks.keys().map(unknown).collect();
+        Locks {
+            holder_pack: saved.holder.map(|holder_pack| (holder_pack, sent_at)),
+            locks: saved.locks,
+            details,
+        }
     }
 
     /// Returns the pack whose end releases the locks, if one is open.
@@ -94,6 +134,7 @@ impl Locks {
     /// locks.
     pub fn end(&mut self) -> Vec<FileId> {
         self.holder_pack = None;
+        self.details.clear();
         core::mem::take(&mut self.locks).into_keys().map(|owner| owner.file).collect()
     }
 
@@ -108,22 +149,56 @@ impl Locks {
         self.locks.contains_key(&owner)
     }
 
+    /// Returns the strongest kind of lock that a request may release, if it may release any.
+    pub(crate) fn released_by(&self, file: FileId, lock: &Lock) -> Option<LockKind> {
+        let details = self.details.get(&Owner::of(file, lock))?;
+        let is_exclusive = details.exclusive.is_some_and(|place| place.overlaps(&lock.place));
+        match lock.kind {
+            LockKind::Free | LockKind::Shared if is_exclusive => Some(LockKind::Exclusive),
+            LockKind::Free => Some(LockKind::Shared),
+            // A `flock` conversion that meets a conflict releases the old lock.
+            LockKind::Exclusive if lock.place.whole => Some(LockKind::Shared),
+            LockKind::Shared | LockKind::Exclusive => None,
+        }
+    }
+
+    pub(crate) fn role(&self, owner: Owner) -> Role {
+        self.details.get(&owner).map_or(Role::Ordinary, |details| details.role)
+    }
+
+    /// Sets the role of an owner that has locks. It ends with them.
+    pub(crate) fn set_role(&mut self, owner: Owner, role: Role) {
+        self.details.entry(owner).and_modify(|details| details.role = role);
+    }
+
     /// Records a lock request before it is sent, because the response may be lost. Returns whether its owner
     /// already had locks.
     pub fn on_request(&mut self, file: FileId, handle: u64, lock: &Lock) -> bool {
         let had_locks = self.has(Owner::of(file, lock));
         if lock.kind != LockKind::Free {
             self.locks.entry(Owner::of(file, lock)).or_default().insert(handle);
+            let details = self.details.entry(Owner::of(file, lock)).or_default();
+            if lock.kind == LockKind::Exclusive {
+                let place = details.exclusive.get_or_insert(lock.place);
+                place.from = place.from.min(lock.place.from);
+                place.to = place.to.max(lock.place.to);
+            }
         }
         had_locks
     }
 
     /// Records the master's response to a lock request.
     pub fn on_response(&mut self, file: FileId, lock: &Lock, had_locks: bool, is_granted: bool) {
-        let releases_all =
-            lock.kind == LockKind::Free && lock.place.from == 0 && lock.place.to >= i64::MAX as u64;
+        let owner = Owner::of(file, lock);
+        let releases_all = lock.kind == LockKind::Free && covers_file(lock);
         if releases_all || !is_granted && !had_locks {
-            self.locks.remove(&Owner::of(file, lock));
+            self.locks.remove(&owner);
+            self.details.remove(&owner);
+        } else if is_granted
+            && lock.kind != LockKind::Exclusive
+            && let Some(details) = self.details.get_mut(&owner)
+        {
+            details.exclusive.take_if(|place| lock.place.from <= place.from && place.to <= lock.place.to);
         }
     }
 

@@ -11,6 +11,7 @@ mod fuse;
 mod handover;
 mod holds;
 mod locks;
+mod mappings;
 mod namespace;
 mod owners;
 mod process;
@@ -212,7 +213,7 @@ impl Starting {
             level: 0.into(),
         });
         masters.refresh_features().await?;
-        let file_system = Arc::new(FileSystem::new(masters.clone(), root, at, options, extra_groups).await);
+        let file_system = FileSystem::new(masters.clone(), root, at, options, extra_groups).await;
         if is_write_back {
             delegations::begin(&cluster).await?;
         }

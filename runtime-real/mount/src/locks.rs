@@ -1,67 +1,71 @@
-//! Lock queries, and the order of a file's lock calls and close notices. The [write path](crate::write_path) takes and releases the locks.
+//! The state of the [lock sequences](cairn_core_mount::calls::LockRuntime), and its part in a [handover](crate::handover). The master knows
+//! only the holder of the locks, which any process of the same user can keep alive.
 
-mod close_notices;
-mod saved;
-mod shared_memory;
-
-use std::collections::BTreeMap;
+use std::collections::HashSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_client::{Cluster, FileId, MasterReply, MasterRequest, Result};
-pub(crate) use cairn_core_mount::Owner;
-use cairn_core_mount::write_path::{FileCall, Reply};
-use cairn_core_types::message::Lock;
-use tokio::sync::OwnedMutexGuard;
+use cairn_client::{ClientError, Cluster, FileId, MasterError, Result};
+use cairn_core_mount::calls::LockHandles;
+use cairn_core_mount::{Owner, SavedLocks};
+use cairn_core_types::time::Time;
 
 use crate::file_mutex::FileMutexes;
+use crate::locked;
 use crate::write_path::Writes;
-use close_notices::HandleLocks;
-pub(crate) use shared_memory::is_liveness_lock;
 
 /// How often the mount sends a keep-alive for its locks.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Each handle that was used for locking: its file, its number and its owners.
+type SavedHandles = Vec<(FileId, u64, Vec<Owner>)>;
 
 #[derive(Debug)]
 pub(crate) struct Locks {
     cluster: Cluster,
     writes: Arc<Writes>,
-    mutexes: FileMutexes,
-    /// The open handles that were used for locking, by file.
-    handles: Mutex<BTreeMap<(FileId, u64), HandleLocks>>,
-    /// The number of close notices so far.
-    notices: AtomicU64,
-    /// Held for reading until a close notice is removed from the master.
-    open_notices: Arc<tokio::sync::RwLock<()>>,
-    /// The file of the last refused liveness lock, whose retries are not logged.
-    last_refused: AtomicU64,
+    pub(crate) mutexes: FileMutexes,
+    pub(crate) handles: Mutex<LockHandles>,
+    /// The last file that was refused as shared memory. Retries are not logged.
+    pub(crate) last_refused: AtomicU64,
 }
 
 impl Locks {
     pub(crate) fn new(cluster: Cluster, writes: Arc<Writes>) -> Locks {
-        let (mutexes, handles, notices, open_notices, last_refused) = Default::default();
-        Locks { cluster, writes, mutexes, handles, notices, open_notices, last_refused }
+        let (mutexes, handles, last_refused) = Default::default();
+        Locks { cluster, writes, mutexes, handles, last_refused }
     }
 
-    fn holder(&self) -> Option<FileId> {
-        self.writes.state().locks().holder()
+    /// Returns whether any open handle of the file was used for locking.
+    pub(crate) fn is_used(&self, file: FileId) -> bool {
+        locked(&self.handles).is_used(file)
     }
 
-    /// Returns the conflicting lock, or one of kind `Free` if there is none.
-    async fn test(&self, file: FileId, lock: Lock) -> Result<Lock> {
-        if let Reply::LockFailed(error) = self.writes.call(file.into(), FileCall::BeginSession).await? {
-            return Err(error);
+    /// Returns the state for a successor. No lock call may be running.
+    pub(crate) async fn save(&self) -> (SavedLocks, SavedHandles) {
+        let handles = locked(&self.handles).save();
+        // The successor would not know about a close notice that remained.
+        while locked(&self.handles).has_open_notices() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let holder = self.holder().unwrap_or_default();
-        match self.cluster.master(MasterRequest::TestLock { holder, file, lock }).await? {
-            MasterReply::Lock(lock) => Ok(lock),
-            other => unreachable!("unexpected response to TestLock: {other:?}"),
-        }
+        (self.writes.state().locks().save(), handles)
     }
 
-    /// Serializes the lock calls on a file with its close notices.
-    pub(crate) async fn lock_file(&self, file: FileId) -> OwnedMutexGuard<()> {
-        self.mutexes.take(file.0).await
+    /// Takes over a predecessor's locks. Returns the files whose locks have expired in between.
+    pub(crate) async fn restore(&self, saved: SavedLocks, handles: SavedHandles) -> Result<HashSet<FileId>> {
+        let mut held = cairn_core_mount::Locks::restore(saved, Time(0));
+        let mut lost = HashSet::new();
+        // The ids of packs are never reused, so a holder that still exists has had its locks all along.
+        if let Some((request, _)) = held.keep_alive_request() {
+            match self.cluster.master(request).await {
+                Ok(_) => {}
+                Err(ClientError::Master(MasterError::UploadGone(_))) => lost.extend(held.end()),
+                Err(error) => return Err(error),
+            }
+        }
+        self.writes.step(|path| path.restore_locks(held.save()));
+        locked(&self.handles).restore(handles);
+        Ok(lost)
     }
 }

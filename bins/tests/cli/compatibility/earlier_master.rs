@@ -169,3 +169,23 @@ fn mirror_and_feeds_ask_for_an_upgrade() {
         earlier.cairn_line(command).assert_error(1, "until all masters are upgraded");
     }
 }
+
+#[test]
+fn mount_polls_for_a_lock_if_the_master_has_no_queues() {
+    if !crate::mount::may_mount() {
+        return;
+    }
+    let cluster = EarlierMaster::start();
+    let mount = crate::mount::Mount::new(&cluster, "here", &[]);
+    let [holder, waiter] = [(); 2].map(|()| File::create(mount.path("lock")).unwrap());
+    holder.lock().unwrap();
+    assert!(matches!(waiter.try_lock(), Err(fs::TryLockError::WouldBlock)));
+    let log_index = || cluster.current.json(&["status"])["log_index"].as_u64().unwrap();
+    let before = log_index();
+    std::thread::scope(|scope| {
+        scope.spawn(|| waiter.lock().unwrap());
+        until("the waiter has tried several times", || log_index() > before + 5);
+        holder.unlock().unwrap();
+    });
+    assert!(holder.try_lock().is_err());
+}

@@ -13,6 +13,7 @@ mod directories;
 mod durability;
 mod exports;
 mod fstab;
+mod locks;
 mod log;
 mod open_files;
 mod outages;
@@ -72,13 +73,13 @@ fn mountable_daemons() -> Option<Daemons> {
 }
 
 /// A mount that is unmounted on drop.
-struct Mount {
+pub(crate) struct Mount {
     unmount: Command,
     mount_point: PathBuf,
 }
 
 impl Mount {
-    fn new(cluster: &impl Target, name: &str, arguments: &[&str]) -> Mount {
+    pub(crate) fn new(cluster: &impl Target, name: &str, arguments: &[&str]) -> Mount {
         let mount_point = cluster.create_local_dir(name);
         cluster.cairn(&[&["mount", mount_point.to_str().unwrap()], arguments].concat()).ok();
         Mount::unmounted_on_drop(cluster, mount_point)
@@ -92,7 +93,7 @@ impl Mount {
         }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.mount_point.join(name)
     }
 }

@@ -53,6 +53,7 @@ impl Report<'_> {
             (Gauge, "cairn_master_chunks", "Chunks.", status.chunks),
             (Gauge, "cairn_master_open_chunks", "Chunks open for writing.", status.open_chunks),
             (Gauge, "cairn_master_uploads", "Uploads in progress.", status.uploads),
+            (Gauge, "cairn_master_lock_waiters", "Calls waiting for a lock.", self.lock_queues.len() as u64),
             (Gauge, "cairn_master_servers", "Known chunkservers.", status.servers.len() as u64),
             (Gauge, "cairn_master_live_servers", "Live chunkservers.", live),
             (Gauge, "cairn_master_slow_servers", "Chunkservers much slower than the others.", slow),

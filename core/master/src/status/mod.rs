@@ -22,6 +22,7 @@ use crate::deletion::ReplicaDeletion;
 use crate::drain;
 use crate::gc::GarbageCollector;
 use crate::history::LogAuthorityVotes;
+use crate::lock_queues::LockQueues;
 use crate::raft::RaftNode;
 use crate::repair::Repair;
 use crate::requests::Clients;
@@ -46,6 +47,7 @@ pub(crate) struct Report<'a> {
     pub(crate) log_authority: &'a LogAuthorityVotes,
     pub(crate) clients: &'a Clients,
     pub(crate) delegations: &'a Delegations,
+    pub(crate) lock_queues: &'a LockQueues,
     pub(crate) repair: &'a Repair,
     pub(crate) stripes: &'a Stripes,
     pub(crate) balancer: &'a Balancer,

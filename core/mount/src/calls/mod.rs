@@ -4,6 +4,7 @@
 mod access;
 mod attributes;
 mod failure;
+mod locks;
 mod lookup;
 mod names;
 mod pages;
@@ -26,6 +27,7 @@ use cairn_core_types::time::Span;
 pub use self::access::{Opening, allows, is_privileged};
 pub use self::attributes::Attributes;
 pub use self::failure::{Failure, is_gone, is_missing};
+pub use self::locks::{CloseNotice, LockHandles, LockJob, LockOutcome, LockRuntime};
 pub use self::lookup::{Entry, EntryName, PageAge};
 pub use self::names::{NewNode, REMOTE_UNLINK_GRACE, RenameOptions};
 pub use self::pages::Occasion;

@@ -1,10 +1,14 @@
 //! Keeps the length reported to the kernel, the results of reads and the page cache consistent with each
 //! other. See [`Cached`].
 
-use cairn_core_types::id::FileId;
-use cairn_core_types::time::Span;
+use alloc::vec::Vec;
 
-use super::{Caches, Notification, OpenHandle, Runtime};
+use bytes::Bytes;
+use cairn_core_types::id::FileId;
+use cairn_core_types::time::{Span, UnixNs};
+
+use super::{Caches, Notification, OpenHandle, Response, Runtime};
+use crate::write_path::{FileCall, Target, Write, WriteKind};
 use crate::{Cached, ContentVersion, SeenAttributes};
 
 /// How long an attribute request waits for a file's last byte.
@@ -180,6 +184,34 @@ impl<R: Runtime> Caches<'_, R> {
         self.notify(number, Notification::InvalidatePages { offset, length }).await;
     }
 
+    /// Accepts the dirty pages of a shared mapping, which the kernel is writing back.
+    pub async fn write_mapped(
+        &self,
+        target: Target,
+        offset: u64,
+        data: &[u8],
+        modified: UnixNs,
+    ) -> Response<()> {
+        let mut calls = Vec::new();
+        for range in
+            self.0.query_write_path(|path| path.page_copies().on_written_back(target.file, offset, data))
+        {
+            let write =
+                Write { offset: Some(offset + range.start as u64), modified, kind: WriteKind::Mapped };
+            let part = &data[range];
+            if !self.0.step_write_path(|path| path.try_write(target, write, part)) {
+                calls.push(
+                    self.0.call_write_path(target, FileCall::Write(write, Bytes::copy_from_slice(part))),
+                );
+            }
+        }
+        let mut result = Ok(());
+        for call in calls {
+            result = result.and(call.await.map(drop));
+        }
+        result
+    }
+
     /// Makes the kernel request a file's attributes and ACLs before it uses them again.
     pub async fn invalidate_attributes(&self, number: u64) {
         self.notify(number, Notification::InvalidateAttributes).await;
@@ -188,7 +220,18 @@ impl<R: Runtime> Caches<'_, R> {
     async fn notify(&self, number: u64, notification: Notification) {
         // Counted on both sides, because the kernel acts at some moment in between.
         self.0.nodes().on_invalidation(number);
+        let dropped = match notification {
+            Notification::InvalidatePages { offset, length: Some(length) } => {
+                offset..offset.saturating_add(length)
+            }
+            Notification::InvalidatePages { offset, .. } | Notification::Extend { offset, .. } => {
+                offset..u64::MAX
+            }
+            Notification::InvalidateAttributes | Notification::Store { .. } => 0..0,
+        };
+        let began = self.0.query_write_path(|path| path.page_copies().advance());
         self.0.notify(number, notification).await;
+        self.0.query_write_path(|path| path.page_copies().on_invalidated(FileId(number), began, dropped));
         self.0.nodes().on_invalidation(number);
     }
 }

@@ -114,7 +114,12 @@ impl<R: Runtime> Call<'_, R> {
         // Update the length first: the kernel treats a short read as the end of the file, or pads it with zeros.
         let number = handle.target(0).file.0;
         caches.known(number);
+        let began = self.runtime.query_write_path(|path| path.page_copies().advance());
         let read = self.wait_for_data(caches.read_through(handle, self.thread(), offset, size)).await?;
+        let requested = offset..offset.saturating_add(size as u64);
+        self.runtime.query_write_path(|path| {
+            path.page_copies().on_read(handle.target(0).file, began, requested, &read.data)
+        });
         if read.is_provisional {
             caches.update_cached(number, |cached| cached.mark_pages_invalid());
         }

@@ -133,7 +133,7 @@ pub trait Runtime: Sync {
     fn query_write_path<T>(&self, query: impl FnOnce(&mut WritePath) -> T) -> T;
     /// Passes an input to the write path, and carries out its outputs.
     fn step_write_path<T>(&self, input: impl FnOnce(&mut WritePath) -> T) -> T;
-    /// Makes a call to the write path. Dropping the future cancels it.
+    /// Starts a call to the write path at once. Dropping the future cancels it.
     fn call_write_path(&self, target: Target, call: FileCall)
     -> impl Future<Output = Response<Reply>> + Send;
     /// Returns an open handle of an inode that matches the predicate.

@@ -114,6 +114,7 @@ impl WritePath {
         if inode.buffer.is_empty() || inode.flush_barrier == inode.accepted_bytes {
             inode.flush_at = self.now + self.settings.flush_delay;
         }
+        self.page_copies.on_buffered(inode.file, write, data, inode.stored.1);
         let growth = growth_of(inode, write, data.len());
         inode.buffered_end = inode.end() + growth;
         inode.buffered_growth += growth;

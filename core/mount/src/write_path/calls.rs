@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::admission::{Admission, StoredGrowth, growth_of};
 use super::inode::{DescriptorState, Inode, Unlinked, stale_error};
-use super::{FileCall, Output, Reply, Requester, Resize, Target, Write, WriteKind, WritePath};
+use super::{FileCall, Output, Reply, Requester, Resize, Target, Waiter, Write, WriteKind, WritePath};
 use crate::{ContentVersion, Owner};
 use cairn_core_client::delegation::DelegationCall;
 use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
@@ -35,6 +35,8 @@ pub(super) struct Task {
     pub(super) reply: Option<Reply>,
     /// The room that a synchronous change has claimed.
     pub(super) growth: u64,
+    /// Set if its lock request respects the master's queue.
+    pub(super) waiter: Option<Waiter>,
     /// The call does not wait behind a failed flush.
     fails_fast: bool,
     /// A synchronous write was already repeated with the file's current length.
@@ -148,6 +150,7 @@ impl WritePath {
         self.inodes.entry(target.file).or_insert_with(|| Inode::new(target.file, Default::default()));
         self.update(target.file, |path, inode| {
             let fails_fast = matches!(call, FileCall::Release);
+            let waiter = if let FileCall::Acquire(_, waiter) = call { Some(waiter) } else { None };
             let steps = path.plan(inode, target, call).into();
 
             inode.tasks.push(Task {
@@ -158,6 +161,7 @@ impl WritePath {
                 sent: None,
                 reply: Some(Reply::Done),
                 growth: 0,
+                waiter,
                 fails_fast,
                 is_retry: false,
             });
@@ -207,7 +211,7 @@ impl WritePath {
             FileCall::Lock(lock) if lock.kind == LockKind::Free => {
                 vec![flush(inode), Step::SetLock(lock, true), Step::CheckDescriptor]
             }
-            FileCall::Lock(lock) => {
+            FileCall::Lock(lock) | FileCall::Acquire(lock, _) => {
                 let may_release_access = self.locks.has(Owner::of(file, &lock))
                     && (lock.kind == LockKind::Shared || lock.place.whole);
                 let mut steps = Vec::new();

@@ -240,6 +240,7 @@ impl WritePath {
     ) {
         self.complete_step(inode, call, |path, inode, task, step| {
             task.growth = 0;
+            path.page_copies.on_edited(inode.file, &step, sent.previous_version.1);
             inode.needs_room |= inode.access.quota != FileId(0) && path.must_request_room();
             let response = result.inspect_err(|_| _ = path.count_growth(inode, &sent))?;
             let outcome = path.record_outcome(inode, sent, response);

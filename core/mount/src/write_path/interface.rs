@@ -66,6 +66,8 @@ pub enum FileCall {
     Resize(Resize, UnixNs),
     /// Makes one attempt to acquire, convert or release a lock. Other hosts get it only after the file's data is stored.
     Lock(Lock),
+    /// Like `Lock`, to acquire or convert a lock without overtaking the calls that wait for it.
+    Acquire(Lock, super::Waiter),
     /// Makes sure that the mount has a session for locks.
     BeginSession,
     /// A process closes one of its descriptors, which releases its `fcntl` locks on the file.

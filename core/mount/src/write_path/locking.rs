@@ -5,12 +5,25 @@ use alloc::vec;
 use super::calls::{Progress, Step, Task};
 use super::inode::Inode;
 use super::{FileCall, Reply, Requester, TICK_INTERVAL, WritePath};
+use crate::locks::Role;
 use crate::{Locks, Owner, SavedLocks};
 use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{Durability, FileId};
 use cairn_core_types::message::{Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
-use cairn_core_types::time::Time;
+use cairn_core_types::time::{Span, Time};
+
+/// After a master has not known `AcquireLock`, the mount does without queues for this long. The masters may then have been upgraded.
+const QUEUE_RETRY_INTERVAL: Span = Span::from_ms(60_000);
+
+/// A lock call in the master's queue. The default is a call that does not wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Waiter {
+    /// Identifies the call among those of the mount.
+    pub id: u64,
+    /// How long it has waited.
+    pub waited: Span,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Session {
@@ -22,12 +35,22 @@ pub(super) struct Session {
     ended: Option<FileId>,
     /// No request is repeated before this time.
     retry_at: Time,
+    lacks_queues_until: Time,
 }
 
 impl WritePath {
     /// Returns the locks that programs hold.
     pub fn locks(&self) -> &Locks {
         &self.locks
+    }
+
+    /// Returns whether the masters are assumed to queue the calls that wait for a lock.
+    pub fn has_lock_queues(&self) -> bool {
+        self.now >= self.session.lacks_queues_until
+    }
+
+    pub(crate) fn set_lock_role(&mut self, owner: Owner, role: Role) {
+        self.locks.set_role(owner, role);
     }
 
     /// Takes over a predecessor's locks, whose session the master has just confirmed.
@@ -115,7 +138,7 @@ impl WritePath {
     pub(super) fn send_lock(
         &mut self,
         inode: &Inode,
-        task: &Task,
+        task: &mut Task,
         lock: &Lock,
         had_locks: &mut bool,
     ) -> Progress {
@@ -132,7 +155,14 @@ impl WritePath {
         }
         let Some(holder) = self.session_for(file) else { return Progress::Waiting };
         *had_locks = self.locks.on_request(file, task.target.handle, lock);
-        let request = MasterRequest::SetLock { holder, file, lock: lock.clone() };
+        task.waiter = task.waiter.filter(|_| lock.kind != LockKind::Free && self.has_lock_queues());
+        let lock = lock.clone();
+        let request = match task.waiter {
+            Some(Waiter { id, waited }) => {
+                MasterRequest::AcquireLock { holder, file, lock, waiter: id, waited_ms: waited.as_ms() }
+            }
+            None => MasterRequest::SetLock { holder, file, lock },
+        };
         self.request(Requester::Task(file, task.id), None, ClientRequest::Master(request));
         Progress::Sent
     }
@@ -155,6 +185,11 @@ impl WritePath {
                     task.prepend(vec![Step::SetLock(Owner::of(file, &lock).free(), true)]);
                 }
                 Reply::Conflict
+            }
+            Err(ClientError::Master(MasterError::Protocol(_))) if task.waiter.is_some() => {
+                self.session.lacks_queues_until = self.now + QUEUE_RETRY_INTERVAL;
+                self.locks.on_response(file, &lock, had_locks, false);
+                return task.prepend(vec![Step::SetLock(lock, false)]);
             }
             // The program cannot repeat the unlock of a closed file.
             Err(error @ ClientError::Timeout(_)) if lock.kind == LockKind::Free => {

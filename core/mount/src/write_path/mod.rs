@@ -13,6 +13,7 @@ mod inode;
 mod interface;
 mod locking;
 mod losses;
+mod page_copies;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +28,9 @@ use self::flush::InFlight;
 use self::inode::{Descriptor, DescriptorState, Inode};
 pub use self::interface::{FileCall, Output, Reply, Resize, Settings, Stored, Target, Write, WriteKind};
 use self::locking::Session;
+pub use self::locking::Waiter;
 pub use self::losses::LostFile;
+pub use self::page_copies::{Moment, PageCopies};
 use super::{ContentVersion, Locks, OpenFileView, Overlay};
 use cairn_core_client::{ClientRequest, ClientResult};
 use cairn_core_types::error::ClientError;
@@ -77,6 +80,7 @@ pub struct WritePath {
     last_progress: Time,
     locks: Locks,
     session: Session,
+    page_copies: PageCopies,
     requests: BTreeMap<CallId, (Requester, Time)>,
     /// Calls and requests share one sequence, so their ids show which began first.
     last_id: u64,
@@ -102,6 +106,7 @@ impl WritePath {
             last_progress: Time(0),
             locks: Locks::default(),
             session: Session::default(),
+            page_copies: PageCopies::default(),
             requests: BTreeMap::new(),
             last_id: 0,
             lost: Vec::new(),
@@ -151,7 +156,17 @@ impl WritePath {
 
     /// Removes a handle after [`FileCall::Drain`], or one that has never written or locked.
     pub fn remove(&mut self, file: FileId, handle: u64) {
-        self.update(file, |_, inode| inode.descriptors.remove(&handle));
+        self.update(file, |path, inode| {
+            inode.descriptors.remove(&handle);
+            if inode.descriptors.is_empty() {
+                path.page_copies.end(file);
+            }
+        });
+    }
+
+    /// Returns the copies of the pages that the kernel has read.
+    pub fn page_copies(&mut self) -> &mut PageCopies {
+        &mut self.page_copies
     }
 
     /// Handles the response to an [`Output::Request`].

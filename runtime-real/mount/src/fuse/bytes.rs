@@ -110,18 +110,15 @@ impl FileSystem {
         write: Write,
         data: &[u8],
     ) -> Result<Reply> {
-        let is_mapped = write.kind == WriteKind::Mapped;
-        if !is_mapped {
-            self.check_fence()?;
+        if let Write { offset: Some(offset), modified, kind: WriteKind::Mapped } = write {
+            let written = self.caches().write_mapped(target, offset, data, modified).await;
+            return written.map(|()| Reply::Done).map_err(|error| errno(&error));
         }
+        self.check_fence()?;
         if self.writes.step(|path| path.try_write(target, write, data)) {
             return Ok(Reply::Done);
         }
-        let call = FileCall::Write(write, Bytes::copy_from_slice(data));
-        match is_mapped {
-            true => self.writes.call(target, call).await.map_err(|error| errno(&error)),
-            false => self.file_call(context, target, call).await,
-        }
+        self.file_call(context, target, FileCall::Write(write, Bytes::copy_from_slice(data))).await
     }
 
     /// Stores a file's buffered changes.

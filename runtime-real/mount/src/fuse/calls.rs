@@ -374,13 +374,13 @@ impl AsyncFilesystem for Served {
 
     async fn release(
         &self,
-        number: INodeNo,
+        _number: INodeNo,
         handle: FileHandle,
         _flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         _flush: bool,
     ) -> Result<()> {
-        self.file_system.release_file(number, handle).await;
+        self.file_system.release_file(handle);
         Ok(())
     }
 
@@ -440,7 +440,7 @@ impl AsyncFilesystem for Served {
     async fn getlk(
         &self,
         context: &RequestContext,
-        number: INodeNo,
+        _number: INodeNo,
         handle: FileHandle,
         lock_owner: LockOwner,
         start: u64,
@@ -450,7 +450,7 @@ impl AsyncFilesystem for Served {
         let place = LockPlace { whole: false, from: start, to: end };
         let lock = Lock { owner: lock_owner.0, process: 0, kind: kind_of(lock_type), place };
         self.check_handle(Some(handle))?;
-        self.test_lock(context, number, lock).await
+        self.test_lock(context, handle, lock).await
     }
 
     async fn setlk(

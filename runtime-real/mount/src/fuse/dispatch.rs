@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use cairn_core_mount::LockWait;
 use cairn_core_mount::write_path::REMAINDER_TIMEOUT;
 use fuser::asynchronous::{AsyncAdapter, RequestContext, Result};
-use fuser::{Errno, Filesystem, KernelConfig, Request, RequestId};
+use fuser::{Filesystem, KernelConfig, Request, RequestId};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -262,15 +262,10 @@ impl FileSystem {
         }
     }
 
-    /// Waits between two attempts to take a lock. During a handover, leaves the next attempt to the successor.
-    pub(super) async fn pause_lock_wait(&self, context: &RequestContext, pause: Duration) -> Result<()> {
-        if tokio::time::timeout(pause, self.until_interrupted(context)).await.is_err() {
-            match locked(&self.calls.state).lock_waits.get_mut(&context.request_id().0) {
-                Some(call) if self.calls.draining.get().is_some() => call.is_parked = true,
-                _ => return Ok(()),
-            }
-            self.until_interrupted(context).await;
-        }
-        Err(Errno::EINTR)
+    /// During a handover, leaves the rest of a blocked lock call to the successor, and returns true.
+    pub(super) fn park_lock_wait(&self, context: &RequestContext) -> bool {
+        let mut state = locked(&self.calls.state);
+        let call = state.lock_waits.get_mut(&context.request_id().0).filter(|_| self.calls.is_draining());
+        call.map(|call| call.is_parked = true).is_some()
     }
 }

@@ -1,23 +1,19 @@
-//! `flock` and `fcntl` locks. Acquiring a lock makes earlier writes by other clients visible, and releasing
-//! one first flushes all writes.
+//! Translates `flock` and `fcntl` locks for the [sequences of `core`](LockRuntime).
 
-use std::time::Duration;
+use std::ops::DerefMut;
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
 
-use cairn_client::ClientError;
-use cairn_core_mount::write_path::{FileCall, Reply};
+use cairn_client::{ClientError, Cluster, FileId};
+use cairn_core_mount::calls::{self, Failure, LockHandles, LockJob, LockOutcome, LockRuntime, Response};
+use cairn_core_mount::write_path::Reply;
 use cairn_core_types::message::{Lock, LockKind};
 use fuser::asynchronous::{LockResponse, RequestContext, Result};
 use fuser::{Errno, FileHandle, INodeNo, LockType};
 
 use super::FileSystem;
-use super::errno::io_errno;
-use super::pages::Occasion;
-use crate::locked;
-use crate::locks::{Owner, is_liveness_lock};
-
-/// The first and the maximum interval at which a blocked caller retries a lock.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(5);
-const MAX_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+use super::errno::{errno_of, io_errno};
+use crate::{locked, mappings};
 
 pub(super) fn kind_of(lock: LockType) -> LockKind {
     match lock {
@@ -38,15 +34,12 @@ impl FileSystem {
     pub(super) async fn test_lock(
         &self,
         context: &RequestContext,
-        number: INodeNo,
+        id: FileHandle,
         lock: Lock,
     ) -> Result<Option<LockResponse>> {
-        let file = self.file(number);
-        let testing = async {
-            drop(self.locks.lock_file(file).await);
-            self.locks.test_after_closes(file, lock).await
-        };
-        let found = self.await_result(context, testing).await?.map_err(lock_errno)?;
+        let handle = self.handle(id)?;
+        let found =
+            self.call(context).find_conflict(&handle, lock).await.map_err(errno_of)?.map_err(lock_errno)?;
         let kind = match found.kind {
             LockKind::Free => return Ok(None),
             LockKind::Shared => LockType::Read,
@@ -64,52 +57,69 @@ impl FileSystem {
         lock: Lock,
         non_blocking: bool,
     ) -> Result<()> {
-        let target = self.handle(id)?.target(context.pid());
-        let file = self.file(number);
-        let (mut pause, mut is_retry) = (MIN_RETRY_INTERVAL, false);
-        let name = locked(&self.nodes).place(number.0).map(|(_, name)| name);
-        let shared_memory = name.filter(|name| is_liveness_lock(name, &lock));
-        loop {
-            let attempt = async {
-                let mut _held_guard = None;
-                // An unlock must reach the write path even if the caller stops waiting.
-                if lock.kind != LockKind::Free {
-                    let file_guard = self.locks.lock_file(file).await;
-                    if let Some(name) = &shared_memory {
-                        if self.locks.joins_another_mount(file, name, &lock) {
-                            return Ok(None);
-                        }
-                        _held_guard = Some(file_guard);
-                    }
-                    self.locks.record_use(id.0, Owner::of(file, &lock));
+        let handle = self.handle(id)?;
+        let waiter = (!non_blocking).then_some(context.request_id().0);
+        match self.call(context).lock(&handle, lock, waiter).await.map_err(errno_of).map_err(io_errno)? {
+            LockOutcome::Done => Ok(()),
+            LockOutcome::Conflict => Err(Errno::EAGAIN),
+            LockOutcome::Failed(error) => Err(lock_errno(error)),
+            LockOutcome::SharedMemory => {
+                if self.locks.last_refused.swap(number.0, Ordering::Relaxed) != number.0 {
+                    let name = locked(&self.nodes).place(number.0).map(|(_, name)| name).unwrap_or_default();
+                    tracing::warn!(
+                        "{name:?} is the shared memory of a database that is open on another mount; \
+                         close it there, or retry in 30 seconds if that mount has crashed"
+                    );
                 }
-                self.writes.call(target, FileCall::Lock(lock.clone())).await.map(Some)
-            };
-            let reply = self.await_result(context, attempt).await?.transpose().ok_or(Errno::ENOLCK)?;
-            match self.with_errno(reply).await.map_err(io_errno)? {
-                Reply::Done | Reply::ShortWrite(_) => break,
-                Reply::LockFailed(error) => return Err(lock_errno(error)),
-                Reply::Conflict if non_blocking => {
-                    let testing = self.locks.test_after_closes(file, lock.clone());
-                    if is_retry
-                        || self.await_result(context, testing).await?.map_err(lock_errno)?.kind
-                            != LockKind::Free
-                    {
-                        return Err(Errno::EAGAIN);
-                    }
-                    is_retry = true;
-                }
-                // Any signal interrupts this wait, as on a local disk. No request is in flight that could
-                // still grant the lock.
-                Reply::Conflict => self.pause_lock_wait(context, pause).await?,
+                Err(Errno::ENOLCK)
             }
-            pause = (pause * 2).min(MAX_RETRY_INTERVAL);
         }
-        if lock.kind != LockKind::Free {
-            // The page cache may predate what other clients wrote under their locks.
-            let seen = self.fetch_attributes(context, number, Some(id)).await?;
-            self.caches().refresh(number.0, seen, Occasion::Lock).await;
+    }
+}
+
+impl LockRuntime for FileSystem {
+    fn lock_handles(&self) -> impl DerefMut<Target = LockHandles> {
+        locked(&self.locks.handles)
+    }
+
+    fn order_lock_calls(&self, file: FileId) -> impl Future<Output = impl Send> + Send {
+        self.locks.mutexes.take(file.0)
+    }
+
+    fn own_client(&self) -> Cluster {
+        self.masters.cluster.clone()
+    }
+
+    async fn has_mapping(&self, thread: u32, number: u64) -> Option<bool> {
+        let device = self.device.get().cloned();
+        tokio::task::spawn_blocking(move || mappings::has_mapping(thread, device.as_deref(), number))
+            .await
+            .ok()?
+    }
+
+    async fn wait_for_lock<T: Send>(
+        &self,
+        context: &RequestContext,
+        step: impl Future<Output = T> + Send,
+    ) -> calls::Result<T> {
+        let result = tokio::select! {
+            biased;
+            () = self.until_interrupted(context) => return Err(Failure::Interrupted),
+            result = step => result,
+        };
+        if !self.park_lock_wait(context) {
+            return Ok(result);
         }
-        Ok(())
+        self.until_interrupted(context).await;
+        Err(Failure::Interrupted)
+    }
+
+    fn start_lock_job(&self, job: LockJob) -> Pin<Box<dyn Future<Output = Response<Reply>> + Send>> {
+        let file_system = self.this.upgrade();
+        let task =
+            tokio::spawn(
+                async move { file_system.ok_or(ClientError::Closed)?.caches().run_lock_job(job).await },
+            );
+        Box::pin(async { task.await.unwrap_or(Err(ClientError::Closed)) })
     }
 }

@@ -36,7 +36,7 @@ mod xattrs;
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::SystemTime;
 
 use cairn_client::{FileId, FileStatus, current_identity};
@@ -75,6 +75,8 @@ struct KernelFeatures {
 }
 
 pub(crate) struct FileSystem {
+    /// For work that outlives a call.
+    this: Weak<FileSystem>,
     masters: Arc<Masters>,
     served_users: ServedUsers,
     /// All data is read and written as root, which no later change of permissions affects.
@@ -88,7 +90,7 @@ pub(crate) struct FileSystem {
     rescuer: Arc<Rescuer>,
     nodes: Arc<Mutex<Nodes>>,
     files: Arc<Files>,
-    locks: Arc<Locks>,
+    locks: Locks,
     holds: Arc<Holds>,
     /// The access times that programs have set, by inode.
     access_times: Mutex<HashMap<u64, SystemTime>>,
@@ -100,6 +102,8 @@ pub(crate) struct FileSystem {
     /// The start of the clock by which caches expire.
     started: std::time::Instant,
     pages: Pages,
+    /// The device number, as the mount table shows it.
+    device: OnceLock<String>,
     prefetching: Arc<Prefetching>,
     just_opened: JustOpened,
     owners: Owners,
@@ -123,7 +127,7 @@ impl FileSystem {
         at: &Path,
         options: &MountOptions,
         extra_groups: Vec<String>,
-    ) -> FileSystem {
+    ) -> Arc<FileSystem> {
         let owners = Owners::new(extra_groups);
         let known = SeenAttributes::of(root, owners.of(root).await);
         let served_users = match masters.cluster.identity() {
@@ -137,11 +141,12 @@ impl FileSystem {
         let nodes = Arc::new(Mutex::new(nodes));
         let writes = masters.writes.clone();
         let files = Arc::new(Files::new(writes.clone()));
-        let locks = Arc::new(Locks::new(masters.cluster.clone(), writes.clone()));
+        let locks = Locks::new(masters.cluster.clone(), writes.clone());
         let parents = rescue::parents(options.rescue_dir.as_deref(), at);
         let rescuer =
             Arc::new(Rescuer::new(masters.clone(), files.clone(), nodes.clone(), at.to_owned(), parents));
-        FileSystem {
+        Arc::new_cyclic(|this| FileSystem {
+            this: this.clone(),
             acts_as_root: masters.cluster.identity().user == "root",
             holds: Arc::new(Holds::new(masters.cluster.clone(), files.clone())),
             masters,
@@ -163,6 +168,7 @@ impl FileSystem {
             stale: Mutex::default(),
             started: std::time::Instant::now(),
             pages: Pages::default(),
+            device: OnceLock::new(),
             prefetching: Arc::default(),
             just_opened: JustOpened::default(),
             owners,
@@ -171,7 +177,7 @@ impl FileSystem {
             waiting: Waiting::default(),
             flushes: Flushes::default(),
             calls: Arc::default(),
-        }
+        })
     }
 
     pub(crate) fn holds(&self) -> Arc<Holds> {

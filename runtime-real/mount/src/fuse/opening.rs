@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use cairn_client::{FileStatus, MasterRequest};
 use cairn_core_mount::calls::{Entry, EntryName, Opening, allows, is_privileged};
-use cairn_core_mount::write_path::{FileCall, Reply, StoredGrowth};
+use cairn_core_mount::write_path::{FileCall, StoredGrowth};
 use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
 use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
@@ -228,38 +228,16 @@ impl FileSystem {
 
     /// Handles `flush`: a process closes one of its descriptors.
     pub(super) async fn close(&self, context: &RequestContext, id: FileHandle, process: u64) -> Result<()> {
-        let target = self.handle(id)?.target(context.pid());
-        let closed = self.file_call(context, target, FileCall::Close { process }).await;
-        // After a failed flush the locks stay until the data is stored, so other hosts should not expect them to end.
-        if closed == Ok(Reply::Done) && self.locks.is_used(target.file) {
-            let locks = self.locks.clone();
-            let announcing = async move {
-                let _guard = locks.lock_file(target.file).await;
-                locks.announce_close(target.file, id.0).await;
-                Ok(())
-            };
-            self.on_file(context, Box::pin(announcing)).await?;
-        }
-        match closed.map_err(io_errno)? {
-            Reply::Done => Ok(()),
-            _ => Err(Errno::EIO),
-        }
+        let handle = self.handle(id)?;
+        self.call(context).close(&handle, process).await.map_err(errno_of).map_err(io_errno)
     }
 
     /// Handles `release`: the last reference to a handle is gone.
-    pub(super) async fn release_file(self: &Arc<Self>, number: INodeNo, id: FileHandle) {
+    pub(super) fn release_file(self: &Arc<Self>, id: FileHandle) {
         let Some(handle) = self.files.at(id.0) else { return };
-        let target = handle.target(0);
         handle.is_released.store(true, Ordering::Relaxed);
-        let file_guard = self.locks.lock_file(target.file).await;
-        // No program waits for the result. The write path keeps the data and the locks until it has stored the data.
-        let _ = self.writes.call(target, FileCall::Release).await;
-        self.locks.forget_handle(target.file, id.0);
-        drop(file_guard);
-        if handle.open_mode.writes {
-            self.just_opened.forget(number.0);
-        }
-        // The kernel has few slots for background requests, so `release` must not wait for an outage to end.
+        // The kernel has few slots for background requests, which mapped pages need too. So `release` must not wait for an outage to end, nor
+        // for an unlock that is waiting for such pages.
         let mut removal = Box::pin(self.clone().remove_when_drained(handle));
         if if_ready(&mut removal).is_none() {
             tokio::spawn(removal);
@@ -268,6 +246,10 @@ impl FileSystem {
 
     async fn remove_when_drained(self: Arc<Self>, handle: Arc<Handle>) {
         let number = handle.file.number;
+        self.caches().release_locks(handle.target(0)).await;
+        if handle.open_mode.writes {
+            self.just_opened.forget(number);
+        }
         let _ = self.writes.call(handle.target(0), FileCall::Drain).await;
         if self.files.is_stale(&handle) {
             // The rescue directory needs the file's name.

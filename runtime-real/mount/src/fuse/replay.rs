@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 
 use super::dispatch::Dispatcher;
 use super::flush_interrupts::WithFlushInterrupts;
-use super::session::{config, read_ahead};
+use super::session::config;
 use super::{FileSystem, Unmounter};
 use crate::handover::isolation::Isolation;
 use crate::{Connection, MountOptions, OnExit, locked, mount_table};
@@ -130,11 +130,9 @@ impl FileSystem {
                     ),
                 ));
             }
-            None => {
-                write(&*connection, &reply)?;
-                mount_table().inspect(|table| read_ahead(table, at)).ok();
-            }
+            None => _ = write(&*connection, &reply)?,
         }
+        mount_table().inspect(|table| self.on_mounted(table, at)).ok();
         if lock_waits.is_empty() {
             attach();
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use cairn_client::{ClientError, FileId, MasterError, MasterRequest};
-use cairn_core_mount::write_path::{FileCall, Target};
+use cairn_core_mount::write_path::Target;
 use cairn_core_mount::{LockWait, SavedFile, SavedMount};
 use cairn_core_types::time::UnixNs;
 use fuser::asynchronous::{RequestContext, Result};
@@ -111,8 +111,7 @@ impl FileSystem {
         // These handles fail from now on, and their `release` finds nothing to clean up.
         for (file, handle) in dropped {
             locked(&self.nodes).closed(file.0);
-            self.locks.forget_handle(file, handle);
-            let _ = self.writes.call(Target { handle, ..file.into() }, FileCall::Release).await;
+            self.caches().release_locks(Target { handle, ..file.into() }).await;
         }
         Ok(saved.lock_waits)
     }

@@ -127,7 +127,7 @@ impl FileSystem {
             (session.inspect_err(|_| drop(unmounter.unmount()))?, unmounter)
         };
         if let Ok(Ok(table)) = namespace.enter(mount_table) {
-            read_ahead(&table, &mount_point);
+            self.on_mounted(&table, &mount_point);
         }
         self.run_session(session, on_exit)?;
         Ok(unmounter)
@@ -144,15 +144,19 @@ impl FileSystem {
             .spawn(move || on_exit(session.run().map_err(|error| error.to_string())))?;
         Ok(())
     }
-}
 
-/// Raises the read-ahead of a new mount above the default of 128 KiB, if this process is permitted to.
-pub(super) fn read_ahead(table: &[u8], mount_point: &Path) {
-    let escaped = |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };
-    let mount_point: String = mount_point.to_string_lossy().chars().map(escaped).collect();
-    let is_this_mount = |line: &&str| line.split(' ').nth(4) == Some(&mount_point) && line.contains(SCHEME);
-    let mounts = String::from_utf8_lossy(table);
-    if let Some(device) = mounts.lines().rev().find(is_this_mount).and_then(|line| line.split(' ').nth(2)) {
-        let _ = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB);
+    /// Records the device number of a new mount, and raises its read-ahead above the default of 128 KiB if this process is permitted to.
+    pub(super) fn on_mounted(&self, table: &[u8], mount_point: &Path) {
+        let escaped =
+            |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };
+        let mount_point: String = mount_point.to_string_lossy().chars().map(escaped).collect();
+        let is_this_mount =
+            |line: &&str| line.split(' ').nth(4) == Some(&mount_point) && line.contains(SCHEME);
+        let mounts = String::from_utf8_lossy(table);
+        if let Some(device) = mounts.lines().rev().find(is_this_mount).and_then(|line| line.split(' ').nth(2))
+        {
+            let _ = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB);
+            let _ = self.device.set(device.to_owned());
+        }
     }
 }
