@@ -39,7 +39,7 @@ pub fn allows(identity: &Identity, status: &FileStatus, needs: u16) -> bool {
 }
 
 impl<R: Runtime> Call<'_, R> {
-    async fn identity(&self) -> Identity {
+    pub(super) async fn identity(&self) -> Identity {
         self.runtime.identity(&self.runtime.caller(self.context).await)
     }
 

@@ -39,6 +39,15 @@ impl<R: Runtime> Call<'_, R> {
         number: u64,
         handle: Option<Arc<R::Handle>>,
     ) -> Result<SeenAttributes> {
+        Ok(self.fetch_status(number, handle).await?.0)
+    }
+
+    /// Also returns the status, unless the attributes are only the last known ones.
+    async fn fetch_status(
+        &self,
+        number: u64,
+        handle: Option<Arc<R::Handle>>,
+    ) -> Result<(SeenAttributes, Option<FileStatus>)> {
         // Use the opener's identity: a descriptor can be passed to a user who could not have opened the file.
         let client = match handle.or_else(|| self.runtime.find_handle(number, |_| true)) {
             Some(handle) => self.runtime.client_of(&handle),
@@ -49,12 +58,12 @@ impl<R: Runtime> Call<'_, R> {
         let response = match number {
             ROOT => match self.caches().within(FAST_FAIL_TIMEOUT, request).await {
                 Some(response) => response?,
-                None => return self.runtime.nodes().known(ROOT).ok_or(Failure::Unavailable),
+                None => return Ok((self.runtime.nodes().known(ROOT).ok_or(Failure::Unavailable)?, None)),
             },
             _ => request.await?,
         };
         match response.and_then(status_in) {
-            Ok(status) => Ok(self.caches().record_status(number, &status).await),
+            Ok(status) => Ok((self.caches().record_status(number, &status).await, Some(status))),
             // Another client deleted or replaced it. An open file or a working directory keeps its last known
             // attributes.
             Err(error) if is_missing(&error) => {
@@ -62,7 +71,7 @@ impl<R: Runtime> Call<'_, R> {
                 if !is_open && !self.is_retry(file) {
                     return Err(Failure::Stale);
                 }
-                self.runtime.nodes().mark_unlinked(number).ok_or(Failure::Stale)
+                Ok((self.runtime.nodes().mark_unlinked(number).ok_or(Failure::Stale)?, None))
             }
             Err(error) => Err(Failure::Cluster(error)),
         }
@@ -72,10 +81,14 @@ impl<R: Runtime> Call<'_, R> {
     pub async fn attributes(&self, number: u64, handle: Option<Arc<R::Handle>>) -> Result<Attributes> {
         let caches = self.caches();
         let ignored = caches.names().take_ignored_reply(number);
-        let seen = match ignored {
-            Some(seen) => seen,
-            None => self.fetch_attributes(number, handle).await?,
+        let may_check_permissions = handle.is_none() && number != ROOT && self.runtime.settings().is_shared;
+        let (seen, status) = match ignored {
+            Some(seen) => (seen, None),
+            None => self.fetch_status(number, handle).await?,
         };
+        if may_check_permissions && let Some(status) = status {
+            self.check_before_denial(number, &status).await?;
+        }
         let known = caches.refresh(number, seen, Occasion::Stat).await;
         self.runtime.nodes().on_reply(number, self.began);
         Ok(Attributes { known, is_provisional: caches.is_length_provisional(number, &known) })

@@ -7,11 +7,12 @@
 use alloc::format;
 use alloc::string::String;
 
+use cairn_core_types::access::acl::{EXECUTE, READ, WRITE};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::message::{FileKind, FileStatus, MasterRequest};
 
 use super::failure::is_invalid_path;
-use super::{Call, EntryName, Failure, Result, Runtime, SystemCallKind, is_missing};
+use super::{Call, EntryName, Failure, Result, Runtime, SystemCallKind, allows, is_missing};
 use crate::Route;
 
 impl<R: Runtime> Call<'_, R> {
@@ -90,14 +91,33 @@ impl<R: Runtime> Call<'_, R> {
         if status.kind == FileKind::Link { Ok(status.notes) } else { Err(Failure::Unsupported) }
     }
 
-    /// Checks the path of a directory that is being opened.
-    pub async fn check_directory(&self, number: u64) -> Result<()> {
+    /// Checks the path of a directory or file that is being opened.
+    pub async fn check_route(&self, number: u64) -> Result<()> {
         let route = self.route(number);
         let is_broken = !route.names.is_empty() && self.follow(&route).await?.is_none();
         if is_broken || self.is_ambiguous(&route) {
             self.require_fresh_walk(number)?;
         }
         if is_broken { self.find_broken_name(&route).await } else { Ok(()) }
+    }
+
+    /// Checks the path by which an `open` has reached a file whose permissions the kernel is checking. If they deny
+    /// the access, no other request follows, although the path may lead to another file by now.
+    pub(super) async fn check_before_denial(&self, number: u64, status: &FileStatus) -> Result<()> {
+        let route = self.route(number);
+        let is_in_place =
+            status.names > 0 && self.runtime.nodes().path(number).as_ref() == Some(&status.path);
+        if is_in_place && !self.is_ambiguous(&route) {
+            return Ok(());
+        }
+        let needs = if status.directory { READ | EXECUTE } else { READ | WRITE };
+        if allows(&self.identity().await, status, needs)
+            || !self.is_in(SystemCallKind::OpensPath)
+            || self.may_be_retrying()
+        {
+            return Ok(());
+        }
+        self.check_route(number).await
     }
 
     /// Checks the path of a directory in which a name is about to be created. The lookup of that name has already

@@ -58,7 +58,25 @@ enum Lookup {
     MissedIn(FileId),
 }
 
+impl StaleReply {
+    fn has_missed(&self) -> bool {
+        matches!(self.lookup, Some((Lookup::MissedIn(_), _)))
+    }
+}
+
 impl<R: Runtime> Call<'_, R> {
+    fn stale_reply<T>(&self, query: impl FnOnce(&StaleReply) -> T) -> Option<T> {
+        self.runtime.stale_replies().0.get(&(self.thread(), None)).map(query)
+    }
+
+    /// Returns whether the thread may be in a retry, after which the kernel makes no other.
+    pub(super) fn may_be_retrying(&self) -> bool {
+        let now = self.runtime.now();
+        let call = self.runtime.system_call(self.context);
+        let is_current = |reply: &StaleReply| now.since(reply.at) < RETRY_WINDOW && reply.call == call;
+        self.stale_reply(|reply| is_current(reply) && !reply.has_missed()) == Some(true)
+    }
+
     /// Returns whether this is the thread's retry. If not, records that it is getting `ESTALE` now.
     pub fn is_retry(&self, file: FileId) -> bool {
         self.check_retry(file, None, None)
@@ -66,6 +84,10 @@ impl<R: Runtime> Call<'_, R> {
 
     /// Like `is_retry`, for a thread that is opening the file or following the link.
     pub(super) fn is_open_retry(&self, file: FileId) -> bool {
+        // A walk that has met a missing name opens nothing, so this is a later call with the same arguments.
+        if self.stale_reply(StaleReply::has_missed) == Some(true) {
+            self.on_call_finished();
+        }
         self.check_retry(file, Some(Lookup::Found(file)), None)
     }
 
@@ -103,8 +125,7 @@ impl<R: Runtime> Call<'_, R> {
     /// because the mount does not learn of every call's end, and a later one can have the same arguments.
     fn update_stale_reply(&self, change: impl FnOnce(&mut StaleReply)) {
         let key = (self.thread(), None);
-        let earlier = self.runtime.stale_replies().0.get(&key).map(|reply| reply.call.clone());
-        let Some(earlier) = earlier else { return };
+        let Some(earlier) = self.stale_reply(|reply| reply.call.clone()) else { return };
         let is_other_call =
             |earlier| self.runtime.system_call(self.context).is_some_and(|call| call != earlier);
         if earlier.is_some_and(is_other_call) {
@@ -116,10 +137,7 @@ impl<R: Runtime> Call<'_, R> {
     pub(super) fn record_found(&self, file: FileId) {
         // A missing name ends a path walk. That is the only sign of a new call if the mount may not read the
         // thread's calls.
-        let has_ended = |reply: &StaleReply| {
-            reply.call.is_none() && matches!(reply.lookup, Some((Lookup::MissedIn(_), _)))
-        };
-        if self.runtime.stale_replies().0.get(&(self.thread(), None)).is_some_and(has_ended) {
+        if self.stale_reply(|reply| reply.call.is_none() && reply.has_missed()) == Some(true) {
             return self.on_call_finished();
         }
         self.update_stale_reply(|reply| {

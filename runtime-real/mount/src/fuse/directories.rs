@@ -151,7 +151,7 @@ impl FileSystem {
             // Fetch the first page now: it checks read permission, and most callers go on to read it.
             let call = self.call(context);
             let (checked, page) =
-                tokio::join!(call.check_directory(number.0), self.page(context, number, &mut open, None));
+                tokio::join!(call.check_route(number.0), self.page(context, number, &mut open, None));
             checked.map_err(errno_of)?;
             match page? {
                 Ok(()) => open.unread = true,

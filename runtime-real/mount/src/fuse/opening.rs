@@ -161,7 +161,7 @@ impl FileSystem {
             return Err(Errno::EOPNOTSUPP);
         }
         self.check_fence()?;
-        self.call(context).check_directory(parent.0).await.map_err(errno_of)?;
+        self.call(context).check_route(parent.0).await.map_err(errno_of)?;
         let directory = self.path(parent)?;
         let options = self.masters.cluster.storage();
         let stored_growth = self.writes.state().stored_growth();

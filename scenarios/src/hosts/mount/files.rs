@@ -119,10 +119,20 @@ impl Mount {
     /// Gives up a file's buffer as a stopping mount does, and acknowledges the loss. The checker in `writers`
     /// follows retained buffers instead.
     pub(in crate::hosts) fn stop_file(&self, number: u64) {
+        self.lose_changes(number);
+        self.runtime.writes.step(|path| path.acknowledge_loss(FileId(number)));
+    }
+
+    /// Returns whether a file has a loss that has not been reported.
+    pub(in crate::hosts) fn has_loss(&self, number: u64) -> bool {
+        self.runtime.writes.step(|path| path.loss_marks().iter().any(|mark| mark.number == number))
+    }
+
+    /// Gives up a file's buffer.
+    pub(in crate::hosts) fn lose_changes(&self, number: u64) {
         self.kernel().inode(number).pages.take_dirty();
         self.runtime.writes.step(|path| {
             path.stop_file(FileId(number));
-            path.acknowledge_loss(FileId(number));
             path.take_lost();
         });
         self.caches().update_cached(number, |cached| cached.mark_pages_invalid());

@@ -217,7 +217,7 @@ impl Mount {
     }
 
     /// An open file that the cluster has freed keeps its last attributes, which the model cannot predict.
-    fn unless_gone(&self, known: SeenAttributes) -> RequestResult<SeenAttributes> {
+    pub(super) fn unless_gone(&self, known: SeenAttributes) -> RequestResult<SeenAttributes> {
         lock(&self.runtime.observed).last_error.take().filter(is_missing).map_or(Ok(known), Err)
     }
 

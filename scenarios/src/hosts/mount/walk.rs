@@ -48,10 +48,11 @@ impl Mount {
         needs: u16,
     ) -> RequestResult<Opened> {
         let open = Open { start, names, guest, needs };
-        let mut process = self.process(SystemCallKind::OpensPath, open);
-        if let Some(guest) = guest {
-            process = self.guest_process(guest, process);
-        }
+        let process = match guest {
+            Some(guest) => self.guest_process(guest, self.process(SystemCallKind::OpensPath, handle)),
+            // A program that builds each path in the same buffer makes calls that the mount cannot tell apart.
+            None => self.process(SystemCallKind::OpensPath, "buffer"),
+        };
         match self.try_open(&process, handle, open, Walk::Cached).await {
             Err(Failure::Stale) => self.try_open(&process, handle, open, Walk::Fresh).await,
             opened => opened,
@@ -116,7 +117,8 @@ impl Mount {
         if self.is_permitted_by_cache(number, guest, needs)? {
             return Ok(None);
         }
-        let is_current = is_taken && known.names > 0;
+        // A file that the cluster has freed keeps its last attributes.
+        let is_current = is_taken && self.unless_gone(known).is_ok();
         Ok(Some(if is_current { Opened::Denied(known) } else { Opened::RejectedByKernel }))
     }
 

@@ -4,6 +4,7 @@ use cairn_core::mount::SeenAttributes;
 use cairn_core::mount::calls::{EntryName, is_missing};
 use cairn_core::time::Span;
 
+use super::renames::Place;
 use super::{Handle, MAX_OPEN, MAX_TAGS, Node, ROOT_NODE};
 use crate::hosts::model::{Call, CallResult, TOP, Tag};
 use crate::hosts::mount::Page;
@@ -31,6 +32,9 @@ impl Hosts {
             return self.make(host, directory, name, is_directory).await.map(drop);
         };
         match self.rng.below(8) {
+            0 if !node.is_directory() && self.rng.chance(1, 3) => {
+                self.delete_after_loss(host, node, (directory, name)).await
+            }
             0 | 1 => self.unlink(host, directory, name, node.is_directory()).await,
             2 | 3 => {
                 let new = self.random_entry(host);
@@ -71,6 +75,34 @@ impl Hosts {
             Some(number) if outcome.is_ok() => self.outlast_grace(host, number).await,
             _ => Ok(()),
         }
+    }
+
+    /// Makes a file lose a write. It must then get no new name, and deleting it must end the loss.
+    async fn delete_after_loss(&mut self, host: usize, file: Node, place: Place) -> Result<(), String> {
+        let is_open = self.hosts[host].handles.iter().any(|handle| handle.tag == file.tag);
+        self.handles += 1;
+        let handle = Handle { id: self.handles, number: file.number, tag: file.tag };
+        let mount = &self.hosts[host].mount;
+        if is_open || mount.open(handle.id, file.number, true).await.is_err() {
+            return Ok(());
+        }
+        mount.try_write(handle.target(), &(None, vec![1], mount.wall()));
+        mount.lose_changes(file.number);
+        let _ = mount.release(handle.target()).await;
+        let had_loss = mount.has_loss(file.number);
+        let name = place.0.entry(place.1);
+        if had_loss && mount.rename(name, name).await.is_ok() {
+            return Err(format!("{:?} was renamed although it has lost a write", file.tag));
+        }
+        mount.take_published(file.number);
+        self.unlink(host, place.0, place.1, false).await?;
+        let mount = &self.hosts[host].mount;
+        let is_deleted = mount.find_by_number(file.number).await.is_ok_and(|entry| entry.known.names == 0);
+        if is_deleted && mount.has_loss(file.number) && self.is_undisturbed() && self.oracle.is_certain() {
+            return Err(format!("the loss of {:?} is still reported after its deletion", file.tag));
+        }
+        mount.stop_file(file.number);
+        Ok(())
     }
 
     /// Sometimes waits until only its hold keeps a file that was unlinked while open, and checks that it exists.

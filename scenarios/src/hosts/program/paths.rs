@@ -122,6 +122,7 @@ impl Hosts {
         };
         let tag = Tag::of_attributes(&known);
         if was_settled && self.is_tree_settled()? {
+            self.record_call(host, Call::Find((directory.tag, name)), Some(CallResult::Found(tag)))?;
             self.record_call(host, Call::Access(tag, guest, needs), Some(result))?;
         }
         let Ok(Opened::File(number, _)) = opened else { return Ok(()) };
