@@ -9,6 +9,7 @@ use std::task::Poll;
 
 use cairn_core::driver::{Environment, Next};
 use cairn_core::machine::{Effect, Effects, Input, Machine};
+use cairn_core::message::{Message, ToServer};
 use cairn_core::time::Time;
 
 use crate::conditions::conditions;
@@ -231,6 +232,8 @@ fn wake_reason<M: Machine + Send + 'static>(node: &Node) -> &'static str {
 impl State {
     fn perform<R: Send + 'static>(&mut self, now: Time, index: NodeIndex, effect: Effect<R>) {
         match effect {
+            Effect::Send { message: Message::ToServer(ToServer::Fence { chunk, .. }), .. }
+                if self.network.unfenceable == Some(chunk) => {}
             Effect::Send { to, message } => {
                 self.trace.add_to_hash(&(now.0, index, &to, &message));
                 self.send(now, index, to, &message);

@@ -43,7 +43,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use cairn_core::access::{Proof, Role};
-use cairn_core::id::{Address, ConnId, Peer};
+use cairn_core::id::{Address, ChunkId, ConnId, Peer};
 use cairn_core::message::{FromServer, Message};
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time};
@@ -133,6 +133,8 @@ pub(crate) struct Network {
     /// The nodes whose listening port is blocked.
     pub(crate) blocked: BTreeSet<NodeIndex>,
     pub(crate) corrupt_next: BTreeSet<(NodeIndex, NodeIndex)>,
+    /// The chunk whose fence orders are dropped.
+    pub(crate) unfenceable: Option<ChunkId>,
     call_streams: CallStreams,
     replay_log: late_messages::ReplayLog,
     captured_tokens: intruder::CapturedTokens,
@@ -149,6 +151,7 @@ impl Network {
             cut: BTreeSet::new(),
             blocked: BTreeSet::new(),
             corrupt_next: BTreeSet::new(),
+            unfenceable: None,
             call_streams: CallStreams::new(seed),
             replay_log: late_messages::ReplayLog::default(),
             captured_tokens: intruder::CapturedTokens::default(),

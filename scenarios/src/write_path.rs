@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
+use bytes::Bytes;
 use cairn_core::client::{ClientResponse, ClientResult};
 use cairn_core::error::ClientError;
 use cairn_core::id::{CallId, FileId};
@@ -92,6 +93,7 @@ impl SimWrites {
                     self.world
                         .note(format_args!("{} keeps the buffer of {file}: {error}", self.client.name()));
                 }
+                Output::Spill(file, call, data) => self.spill(file, call, data),
                 Output::Stored(_) => {}
             }
         }
@@ -117,6 +119,13 @@ impl SimWrites {
             _ => {}
         }
         self.step(|path| path.on_response(id, result));
+    }
+
+    fn spill(self: &Arc<Self>, file: FileId, call: CallId, data: Bytes) {
+        let writes = Arc::downgrade(self);
+        self.world.spawn(async move {
+            writes.upgrade().inspect(|writes| writes.step(|path| path.on_spilled(file, call, Some(data))));
+        });
     }
 
     fn crash(&self) {

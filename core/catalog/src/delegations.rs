@@ -188,16 +188,33 @@ impl Catalog {
 
     /// Whether a requested directory has the storage class of those that are delegated to a holder already. A holder writes all of them into one pack.
     pub fn has_class_of_holder(&self, holder: FileId, request: &DelegatedChange) -> bool {
-        let directory = match request {
+        self.directory_with_class_of(request).is_none_or(|directory| {
+            let held = self.delegations.delegated.of(holder).next();
+            held.is_none_or(|held| self.pack_key(held) == self.pack_key(directory))
+        })
+    }
+
+    /// Returns the directory that decides the storage class of a requested tree, if the cluster has any classes.
+    fn directory_with_class_of(&self, request: &DelegatedChange) -> Option<FileId> {
+        match request {
             _ if !self.has_classes() => None,
             DelegatedChange::Borrow { path, .. } => self.split_relative(path).map(|(parent, _)| parent),
             DelegatedChange::BorrowTree { directory, .. } => Some(*directory),
             _ => None,
-        };
-        directory.is_none_or(|directory| {
-            let held = self.delegations.delegated.of(holder).next();
-            held.is_none_or(|held| self.pack_key(held) == self.pack_key(directory))
-        })
+        }
+    }
+
+    /// Returns the write quorum of new files in a requested tree.
+    pub fn quorum_of_requested_tree(&self, request: &DelegatedChange, options: StorageOptions) -> u8 {
+        self.directory_with_class_of(request)
+            .map_or(options, |directory| self.options_in(directory, options))
+            .quorum
+    }
+
+    /// Returns the write quorum of new files in a holder's trees, if the cluster has any classes.
+    pub fn quorum_of_holder(&self, holder: FileId) -> Option<u8> {
+        let held = self.delegations.delegated.of(holder).next().filter(|_| self.has_classes())?;
+        Some(self.options_in(held, self.namespace.node(holder)?.file()?.options).quorum)
     }
 
     /// Returns a holder's host name and user name.

@@ -2,7 +2,7 @@
 //! the file they belong.
 //!
 //! Many files share a pack, and edits that are ready go to the master in one request. Each pack has at most
-//! one request in flight, so the edits of a file stay in order.
+//! one request in flight, so the edits of a file stay in order. Other files overtake one that the master reports as busy.
 
 mod choice;
 mod directory_keys;
@@ -134,6 +134,7 @@ struct Pack {
     /// The pack accepts no new jobs.
     is_full: bool,
     last_used: Time,
+    /// When the paused jobs are sent again.
     retry_at: Option<Time>,
     attempt: u32,
 }
@@ -161,6 +162,15 @@ struct Job {
     retries_left: u8,
     /// When the master first rejected the job as busy.
     busy_since: Option<Time>,
+    is_paused: bool,
+}
+
+impl Pack {
+    /// Takes back jobs that were in flight.
+    fn requeue(&mut self, mut jobs: VecDeque<Job>) {
+        self.jobs.append(&mut jobs);
+        self.jobs.make_contiguous().sort_by_key(|job| job.number);
+    }
 }
 
 impl Job {
@@ -209,6 +219,7 @@ impl Client {
             unstored_pieces: None,
             retries_left: MAX_PACK_RETRIES,
             busy_since: None,
+            is_paused: false,
         };
         self.enqueue(&PackSettings { identity, options }, job, effects);
     }
@@ -359,11 +370,11 @@ impl Client {
         self.pump_pack(number, effects);
     }
 
-    /// Sends the master the leading jobs whose data is completely stored in the pack.
+    /// Sends the master the leading jobs whose data is completely stored in the pack, except those of paused files.
     fn send_edits(&mut self, number: u64, effects: &mut ClientEffects) {
         let Some(pack) = self.packs.packs.get(&number) else { return };
         let Some(open) = pack.open else { return };
-        if pack.jobs_in_flight > 0 || pack.retry_at.is_some_and(|at| at > self.now) {
+        if pack.jobs_in_flight > 0 {
             return;
         }
         // An older edit of the same file that is pending in another pack goes first.
@@ -376,20 +387,31 @@ impl Client {
             |job: &Job| oldest_job_by_file.get(&job.file).is_some_and(|oldest| *oldest < job.number);
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
         let (mut edits, mut count, mut name_bytes) = (Vec::new(), 0, 0);
-        for job in pack.jobs.iter().take_while(|job| job.unstored_pieces == Some(0) && !must_wait(job)) {
+        pack.retry_at = pack.retry_at.filter(|at| *at > self.now);
+        let mut paused_files = BTreeSet::new();
+        for index in 0..pack.jobs.len() {
+            let job = &mut pack.jobs[index];
+            job.is_paused &= pack.retry_at.is_some();
+            if job.is_paused || paused_files.contains(&job.file) {
+                paused_files.insert(job.file);
+                continue;
+            }
+            if job.unstored_pieces != Some(0) || must_wait(job) {
+                break;
+            }
             name_bytes += job.changes.iter().map(FileEdit::name_bytes).sum::<usize>();
             let exceeds_limits = edits.len() + job.parts.len() > MAX_EDITS || name_bytes > MAX_PATH_BYTES;
             if count > 0 && (exceeds_limits || pack.jobs_to_send_singly > 0) {
                 break;
             }
             edits.extend(job.parts.iter().map(|part| part.edit.clone()));
+            (count..index).rev().for_each(|overtaken| pack.jobs.swap(overtaken, overtaken + 1));
             count += 1;
         }
         if count == 0 {
             return;
         }
         pack.jobs_in_flight = count;
-        pack.retry_at = None;
         pack.last_request_at = self.now;
         pack.jobs_to_send_singly = pack.jobs_to_send_singly.saturating_sub(1);
         let identity = pack.settings.identity.clone();
@@ -429,8 +451,7 @@ impl Client {
                 if jobs.len() > 1 && !is_pack_gone && matches!(error, ClientError::Master(_)) {
                     // One job caused the whole batch to be rejected, so retry them one by one.
                     pack.jobs_to_send_singly = jobs.len();
-                    let rest = core::mem::replace(&mut pack.jobs, jobs);
-                    pack.jobs.extend(rest);
+                    pack.requeue(jobs);
                     return self.pump_pack(number, effects);
                 }
                 if matches!(error, ClientError::Timeout(_)) {
@@ -461,7 +482,7 @@ impl Client {
                     effects.reply(job.call, Err(ClientError::Timeout(error.to_string())));
                 }
                 Err(error) if follows_rejection || matches!(error, MasterError::Busy(_)) => {
-                    retries.push_back(job)
+                    retries.push_back(Job { is_paused: true, ..job })
                 }
                 result => {
                     // The master makes progress, so the remaining edits need no longer pause.
@@ -474,10 +495,10 @@ impl Client {
             pack.attempt = 0;
         } else {
             reached!("client.edit_waits");
-            pack.retry_at = Some(self.now + backoff_delay(pack.attempt, self.config.retry_ms, &mut self.rng));
+            let pause = backoff_delay(pack.attempt, self.config.retry_ms, &mut self.rng);
+            pack.retry_at = pack.retry_at.filter(|at| *at > self.now).or(Some(self.now + pause));
             pack.attempt += 1;
-            retries.append(&mut pack.jobs);
-            pack.jobs = retries;
+            pack.requeue(retries);
         }
         self.pump_all(effects);
     }

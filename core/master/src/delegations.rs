@@ -173,7 +173,7 @@ impl Delegations {
         if let [Step { change, .. }] = &steps[..]
             && matches!(change, DelegatedChange::Borrow { .. } | DelegatedChange::BorrowTree { .. })
         {
-            if self.may_delegate(cx, cluster, resolved.quorum)
+            if self.may_delegate(cx, cluster, cx.catalog.quorum_of_requested_tree(change, resolved))
                 && cx.catalog.has_class_of_holder(holder, change)
             {
                 self.availability.last_lease = cx.now;
@@ -222,7 +222,10 @@ impl Delegations {
         if space.is_out_of_space {
             return Err(MasterError::NotEnoughServers { needed: default_quorum(cx), live: 0 });
         }
-        let is_space_scarce = cx.grace_is_over() && !space.has_room;
+        // A queue that cannot be stored would hold back all later changes of its mount.
+        let class_lacks_servers = |quorum| quorum > default_quorum(cx) && !has_room(cx, cluster, quorum);
+        let is_space_scarce = cx.grace_is_over()
+            && (!space.has_room || cx.catalog.quorum_of_holder(holder).is_some_and(class_lacks_servers));
         let must_return = self.recalls.contains_key(&holder)
             || cx.catalog.is_revoked(holder)
             || is_space_scarce

@@ -1,13 +1,18 @@
 //! Buffers the writes to a file that are not known to be stored.
 
+mod spilled;
+
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
+use self::spilled::SpilledPages;
 use cairn_core_client::FileEdit;
 
 /// The size of a batch, and the limit up to which consecutive writes are merged into one extent.
 const BATCH_BYTES: usize = 8 << 20;
+/// The client copies a batch into memory that no budget counts if the batch is spilled.
+const SPILLED_BATCH_BYTES: usize = 2 << 20;
 /// The master accepts 1,000 edits per request. One write may need zero fill before it, and may be split
 /// across chunks.
 const MAX_BATCH_WRITES: usize = 300;
@@ -27,7 +32,12 @@ pub struct WriteBuffer {
     waiting: VecDeque<(WriteOffset, BytesMut)>,
     /// The first part of a write whose remainder may follow. It is not added to a batch.
     partial: Option<(WriteOffset, BytesMut)>,
+    /// The size of the above.
     bytes: usize,
+    /// They are newer than all other writes.
+    spilled: SpilledPages,
+    /// The spilled pages in flight, which stay in `spilled` meanwhile. If there are any, `batch` is empty.
+    spilled_batch: Vec<(u64, Bytes)>,
     /// The memory of a stored batch, kept while more writes wait. Faulting in new pages for each batch costs
     /// more than copying the data.
     spare: Option<Bytes>,
@@ -80,6 +90,17 @@ impl WriteBuffer {
         }
     }
 
+    /// Buffers a write whose data is not in memory. Only such writes may follow, until all of them are stored.
+    pub fn spill(&mut self, offset: u64, data: Bytes) {
+        self.finish();
+        self.spilled.insert(offset, data);
+    }
+
+    /// Returns whether any spilled write is left.
+    pub fn has_spilled(&self) -> bool {
+        self.spilled.count() > 0
+    }
+
     /// Treats the partial write as complete.
     pub fn finish(&mut self) {
         if let Some((position, bytes)) = self.partial.take() {
@@ -113,26 +134,33 @@ impl WriteBuffer {
 
     /// A copy of all writes, oldest first.
     pub fn writes(&self) -> Vec<(Option<u64>, Bytes)> {
-        self.sent().chain(self.unsent()).map(|(at, bytes)| (at, Bytes::copy_from_slice(bytes))).collect()
+        let copies = self.sent().chain(self.unsent()).map(|(at, bytes)| (at, Bytes::copy_from_slice(bytes)));
+        copies.chain(self.spilled.iter().map(|(at, data)| (Some(at), data.clone()))).collect()
     }
 
     /// Returns the number of buffered bytes.
     pub fn len(&self) -> usize {
+        self.bytes + self.spilled.len()
+    }
+
+    /// Returns how many of them are in memory.
+    pub fn resident_bytes(&self) -> usize {
         self.bytes
     }
 
     pub(super) fn batch_bytes(&self) -> usize {
-        self.batch.iter().map(|(_, bytes)| bytes.len()).sum()
+        let spilled = self.spilled_batch.iter().map(|(_, bytes)| bytes);
+        self.batch.iter().map(|(_, bytes)| bytes).chain(spilled).map(Bytes::len).sum()
     }
 
     /// Returns whether the buffer is empty.
     pub fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.len() == 0
     }
 
     /// Returns the number of writes that are ready to send.
     pub fn due(&self) -> usize {
-        self.batch.len() + self.waiting.len()
+        self.batch.len() + self.waiting.len() + self.spilled.count()
     }
 
     /// Returns the buffer's size in full batches.
@@ -149,6 +177,7 @@ impl WriteBuffer {
     /// include the batch in flight.
     pub fn end(&self, length: u64) -> u64 {
         length_after(length_after(self.length_before_batch(length), self.sent()).max(length), self.unsent())
+            .max(self.spilled.end())
     }
 
     /// Returns the offset at which the appends in flight were expected to land, or else the stored `length`.
@@ -162,7 +191,10 @@ impl WriteBuffer {
         let range_end = offset.saturating_add(length as u64);
         let mut overlay = Overlay::default();
         let mut file_end = stored_length.map(|stored| self.length_before_batch(stored));
-        for (index, (position, bytes)) in self.sent().chain(self.unsent()).enumerate() {
+        // The last of the spilled pages may extend the file.
+        let spilled = self.spilled.within(offset, range_end).chain(self.spilled.iter().next_back());
+        let spilled = spilled.map(|(at, data)| (Some(at), &data[..]));
+        for (index, (position, bytes)) in self.sent().chain(self.unsent()).chain(spilled).enumerate() {
             if index == self.batch.len() {
                 file_end = file_end.max(stored_length);
             }
@@ -184,7 +216,16 @@ impl WriteBuffer {
     /// Returns the next batch for a file of `length` bytes, and the same one again until
     /// [`WriteBuffer::stored`] is called. A batch never mixes appends and positioned writes.
     pub fn batch(&mut self, length: u64) -> Vec<FileEdit> {
-        if self.batch.is_empty() {
+        if self.bytes == 0 && self.spilled_batch.is_empty() {
+            let mut bytes = 0;
+            let fits = |(_, data): &(u64, &Bytes)| {
+                let is_below_limit = bytes < SPILLED_BATCH_BYTES;
+                bytes += data.len();
+                is_below_limit
+            };
+            let pages = self.spilled.iter().take(MAX_BATCH_WRITES).take_while(fits);
+            self.spilled_batch = pages.map(|(at, data)| (at, data.clone())).collect();
+        } else if self.batch.is_empty() && self.spilled_batch.is_empty() {
             let is_positioned = self.waiting.front().is_some_and(|(at, _)| at.is_some());
             let mut room = BATCH_BYTES;
             while self.batch.len() < MAX_BATCH_WRITES
@@ -198,7 +239,8 @@ impl WriteBuffer {
         self.length_when_sent = length;
         let mut edits = Vec::new();
         let mut end = length;
-        for (position, data) in self.batch.iter().cloned() {
+        let spilled = self.spilled_batch.iter().map(|(at, data)| (Some(*at), data.clone()));
+        for (position, data) in self.batch.iter().cloned().chain(spilled) {
             let Some(offset) = position else {
                 edits.push(FileEdit::Append { data });
                 continue;
@@ -214,6 +256,9 @@ impl WriteBuffer {
 
     /// Removes the batch once it is stored. Returns its number of writes.
     pub fn stored(&mut self) -> usize {
+        if !self.spilled_batch.is_empty() {
+            return self.complete_spilled(usize::MAX);
+        }
         self.bytes -= self.batch_bytes();
         let batch = core::mem::take(&mut self.batch);
         let spare = self.spare.take();
@@ -230,6 +275,9 @@ impl WriteBuffer {
             self.stored();
             return;
         }
+        if self.complete_spilled(stored_bytes) > 0 {
+            return;
+        }
         self.bytes -= stored_bytes;
         let mut rest = VecDeque::new();
         for (position, mut data) in core::mem::take(&mut self.batch) {
@@ -243,14 +291,28 @@ impl WriteBuffer {
         self.waiting = rest;
     }
 
+    /// Does the same for a batch of spilled pages, and returns its number of writes.
+    fn complete_spilled(&mut self, mut stored_bytes: usize) -> usize {
+        let batch = core::mem::take(&mut self.spilled_batch);
+        for (offset, data) in &batch {
+            self.spilled.on_stored(*offset, data, stored_bytes);
+            stored_bytes = stored_bytes.saturating_sub(data.len());
+        }
+        batch.len()
+    }
+
     /// Follows a truncation to `length`, after which `stored_length` bytes are stored. No batch may be in flight.
     pub fn truncate(&mut self, length: u64, stored_length: u64) {
         let mut end = stored_length;
+        let mut spilled = core::mem::take(&mut self.spilled);
         for (position, data) in core::mem::take(self).writes() {
             let at = position.unwrap_or(end);
             end = end.max(at + data.len() as u64);
             self.write(position, &data[..length.saturating_sub(at).min(data.len() as u64) as usize]);
         }
+        end = end.max(spilled.end());
+        spilled.remove(length, u64::MAX);
+        self.spilled = spilled;
         // The new end lies in the gap before a removed write.
         if end >= length && self.end(stored_length) < length {
             self.write(Some(length - 1), &[0]);
@@ -370,6 +432,10 @@ mod tests {
             for (index, (step, position, length)) in steps.into_iter().enumerate() {
                 let bytes = vec![index as u8 + 1; length];
                 match step {
+                    0..=4 if buffer.has_spilled() && position.is_none() => continue,
+                    0..=4 if let Some(offset) = position && (buffer.has_spilled() || length % 7 == 0) => {
+                        buffer.spill(offset, bytes.clone().into());
+                    }
                     0 if position.is_some_and(|offset| buffer.replace(offset, &bytes)) => {}
                     0..=3 => buffer.write(position, &bytes),
                     4 => buffer.begin(position, &bytes),
@@ -382,7 +448,8 @@ mod tests {
                     6 => {
                         // The master applies only the beginning of the batch.
                         buffer.batch(stored.len() as u64);
-                        let Some((at, data)) = buffer.batch.first().cloned() else { continue };
+                        let spilled = buffer.spilled_batch.first().map(|(at, data)| (Some(*at), data.clone()));
+                        let Some((at, data)) = buffer.batch.first().cloned().or(spilled) else { continue };
                         write_at(&mut stored, at, &data[..length.min(data.len())]);
                         buffer.complete(length.min(data.len()));
                     }

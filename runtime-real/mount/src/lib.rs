@@ -17,6 +17,7 @@ mod owners;
 mod process;
 mod rescue;
 mod rescuer;
+mod spill;
 pub mod table;
 mod write_path;
 
@@ -206,7 +207,11 @@ impl Starting {
     ) -> Result<Starting, MountError> {
         let is_write_back = options.mode == CommitMode::WriteBack && !options.read_only;
         let masters = Arc::new(Masters {
-            writes: Writes::start(cluster.clone(), is_write_back),
+            writes: Writes::start(
+                cluster.clone(),
+                is_write_back,
+                rescue::parents(options.rescue_dir.as_deref(), at),
+            ),
             cluster: cluster.clone(),
             root: root.node,
             support_file_numbers: false.into(),

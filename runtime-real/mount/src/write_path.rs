@@ -1,6 +1,8 @@
 //! Runs the [write path](cairn_core_mount::write_path) on tokio. It decides nothing itself.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -13,6 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::locked;
 use crate::locks::KEEPALIVE_INTERVAL;
+use crate::spill::Spill;
 
 #[derive(Debug)]
 pub(crate) struct Writes {
@@ -20,6 +23,9 @@ pub(crate) struct Writes {
     runtime: tokio::runtime::Handle,
     started: Instant,
     path: Mutex<WritePath>,
+    spill: Spill,
+    /// The last attempt to spill has failed, and the log says so.
+    cannot_spill: AtomicBool,
     callers: Mutex<HashMap<CallId, oneshot::Sender<Result<Reply>>>>,
 }
 
@@ -38,13 +44,15 @@ impl Drop for CallGuard {
 
 impl Writes {
     /// Starts the write path. It keeps retrying for as long as it exists, also after the mount has left the mount table.
-    pub(crate) fn start(cluster: Cluster, is_write_back: bool) -> Arc<Writes> {
+    pub(crate) fn start(cluster: Cluster, is_write_back: bool, spill_parents: Vec<PathBuf>) -> Arc<Writes> {
         let settings = Settings::new(Span::from_ms(cluster.tuning().operation_deadline_ms), is_write_back);
         let writes = Arc::new(Writes {
             cluster,
             runtime: tokio::runtime::Handle::current(),
             started: Instant::now(),
             path: Mutex::new(WritePath::new(settings, 0)),
+            spill: Spill::new(spill_parents),
+            cannot_spill: AtomicBool::new(false),
             callers: Mutex::default(),
         });
         writes.repeat(Duration::from_nanos(TICK_INTERVAL.0), WritePath::on_tick);
@@ -86,6 +94,17 @@ impl Writes {
                 if let Some(caller) = locked(&self.callers).remove(&call) {
                     let _ = caller.send(result);
                 }
+            }
+            Output::Spill(file, call, data) => {
+                let writes = self.clone();
+                self.runtime.spawn_blocking(move || {
+                    let copy = writes.spill.put(&data);
+                    let had_failed = writes.cannot_spill.swap(copy.is_err(), Ordering::Relaxed);
+                    if let (Err(error), false) = (&copy, had_failed) {
+                        tracing::warn!("cannot keep mapped pages on a local disk, so programs with shared mappings may wait: {error}");
+                    }
+                    writes.step(|path| path.on_spilled(file, call, copy.ok()));
+                });
             }
             Output::Stored(stored) => self.cluster.cache_written(&stored),
             Output::Retrying(file, error) => {

@@ -87,6 +87,12 @@ impl World {
         state.release_held(self.now());
     }
 
+    /// Drops the orders to fence one chunk, or none. That chunk then cannot be sealed, as if its servers were gone, while all
+    /// others can.
+    pub fn withhold_fences(&self, chunk: Option<ChunkId>) {
+        self.lock_and_trace(format_args!("withhold fences of {chunk:?}")).network.unfenceable = chunk;
+    }
+
     /// Resets all connections between two nodes.
     pub fn reset_connections(&self, a: &str, b: &str) {
         let mut state = self.lock_and_trace(format_args!("reset {a} - {b}"));

@@ -4,6 +4,7 @@
 //! Another client reads a file after each successful `fsync`, `close` and unlock, and after healing.
 
 mod faults;
+mod isolation;
 mod ledger;
 mod program;
 
@@ -46,6 +47,8 @@ pub(crate) struct Host {
     operator: ClientHandle,
     writes: Arc<SimWrites>,
     max_buffered_bytes: usize,
+    /// The masters' feature level.
+    level: u32,
     /// The byte limit of the directory, in runs that never change it.
     constant_quota: Option<u64>,
     files: Vec<FileId>,
@@ -111,11 +114,11 @@ pub(crate) fn start_workload(
             let constant_quota = rng.chance(1, 3).then(|| rng.between(10, 50) * RECORD_BYTES);
             let (files, level) = prepare(&operator, constant_quota).await?;
             // A mount that has not noticed an upgrade sends what older masters understand.
-            let level = if rng.chance(1, 4) { level.min(levels::QUOTAS) } else { level };
+            let known_level = if rng.chance(1, 4) { level.min(levels::QUOTAS) } else { level };
             let max_buffered_bytes = (rng.between(4, 40) * RECORD_BYTES) as usize;
             let timeout = Span::from_ms(cluster.shape.client.operation_deadline_ms);
             let settings = Settings { max_buffered_bytes, ..Settings::new(timeout, false) };
-            let writes = SimWrites::new(world.clone(), client.clone(), settings, level);
+            let writes = SimWrites::new(world.clone(), client.clone(), settings, known_level);
             let (ledgers, last_id) = Default::default();
             let host = Arc::new(Host {
                 cluster,
@@ -123,6 +126,7 @@ pub(crate) fn start_workload(
                 operator,
                 writes,
                 max_buffered_bytes,
+                level,
                 constant_quota,
                 files,
                 ledgers,
@@ -190,6 +194,7 @@ pub(crate) async fn check(host: Option<Arc<Host>>) {
             world.sleep(Span::from_ms(200)).await;
         }
     }
+    host.check_isolation(world.rng("isolation")).await;
     [&host.client, &host.operator].into_iter().for_each(|client| world.kill_and_restart(client.name()));
 }
 
@@ -227,7 +232,8 @@ impl Host {
     /// Checks that the writes before `until` are in the cluster. Returns false if the file cannot be read now.
     async fn verify(&self, file: FileId, until: Moment, occasion: &str) -> bool {
         self.ledger(file, |ledger| ledger.confirmed = ledger.confirmed.max(until));
-        let Ok(stored) = self.read(file).await else { return false };
+        let path = path_of(self.files.iter().position(|other| *other == file).unwrap_or_default());
+        let Ok(stored) = self.read(path).await else { return false };
         self.report(
             file,
             self.ledger(file, |ledger| ledger.verify(&stored, until))
@@ -236,9 +242,8 @@ impl Host {
         true
     }
 
-    async fn read(&self, file: FileId) -> RequestResult<Vec<u8>> {
+    async fn read(&self, path: String) -> RequestResult<Vec<u8>> {
         let unexpected = || ClientError::Master(MasterError::Protocol("unexpected response".into()));
-        let path = path_of(self.files.iter().position(|other| *other == file).unwrap_or_default());
         let ClientResponse::Opened { handle, length, .. } =
             self.operator.call(ClientRequest::Open { path }).await?
         else {

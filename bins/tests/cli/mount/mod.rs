@@ -20,6 +20,7 @@ mod outages;
 mod processes;
 mod reads;
 mod security_xattrs;
+mod stalls;
 mod write_back;
 mod writes;
 

@@ -49,7 +49,8 @@ impl Client {
             return effects.reply(job.call, Err(error));
         };
         // Keep the edits of a file in order, including those retried from another pack.
-        let index = pack.jobs.partition_point(|other| other.number < job.number).max(pack.jobs_in_flight);
+        let unsent = pack.jobs.iter().skip(pack.jobs_in_flight);
+        let index = pack.jobs.len() - unsent.rev().take_while(|other| other.number > job.number).count();
         pack.key = Some(job.key);
         pack.jobs.insert(index, job);
         pack.last_used = self.now;

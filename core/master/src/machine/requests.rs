@@ -155,7 +155,17 @@ impl Master {
         if let Err(error) = self.recall(holders, &caller.identity.user, effects) {
             return self.respond(&caller, Err(error), effects);
         }
-        if let Some(tail) = sources::open_source_tail(&self.cx, &caller.identity, &body, first_ignored_tail) {
+        let tails = sources::open_source_tails(&self.cx, &caller.identity, &body, first_ignored_tail);
+        let awaited_tail = match &body {
+            MasterRequest::Edit { edits, .. } if !tails.is_empty() => {
+                match self.with_seals(effects, |seals, env| seals.seal_tails_for_edits(env, &tails, edits)) {
+                    Ok(tail) => tail,
+                    Err(error) => return self.reject(caller, error, effects),
+                }
+            }
+            _ => tails.first().copied(),
+        };
+        if let Some(tail) = awaited_tail {
             // Appended data cannot be shared until it is sealed.
             reached!("requests.copy_after_seal");
             let request = Parked { caller, body };

@@ -1,5 +1,6 @@
 //! Checks on the data that a request builds on: chunks that must be sealed first, and chunks that were lost from memory.
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -31,30 +32,35 @@ pub(crate) fn last_chunk_length(cx: &Context, body: &MasterRequest, last: ChunkI
     length.checked_sub(lengths?.iter().sum())
 }
 
-/// Returns an open tail that must be sealed before the request can copy or edit its file.
-pub(crate) fn open_source_tail(
+/// Returns the open tails of the files that a request edits, or the first one of those that it copies.
+pub(crate) fn open_source_tails(
     cx: &Context,
     identity: &Identity,
     body: &MasterRequest,
     first_ignored_tail: ChunkId,
-) -> Option<ChunkId> {
+) -> Vec<ChunkId> {
     let tail =
         |file| cx.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| *chunk < first_ignored_tail);
     match body.rules().source {
         // The length of a file is unknown while a client is appending to it.
         Source::Edits(edits) => {
             let files = edits.iter().filter_map(Edit::file);
-            let mut may_write =
+            let may_write =
                 files.filter(|file| !cx.access.is_closed() || cx.catalog.may_seal(identity, *file).is_ok());
-            may_write.find_map(tail)
+            may_write.filter_map(tail).collect::<BTreeSet<_>>().into_iter().collect()
         }
         Source::Files(sources) => {
             // A caller that may not read a file is about to be rejected, and must not cause a seal.
             let may_read =
                 |path: &&String| !cx.access.is_closed() || cx.catalog.plan(identity, path, 0, 0, 1).is_ok();
-            sources.iter().filter(may_read).find_map(|source| tail(cx.catalog.file_at(source)?))
+            sources
+                .iter()
+                .filter(may_read)
+                .filter_map(|source| tail(cx.catalog.file_at(source)?))
+                .take(1)
+                .collect()
         }
-        Source::Upload(_) | Source::Nothing => None,
+        Source::Upload(_) | Source::Nothing => Vec::new(),
     }
 }
 

@@ -7,6 +7,7 @@
 
 pub(super) mod backup;
 mod ballot;
+mod edits;
 mod index;
 mod outcome;
 mod packs;
@@ -29,7 +30,7 @@ use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, Peer, ServerId, UploadId, WriterId};
 use cairn_core_types::invariant_violated;
-use cairn_core_types::message::MasterReply;
+use cairn_core_types::message::{MasterReply, MasterRequest};
 use cairn_core_types::time::{Span, Time};
 
 /// What a seal uses of the rest of the master.
@@ -214,7 +215,10 @@ impl Seals {
         // lost.
         let earlier_attempts = task.waiters.iter().filter(|waiter| waiter.caller.key == caller.key);
         let original_deadline = earlier_attempts.map(|waiter| waiter.deadline).min();
-        let deadline = original_deadline.unwrap_or(env.cx.now + ms(env.cx.config.seal_timeout_ms));
+        let deadline = match continuation {
+            Continuation::Resume { body: MasterRequest::Edit { .. }, .. } => task.edit_deadline(env.cx),
+            _ => original_deadline.unwrap_or(env.cx.now + ms(env.cx.config.seal_timeout_ms)),
+        };
         task.waiters.retain(|waiter| waiter.caller.peer != caller.peer || waiter.caller.key != caller.key);
         task.waiters.push(Waiter { caller, deadline, continuation });
         self.advance(env, chunk);

@@ -95,6 +95,13 @@ impl SealTask {
 
     pub(super) fn fail_expired_waiters(&mut self, env: &mut SealEnv<'_>, needed: u8, answered: u8) {
         for waiter in self.waiters.extract_if(.., |waiter| env.cx.now >= waiter.deadline) {
+            if let Continuation::Resume { body: body @ MasterRequest::Edit { .. }, first_ignored_tail } =
+                waiter.continuation
+            {
+                env.out
+                    .push(ComponentEvent::Resume(Parked { caller: waiter.caller, body }, first_ignored_tail));
+                continue;
+            }
             reached!("seal.quorum_lost");
             fail_waiter(waiter, MasterError::QuorumLost { chunk: self.chunk, needed, answered }, env.out);
         }

@@ -9,9 +9,12 @@ use super::{Target, Write, WriteKind, WritePath};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
 use cairn_core_types::message::FileStatus;
+use cairn_core_types::time::Span;
 
 /// Programs can keep writing to a file while a batch is in flight, until this many batches are buffered.
 const MAX_BATCHES: usize = 3;
+/// A file whose request has been in flight for this long counts as stalled.
+pub(super) const STALL_TIMEOUT: Span = Span::from_ms(2_000);
 
 /// The total growth that this mount has stored under quotas. The room in a response may not reflect what was stored after its request began.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,6 +24,10 @@ pub struct StoredGrowth(pub(super) u64);
 pub(super) enum Admission {
     Buffer,
     Synchronous,
+    /// Synchronous, because the mount's buffers are full.
+    Bypass,
+    /// See [`spill`](super::spill).
+    Spill,
     /// For the file's request in flight, or for its next batch.
     Wait,
     /// Until the file's buffer is empty.
@@ -63,8 +70,10 @@ impl WritePath {
         let is_remainder = write.kind == WriteKind::Whole
             && inode.partial.is_some_and(|partial| partial.thread == target.thread);
         let growth = growth_of(inode, write, length);
-        if inode.request.as_ref().is_some_and(|request| request.is_direct()) || inode.needs_room && growth > 0
-        {
+        // Mapped pages would block their program for the whole outage, and the mappings of other files too.
+        let must_not_wait = is_mapped && inode.is_stalled(self.now);
+        let is_editing = inode.request.as_ref().is_some_and(|request| request.is_direct());
+        if is_editing && !must_not_wait || inode.needs_room && growth > 0 {
             return Admission::Wait;
         }
         if !inode.buffer.is_empty()
@@ -73,12 +82,11 @@ impl WritePath {
         {
             return Admission::WaitForFlush;
         }
-        let is_backlogged = match inode.failure {
-            // Mapped pages would block their program for the whole outage.
-            Some(_) => !is_mapped,
-            None => inode.buffer.weight() >= MAX_BATCHES,
-        };
-        if is_backlogged && !is_remainder {
+        if inode.buffer.has_spilled() {
+            return if must_not_wait { Admission::Spill } else { Admission::WaitForFlush };
+        }
+        let is_backlogged = inode.failure.is_some() || inode.buffer.weight() >= MAX_BATCHES;
+        if is_backlogged && !is_remainder && !must_not_wait {
             return Admission::Wait;
         }
         let is_synchronous =
@@ -86,33 +94,62 @@ impl WritePath {
         if !is_mapped && (is_synchronous || !self.has_room(inode, growth)) {
             return Admission::Synchronous;
         }
-        // The last part of the memory is kept for remainders, so that a split write is not sent in two pieces.
-        let reserve = if is_remainder { 0 } else { self.settings.max_buffered_bytes / 64 };
-        if self.buffered_bytes + inode.buffer.len() + length + reserve <= self.settings.max_buffered_bytes {
+        self.admit_to_memory(inode, write.kind, is_remainder, length)
+    }
+
+    /// Stalled files may keep their buffers indefinitely, so no write depends on their memory.
+    fn admit_to_memory(
+        &self,
+        inode: &Inode,
+        kind: WriteKind,
+        is_remainder: bool,
+        length: usize,
+    ) -> Admission {
+        let max = self.settings.max_buffered_bytes;
+        let is_flowing = inode.last_stored.is_some_and(|at| self.now < at + self.settings.flush_delay);
+        let reserve = match kind {
+            // The last part is kept for remainders, so that a split write is not sent in two pieces.
+            _ if is_remainder => 0,
+            WriteKind::Mapped if inode.is_stalled(self.now) => max / 4,
+            // A file gets the part before it by showing, with a synchronous write, that the cluster takes its data.
+            WriteKind::Whole if !is_flowing => max / 8,
+            _ => max / 64,
+        };
+        if self.buffered_bytes + inode.buffer.resident_bytes() + length + reserve <= max {
             return Admission::Buffer;
         }
-        // Data that one quota refuses must not stop the writers of other files.
-        let may_drain = |other: &Inode| !other.buffer.is_empty() && !other.is_refused();
-        if is_mapped || self.active_inodes().chain([inode]).any(may_drain) {
-            Admission::WaitForMemory
-        } else {
-            Admission::Synchronous
+        let drains_enough = |is_stuck: &dyn Fn(&Inode) -> bool| {
+            let stuck = self.active_inodes().chain([inode]).filter(|other| is_stuck(other));
+            stuck.map(|other| other.buffer.resident_bytes()).sum::<usize>() + length + reserve <= max
+        };
+        match kind {
+            WriteKind::Mapped if inode.is_stalled(self.now) => Admission::Spill,
+            WriteKind::Mapped if !drains_enough(&|other| other.is_stalled(self.now)) => Admission::Spill,
+            WriteKind::Whole if !is_remainder => Admission::Bypass,
+            // A split write is no longer atomic if it is synchronous, so a slow cluster is no reason for that.
+            _ if !drains_enough(&|other| other.failure.is_some()) => Admission::Bypass,
+            _ => Admission::WaitForMemory,
         }
     }
 
-    pub(super) fn accept(&mut self, inode: &mut Inode, target: Target, write: &Write, data: &[u8]) {
-        // The kernel writes the same pages back again and again, which would fill the buffers during a long outage.
-        let may_replace = write.kind == WriteKind::Mapped && inode.failure.is_some();
+    /// Prepares the buffer for a write that is accepted.
+    pub(super) fn begin_write(&self, inode: &mut Inode, target: Target, write: &Write) {
         inode.modified = write.modified;
         inode.attributes.on_write();
-        if may_replace && write.offset.is_some_and(|offset| inode.buffer.replace(offset, data)) {
-            return;
-        }
         if inode.buffer.is_empty() {
             inode.writer = inode.identity_of(target.handle);
         }
         if inode.buffer.is_empty() || inode.flush_barrier == inode.accepted_bytes {
             inode.flush_at = self.now + self.settings.flush_delay;
+        }
+    }
+
+    pub(super) fn accept(&mut self, inode: &mut Inode, target: Target, write: &Write, data: &[u8]) {
+        self.begin_write(inode, target, write);
+        // The kernel writes the same pages back again and again, which would fill the buffers during a long outage.
+        let may_replace = write.kind == WriteKind::Mapped && inode.failure.is_some();
+        if may_replace && write.offset.is_some_and(|offset| inode.buffer.replace(offset, data)) {
+            return;
         }
         self.page_copies.on_buffered(inode.file, write, data, inode.stored.1);
         let growth = growth_of(inode, write, data.len());
@@ -168,16 +205,26 @@ impl WritePath {
         files.into_iter().filter_map(flush).collect()
     }
 
-    /// Returns the room that other files under the same quota need for buffers whose flush has failed. Synchronous growth does not wait for
+    /// Returns the room that other files under the same quota need for stalled buffers. Synchronous growth does not wait for
     /// those, so the master must admit it together with them.
     pub(super) fn blocked_growth_of_competitors(&self, inode: &Inode) -> u64 {
         if inode.access.quota == FileId(0) {
             return 0;
         }
         self.competitors(inode)
-            .filter(|other| other.failure.is_some())
+            .filter(|other| other.failure.is_some() || !other.has_reached(other.overtaken_barrier))
             .map(|other| other.buffered_growth)
             .sum()
+    }
+
+    /// Returns whether synchronous growth has waited long enough for another file under its quota to reach a barrier.
+    pub(super) fn may_overtake(&mut self, other: FileId, barrier: u64) -> bool {
+        let Some(other) = self.inodes.get_mut(&other) else { return true };
+        if other.is_stalled(self.now) {
+            other.overtaken_barrier = other.accepted_bytes;
+            return true;
+        }
+        other.has_reached(other.flush_barrier.min(barrier))
     }
 
     /// Starts to flush the buffers of all other files, to free memory.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::admission::{Admission, StoredGrowth, growth_of};
 use super::inode::{DescriptorState, Inode, Unlinked, stale_error};
+use super::spill::Residence;
 use super::{FileCall, Output, Reply, Requester, Resize, Target, Waiter, Write, WriteKind, WritePath};
 use crate::{ContentVersion, Owner};
 use cairn_core_client::delegation::DelegationCall;
@@ -41,6 +42,7 @@ pub(super) struct Task {
     fails_fast: bool,
     /// A synchronous write was already repeated with the file's current length.
     pub(super) is_retry: bool,
+    pub(super) residence: Residence,
 }
 
 /// The state in which a step sent its request.
@@ -63,7 +65,7 @@ pub(super) enum Step {
     Await(u64),
     /// The same, unless flushing fails.
     TryAwait(u64),
-    /// Like `TryAwait`, for another file.
+    /// Waits for a barrier of another file, unless that is stalled.
     AwaitOther(FileId, u64),
     /// Waits until the write-back queue has committed the file's changes.
     Commit,
@@ -164,6 +166,7 @@ impl WritePath {
                 waiter,
                 fails_fast,
                 is_retry: false,
+                residence: Residence::Memory(path.now),
             });
         });
         id
@@ -330,10 +333,7 @@ impl WritePath {
             Step::TryAwait(barrier) => done_if(is_stored(*barrier) || inode.failure.is_some()),
             Step::AwaitOther(other, barrier) => {
                 self.blocked.insert(file);
-                let is_flushing = |other: &Inode| {
-                    other.failure.is_none() && !other.has_reached(other.flush_barrier.min(*barrier))
-                };
-                done_if(!self.inodes.get(other).is_some_and(|other| is_flushing(other)))
+                done_if(self.may_overtake(*other, *barrier))
             }
             Step::Commit if !self.settings.is_write_back => Progress::Done,
             Step::Commit => {
@@ -374,12 +374,17 @@ impl WritePath {
             }
             return Err(error);
         }
-        match self.admit(inode, target, &write, data.len()) {
+        let admission = self.admit(inode, target, &write, data.len());
+        if matches!(admission, Admission::Bypass | Admission::WaitForMemory) {
+            self.flush_others();
+        }
+        match admission {
             Admission::Buffer => {
                 self.accept(inode, target, &write, data);
                 return Ok(Progress::Done);
             }
-            Admission::Synchronous => {
+            Admission::Spill => return Ok(self.spill(inode, task, &write, data)),
+            Admission::Synchronous | Admission::Bypass => {
                 task.growth = growth_of(inode, &write, data.len());
                 let mut steps = self.flush_competitors(inode, task.growth);
                 steps.extend([
@@ -395,7 +400,6 @@ impl WritePath {
             Admission::WaitForFlush => _ = inode.request_flush(target.thread),
             Admission::WaitForMemory => {
                 inode.request_flush(target.thread);
-                self.flush_others();
                 self.blocked.insert(inode.file);
             }
         }

@@ -84,12 +84,13 @@ impl WritePath {
 
     pub(super) fn send_edits(
         &mut self,
-        inode: &Inode,
+        inode: &mut Inode,
         writer: Arc<Identity>,
         edits: Vec<FileEdit>,
         modified: UnixNs,
     ) -> SentEdits {
         invariant!(inode.request.is_none(), "{} has two changes in flight", inode.file);
+        inode.request_sent = self.now;
         let file = inode.file;
         let request = ClientRequest::Edit {
             file,
@@ -136,6 +137,9 @@ impl WritePath {
         inode.observe_response(sent.previous_version, version);
         if outcome.refusal.is_none() {
             self.last_progress = self.now;
+            if outcome.stored_bytes > 0 {
+                inode.last_stored = Some(self.now);
+            }
             if inode.stored == version {
                 inode.stamp = Some(sent.modified);
             }
@@ -225,7 +229,8 @@ impl WritePath {
             *appended += self.blocked_growth_of_competitors(inode);
         }
         edits.extend(changes.into_iter().chain(self.mtime_edit(modified)));
-        let sent = self.send_edits(inode, inode.identity_of(task.target.handle), edits, modified);
+        let writer = inode.identity_of(task.target.handle);
+        let sent = self.send_edits(inode, writer, edits, modified);
         inode.request = Some(InFlight::Direct(task.id, sent));
         Progress::Sent
     }
@@ -273,13 +278,6 @@ impl Inode {
         if length == 0 {
             self.loss = None;
         }
-        // The removed bytes need not be the oldest ones, so earlier barriers no longer say what is stored.
-        self.flush_barrier = self.accepted_bytes;
-        self.attributes.barrier = self.accepted_bytes;
-        for step in self.tasks.iter_mut().flat_map(|task| &mut task.steps) {
-            if let Step::Await(barrier) | Step::TryAwait(barrier) = step {
-                *barrier = self.accepted_bytes;
-            }
-        }
+        self.raise_barriers();
     }
 }

@@ -54,8 +54,6 @@ pub(super) struct Failure {
     attempt: CallId,
     count: u32,
     retry_at: Time,
-    /// The master has refused the data, as opposed to an outage.
-    is_refusal: bool,
     needs_probe: bool,
 }
 
@@ -74,10 +72,6 @@ impl Inode {
         self.attributes.request_flush();
         self.flush_barrier = self.accepted_bytes;
         self.accepted_bytes
-    }
-
-    pub(super) fn is_refused(&self) -> bool {
-        self.failure.as_ref().is_some_and(|failure| failure.is_refusal)
     }
 }
 
@@ -128,6 +122,7 @@ impl WritePath {
         request: MasterRequest,
     ) {
         inode.request = Some(in_flight);
+        inode.request_sent = self.now;
         self.request(Requester::Inode(inode.file), Some(&identity), ClientRequest::Master(request));
     }
 
@@ -265,7 +260,7 @@ impl WritePath {
         let error = ClientError::Master(refusal);
         let needs_probe = self.level >= levels::DURABILITY;
         let failure = self.next_failure(inode, attempt, error.clone(), max_pause_ms);
-        inode.failure = Some(Failure { is_refusal: true, needs_probe, ..failure });
+        inode.failure = Some(Failure { needs_probe, ..failure });
         // The batch may have stored all that some of the calls are waiting for.
         self.run_tasks(inode);
         for task in inode.tasks.iter_mut().filter(|task| task.id < attempt && task.needs_flush()) {
@@ -274,7 +269,11 @@ impl WritePath {
     }
 
     pub(super) fn record_failure(&mut self, inode: &mut Inode, attempt: CallId, error: ClientError) {
-        inode.failure = Some(self.next_failure(inode, attempt, error, MAX_RETRY_MS));
+        // The master says at once that a log cannot be sealed, and each attempt would leave its data in a pack.
+        let needs_probe = self.level >= levels::DURABILITY
+            && matches!(error, ClientError::Master(MasterError::QuorumLost { .. }));
+        inode.failure =
+            Some(Failure { needs_probe, ..self.next_failure(inode, attempt, error, MAX_RETRY_MS) });
     }
 
     fn next_failure(
@@ -289,6 +288,6 @@ impl WritePath {
             self.outputs.push(Output::Retrying(inode.file, error.clone()));
         }
         let retry_at = self.now + Span::from_ms((MIN_RETRY_MS << count.min(10)).min(max_pause_ms));
-        Failure { error, attempt, count, retry_at, is_refusal: false, needs_probe: false }
+        Failure { error, attempt, count, retry_at, needs_probe: false }
     }
 }

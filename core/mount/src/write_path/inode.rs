@@ -5,9 +5,9 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::admission::StoredGrowth;
+use super::admission::{STALL_TIMEOUT, StoredGrowth};
 use super::attributes::DeferredAttributes;
-use super::calls::Task;
+use super::calls::{Step, Task};
 use super::flush::{Failure, InFlight};
 use super::losses::LossMark;
 use crate::{ContentVersion, WriteBuffer};
@@ -54,7 +54,12 @@ pub(super) struct Inode {
     pub(super) flush_at: Time,
     /// At most one request changes the file at a time, which keeps its changes in order.
     pub(super) request: Option<InFlight>,
+    pub(super) request_sent: Time,
+    /// When the cluster last stored data of this file.
+    pub(super) last_stored: Option<Time>,
     pub(super) failure: Option<Failure>,
+    /// The barrier of the data for which synchronous growth under the same quota has not waited.
+    pub(super) overtaken_barrier: u64,
     /// The barrier of the data that the last failure has delayed. Reads may not have waited for it.
     pub(super) delayed_barrier: u64,
     /// The buffer was written under the locks of a session that has probably expired. The master decides whether it has.
@@ -112,6 +117,22 @@ impl Inode {
 
     pub(super) fn is_open(&self) -> bool {
         self.descriptors.values().any(|descriptor| descriptor.state == DescriptorState::Open)
+    }
+
+    /// Returns whether the file's data may not be stored soon, so that other files must not wait for it.
+    pub(super) fn is_stalled(&self, now: Time) -> bool {
+        self.failure.is_some() || self.request.is_some() && now >= self.request_sent + STALL_TIMEOUT
+    }
+
+    /// Moves all barriers to the end of the buffer. They no longer say what is stored if bytes can leave it out of order.
+    pub(super) fn raise_barriers(&mut self) {
+        self.flush_barrier = self.accepted_bytes;
+        self.attributes.barrier = self.accepted_bytes;
+        for step in self.tasks.iter_mut().flat_map(|task| &mut task.steps) {
+            if let Step::Await(barrier) | Step::TryAwait(barrier) = step {
+                *barrier = self.accepted_bytes;
+            }
+        }
     }
 
     pub(super) fn has_reached(&self, barrier: u64) -> bool {

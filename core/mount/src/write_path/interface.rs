@@ -150,6 +150,8 @@ pub enum Output {
     Reply(CallId, Result<Reply, ClientError>),
     /// The cluster has applied these edits, so a read cache may keep them.
     Stored(Stored),
+    /// Copy the data of a call to a local disk, and pass the copy to [`WritePath::on_spilled`](super::WritePath::on_spilled).
+    Spill(FileId, CallId, Bytes),
     /// Log that flushing a file has begun to fail, or that an invariant was violated.
     Retrying(FileId, ClientError),
 }

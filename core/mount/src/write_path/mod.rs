@@ -14,6 +14,7 @@ mod interface;
 mod locking;
 mod losses;
 mod page_copies;
+mod spill;
 #[cfg(test)]
 mod tests;
 
@@ -197,7 +198,7 @@ impl WritePath {
         !self.active.is_empty() || !self.requests.is_empty()
     }
 
-    /// Returns the size of all buffers.
+    /// Returns the size of all buffers, without their spilled pages.
     pub fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
     }
@@ -277,14 +278,14 @@ impl WritePath {
         change: impl FnOnce(&mut WritePath, &mut Inode) -> T,
     ) -> Option<T> {
         let mut inode = self.inodes.remove(&file)?;
-        self.buffered_bytes -= inode.buffer.len();
+        self.buffered_bytes -= inode.buffer.resident_bytes();
         self.pending_growth -= inode.pending_growth();
         let result = change(self, &mut inode);
         invariant!(
             matches!(inode.request, Some(InFlight::Batch(_))) || inode.buffer.batch_bytes() == 0,
             "{file} has a batch that is not in flight"
         );
-        self.buffered_bytes += inode.buffer.len();
+        self.buffered_bytes += inode.buffer.resident_bytes();
         self.pending_growth += inode.pending_growth();
         let is_active = inode.is_dirty() || !inode.tasks.is_empty() || inode.request.is_some();
         if is_active {

@@ -26,6 +26,7 @@ struct Fixture {
     handles: u64,
     requests: VecDeque<(CallId, ClientRequest)>,
     replies: BTreeMap<CallId, Result<Reply, ClientError>>,
+    spills: Vec<(CallId, Bytes)>,
 }
 
 fn over_quota() -> MasterError {
@@ -58,6 +59,7 @@ impl Fixture {
             handles: 0,
             requests: VecDeque::new(),
             replies: BTreeMap::new(),
+            spills: Vec::new(),
         }
     }
 
@@ -78,6 +80,7 @@ impl Fixture {
                 }
                 Output::Request(id, request) => self.requests.push_back((id, request)),
                 Output::Reply(call, result) => assert!(self.replies.insert(call, result).is_none()),
+                Output::Spill(_, call, data) => self.spills.push((call, data)),
                 Output::Stored(_) | Output::Retrying(..) => {}
             }
         }
@@ -244,15 +247,71 @@ fn synchronous_growth_leaves_room_for_a_buffer_that_cannot_be_flushed() {
 }
 
 #[test]
-fn full_mount_fails_a_write_at_its_timeout_but_lets_mapped_pages_wait() {
+fn mapped_pages_of_a_full_mount_wait_for_memory_if_they_cannot_be_spilled() {
     let (mut mount, _) = Fixture::dirty();
     let other = mount.open(&status(FileId(8)));
-    let [plain, mapped] = [WriteKind::Whole, WriteKind::Mapped]
-        .map(|kind| mount.call(other, write(Some(0), "thirteen byte", kind)));
+    let mapped = mount.call(other, write(Some(0), "thirteen byte", WriteKind::Mapped));
+    assert!(mount.spills.is_empty());
     mount.wait(2 * TIMEOUT_MS);
-    assert!(matches!((mount.reply(plain), mount.reply(mapped)), (Some(Err(ClientError::Timeout(_))), None)));
+    assert_eq!(mount.spills, [(mapped, Bytes::from("thirteen byte"))]);
+    mount.step(|path| path.on_spilled(other.file, mapped, None));
+    assert_eq!(mount.reply(mapped), None);
     mount.store(4);
     assert_eq!((mount.reply(mapped), mount.path.buffered_bytes()), (DONE, 13));
+}
+
+#[test]
+fn file_gets_the_last_of_the_memory_after_a_synchronous_write() {
+    let (mut mount, stuck) = Fixture::dirty();
+    assert_eq!(mount.result(stuck, append("0123456789")), DONE);
+    mount.refuse_flush(over_quota());
+    let other = mount.open(&status(FileId(8)));
+    let first = mount.call(other, append("a"));
+    assert_eq!((mount.store(1), mount.reply(first)), (b"a".to_vec(), DONE));
+    assert_eq!((mount.result(other, append("b")), mount.requests.len()), (DONE, 0));
+}
+
+#[test]
+fn fsync_waits_for_spilled_pages_that_later_ones_overtake() {
+    let (mut mount, file) = Fixture::dirty();
+    mount.call(file, FileCall::Flush);
+    mount.wait(2_000);
+    let spill = |mount: &mut Fixture, offset, data| {
+        let call = mount.call(file, write(Some(offset), data, WriteKind::Mapped));
+        mount.step(|path| path.on_spilled(FILE, call, Some(Bytes::from(data))));
+        assert_eq!((mount.reply(call), mount.path.buffered_bytes()), (DONE, 4));
+    };
+    spill(&mut mount, 13, "the older one");
+    let sync = mount.call(file, FileCall::Sync);
+    spill(&mut mount, 0, "the newer one");
+    mount.store(4);
+    mount.apply(13, Some(13), Some(over_quota()));
+    assert_eq!(mount.reply(sync), Some(Err(over_quota().into())));
+    mount.wait(1_000);
+    mount.apply(0, None, None);
+    assert_eq!(mount.store(26), b"the older one");
+}
+
+#[test]
+fn synchronous_growth_overtakes_a_stalled_buffer_and_leaves_room_for_it() {
+    let mut mount = Fixture::at_level(levels::LATEST);
+    let write_access = WriteAccess { quota: FileId(2), room: 6, ..WriteAccess::default() };
+    let [first_file, second_file] =
+        [FILE, FileId(8)].map(|file| mount.open(&FileStatus { write_access, ..status(file) }));
+    assert_eq!(mount.result(first_file, append("data")), DONE);
+    mount.call(second_file, append("abc"));
+    mount.requests.pop_front();
+    mount.wait(2_000);
+    assert_eq!(mount.edits()[0], FileEdit::Batch { is_buffered: false, admit: Some((0, 3 + 4)) });
+}
+
+#[test]
+fn data_for_a_log_that_cannot_be_sealed_is_not_sent_again() {
+    let (mut mount, file) = Fixture::dirty();
+    mount.call(file, FileCall::Flush);
+    mount.respond(Err(MasterError::QuorumLost { chunk: Default::default(), needed: 2, answered: 1 }.into()));
+    mount.wait(1_000);
+    assert_eq!(mount.edits(), [FileEdit::Batch { is_buffered: true, admit: Some((0, 4)) }]);
 }
 
 #[test]

@@ -56,6 +56,8 @@ impl AsyncFilesystem for Served {
         }
         // `fuser` requests these by default. The first would reorder the parts of a direct write.
         config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
+        // Read-ahead, write-back and `release` share these slots, and a few stalled files would occupy the default 16.
+        let _ = config.set_max_background(1_024);
         // This makes the kernel check permissions, which it does only in a shared mount. In a private one it
         // lacks a secure cluster's groups, and passes the ACL attributes through without this.
         let checks_acls = self.is_shared() && config.add_capabilities(InitFlags::FUSE_POSIX_ACL).is_ok();

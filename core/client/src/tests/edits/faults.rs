@@ -56,17 +56,20 @@ fn rejected_batch_is_retried_call_by_call_and_later_calls_are_batched_again() {
 }
 
 #[test]
-fn busy_edits_are_retried_first_after_pauses_that_grow_until_a_call_completes() {
+fn busy_edits_are_retried_after_growing_pauses_while_other_files_overtake_them() {
     let mut fixture = batched(Cluster::config(), &[(2, 0), (3, 0)]);
     for pause in [100, 200, 400] {
         assert_eq!(fixture.respond(results([busy(), busy()])), []);
         assert_eq!(fixture.after_pause(pause), [truncations(PACK, &[(2, 0), (3, 0)])]);
     }
     fixture.call(4, truncate(4, 0));
-    assert_eq!(fixture.respond(results([APPLIED, busy()])), [edited(2)]);
-    assert_eq!(fixture.call(5, truncate(5, 0)), []);
-    assert_eq!(fixture.after_pause(100), [truncations(PACK, &[(3, 0), (4, 0), (5, 0)])]);
-    assert_eq!(fixture.respond(applied(3)), [3, 4, 5].map(edited));
+    assert_eq!(fixture.respond(results([APPLIED, busy()])), [edited(2), truncations(PACK, &[(4, 0)])]);
+    fixture.call(5, truncate(3, 1));
+    fixture.call(6, truncate(5, 0));
+    assert_eq!(fixture.respond(applied(1)), [edited(4), truncations(PACK, &[(5, 0)])]);
+    assert_eq!(fixture.respond(applied(1)), [edited(6)]);
+    assert_eq!(fixture.after_pause(100), [truncations(PACK, &[(3, 0), (3, 1)])]);
+    assert_eq!(fixture.respond(applied(2)), [3, 5].map(edited));
     assert_eq!(fixture.after(5_000), [end_pack(PACK)]);
 }
 

@@ -317,6 +317,27 @@ fn edit_seals_the_tail_of_its_file_first() {
 }
 
 #[test]
+fn slow_seal_delays_the_edits_of_other_files_only_briefly_and_once() {
+    let mut rig = Rig::with_servers(3);
+    let logs = ["/a", "/b"].map(|path| rig.open_log(path, 2).0);
+    let other = rig.create("/other", options_with_quorum(2));
+    let pack = new_pack(&mut rig);
+    let edits = [logs[0], logs[1], other].map(|file| Edit::Cut { file, length: 0 }).to_vec();
+    let request = rig.send_request(MasterRequest::Edit { pack, edits: edits.clone() });
+    rig.advance(rig.config.seal_timeout_ms / 10, &[1, 2, 3]);
+    for result in
+        [rig.take_result(request).expect("a response"), rig.call(MasterRequest::Edit { pack, edits })]
+    {
+        use cairn_core_types::message::Edited::{Done, Refused};
+        let Ok(MasterReply::Edited { edits }) = result else { panic!("{result:?}") };
+        assert!(matches!(
+            edits[..],
+            [Refused(MasterError::Busy(_)), Refused(MasterError::Busy(_)), Done { .. }]
+        ));
+    }
+}
+
+#[test]
 fn requests_that_need_lost_scratch_data_fail() {
     for is_lost in [false, true] {
         let mut f = Fixture::new("aaa", config());

@@ -71,6 +71,23 @@ fn new_incarnations_are_examined_but_do_not_attest_the_length() {
 }
 
 #[test]
+fn edit_of_a_stuck_log_fails_at_once_unless_its_request_has_other_files() {
+    let mut f = Fixture::new("aaa", config());
+    f.run(DEAD_AFTER);
+    let (log, _) = f.rig.open_log("/log", 2);
+    let other = f.rig.create("/other", options_with_quorum(2));
+    (1..=2).for_each(|server| f.stop(server));
+    recover(&mut f, None);
+    f.run(SETTLE);
+    let mut truncate = |files: &[FileId]| {
+        let edits = files.iter().map(|&file| Edit::Cut { file, length: 0 }).collect();
+        f.rig.call(MasterRequest::Edit { pack: FileId(0), edits })
+    };
+    assert!(matches!(truncate(&[log]), Err(MasterError::QuorumLost { .. })));
+    assert!(matches!(truncate(&[log, other]), Ok(MasterReply::Edited { .. })));
+}
+
+#[test]
 fn recovery_needs_root_dead_servers_and_the_longest_length() {
     let mut f = Fixture::new("aaa", config());
     f.run(DEAD_AFTER);
