@@ -13,15 +13,17 @@ use rustix::mount::{
 
 use super::*;
 
-const ANN: u32 = 54_321;
-const BOB: u32 = 54_322;
+pub(super) const ANN: u32 = 54_321;
+pub(super) const BOB: u32 = 54_322;
 const NOBODY: u32 = 65_534;
-const NONE: CapabilitySet = CapabilitySet::empty();
+pub(super) const NONE: CapabilitySet = CapabilitySet::empty();
 /// The host's id for the root of a container.
 const SHIFT: u32 = 100_000;
+/// A value of `security.capability`.
+pub(super) const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// Starts a cluster, and returns a shared mount of it that other users can reach.
-fn shared(options: &str) -> Option<(Dev, Mount)> {
+pub(super) fn shared(options: &str) -> Option<(Dev, Mount)> {
     let dev = dev_if_mountable()?;
     chmod(dev.home(), 0o755);
     let mount = Mount::new(&dev, "here", &["--allow-other", "-o", options]);
@@ -38,16 +40,34 @@ fn private_directory(path: &Path, owner: u32) {
     }
 }
 
-fn try_chmod(path: &Path, mode: u32) -> io::Result<()> {
+pub(super) fn try_chmod(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }
 
-fn owner_of(path: &Path) -> (u32, u32) {
+pub(super) fn owner_of(path: &Path) -> (u32, u32) {
     fs::symlink_metadata(path).map(|metadata| (metadata.uid(), metadata.gid())).unwrap()
 }
 
+/// Gives the owner read and write permission, `user` the permission `bits`, and others none.
+pub(super) fn set_acl(path: &Path, user: u32, bits: u8) -> io::Result<()> {
+    let entries = [(1, 6), (2, bits), (4, 0), (0x10, 6), (0x20, 0)];
+    let entries = entries.map(|(tag, bits)| [[tag, 0, bits, 0], user.to_le_bytes()].concat());
+    let value = [vec![2, 0, 0, 0], entries.concat()].concat();
+    Ok(setxattr(path, "system.posix_acl_access", &value, XattrFlags::empty())?)
+}
+
+fn can_map_ids(dev: &Dev) -> bool {
+    let version = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version: Vec<u32> = version.split('.').take(2).filter_map(|number| number.parse().ok()).collect();
+    let can_map = version >= vec![6, 12] && Detached::shifted(dev, dev.home()).is_ok();
+    if !can_map {
+        let _ = writeln!(io::stderr(), "skipped: this machine cannot map the ids of a FUSE mount");
+    }
+    can_map
+}
+
 /// A mount without a mount point, which ends with its descriptor.
-struct Detached(OwnedFd);
+pub(super) struct Detached(OwnedFd);
 
 impl Detached {
     fn bind(path: &Path) -> Detached {
@@ -55,8 +75,24 @@ impl Detached {
         Detached(open_tree(CWD, path, flags).unwrap())
     }
 
-    /// Binds a directory so that its ids appear raised by [`SHIFT`].
-    fn shifted(dev: &Dev, path: &Path) -> io::Result<Detached> {
+    /// Mounts an overlay. Returns `None` if the kernel has none.
+    pub(super) fn overlay(layers: [PathBuf; 3], options: &[(&str, &str)]) -> Option<Detached> {
+        let Ok(context) = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC) else {
+            let _ = writeln!(io::stderr(), "skipped: this kernel has no overlay file system");
+            return None;
+        };
+        for (key, path) in ["lowerdir", "upperdir", "workdir"].into_iter().zip(layers) {
+            fsconfig_set_string(&context, key, path).unwrap();
+        }
+        for (key, value) in options {
+            fsconfig_set_string(&context, *key, *value).unwrap();
+        }
+        fsconfig_create(&context).unwrap();
+        Some(Detached(fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty()).unwrap()))
+    }
+
+    /// Returns a user namespace whose ids are raised by [`SHIFT`] on the host.
+    fn user_namespace(dev: &Dev) -> io::Result<File> {
         let mut cat = command("/bin/cat", dev.home());
         // SAFETY: the closure only makes a system call.
         unsafe {
@@ -70,7 +106,13 @@ impl Detached {
         for map in ["uid_map", "gid_map"] {
             fs::write(process.join(map), format!("0 {SHIFT} 65536"))?;
         }
-        let (namespace, tree) = (File::open(process.join("ns/user"))?, Detached::bind(path));
+        File::open(process.join("ns/user"))
+    }
+
+    /// Binds a directory so that its ids appear raised by [`SHIFT`].
+    fn shifted(dev: &Dev, path: &Path) -> io::Result<Detached> {
+        let namespace = Detached::user_namespace(dev)?;
+        let tree = Detached::bind(path);
         let attributes = [libc::MOUNT_ATTR_IDMAP, 0, 0, namespace.as_raw_fd() as u64];
         let (descriptor, size) = (tree.0.as_raw_fd(), size_of_val(&attributes));
         // SAFETY: the array has the layout of `struct mount_attr`.
@@ -87,7 +129,7 @@ impl Detached {
         if result == 0 { Ok(tree) } else { Err(io::Error::last_os_error()) }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         format!("/proc/self/fd/{}/{name}", self.0.as_raw_fd()).into()
     }
 }
@@ -195,10 +237,8 @@ fn volume_below_a_private_directory_is_used_in_the_name_of_its_user() {
 #[test]
 fn id_mapped_mount_stores_the_ids_of_the_container() {
     let Some((dev, mount)) = shared("idmap") else { return };
-    let version = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let version: Vec<u32> = version.split('.').take(2).filter_map(|number| number.parse().ok()).collect();
-    if version < vec![6, 12] || Detached::shifted(&dev, &dev.create_local_dir("local")).is_err() {
-        return drop(writeln!(io::stderr(), "skipped: this machine cannot map the ids of a FUSE mount"));
+    if !can_map_ids(&dev) {
+        return;
     }
     private_directory(&mount.path("volume"), ANN);
     let volume = Detached::shifted(&dev, &mount.path("volume")).unwrap();
@@ -218,6 +258,49 @@ fn id_mapped_mount_stores_the_ids_of_the_container() {
 
     let unmappable = Mount::new(&dev, "there", &["--allow-other", "-o", "noidmap"]);
     assert_eq!(errno_of(Detached::shifted(&dev, &unmappable.mount_point).map(drop)), Errno::INVAL);
+}
+
+#[test]
+fn set_group_id_bit_follows_the_groups_of_an_id_mapping() {
+    let Some((dev, mount)) = shared("idmap") else { return };
+    if !can_map_ids(&dev) {
+        return;
+    }
+    let namespace = Detached::user_namespace(&dev).unwrap();
+    for (user, is_member) in [(ANN, false), (BOB, true)] {
+        let top = mount.path(&user.to_string());
+        let names = ["acl", "appended", "truncated"];
+        fs::create_dir(&top).unwrap();
+        for name in names {
+            fs::write(top.join(name), b"text").unwrap();
+        }
+        for (name, mode) in names.into_iter().zip([0o2755, 0o2666, 0o2666]).chain([(".", 0o2777)]) {
+            chown(top.join(name), Some(user), Some(BOB)).unwrap();
+            chmod(&top.join(name), mode);
+        }
+        let volume = Detached::shifted(&dev, &top).unwrap();
+        as_user(SHIFT + user, NONE, || {
+            set_acl(&volume.path("acl"), SHIFT + 5, 4).unwrap();
+            File::options().write(true).create_new(true).mode(0o2750).open(volume.path("created")).unwrap();
+        });
+        let mut shell = command("/bin/sh", dev.home());
+        shell.args(["-c", "echo more >>appended && : >truncated"]).current_dir(volume.path(""));
+        let namespace = namespace.as_raw_fd();
+        // SAFETY: the closure only makes system calls.
+        unsafe {
+            shell.pre_exec(move || {
+                let has_entered = libc::setns(namespace, libc::CLONE_NEWUSER) == 0
+                    && libc::setgid(user) == 0
+                    && libc::setuid(user) == 0;
+                if has_entered { Ok(()) } else { Err(io::Error::last_os_error()) }
+            })
+        };
+        assert!(shell.status().unwrap().success());
+        for name in names.into_iter().chain(["created"]) {
+            let mode = fs::metadata(top.join(name)).unwrap().mode();
+            assert_eq!(mode & 0o2000 != 0, is_member, "{name} of {user}");
+        }
+    }
 }
 
 #[test]
@@ -244,42 +327,21 @@ fn rename_leaves_a_whiteout_in_every_mode() {
 #[test]
 fn overlay_keeps_the_changes_of_an_ordinary_user() {
     let Some((dev, mount)) = shared("rw") else { return };
-    if fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).is_err() {
-        return drop(writeln!(io::stderr(), "skipped: this kernel has no overlay file system"));
-    }
     let image = dev.create_local_dir("image");
     for name in ["edited", "renamed", "emptied"] {
         private_directory(&image.join(name), ANN);
     }
-    let acl = [2, 0, 0, 0].into_iter().chain(
-        [(1, 6), (2, 4), (4, 0), (0x10, 0), (0x20, 0)]
-            .into_iter()
-            .flat_map(|(tag, bits)| [tag, 0, bits, 0, 2, 0, 0, 0]),
-    );
     // The temporary directory may not support ACLs.
-    _ = setxattr(
-        image.join("edited/file"),
-        "system.posix_acl_access",
-        &Vec::from_iter(acl),
-        XattrFlags::empty(),
-    );
+    _ = set_acl(&image.join("edited/file"), 2, 4);
+    chmod(&image.join("edited/file"), 0o600);
     fs::set_permissions(image.join("renamed/file"), PermissionsExt::from_mode(0o4755)).unwrap();
-    let capability = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let has_capability =
-        setxattr(image.join("renamed/file"), "security.capability", &capability, XattrFlags::empty()).is_ok();
+        setxattr(image.join("renamed/file"), "security.capability", &CAPABILITY, XattrFlags::empty()).is_ok();
     private_directory(&mount.path("upper"), ANN);
     fs::create_dir(mount.path("work")).unwrap();
-    let overlay = |mount: &Mount| {
-        let context = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
-        for (key, path) in
-            [("lowerdir", image.clone()), ("upperdir", mount.path("upper")), ("workdir", mount.path("work"))]
-        {
-            fsconfig_set_string(&context, key, path).unwrap();
-        }
-        fsconfig_create(&context).unwrap();
-        Detached(fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty()).unwrap())
-    };
-    let merged = overlay(&mount);
+    let overlay =
+        |mount: &Mount| Detached::overlay([image.clone(), mount.path("upper"), mount.path("work")], &[]);
+    let Some(merged) = overlay(&mount) else { return };
     as_user(ANN, NONE, || {
         File::options().append(true).open(merged.path("edited/file")).unwrap().write_all(b"s").unwrap();
         fs::rename(merged.path("renamed/file"), merged.path("renamed/other")).unwrap();
@@ -289,7 +351,7 @@ fn overlay_keeps_the_changes_of_an_ordinary_user() {
     drop(merged);
 
     let remote = Mount::new(&dev, "there", &["--allow-other"]);
-    let merged = overlay(&remote);
+    let merged = overlay(&remote).unwrap();
     let names = |name| {
         fs::read_dir(merged.path(name)).unwrap().map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>()
     };

@@ -122,7 +122,13 @@ impl FileSystem {
                 AttributeChanges { mode: Some(mode & !SET_GROUP_ID), ..AttributeChanges::default() };
             acting_as(owner.clone(), self.set_attributes(context, number, cleared, false)).await?;
         }
-        acting_as(owner, self.set_acl(context, number, kind, acl)).await
+        acting_as(owner, self.set_acl(context, number, kind, acl)).await?;
+        if self.known(number.0).is_some_and(|known| known.mode != mode) {
+            // The kernel asks for the new mode next, and would ignore a reply during which the mount drops pages.
+            self.caches().refresh_from_cache(number.0).await;
+            self.show_mode_to_overlays(number).await;
+        }
+        Ok(())
     }
 
     async fn set_acl(

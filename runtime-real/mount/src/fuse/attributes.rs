@@ -19,7 +19,7 @@ use super::pages::Occasion;
 use super::permissions::is_root;
 use super::requests::acting_as;
 use super::rights::Right;
-use super::set_id::{counts_as_write, is_copy_up};
+use super::set_id::{counts_as_write, keeps_set_id, may_be_copy_up};
 use super::system_calls::SystemCall;
 use crate::locked;
 
@@ -78,8 +78,7 @@ impl FileSystem {
             true => self.call(context).try_settle_attributes(number.0).await.map_err(errno_of)?,
             false => self.settle_attributes(context, number).await?,
         }
-        let cluster = self.cluster_for_changes(context, number, changes).await?;
-        let copy = before.filter(|known| handle.is_none() && is_copy_up(context.pid(), known, changes));
+        let copy = before.filter(|known| handle.is_none() && may_be_copy_up(known, changes));
         let mut capability = None;
         if copy.is_some_and(|copy| copy.may_have_capability) {
             capability = match self.get_xattr(context, number, Xattr::CAPABILITY.as_ref()).await {
@@ -88,7 +87,7 @@ impl FileSystem {
             };
         }
         if changes.uid.or(changes.gid).is_some() && requested.mode.is_none() {
-            if let Some(copy) = copy {
+            if let Some(copy) = copy.filter(|copy| keeps_set_id(context.pid(), copy, changes)) {
                 requested.mode = Some(copy.mode);
             } else if drops_set_id {
                 // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
@@ -102,11 +101,10 @@ impl FileSystem {
             }
             self.resize(context, number, size, handle).await?;
         }
-        let is_touch = [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2];
         // A new access time is not stored, but it needs ownership and updates `ctime`.
         let mut seen = match requested == AttributeChanges::default() && changes.atime.is_none() {
             true => self.fetch_attributes(context, number, handle).await?,
-            false => acting_as(cluster, self.set_attributes(context, number, requested, is_touch)).await?,
+            false => self.set_with_confirmed_rights(context, number, changes, requested).await?,
         };
         if seen.mode & SET_ID != 0
             && changes.mode.is_none()
@@ -114,7 +112,8 @@ impl FileSystem {
             && let Some(mode) = self.without_set_id(context, &seen)
         {
             let cleared = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
-            seen = self.set_attributes(context, number, cleared, false).await?;
+            let cluster = self.cluster_for_clearing(context, number, &seen, changes).await?;
+            seen = acting_as(cluster, self.set_attributes(context, number, cleared, false)).await?;
         }
         if capability.is_some() {
             self.set_xattr(context, number, Xattr::CAPABILITY.as_ref(), capability, None).await?;

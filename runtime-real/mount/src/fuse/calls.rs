@@ -26,9 +26,8 @@ use super::errno::{self, errno_of};
 use super::locking::kind_of;
 use super::loss::is_loss_attribute;
 use super::names::escaped;
-use super::privileges::unprivileged;
 use super::requests::{FAST_FAIL_TIMEOUT, acting_as};
-use super::set_id::is_empty;
+use super::system_calls::with_open_flags;
 use crate::locked;
 
 /// The protocol of Linux 6.1, the first version after the kernel began to strip the set-group-ID bit of new files.
@@ -107,13 +106,8 @@ impl AsyncFilesystem for Served {
     ) -> Result<AttrResponse> {
         self.check_handle(handle)?;
         self.adopt(context, number).await?;
-        let mut cluster = self.cluster(context).await;
-        // For `chown(-1, -1)`, the kernel has checked nothing.
-        if is_empty(&changes) && self.files.find(number.0, |open| open.open_mode.writes).is_none() {
-            cluster = unprivileged(&cluster);
-        }
         let changing = self.change_attributes(context, number, &changes, kill_suid_gid, handle);
-        let changed = acting_as(cluster, changing).await;
+        let changed = self.as_caller(context, changing).await;
         self.just_opened.forget(number.0);
         changed
     }
@@ -276,7 +270,7 @@ impl AsyncFilesystem for Served {
         flags: OpenFlags,
         _kill_suid_gid: bool,
     ) -> Result<OpenResponse> {
-        self.as_caller(context, self.open_file(context, number, flags)).await
+        self.as_caller(context, with_open_flags(flags, self.open_file(context, number, flags))).await
     }
 
     async fn read(
@@ -395,6 +389,7 @@ impl AsyncFilesystem for Served {
         flags: XattrFlags,
         kill_sgid: bool,
     ) -> Result<()> {
+        self.upper_layers.on_xattr(name);
         self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
             return self.as_caller(context, self.change_acl(context, number, kind, value, kill_sgid)).await;
@@ -406,10 +401,11 @@ impl AsyncFilesystem for Served {
         } else {
             None
         };
-        self.as_caller(context, self.set_xattr(context, number, name, Some(value.to_vec()), exists)).await
+        self.as_caller(context, self.change_xattr(context, number, name, Some(value.to_vec()), exists)).await
     }
 
     async fn getxattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<Vec<u8>> {
+        self.upper_layers.on_xattr(name);
         if is_loss_attribute(number, name) {
             return self.describe_loss(context).await;
         }
@@ -436,7 +432,7 @@ impl AsyncFilesystem for Served {
         if let Some(kind) = AclKind::of(name) {
             return self.as_caller(context, self.change_acl(context, number, kind, &[], false)).await;
         }
-        self.as_caller(context, self.set_xattr(context, number, name, None, Some(true))).await
+        self.as_caller(context, self.change_xattr(context, number, name, None, Some(true))).await
     }
 
     async fn getlk(
@@ -493,10 +489,10 @@ impl AsyncFilesystem for Served {
         &self,
         context: &RequestContext,
         number: INodeNo,
-        _flags: OpenFlags,
+        flags: OpenFlags,
     ) -> Result<OpenResponse> {
         self.adopt(context, number).await?;
-        self.as_caller(context, self.open_directory(context, number)).await
+        self.as_caller(context, with_open_flags(flags, self.open_directory(context, number))).await
     }
 
     async fn readdir(

@@ -30,6 +30,7 @@ mod session;
 mod set_id;
 mod space;
 mod system_calls;
+mod upper_layers;
 mod waiting;
 mod xattrs;
 
@@ -61,6 +62,7 @@ use prefetch::Prefetching;
 pub(crate) use replay::InheritedConnection;
 use requests::ServedUsers;
 pub(crate) use session::{Unmounter, mount_in_namespace};
+use upper_layers::UpperLayers;
 use waiting::Waiting;
 
 /// What the kernel does on this connection. An earlier release may have negotiated it.
@@ -107,6 +109,7 @@ pub(crate) struct FileSystem {
     prefetching: Arc<Prefetching>,
     just_opened: JustOpened,
     owners: Owners,
+    upper_layers: UpperLayers,
     notifier: Arc<OnceLock<Notifier>>,
     timeouts: CacheTimeouts,
     waiting: Waiting,
@@ -172,6 +175,7 @@ impl FileSystem {
             prefetching: Arc::default(),
             just_opened: JustOpened::default(),
             owners,
+            upper_layers: UpperLayers::new(&options.namespace, at),
             notifier: Arc::default(),
             timeouts: options.timeouts,
             waiting: Waiting::default(),

@@ -161,13 +161,19 @@ impl FileSystem {
             return Err(Errno::EOPNOTSUPP);
         }
         self.check_fence()?;
-        self.call(context).check_route(parent.0).await.map_err(errno_of)?;
+        // An overlay makes such a file for a copy-up, without this flag. It has walked no path, and its call goes on.
+        let is_requested = flags.0 & libc::O_TMPFILE != 0;
+        if is_requested {
+            self.call(context).check_route(parent.0).await.map_err(errno_of)?;
+        }
         let directory = self.path(parent)?;
         let options = self.masters.cluster.storage();
         let stored_growth = self.writes.state().stored_growth();
         let created = self.status(context, MasterRequest::MakeUnnamed { directory, mode, options }).await?;
         let status = created.map_err(|error| self.errno_for(context, &error, &[self.file(parent)]))?;
-        self.call(context).on_call_finished();
+        if is_requested {
+            self.call(context).on_call_finished();
+        }
         let number = status.node.0;
         let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
         self.keep_creators_access(context, &status, handle.id).await?;

@@ -6,6 +6,7 @@
 use cairn_client::{Cluster, FileStatus};
 use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::calls::allows;
+use cairn_core_mount::write_path::AttributeChanges;
 use cairn_core_types::access::Privilege;
 use cairn_core_types::access::acl::{self, SET_GROUP_ID, STICKY};
 use cairn_core_types::message::FileKind;
@@ -16,7 +17,7 @@ use rustix::thread::CapabilitySet;
 use super::FileSystem;
 use super::permissions::permission_bits;
 use super::privileges::is_privileged;
-use super::requests::caller_of;
+use super::requests::{acting_as, caller_of};
 use super::system_calls::SystemCall;
 use crate::locked;
 use crate::process::{self, Credentials, Privileges};
@@ -63,10 +64,14 @@ impl Right {
     }
 }
 
+fn is_touch(changes: &SetAttr) -> bool {
+    [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2]
+}
+
 /// Returns whether the kernel has checked that the caller may act as the file's owner. Truncating and touching need only write permission.
 fn needs_ownership(changes: &SetAttr) -> bool {
-    let is_touch = [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2];
-    let sets_times = changes.atime.or(changes.mtime).is_some() && changes.size.is_none() && !is_touch;
+    let sets_times =
+        changes.atime.or(changes.mtime).is_some() && changes.size.is_none() && !is_touch(changes);
     sets_times || changes.mode.is_some() || changes.uid.or(changes.gid).is_some()
 }
 
@@ -125,26 +130,37 @@ impl FileSystem {
         Ok(if is_unnamed && is_privileged(&cluster) { as_owner(&cluster) } else { cluster })
     }
 
-    /// Returns the handle with which to make a change of attributes that the kernel has allowed.
-    pub(super) async fn cluster_for_changes(
+    /// Makes a change of attributes that the kernel has allowed. `requested` is its form for the master.
+    pub(super) async fn set_with_confirmed_rights(
         &self,
         context: &RequestContext,
         number: INodeNo,
         changes: &SetAttr,
-    ) -> Result<Cluster> {
-        let cluster = self.cluster(context).await;
-        if !needs_ownership(changes) || !is_privileged(&cluster) {
-            return Ok(cluster);
+        requested: AttributeChanges,
+    ) -> Result<SeenAttributes> {
+        if !needs_ownership(changes) || !is_privileged(&self.cluster(context).await) {
+            return self.set_attributes(context, number, requested, is_touch(changes)).await;
         }
+        let set_as_owner = || async {
+            let owner = self.cluster_as_owner(context, number, changes).await?;
+            acting_as(owner, self.set_attributes(context, number, requested.clone(), false)).await
+        };
         // The master asks for no ownership if a write could have caused the change: a new `ctime`, or cleared set-ID bits.
-        let is_directory = self.known(number.0).is_some_and(|known| known.directory);
+        let known = self.known(number.0);
         let is_checked_by_master = changes.mtime.is_some()
             || changes.uid.or(changes.gid).is_some()
-            || changes.mode.is_some() && is_directory;
-        if !is_checked_by_master {
-            self.fetch_attributes(context, number, None).await?;
+            || changes.mode.is_some() && known.is_some_and(|known| known.directory);
+        if is_checked_by_master {
+            let result = set_as_owner().await;
+            // A former owner may still have a capability.
+            let was_owner =
+                || caller_of(context).map(|caller| caller.uid) == known.map(|known| known.owner.0);
+            if result != Err(Errno::EPERM) || !was_owner() {
+                return result;
+            }
         }
-        self.cluster_as_owner(context, number, changes).await
+        self.fetch_attributes(context, number, None).await?;
+        set_as_owner().await
     }
 
     /// Returns the handle for a caller that the kernel has allowed to act as a file's owner, and to make `changes`.

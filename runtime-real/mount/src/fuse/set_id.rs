@@ -9,12 +9,12 @@ use cairn_core_mount::write_path::AttributeChanges;
 use cairn_core_types::access::acl::{self, SET_GROUP_ID, SET_ID};
 use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{RequestContext, Result, SetAttr};
-use fuser::{INodeNo, Mode, Owner};
+use fuser::{Errno, INodeNo, Mode, Owner};
 use rustix::thread::CapabilitySet;
 
 use super::FileSystem;
-use super::privileges::is_privileged;
-use super::requests::acting_as;
+use super::privileges::{is_privileged, unprivileged};
+use super::requests::{acting_as, caller_of};
 use super::rights::as_owner;
 use super::system_calls::SystemCall;
 use crate::locked;
@@ -24,31 +24,28 @@ use crate::process::Privileges;
 const RUNS_AS_GROUP: u16 = SET_GROUP_ID | 0o010;
 
 /// The kernel sends an empty change before a write or `fallocate` that ends a file's privileges, and for `chown(-1, -1)`.
-pub(super) fn is_empty(changes: &SetAttr) -> bool {
+fn is_empty(changes: &SetAttr) -> bool {
     let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
     mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none()
 }
 
-/// Returns whether an overlay is giving the size or the owner to a copy of a file, which must keep its set-ID bits and capabilities.
-pub(super) fn is_copy_up(thread: u32, known: &SeenAttributes, changes: &SetAttr) -> bool {
-    let is_unnamed = known.names == 0;
-    if known.directory || known.kind == FileKind::Regular && !is_unnamed {
-        return false;
-    }
-    // Before a program's truncation, the kernel has removed the capabilities. The overlay sets the mode afterwards.
-    if changes.size.is_some() {
-        return known.may_have_capability;
-    }
-    let Some(owner) = changes.uid.zip(changes.gid) else { return false };
-    if known.mode & SET_ID == 0 && !known.may_have_capability {
-        return false;
-    }
-    match SystemCall::of(thread) {
-        // If `chown` has caused a copy-up, its own change follows.
-        Some(call) => !call.is_chown(),
-        // In these cases, no user gains anything by keeping the bits.
-        None => is_unnamed && (known.owner.0 == 0 || known.owner == owner),
-    }
+/// Returns whether an overlay may be giving the size or the owner to a new copy of a file.
+///
+/// The copy must keep its capabilities. So may any such file: before a program's change, the kernel has removed them.
+pub(super) fn may_be_copy_up(known: &SeenAttributes, changes: &SetAttr) -> bool {
+    let may_be_copy = !known.directory && (known.names == 0 || known.kind != FileKind::Regular);
+    may_be_copy && (changes.size.is_some() || changes.uid.and(changes.gid).is_some())
+}
+
+/// Returns whether a change of owner that may be part of a copy-up keeps the set-ID bits. The kernel flags it like any `chown`.
+pub(super) fn keeps_set_id(thread: u32, known: &SeenAttributes, changes: &SetAttr) -> bool {
+    known.mode & SET_ID != 0
+        && match SystemCall::of(thread) {
+            // If `chown` has caused a copy-up, its own change follows.
+            Some(call) => !call.is_chown(),
+            // In these cases, no user gains anything by keeping the bits.
+            None => known.owner.0 == 0 || changes.uid.zip(changes.gid) == Some(known.owner),
+        }
 }
 
 /// Returns whether a change without an owner or a mode clears the set-ID bits. `is_flagged` is the kernel's request to do so.
@@ -92,6 +89,32 @@ impl FileSystem {
             self.caches().invalidate_attributes(number.0).await;
         }
         Ok(())
+    }
+
+    /// Returns the handle with which to clear the set-ID bits for a change. For `chown(-1, -1)`, the kernel has not checked the ownership.
+    pub(super) async fn cluster_for_clearing(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        current: &SeenAttributes,
+        changes: &SetAttr,
+    ) -> Result<Cluster> {
+        let cluster = self.cluster(context).await;
+        if !is_empty(changes) || !is_privileged(&cluster) {
+            return Ok(cluster);
+        }
+        let is_owner = || {
+            let capabilities = Privileges::of(context.pid()).map(|caller| caller.over(current.owner));
+            caller_of(context).is_some_and(|caller| caller.uid == current.owner.0)
+                || capabilities.is_some_and(|capabilities| capabilities.contains(CapabilitySet::FOWNER))
+        };
+        match SystemCall::of(context.pid()) {
+            Some(call) if call.is_chown() && !is_owner() => Err(Errno::EPERM),
+            None if self.files.find(number.0, |open| open.open_mode.writes).is_none() => {
+                Ok(unprivileged(&cluster))
+            }
+            _ => Ok(cluster),
+        }
     }
 
     /// Returns the handle with which to create a file. The master clears the set-group-ID bit of a new program unless the creator has

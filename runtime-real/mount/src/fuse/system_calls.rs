@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use cairn_core_mount::calls::SystemCallKind;
+use fuser::OpenFlags;
 use libc::c_long;
 
 use crate::process;
@@ -36,12 +37,22 @@ const CREATES_NAME: &[c_long] = calls![
 /// Calls of the x32 ABI have this bit in their numbers.
 const X32_BIT: c_long = 1 << 30;
 
+tokio::task_local! {
+    /// The flags of the request, if it opens a file or a directory.
+    static OPEN_FLAGS: OpenFlags;
+}
+
+/// Runs the handler of a request that opens an inode with these flags.
+pub(super) fn with_open_flags<T>(flags: OpenFlags, work: impl Future<Output = T>) -> impl Future<Output = T> {
+    OPEN_FLAGS.scope(flags, work)
+}
+
 /// The system call in which a thread waits.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct SystemCall {
     number: c_long,
-    /// The first two.
-    arguments: [u64; 2],
+    /// The first three.
+    arguments: [u64; 3],
 }
 
 impl SystemCall {
@@ -57,7 +68,25 @@ impl SystemCall {
         let number = fields.first()?.parse().ok()?;
         // A 32-bit program has other numbers, and a thread of the kernel has no stack pointer.
         let is_native = value(7)? > u64::from(u32::MAX) && number < X32_BIT;
-        is_native.then_some(SystemCall { number, arguments: [value(1)?, value(2)?] })
+        is_native.then_some(SystemCall { number, arguments: [value(1)?, value(2)?, value(3)?] })
+    }
+
+    /// Returns whether the request is not this call's own open, but one of several that an overlay may make for it.
+    /// Those have other flags: an overlay adds `O_NOATIME`, and reads the file that it copies up for a writer.
+    fn is_opening_a_layer(&self) -> bool {
+        let requested = match self.number {
+            libc::SYS_openat => self.arguments[2] as i32,
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_open => self.arguments[1] as i32,
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_creat => libc::O_WRONLY,
+            // Their flags are in the caller's memory.
+            libc::SYS_openat2 | libc::SYS_io_uring_enter => return false,
+            _ => libc::O_RDONLY,
+        };
+        OPEN_FLAGS
+            .try_with(|flags| (flags.0 ^ requested) & (libc::O_ACCMODE | libc::O_NOATIME) != 0)
+            .unwrap_or(false)
     }
 
     pub(super) fn is_chown(&self) -> bool {
@@ -78,7 +107,7 @@ impl SystemCall {
 
     /// Returns the descriptor, if the call reads or changes attributes through one.
     pub(super) fn descriptor_for_attributes(&self) -> Option<i32> {
-        let [descriptor, path] = self.arguments;
+        let [descriptor, path, _] = self.arguments;
         let is_futimens = self.number == libc::SYS_utimensat && path == 0;
         (is_futimens || ON_ATTRIBUTES_OF_A_DESCRIPTOR.contains(&self.number)).then_some(descriptor as i32)
     }
@@ -100,10 +129,12 @@ pub(super) fn system_call(thread: u32) -> Option<String> {
 
 /// Returns what a thread's system call does.
 pub(super) fn kind_of(thread: u32) -> SystemCallKind {
-    match SystemCall::of(thread).map(|call| call.number) {
-        Some(libc::SYS_open_by_handle_at) => SystemCallKind::OpensHandle,
-        Some(number) if OPENS_BY_PATH.contains(&number) => SystemCallKind::OpensPath,
-        Some(number) if CREATES_NAME.contains(&number) => SystemCallKind::CreatesName,
+    match SystemCall::of(thread) {
+        Some(call) if call.number == libc::SYS_open_by_handle_at => SystemCallKind::OpensHandle,
+        Some(call) if OPENS_BY_PATH.contains(&call.number) && !call.is_opening_a_layer() => {
+            SystemCallKind::OpensPath
+        }
+        Some(call) if CREATES_NAME.contains(&call.number) => SystemCallKind::CreatesName,
         None if !process::is_kernel_thread(thread) => SystemCallKind::Unknown,
         _ => SystemCallKind::Other,
     }

@@ -115,6 +115,26 @@ impl FileSystem {
         Ok(names.chain(self.acl_names(number)).collect())
     }
 
+    /// Like `set_xattr`, for a program's call, which the kernel may have allowed from outdated permissions.
+    pub(super) async fn change_xattr(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+        name: &OsStr,
+        value: Option<Vec<u8>>,
+        exists: Option<bool>,
+    ) -> Result<()> {
+        if self.stored_name(name).is_some_and(|(_, namespace)| namespace == Xattr::USER) {
+            self.confirm_right(context, number, Right::ChangeXattr).await?;
+        } else if name == Xattr::CAPABILITY && value.is_some() && is_privileged(&self.cluster(context).await)
+        {
+            // The root of a user namespace may set it only while the file belongs to that namespace.
+            self.fetch_attributes(context, number, None).await?;
+            self.cluster_as_owner(context, number, &SetAttr::default()).await?;
+        }
+        self.set_xattr(context, number, name, value, exists).await
+    }
+
     pub(super) async fn set_xattr(
         &self,
         context: &RequestContext,
@@ -134,15 +154,7 @@ impl FileSystem {
         if value.as_ref().is_some_and(|value| value.len() > Xattr::MAX_VALUE) {
             return Err(Errno::ENOSPC);
         }
-        let mut cluster = self.cluster(context).await;
-        if namespace == Xattr::USER {
-            self.confirm_right(context, number, Right::ChangeXattr).await?;
-        } else if name == Xattr::CAPABILITY && value.is_some() {
-            // The root of a user namespace may set it only while the file belongs to that namespace.
-            if is_privileged(&cluster) {
-                self.fetch_attributes(context, number, None).await?;
-                self.cluster_as_owner(context, number, &SetAttr::default()).await?;
-            }
+        if name == Xattr::CAPABILITY && value.is_some() {
             // Data or an owner that is sent afterwards would remove it.
             self.settle(context, number.0).await?;
             self.end_deferral(number);
@@ -150,6 +162,7 @@ impl FileSystem {
             // The kernel removes it before a write, which must not fail if the master has just done the same.
             exists = None;
         }
+        let mut cluster = self.cluster(context).await;
         if namespace != Xattr::USER && is_privileged(&cluster) {
             cluster = as_owner(&cluster);
         }

@@ -57,6 +57,22 @@ impl Isolation {
     }
 }
 
+/// Runs `work` on a thread that has none of the process's descriptors but its standard input, and waits for the end.
+pub(crate) fn run_without_descriptors(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    let isolated = || {
+        // SAFETY: no descriptor is passed to or from this thread, and it closes only its own copies.
+        unsafe {
+            unshare_unsafe(UnshareFlags::FILES)?;
+            close_all_but(0);
+        }
+        work()
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("isolated".to_owned()).spawn_scoped(scope, isolated)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// # Safety
 /// The calling thread must have its own descriptor table, and must not use the closed descriptors again.
 unsafe fn close_all_but(retained: RawFd) {

@@ -1,0 +1,126 @@
+//! Rights on a file's attributes end at once when another host changes its permissions.
+
+use std::os::unix::fs::{PermissionsExt, chown, fchown};
+
+use rustix::fs::{
+    AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, XattrFlags, fgetxattr, fremovexattr,
+    fsetxattr, futimens, getxattr, removexattr, setxattr, utimensat,
+};
+
+use super::containers::{ANN, BOB, NONE, owner_of, set_acl, shared, try_chmod};
+use super::*;
+
+const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+const OMIT: Timespec = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
+const TOUCH: Timestamps = Timestamps { last_access: NOW, last_modification: NOW };
+const ACCESS_TIME: Timestamps = Timestamps { last_access: NOW, last_modification: OMIT };
+const NAME: &str = "user.state";
+
+type Call = fn(&Path, &File) -> io::Result<()>;
+
+const CALLS: [(&str, Call); 18] = [
+    ("touch", |path, _| Ok(utimensat(CWD, path, &TOUCH, AtFlags::empty())?)),
+    ("futimens", |_, file| Ok(futimens(file, &TOUCH)?)),
+    ("access time", |_, file| Ok(futimens(file, &ACCESS_TIME)?)),
+    ("set time", |_, file| file.set_modified(SystemTime::UNIX_EPOCH)),
+    ("getxattr", |path, _| Ok(getxattr(path, NAME, &mut [0; 8]).map(drop)?)),
+    ("fgetxattr", |_, file| Ok(fgetxattr(file, NAME, &mut [0; 8]).map(drop)?)),
+    ("setxattr", |path, _| Ok(setxattr(path, NAME, b"new", XattrFlags::empty())?)),
+    ("fsetxattr", |_, file| Ok(fsetxattr(file, NAME, b"new", XattrFlags::empty())?)),
+    ("removexattr", |path, _| Ok(removexattr(path, NAME)?)),
+    ("fremovexattr", |_, file| Ok(fremovexattr(file, NAME)?)),
+    ("link", |path, _| fs::hard_link(path, path.with_extension("link"))),
+    ("truncate", |path, _| truncate(path)),
+    ("ftruncate", |_, file| file.set_len(0)),
+    ("chmod", |path, _| try_chmod(path, 0o600)),
+    ("fchmod", |_, file| file.set_permissions(PermissionsExt::from_mode(0o600))),
+    ("fchown", |_, file| fchown(file, Some(ANN), None)),
+    ("chown without ids", |path, _| chown(path, None, None)),
+    ("remove ACL", |_, file| Ok(fremovexattr(file, "system.posix_acl_access")?)),
+];
+
+fn truncate(path: &Path) -> io::Result<()> {
+    let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes())?;
+    // SAFETY: the string outlives the call.
+    match unsafe { nix::libc::truncate(path.as_ptr(), 0) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Compares each call of Ann with a local disk, after `grant` has let her open the file and `revoke` has run on another host.
+fn compare(capabilities: CapabilitySet, grant: fn(&Path), revoke: fn(&Path)) {
+    let Some((dev, mount)) = shared("actimeo=3600") else { return };
+    let remote = Mount::new(&dev, "there", &["--allow-other", "-o", "actimeo=0"]);
+    let local = dev.create_local_dir("local");
+    fs::write(local.join("probe"), b"").unwrap();
+    let has_xattrs = setxattr(local.join("probe"), NAME, b"", XattrFlags::empty()).is_ok();
+    if !has_xattrs || set_acl(&local.join("probe"), ANN, 6).is_err() {
+        return drop(writeln!(io::stderr(), "skipped: the local disk lacks ACLs or extended attributes"));
+    }
+    for (name, call) in CALLS {
+        let outcome = |here: &Path, there: &Path| {
+            let [cached, current] = [here, there].map(|top| top.join(name));
+            chmod(here, 0o777);
+            fs::write(&current, b"text").unwrap();
+            setxattr(&current, NAME, b"old", XattrFlags::empty()).unwrap();
+            grant(&current);
+            let file = as_user(ANN, NONE, || File::options().read(true).write(true).open(&cached).unwrap());
+            revoke(&current);
+            let error =
+                as_user(ANN, capabilities, || call(&cached, &file).err().map(|error| error.to_string()));
+            let after = fs::metadata(&current).unwrap();
+            (error, after.mode(), after.len(), owner_of(&current))
+        };
+        assert_eq!(outcome(&mount.mount_point, &remote.mount_point), outcome(&local, &local), "{name}");
+    }
+}
+
+fn give_to_ann(path: &Path) {
+    chown(path, Some(ANN), Some(ANN)).unwrap();
+    chmod(path, 0o600);
+}
+
+fn give_to_bob(path: &Path) {
+    chown(path, Some(BOB), Some(BOB)).unwrap();
+    chmod(path, 0o4600);
+}
+
+#[test]
+fn chmod_on_another_host_ends_rights_at_once() {
+    compare(NONE, |path| chmod(path, 0o666), |path| chmod(path, 0o600));
+}
+
+#[test]
+fn chown_on_another_host_ends_rights_at_once() {
+    compare(NONE, give_to_ann, |path| {
+        give_to_bob(path);
+        chmod(path, 0o600);
+    });
+}
+
+#[test]
+fn former_owner_cannot_clear_a_set_id_bit() {
+    compare(NONE, give_to_ann, give_to_bob);
+}
+
+#[test]
+fn acl_change_on_another_host_ends_rights_at_once() {
+    compare(NONE, |path| set_acl(path, ANN, 6).unwrap(), |path| set_acl(path, ANN, 0).unwrap());
+}
+
+#[test]
+fn capabilities_outlast_a_chown_on_another_host() {
+    let capabilities = CapabilitySet::DAC_OVERRIDE | CapabilitySet::FOWNER | CapabilitySet::CHOWN;
+    compare(capabilities, give_to_ann, give_to_bob);
+}
+
+#[test]
+fn acl_that_another_host_has_just_added_can_be_removed() {
+    let Some((dev, mount)) = shared("actimeo=3600") else { return };
+    let remote = Mount::new(&dev, "there", &["--allow-other"]);
+    fs::write(mount.path("file"), b"text").unwrap();
+    set_acl(&remote.path("file"), ANN, 6).unwrap();
+    removexattr(mount.path("file"), "system.posix_acl_access").unwrap();
+    assert_eq!(errno_of(as_user(ANN, NONE, || fs::read(remote.path("file")))), Errno::ACCESS);
+}
