@@ -295,12 +295,26 @@ fn set_group_id_bit_follows_the_groups_of_an_id_mapping() {
                 if has_entered { Ok(()) } else { Err(io::Error::last_os_error()) }
             })
         };
-        assert!(shell.status().unwrap().success());
+        assert!(shell.output().unwrap().status.success());
         for name in names.into_iter().chain(["created"]) {
             let mode = fs::metadata(top.join(name)).unwrap().mode();
             assert_eq!(mode & 0o2000 != 0, is_member, "{name} of {user}");
         }
     }
+}
+
+#[test]
+fn mapped_owner_does_not_keep_the_permissions_of_others() {
+    let Some((dev, mount)) = shared("idmap,actimeo=3600") else { return };
+    if !can_map_ids(&dev) {
+        return;
+    }
+    private_directory(&mount.path("volume"), ANN);
+    let volume = Detached::shifted(&dev, &mount.path("volume")).unwrap();
+    let read = || as_user(SHIFT + ANN, NONE, || fs::read(volume.path("file")));
+    read().unwrap();
+    dev.cairn_line("--user root chmod 066 /volume/file").ok();
+    assert_eq!(errno_of(read()), Errno::ACCESS);
 }
 
 #[test]

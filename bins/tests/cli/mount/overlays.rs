@@ -131,6 +131,22 @@ fn mode_of_a_new_acl_applies_at_once() {
 }
 
 #[test]
+fn new_overlay_sees_the_modes_of_recent_acls() {
+    let Some((_dev, mount)) = shared("actimeo=3600") else { return };
+    let layers = layers(&mount.mount_point);
+    fs::write(mount.path("lower/file"), b"text").unwrap();
+    fs::create_dir(mount.path("lower/directory")).unwrap();
+    for name in ["file", "directory"] {
+        chmod(&layers[0].join(name), 0o755);
+        set_acl(&layers[0].join(name), ANN, 6).unwrap();
+    }
+    let Some(merged) = Detached::overlay(layers, &[]) else { return };
+    for name in ["directory", "file"] {
+        assert_eq!(errno_of(as_user(BOB, NONE, || File::open(merged.path(name)))), Errno::ACCESS, "{name}");
+    }
+}
+
+#[test]
 fn ordinary_user_sees_no_trusted_name_in_an_overlay_or_its_layer() {
     let Some((_dev, mount)) = shared("idmap") else { return };
     let layers = layers(&mount.mount_point);

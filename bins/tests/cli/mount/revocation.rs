@@ -124,3 +124,35 @@ fn acl_that_another_host_has_just_added_can_be_removed() {
     removexattr(mount.path("file"), "system.posix_acl_access").unwrap();
     assert_eq!(errno_of(as_user(ANN, NONE, || fs::read(remote.path("file")))), Errno::ACCESS);
 }
+
+#[test]
+fn owner_needs_permission_in_a_mount_of_an_ordinary_user() {
+    let Some(dev) = dev_if_mountable() else { return };
+    dev.cairn_line("--user root chmod 777 /").ok();
+    let mount = Mount::new(&dev, "here", &["--user", "guest"]);
+    let path = mount.path("file");
+    let file = File::create(&path).unwrap();
+    chmod(&path, 0);
+    for (name, call) in CALLS {
+        if ["getxattr", "setxattr", "removexattr", "truncate"].contains(&name) {
+            assert_eq!(errno_of(call(&path, &file)), Errno::ACCESS, "{name}");
+        }
+    }
+}
+
+#[test]
+fn deferred_mode_is_the_mask_of_an_acl_after_it_was_sent() {
+    let Some((_dev, mount)) = shared("actimeo=3600") else { return };
+    set_acl(&mount.mount_point, ANN, 6).unwrap();
+    let mut acl = [0; 64];
+    let length = getxattr(&mount.mount_point, "system.posix_acl_access", &mut acl).unwrap();
+    setxattr(&mount.mount_point, "system.posix_acl_default", &acl[..length], XattrFlags::empty()).unwrap();
+    chmod(&mount.mount_point, 0o755);
+    let path = mount.path("file");
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&path).unwrap();
+    file.set_permissions(PermissionsExt::from_mode(0o660)).unwrap();
+    drop(file);
+    let mut stored = [0; 64];
+    getxattr(&path, "system.posix_acl_access", &mut stored).unwrap();
+    assert_eq!(stored, acl);
+}

@@ -38,6 +38,17 @@ pub fn allows(identity: &Identity, status: &FileStatus, needs: u16) -> bool {
     is_allowed && !(needs & WRITE != 0 && status.write_access.is_denied)
 }
 
+/// Like `allows`, for a caller whom the kernel has checked. Under an ID mapping it may look like any other user, and
+/// yet be the owner or have an entry of its own.
+pub fn surely_allows(identity: &Identity, status: &FileStatus, needs: u16) -> bool {
+    let grants = |bits: u16| bits & needs == needs;
+    let entries =
+        status.acl.iter().flat_map(|acl| acl.users.values().chain(acl.groups.values()).chain([&acl.group]));
+    let mut classes = entries.map(|bits| u16::from(*bits)).chain([status.mode >> 6, status.mode >> 3]);
+    allows(identity, status, needs)
+        && (identity.user == status.owner || !grants(status.mode) || classes.all(grants))
+}
+
 impl<R: Runtime> Call<'_, R> {
     pub(super) async fn identity(&self) -> Identity {
         self.runtime.identity(&self.runtime.caller(self.context).await)
@@ -48,15 +59,18 @@ impl<R: Runtime> Call<'_, R> {
         self.try_settle_attributes(number).await?;
         let stored_growth = self.runtime.query_write_path(|path| path.stored_growth());
         let status = self.status_by_route(number).await?;
-        self.on_call_finished();
-        if status.names == 0 {
-            self.check_deleted_handle(number)?;
-        }
         // Executing needs no read permission, but the master would refuse the reads of any user but root.
         if needs & EXECUTE != 0 && self.runtime.settings().acts_as_root {
             needs &= !READ;
         }
-        self.check_access(&status, needs).await?;
+        let checked = self.check_access(&status, needs).await;
+        if !matches!(checked, Err(Failure::Stale)) {
+            self.on_call_finished();
+        }
+        if status.names == 0 {
+            self.check_deleted_handle(number)?;
+        }
+        checked?;
         let seen = self.caches().record_status(number, &status).await;
         Ok(Opening { status, seen, stored_growth })
     }
@@ -85,12 +99,19 @@ impl<R: Runtime> Call<'_, R> {
             return Err(Failure::ReadOnly);
         }
         let identity = self.identity().await;
-        if allows(&identity, status, needs) {
-            Ok(())
-        } else if is_privileged(&identity) {
-            self.confirm_access(status.node.0, status).await
-        } else {
-            Err(Failure::Denied)
+        let number = status.node.0;
+        match (allows(&identity, status, needs), is_privileged(&identity)) {
+            (true, true) if !surely_allows(&identity, status, needs) => {
+                self.caches().record_status(number, status).await;
+                let is_unreported = self.runtime.nodes().has_unreported_permissions(number);
+                // A mere doubt must not make the call fail, so the kernel gets one chance to decide again.
+                let is_repeated =
+                    is_unreported && self.is_in(SystemCallKind::OpensPath) && !self.is_retry(status.node);
+                if is_repeated { self.decide_again(number).await } else { Ok(()) }
+            }
+            (true, _) => Ok(()),
+            (false, true) => self.confirm_access(number, status).await,
+            (false, false) => Err(Failure::Denied),
         }
     }
 

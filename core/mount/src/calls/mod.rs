@@ -24,7 +24,7 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileStatus, MasterReply, MasterRequest};
 use cairn_core_types::time::Span;
 
-pub use self::access::{Opening, allows, is_privileged};
+pub use self::access::{Opening, allows, is_privileged, surely_allows};
 pub use self::attributes::Attributes;
 pub use self::failure::{Failure, is_gone, is_missing};
 pub use self::locks::{CloseNotice, LockHandles, LockJob, LockOutcome, LockRuntime};

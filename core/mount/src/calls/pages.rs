@@ -55,6 +55,9 @@ impl<R: Runtime> Caches<'_, R> {
         self.0.query_write_path(|path| {
             let mut known = nodes.with_written(number, seen, |version| path.open_file_view(file, version));
             path.show_deferred(file, &mut known);
+            if path.has_deferred(file) {
+                nodes.on_permissions_deferred(number, &known);
+            }
             // The count of holes predates local writes, and `tar` skips the contents of a file without blocks.
             if known.version() != seen.version() || path.is_dirty(file) || may_be_mapped {
                 known.holes = known.holes.min(known.length.saturating_sub(1));

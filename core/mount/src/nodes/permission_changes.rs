@@ -74,6 +74,14 @@ impl Nodes {
         self.update_permission_change(number, PermissionChange::mark_reported);
     }
 
+    /// Records the mode and owner of a deferred change, which must not revert when the write path has sent it.
+    pub fn on_permissions_deferred(&mut self, number: u64, shown: &SeenAttributes) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            node.known.mode = shown.mode;
+            node.known.owner = shown.owner;
+        }
+    }
+
     /// Called during a change of attributes. The kernel locks the inode meanwhile, so no other change is in flight.
     pub fn forget_former_owner(&mut self, number: u64) {
         self.update_permission_change(number, |change| change.former_owner = None);

@@ -128,6 +128,11 @@ impl FileSystem {
             self.caches().refresh_from_cache(number.0).await;
             self.show_mode_to_overlays(number).await;
         }
+        // The kernel drops its cached mode and ACL after this call.
+        let mut nodes = locked(&self.nodes);
+        if !nodes.has_unreported_owner(number.0) {
+            nodes.on_attributes_reported(number.0);
+        }
         Ok(())
     }
 
@@ -205,11 +210,6 @@ impl FileSystem {
             match self.await_result(context, cluster.file_status(request)).await? {
                 Ok(status) => {
                     self.record_status(number.0, &status).await;
-                    // The kernel drops its cached mode and ACL after this call.
-                    let mut nodes = locked(&self.nodes);
-                    if !nodes.has_unreported_owner(number.0) {
-                        nodes.on_attributes_reported(number.0);
-                    }
                     return Ok(());
                 }
                 Err(ClientError::Master(MasterError::Changed(_))) => {}

@@ -275,9 +275,8 @@ impl FileSystem {
     /// Checks a truncation by path of a file that is open here. It would otherwise use the caller's descriptor, as `O_TRUNC` does.
     async fn check_truncation(&self, context: &RequestContext, number: INodeNo, size: u64) -> Result<()> {
         let is_by_path = || SystemCall::of(context.pid()).map_or(size > 0, |call| call.truncates_by_path());
-        let has_effect = size > 0 || self.known(number.0).is_some_and(|known| known.length > 0);
         let is_open = self.files.has_handles(number.0);
-        if !has_effect || !is_open || is_root(&self.cluster(context).await) || !is_by_path() {
+        if !is_open || is_root(&self.cluster(context).await) || !is_by_path() {
             return Ok(());
         }
         self.check_access(context, &self.status_of(context, number).await?, AccessFlags::W_OK).await

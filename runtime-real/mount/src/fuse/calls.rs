@@ -389,7 +389,7 @@ impl AsyncFilesystem for Served {
         flags: XattrFlags,
         kill_sgid: bool,
     ) -> Result<()> {
-        self.upper_layers.on_xattr(name);
+        self.detect_overlay_by_xattr(name).await;
         self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
             return self.as_caller(context, self.change_acl(context, number, kind, value, kill_sgid)).await;
@@ -405,7 +405,7 @@ impl AsyncFilesystem for Served {
     }
 
     async fn getxattr(&self, context: &RequestContext, number: INodeNo, name: &OsStr) -> Result<Vec<u8>> {
-        self.upper_layers.on_xattr(name);
+        self.detect_overlay_by_xattr(name).await;
         if is_loss_attribute(number, name) {
             return self.describe_loss(context).await;
         }
@@ -532,6 +532,7 @@ impl AsyncFilesystem for Served {
     }
 
     async fn statfs(&self, context: &RequestContext, number: INodeNo) -> Result<StatfsResponse> {
+        self.detect_new_overlay(context).await;
         tokio::time::timeout(FAST_FAIL_TIMEOUT, self.file_system_status(context, number))
             .await
             .or(Err(Errno::EIO))?

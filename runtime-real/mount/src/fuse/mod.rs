@@ -17,6 +17,7 @@ mod loss;
 mod moved_out;
 mod names;
 mod opening;
+mod overlay_layers;
 mod pages;
 mod permissions;
 mod prefetch;
@@ -30,7 +31,6 @@ mod session;
 mod set_id;
 mod space;
 mod system_calls;
-mod upper_layers;
 mod waiting;
 mod xattrs;
 
@@ -57,12 +57,12 @@ use directories::Directory;
 use dispatch::Calls;
 use flush_interrupts::Flushes;
 use just_opened::JustOpened;
+use overlay_layers::OverlayLayers;
 use pages::Pages;
 use prefetch::Prefetching;
 pub(crate) use replay::InheritedConnection;
 use requests::ServedUsers;
 pub(crate) use session::{Unmounter, mount_in_namespace};
-use upper_layers::UpperLayers;
 use waiting::Waiting;
 
 /// What the kernel does on this connection. An earlier release may have negotiated it.
@@ -109,7 +109,7 @@ pub(crate) struct FileSystem {
     prefetching: Arc<Prefetching>,
     just_opened: JustOpened,
     owners: Owners,
-    upper_layers: UpperLayers,
+    overlay_layers: OverlayLayers,
     notifier: Arc<OnceLock<Notifier>>,
     timeouts: CacheTimeouts,
     waiting: Waiting,
@@ -175,7 +175,7 @@ impl FileSystem {
             prefetching: Arc::default(),
             just_opened: JustOpened::default(),
             owners,
-            upper_layers: UpperLayers::new(&options.namespace, at),
+            overlay_layers: OverlayLayers::new(&options.namespace, at),
             notifier: Arc::default(),
             timeouts: options.timeouts,
             waiting: Waiting::default(),

@@ -3,9 +3,9 @@
 //! The caller's own ids may give it the right under the current permissions. If they do not, the kernel has used a capability, an ID
 //! mapping or the credentials of an overlay. Its decision stands if it knew the current permissions, and is made again otherwise.
 
-use cairn_client::{Cluster, FileStatus};
+use cairn_client::{Cluster, FileStatus, Identity};
 use cairn_core_mount::SeenAttributes;
-use cairn_core_mount::calls::allows;
+use cairn_core_mount::calls::{allows, surely_allows};
 use cairn_core_mount::write_path::AttributeChanges;
 use cairn_core_types::access::Privilege;
 use cairn_core_types::access::acl::{self, SET_GROUP_ID, STICKY};
@@ -15,7 +15,8 @@ use fuser::{AccessFlags, Errno, INodeNo, TimeOrNow};
 use rustix::thread::CapabilitySet;
 
 use super::FileSystem;
-use super::permissions::permission_bits;
+use super::errno::errno_of;
+use super::permissions::{is_root, permission_bits};
 use super::privileges::is_privileged;
 use super::requests::{acting_as, caller_of};
 use super::system_calls::SystemCall;
@@ -36,8 +37,14 @@ pub(super) enum Right {
 }
 
 impl Right {
-    /// Applies the rules of Linux.
-    fn check(self, caller: &Cluster, capabilities: CapabilitySet, status: &FileStatus) -> Result<()> {
+    /// Applies the rules of Linux. `allows` evaluates the mode and the ACL.
+    fn check(
+        self,
+        caller: &Cluster,
+        capabilities: CapabilitySet,
+        status: &FileStatus,
+        allows: fn(&Identity, &FileStatus, u16) -> bool,
+    ) -> Result<()> {
         let may = |access, capability| {
             allows(&caller.identity(), status, permission_bits(access)) || capabilities.intersects(capability)
         };
@@ -103,18 +110,35 @@ impl FileSystem {
         right: Right,
     ) -> Result<()> {
         let cluster = self.cluster(context).await;
-        if !is_privileged(&cluster) {
+        // Without a privilege the master checks these rights, but it lets the owner use any extended attribute.
+        let is_privileged = is_privileged(&cluster);
+        if is_root(&cluster) || !is_privileged && matches!(right, Right::Touch | Right::Link) {
             return Ok(());
         }
-        let status = self.status_of(context, number).await?;
-        if right.check(&cluster, CapabilitySet::empty(), &status).is_ok() {
-            return Ok(());
+        let is_held = |status: &FileStatus| {
+            right.check(
+                &cluster,
+                CapabilitySet::empty(),
+                status,
+                if is_privileged { surely_allows } else { allows },
+            )
+        };
+        // A deferred change may have given the right, and never takes one away.
+        let has_deferred = self.writes.state().has_deferred(self.file(number));
+        let mut status = self.status_of(context, number).await?;
+        if has_deferred && is_held(&status).is_err() {
+            self.call(context).try_settle_attributes(number.0).await.map_err(errno_of)?;
+            status = self.status_of(context, number).await?;
+        }
+        let held = is_held(&status);
+        if held.is_ok() || !is_privileged {
+            return held;
         }
         let current = self.record_status(number.0, &status).await;
         if !locked(&self.nodes).has_unreported_permissions(number.0) {
             return Ok(());
         }
-        right.check(&cluster, self.reconsider(context, number, &current).await?, &status)
+        right.check(&cluster, self.reconsider(context, number, &current).await?, &status, allows)
     }
 
     /// Returns the handle with which to give a file another name.

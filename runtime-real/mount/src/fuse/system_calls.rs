@@ -101,6 +101,10 @@ impl SystemCall {
         XATTR_LISTINGS.contains(&self.number)
     }
 
+    pub(super) fn mounts(&self) -> bool {
+        [libc::SYS_mount, libc::SYS_fsconfig].contains(&self.number)
+    }
+
     pub(super) fn truncates_by_path(&self) -> bool {
         self.number == libc::SYS_truncate
     }

@@ -1,0 +1,136 @@
+//! Shows an overlay the mode that results from a new ACL.
+//!
+//! An overlay checks permissions against its own copy of a file's mode, which it takes from the kernel's inode at a lookup and after a change. The reply
+//! to `setxattr` has no attributes, and no notification sets any. So the mount itself asks the kernel for them before it replies.
+
+use std::collections::VecDeque;
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Instant;
+
+use fuser::INodeNo;
+use fuser::asynchronous::RequestContext;
+use rustix::fs::{Mode, OFlags};
+
+use super::FileSystem;
+use super::system_calls::SystemCall;
+use crate::handover::isolation;
+use crate::{MountNamespace, locked};
+
+/// The type of FUSE's file handles, which have the two halves of the inode number, and the generation.
+const FILEID_INO64_GEN: u32 = 0x81;
+
+/// How many inodes with a new mode are remembered for an overlay that is yet to be mounted.
+const MAX_OUTDATED: usize = 16_384;
+
+pub(super) struct OverlayLayers {
+    /// Until an overlay uses the mount, the inodes whose modes it would miss, and since when. Other mounts need not pay for the requests.
+    outdated: Mutex<Option<VecDeque<(Instant, u64)>>>,
+    namespace: MountNamespace,
+    mount_point: PathBuf,
+}
+
+impl OverlayLayers {
+    pub(super) fn new(namespace: &MountNamespace, mount_point: &Path) -> OverlayLayers {
+        OverlayLayers {
+            outdated: Mutex::new(Some(VecDeque::new())),
+            namespace: namespace.clone(),
+            mount_point: std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned()),
+        }
+    }
+}
+
+/// Calls `stat` on an inode. A path would not do: its lookup could wait for a call that needs the inode's lock, which the caller holds.
+fn stat_by_number(root: &OwnedFd, number: u64) -> io::Result<()> {
+    let handle = [12, FILEID_INO64_GEN, (number >> 32) as u32, number as u32, 0];
+    // SAFETY: the array has the layout of a `struct file_handle` of 12 bytes.
+    let descriptor = unsafe {
+        libc::syscall(
+            libc::SYS_open_by_handle_at,
+            root.as_raw_fd(),
+            handle.as_ptr(),
+            libc::O_PATH | libc::O_CLOEXEC,
+        )
+    };
+    if descriptor < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is new.
+    let file = unsafe { OwnedFd::from_raw_fd(descriptor as i32) };
+    // The kernel ignores a reply during which the mount has dropped pages. Otherwise it serves the second call from its cache.
+    rustix::fs::fstat(&file)?;
+    rustix::fs::fstat(&file)?;
+    Ok(())
+}
+
+fn stat_all(mount_point: &Path, numbers: &[u64]) -> io::Result<()> {
+    let root =
+        rustix::fs::open(mount_point, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    numbers.iter().try_for_each(|number| match stat_by_number(&root, *number) {
+        // The file has been deleted.
+        Err(error) if error.raw_os_error() == Some(libc::ESTALE) => Ok(()),
+        result => result,
+    })
+}
+
+impl FileSystem {
+    /// Brings the mode in the kernel's inode up to date before an overlay can copy it.
+    pub(super) async fn show_mode_to_overlays(&self, number: INodeNo) {
+        if let Some(outdated) = locked(&self.overlay_layers.outdated).as_mut() {
+            // After this time, the overlay's lookup fetches the attributes.
+            let is_expired = |(since, _): &(Instant, u64)| since.elapsed() > self.timeouts.entries;
+            while outdated.len() >= MAX_OUTDATED || outdated.front().is_some_and(is_expired) {
+                outdated.pop_front();
+            }
+            return outdated.push_back((Instant::now(), number.0));
+        }
+        self.caches().invalidate_attributes(number.0).await;
+        self.refresh_inodes(vec![number.0]).await;
+    }
+
+    /// Detects an overlay that is being mounted, which calls `statfs` on each layer.
+    pub(super) async fn detect_new_overlay(&self, context: &RequestContext) {
+        let is_first = locked(&self.overlay_layers.outdated).is_some();
+        if is_first && SystemCall::of(context.pid()).is_some_and(|call| call.mounts()) {
+            self.on_overlay_detected().await;
+        }
+    }
+
+    /// Detects an overlay by its extended attributes, if it was mounted before this process took over, or by an invisible thread.
+    pub(super) async fn detect_overlay_by_xattr(&self, name: &OsStr) {
+        if ["trusted.overlay.", "user.overlay."]
+            .iter()
+            .any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
+        {
+            self.on_overlay_detected().await;
+        }
+    }
+
+    async fn on_overlay_detected(&self) {
+        let outdated = locked(&self.overlay_layers.outdated).take();
+        self.refresh_inodes(outdated.into_iter().flatten().map(|(_, number)| number).collect()).await;
+    }
+
+    async fn refresh_inodes(&self, mut numbers: Vec<u64>) {
+        numbers.retain(|number| locked(&self.nodes).known(*number).is_some());
+        // Only root may open a handle, and only a shared mount can be a layer for other users.
+        if numbers.is_empty() || !self.is_shared() || !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let namespace = self.overlay_layers.namespace.clone();
+        let mount_point = self.overlay_layers.mount_point.clone();
+        // Like a notification, this needs requests to be read during a handover.
+        let running = self.calls.notifying();
+        let refreshing = tokio::task::spawn_blocking(move || {
+            let _running = running;
+            isolation::run_without_descriptors(|| namespace.enter(|| stat_all(&mount_point, &numbers))?)
+        });
+        if let Ok(Err(error)) = refreshing.await {
+            tracing::warn!("an overlay may keep using the mode that a file had before its new ACL: {error}");
+        }
+    }
+}
