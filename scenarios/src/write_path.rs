@@ -134,11 +134,16 @@ impl SimWrites {
         std::mem::take(&mut state.callers).into_values().for_each(Waker::wake);
     }
 
-    pub(crate) async fn call(self: &Arc<Self>, target: Target, call: FileCall) -> RequestResult<Reply> {
+    /// Starts a call at once, and returns its result.
+    pub(crate) fn call(
+        self: &Arc<Self>,
+        target: Target,
+        call: FileCall,
+    ) -> impl Future<Output = RequestResult<Reply>> {
         let id = self.step(|path| path.call(target, call));
-        let _guard = CallGuard(self, target.file, id);
-        poll_fn(|context| {
-            let mut state = lock(&self.state);
+        let guard = CallGuard(self, target.file, id);
+        poll_fn(move |context| {
+            let mut state = lock(&guard.0.state);
             match state.replies.remove(&id) {
                 Some(reply) => Poll::Ready(reply),
                 None if state.has_crashed => Poll::Ready(Err(ClientError::Closed)),
@@ -148,6 +153,5 @@ impl SimWrites {
                 }
             }
         })
-        .await
     }
 }

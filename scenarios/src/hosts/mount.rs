@@ -2,6 +2,7 @@
 //! replies. The production code in [`cairn_core::mount`] serves the requests.
 
 mod files;
+mod locks;
 mod names;
 mod runtime;
 mod walk;
@@ -144,6 +145,7 @@ impl Mount {
             handles: Mutex::default(),
             kernel: Mutex::new(Kernel::new(options.timeout)),
             observed: Mutex::default(),
+            locks: Default::default(),
         });
         let keepalive_interval = Span::from_ms((cluster.shape.master.upload_expiry_ms / 4).min(5_000));
         cluster.world.spawn(maintain_holds(Arc::downgrade(&runtime), keepalive_interval, options.until));
@@ -197,7 +199,12 @@ impl Mount {
 
     /// Returns a thread of the user who mounted, in a system call with these arguments.
     fn process(&self, kind: SystemCallKind, arguments: impl std::fmt::Debug) -> Process {
-        Process { identity: self.runtime.identity.clone(), call: format!("{kind:?} {arguments:?}"), kind }
+        Process {
+            identity: self.runtime.identity.clone(),
+            call: format!("{kind:?} {arguments:?}"),
+            kind,
+            signal_at: None,
+        }
     }
 
     /// Returns a guest's thread in the same call.

@@ -172,7 +172,7 @@ impl Hosts {
             0 if !is_log(tag) => self.write_mapped(host, handle).await,
             0..=5 => self.write(host, handle).await.map(drop),
             6..=9 => self.read(host, handle).await,
-            10 => self.check_attributes(host, handle, false).await.map(drop),
+            10 => self.check_attributes(host, handle).await.map(drop),
             11 => self.flush(host, handle.node()).await.map(drop),
             12 if self.flush(host, handle.node()).await? => self.sync(host, handle.target(), tag).await,
             13 if !is_log(tag) && self.flush_all(host).await? => {
@@ -185,7 +185,8 @@ impl Hosts {
             14 => self.touch(host, handle).await,
             12 | 13 => Ok(()),
             15 if self.rng.chance(1, 4) => self.contend(host, handle).await,
-            15 | 16 => self.lock(host, handle).await,
+            15 => self.hand_over_lock(host, handle).await,
+            16 => self.lock(host, handle).await,
             _ => self.close(host, handle).await,
         }
     }
@@ -264,15 +265,8 @@ impl Hosts {
     }
 
     /// Fetches and checks a file's attributes. Returns whether the request succeeded.
-    async fn check_attributes(
-        &mut self,
-        host: usize,
-        handle: Handle,
-        is_strict: bool,
-    ) -> Result<bool, String> {
-        let mount = &self.hosts[host].mount;
-        let attributes =
-            if is_strict { mount.revalidate(handle.number).await } else { mount.stat(handle.number).await };
+    async fn check_attributes(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
+        let attributes = self.hosts[host].mount.stat(handle.number).await;
         let call = Call::Look(handle.tag, self.unsent_writes(host, handle.tag));
         self.record_call(
             host,
@@ -289,7 +283,7 @@ impl Hosts {
     async fn read(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let tag = handle.tag;
         if is_log(tag)
-            && !(self.flush(host, handle.node()).await? && self.check_attributes(host, handle, false).await?)
+            && !(self.flush(host, handle.node()).await? && self.check_attributes(host, handle).await?)
         {
             return Ok(());
         }
@@ -382,6 +376,8 @@ impl Hosts {
 
     async fn close(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         if self.flush(host, handle.node()).await? {
+            // Nothing is left to store, and the release shows whether the locks have ended.
+            let _ = self.hosts[host].mount.close(handle.target()).await;
             self.release(host, handle, true).await;
         }
         Ok(())

@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::Lock;
-use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 /// How long a waiter delays others after its last request: a poll, and the time to send the next one.
@@ -26,7 +25,7 @@ type Held<'a> = &'a [(FileId, Lock)];
 /// does for its child, would deadlock. The master cannot see that dependency, so it opens the gate when waiting has not helped.
 #[derive(Clone, Copy, Debug, Hash)]
 enum Gate {
-    /// Closed, and nobody waits at it.
+    /// Closed, and no request waits at it.
     Idle,
     ClosedUntil(Time),
     /// Open for as long as this owner blocks the waiter, which loses nothing until then.
@@ -97,7 +96,6 @@ impl Waiter {
             Gate::ClosedUntil(end) if now >= end => {
                 let blocker = self.blockers(held).next();
                 if let Some(owner) = blocker {
-                    reached!("locks.gate_opened");
                     self.gate = Gate::OpenDuring(owner);
                 }
             }

@@ -252,7 +252,8 @@ impl FileSystem {
 
     async fn remove_when_drained(self: Arc<Self>, handle: Arc<Handle>) {
         let number = handle.file.number;
-        self.caches().release_locks(handle.target(0)).await;
+        // No program waits for the result. The write path keeps the data and the locks until it has stored the data.
+        let _ = self.caches().release_locks(handle.target(0)).await;
         if handle.open_mode.writes {
             self.just_opened.forget(number);
         }

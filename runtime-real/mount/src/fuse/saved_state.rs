@@ -111,7 +111,7 @@ impl FileSystem {
         // These handles fail from now on, and their `release` finds nothing to clean up.
         for (file, handle) in dropped {
             locked(&self.nodes).closed(file.0);
-            self.caches().release_locks(Target { handle, ..file.into() }).await;
+            let _ = self.caches().release_locks(Target { handle, ..file.into() }).await;
         }
         Ok(saved.lock_waits)
     }

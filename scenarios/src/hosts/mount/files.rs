@@ -7,10 +7,9 @@ use cairn_core::access::acl::{READ, WRITE};
 use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::error::ClientError;
 use cairn_core::id::FileId;
-use cairn_core::message::{Lock, LockKind};
 use cairn_core::mount::calls::{Occasion, OpenMode, Opening, Runtime, SystemCallKind};
 use cairn_core::mount::write_path::{FileCall, Reply, Resize, Target, Write, WriteKind, WritePath};
-use cairn_core::mount::{DelegationCall, Owner, QueueReport, SeenAttributes};
+use cairn_core::mount::{DelegationCall, QueueReport, SeenAttributes};
 use cairn_core::time::UnixNs;
 
 use super::runtime::{Process, SimHandle};
@@ -175,20 +174,16 @@ impl Mount {
 
     /// Releases a handle. An error means that its locks may still be held.
     pub(in crate::hosts) async fn release(&self, target: Target) -> RequestResult<()> {
-        let released = self.call(target, FileCall::Release).await;
+        let released = self.caches().release_locks(target).await;
         let number = target.file.0;
         self.caches().known(number);
         self.runtime.nodes().closed(number);
         lock(&self.runtime.handles).remove(&target.handle);
         self.runtime.writes.step(|path| path.remove(target.file, target.handle));
-        released.map(drop)
-    }
-
-    /// Acquires or releases an `flock`. Returns whether it succeeded without a conflict.
-    pub(in crate::hosts) async fn flock(&self, target: Target, acquires: bool) -> RequestResult<bool> {
-        let free = Owner { file: target.file, id: target.handle, whole: true }.free();
-        let kind = if acquires { LockKind::Exclusive } else { LockKind::Free };
-        Ok(self.call(target, FileCall::Lock(Lock { kind, ..free })).await? == Reply::Done)
+        match released? {
+            Reply::LockFailed(error) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     pub(in crate::hosts) fn renew_locks(&self) {

@@ -208,14 +208,6 @@ impl Mount {
         self.unless_gone(known)
     }
 
-    /// Revalidates an open file as after acquiring a lock.
-    pub(in crate::hosts) async fn revalidate(&self, number: u64) -> RequestResult<SeenAttributes> {
-        let process = self.process(SystemCallKind::Other, ("flock", number));
-        let seen = self.request(&process).fetch_attributes(number, None).await.map_err(error_of)?;
-        let seen = self.unless_gone(seen)?;
-        Ok(self.caches().refresh(number, seen, Occasion::Lock).await)
-    }
-
     /// An open file that the cluster has freed keeps its last attributes, which the model cannot predict.
     pub(super) fn unless_gone(&self, known: SeenAttributes) -> RequestResult<SeenAttributes> {
         lock(&self.runtime.observed).last_error.take().filter(is_missing).map_or(Ok(known), Err)

@@ -14,11 +14,12 @@ use cairn_core::mount::calls::{
     self, Caches, Failure, MountSettings, Notification, OpenHandle, OpenMode, Runtime, StaleReplies,
     SystemCallKind,
 };
-use cairn_core::mount::write_path::{FileCall, Reply, Target, Write, WriteKind, WritePath};
+use cairn_core::mount::write_path::{FileCall, Reply, Target, WritePath};
 use cairn_core::mount::{Batch, ContentVersion, Nodes, Prefetcher};
 use cairn_core::time::{Span, Time};
 use runtime_sim::{ClientHandle, World};
 
+use super::locks::LockState;
 use super::unexpected;
 use crate::cluster::lock;
 use crate::hosts::kernel::Kernel;
@@ -35,6 +36,8 @@ pub(super) struct Process {
     /// The call with its arguments.
     pub(super) call: String,
     pub(super) kind: SystemCallKind,
+    /// When a signal interrupts its wait for a lock.
+    pub(super) signal_at: Option<Time>,
 }
 
 /// A host's client under one identity.
@@ -73,6 +76,7 @@ pub(super) struct Observed {
     /// The error of the latest request to the master.
     pub(super) last_error: Option<ClientError>,
     pub(super) name_changes: u64,
+    pub(super) queue_polls: u64,
 }
 
 pub(super) struct SimMount {
@@ -88,6 +92,7 @@ pub(super) struct SimMount {
     pub(super) handles: Mutex<BTreeMap<u64, Arc<SimHandle>>>,
     pub(super) kernel: Mutex<Kernel>,
     pub(super) observed: Mutex<Observed>,
+    pub(super) locks: LockState,
 }
 
 async fn read_version(client: &UserClient, file: FileId, offset: u64, length: u32) -> RequestResult<Bytes> {
@@ -166,10 +171,9 @@ impl SimMount {
         for (offset, bytes, modified) in dirty {
             let handle =
                 self.find_handle(number, |handle| handle.mode.writes).ok_or(ClientError::BadHandle)?;
-            let range = offset.map(|offset| offset..offset + bytes.len() as u64).unwrap_or_default();
-            let write = Write { offset, modified, kind: WriteKind::Mapped };
-            self.writes.call(handle.target, FileCall::Write(write, bytes.into())).await?;
-            Caches(self).update_cached(number, |cached| cached.written(range));
+            let offset = offset.unwrap_or_default();
+            Caches(self).write_mapped(handle.target, offset, &bytes, modified).await?;
+            Caches(self).update_cached(number, |cached| cached.written(offset..offset + bytes.len() as u64));
         }
         Ok(())
     }
@@ -212,13 +216,20 @@ impl Runtime for SimMount {
         self.writes.step(input)
     }
 
-    async fn call_write_path(&self, target: Target, call: FileCall) -> RequestResult<Reply> {
+    fn call_write_path(
+        &self,
+        target: Target,
+        call: FileCall,
+    ) -> impl Future<Output = RequestResult<Reply>> + Send {
         let is_publish = matches!(call, FileCall::Publish);
-        let reply = self.writes.call(target, call).await;
-        if is_publish {
-            lock(&self.observed).published.insert(target.file, reply.clone().map(drop));
+        let calling = self.writes.call(target, call);
+        async move {
+            let reply = calling.await;
+            if is_publish {
+                lock(&self.observed).published.insert(target.file, reply.clone().map(drop));
+            }
+            reply
         }
-        reply
     }
 
     fn find_handle(&self, number: u64, predicate: impl Fn(&SimHandle) -> bool) -> Option<Arc<SimHandle>> {
@@ -261,8 +272,13 @@ impl Runtime for SimMount {
     }
 
     async fn master(&self, client: &UserClient, request: MasterRequest) -> RequestResult<MasterReply> {
+        lock(&self.observed).queue_polls += u64::from(matches!(request, MasterRequest::AwaitLock { .. }));
+        // Close notices are withdrawn in the background.
+        let is_of_call = !matches!(request, MasterRequest::SetLock { .. });
         let reply = master(client, request).await;
-        lock(&self.observed).last_error = reply.as_ref().err().cloned();
+        if is_of_call {
+            lock(&self.observed).last_error = reply.as_ref().err().cloned();
+        }
         reply
     }
 

@@ -7,7 +7,7 @@ use cairn_core::time::Span;
 use super::Hosts;
 
 /// A host's or the masters' fault has no more effects this long after it has ended.
-const RECOVERY_TIME: Span = Span::from_ms(15_000);
+pub(super) const RECOVERY_TIME: Span = Span::from_ms(15_000);
 
 impl Hosts {
     /// Decides whether to stop a host's mount now.

@@ -33,7 +33,7 @@ impl Hosts {
             if self.hosts[host].handles.iter().any(|open| open.id == handle.id) && self.rng.chance(1, 2) {
                 match self.rng.below(3) {
                     0 => self.use_file(host, handle).await?,
-                    1 => drop(self.check_attributes(host, handle, false).await?),
+                    1 => drop(self.check_attributes(host, handle).await?),
                     _ => self.sync(host, handle.target(), handle.tag).await?,
                 }
             }
@@ -59,7 +59,7 @@ impl Hosts {
         }
         match log {
             Some(log) if self.write_and_flush(host, log.tag).await? => {
-                self.check_attributes(host, log, false).await.map(drop)
+                self.check_attributes(host, log).await.map(drop)
             }
             _ => Ok(()),
         }

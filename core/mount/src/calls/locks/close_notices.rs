@@ -9,6 +9,7 @@
 use core::future::poll_fn;
 use core::task::{Poll, Waker};
 
+use cairn_core_types::error::ClientError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Lock, LockKind, LockPlace, MasterRequest};
 use cairn_core_types::time::{Span, Time};
@@ -103,7 +104,10 @@ impl<R: LockRuntime> Caches<'_, R> {
         self.within(NOTICE_LIFETIME, is_obsolete).await;
         // A release that has begun holds the guard.
         drop(self.0.order_lock_calls(notice.target.file).await);
-        while self.lock_request(notice.request(LockKind::Free)).await.is_err()
+        while self
+            .lock_request(notice.request(LockKind::Free))
+            .await
+            .is_err_and(|error| error != ClientError::Closed)
             && self.lock_holder() == Some(notice.holder)
         {
             self.0.sleep(WITHDRAWAL_RETRY_INTERVAL).await;

@@ -90,11 +90,11 @@ impl<R: LockRuntime> Caches<'_, R> {
     }
 
     /// Releases the locks of a handle whose last descriptor and last mapping are gone. The kernel has written back its pages.
-    pub async fn release_locks(&self, target: Target) {
+    pub async fn release_locks(&self, target: Target) -> Response<Reply> {
         let _guard = self.0.order_lock_calls(target.file).await;
-        // No program waits for the result. The write path keeps the data and the locks until it has stored the data.
-        let _ = self.0.call_write_path(target, FileCall::Release).await;
+        let reply = self.0.call_write_path(target, FileCall::Release).await;
         self.0.lock_handles().forget(target);
+        reply
     }
 
     async fn unlock(&self, target: Target, mut lock: Lock) -> Response<Reply> {
