@@ -274,7 +274,9 @@ impl FileSystem {
 
     /// Checks a truncation by path of a file that is open here. It would otherwise use the caller's descriptor, as `O_TRUNC` does.
     async fn check_truncation(&self, context: &RequestContext, number: INodeNo, size: u64) -> Result<()> {
-        let is_by_path = || SystemCall::of(context.pid()).map_or(size > 0, |call| call.truncates_by_path());
+        // If the call is unknown, an ordinary `O_TRUNC` must not cost another request.
+        let is_unusual = size > 0 || self.known(number.0).is_some_and(|known| known.mode & 0o200 == 0);
+        let is_by_path = || SystemCall::of(context.pid()).map_or(is_unusual, |call| call.truncates_by_path());
         let is_open = self.files.has_handles(number.0);
         if !is_open || is_root(&self.cluster(context).await) || !is_by_path() {
             return Ok(());
