@@ -96,11 +96,13 @@ impl Host {
         if obstacle == Obstacle::Quota {
             let _ = self.limit_obstructed_directory(None).await;
         }
+        world.within(DRAIN_TIMEOUT, mount.call(obstructed.target, FileCall::Sync)).await?.ok()?;
         if let Err(text) = result {
+            // A mount that stays slow has another problem, such as a full cluster that still takes data for the control's pack.
+            self.compare_speed(&healthy, &control, &mut rng).await.ok()?;
             self.violations.add(NAME, format!("with {obstacle:?} on one file, {text}"));
             return None;
         }
-        world.within(DRAIN_TIMEOUT, mount.call(obstructed.target, FileCall::Sync)).await?.ok()?;
         let stored = self.read(OBSTRUCTED.into()).await.ok()?;
         if stored != contents {
             self.violations
