@@ -174,6 +174,7 @@ impl FileSystem {
     pub(super) fn close_directory(&self, number: INodeNo, handle: FileHandle) {
         if locked(&self.directories).remove(&handle.0).is_some() {
             locked(&self.nodes).closed(number.0);
+            self.forget_now(number, 0);
         }
     }
 

@@ -265,6 +265,8 @@ impl FileSystem {
         }
         self.known(number);
         locked(&self.nodes).closed(number);
+        // The kernel may have forgotten the inode while the handle was draining.
+        self.forget_now(INodeNo(number), 0);
         self.files.close(handle.id);
     }
 }
