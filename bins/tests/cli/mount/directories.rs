@@ -133,6 +133,18 @@ fn rewinding_an_unread_directory_shows_new_entries() {
     assert!(directory.any(|entry| entry.unwrap().file_name() == c"new"));
 }
 
+#[test]
+fn first_read_long_after_the_open_shows_the_entries_of_another_mount() {
+    let Some((dev, remote)) = mounted() else { return };
+    let local = Mount::new(&dev, "cached", &LONG_CACHE);
+    fs::create_dir(remote.path("d")).unwrap();
+    let directory = File::open(local.path("d")).unwrap();
+    let opened = std::time::Instant::now();
+    fs::write(remote.path("d/new"), b"").unwrap();
+    eventually("the first page has expired", || (opened.elapsed().as_millis() > 10).then_some(()));
+    assert!(read_entries(&directory).iter().any(|(name, _)| name == "new"));
+}
+
 /// One `getdents64` call with a buffer that holds a few long names. Returns each name with the offset that follows it.
 fn read_entries(directory: &File) -> Vec<(String, u64)> {
     let mut buffer = [std::mem::MaybeUninit::uninit(); 1024];

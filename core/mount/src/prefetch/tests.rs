@@ -147,7 +147,7 @@ fn old_master_is_asked_once_a_minute() {
         if cache.on_miss(now, miss) != Prefetch::Nothing {
             assert_eq!(cache.on_miss(now, miss), Prefetch::Wait);
             requests += 1;
-            cache.finish(now, 1, user("ann"), unexpected());
+            cache.finish(now, 1, user("ann"), Err(unexpected()));
         }
     }
     assert_eq!(requests, 2);

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cairn_client::{ClientError, FileStatus, MasterReply, MasterRequest};
 use cairn_core_mount::calls::{Entry, PageAge};
@@ -21,14 +21,16 @@ use crate::{CommitMode, locked};
 
 /// The number of entries per page.
 const PAGE: u32 = 1_000;
+/// How long the page that `opendir` has fetched can serve the first read. Most programs read at once.
+const FIRST_READ_TIME: Duration = Duration::from_millis(10);
 
 pub(super) type Directory = Arc<tokio::sync::Mutex<OpenDirectory>>;
 
 #[derive(Default)]
 pub(super) struct OpenDirectory {
     pub(super) listing: Listing,
-    /// The first page was fetched on open and has not been read yet.
-    unread: bool,
+    /// When the open received the first page, if that has not been read yet.
+    unread_since: Option<Instant>,
     as_of: Option<AsOf>,
 }
 
@@ -129,11 +131,11 @@ impl FileSystem {
         };
         let request = MasterRequest::OpenDirectory { path, directory: self.file(number), limit: PAGE };
         match self.fetch_page(context, open, request).await? {
-            Ok(()) => open.unread = true,
+            Ok(()) => open.unread_since = Some(Instant::now()),
             Err(ClientError::Master(_)) => {}
             Err(error) => return Err(errno(&error)),
         }
-        Ok(open.unread)
+        Ok(open.unread_since.is_some())
     }
 
     pub(super) async fn open_directory(
@@ -154,7 +156,7 @@ impl FileSystem {
                 tokio::join!(call.check_route(number.0), self.page(context, number, &mut open, None));
             checked.map_err(errno_of)?;
             match page? {
-                Ok(()) => open.unread = true,
+                Ok(()) => open.unread_since = Some(Instant::now()),
                 Err(error) if !is_missing(&error) => return Err(errno(&error)),
                 // A deleted directory can still be opened as a working directory.
                 Err(_) => {
@@ -238,7 +240,8 @@ impl FileSystem {
         };
         let mut open = directory.lock().await;
         // A rewind must show the current entries. A `rewinddir` before the first read cannot be detected.
-        if offset == 0 && (!std::mem::take(&mut open.unread) || self.is_old(open.as_of)) {
+        let is_just_opened = open.unread_since.take().is_some_and(|since| since.elapsed() < FIRST_READ_TIME);
+        if offset == 0 && (!is_just_opened || self.is_old(open.as_of)) {
             open.listing.rewind();
         }
         let dots = (1..=DOT_ENTRIES).zip([(".", number.0), ("..", parent)]);
