@@ -6,7 +6,8 @@ use super::*;
 
 /// Starts five chunkservers and a directory whose class needs three of them.
 fn cluster_with_wide_class() -> Option<Daemons> {
-    let cluster = may_mount().then(|| Daemons::start_with(5, DEAD_SOON))?;
+    let cluster =
+        may_mount().then(|| Daemons::start_with(5, &format!("{DEAD_SOON}, chunk_bytes: 33554432")))?;
     cluster.cairn(&["mkdir", "/wide"]).ok();
     cluster.cairn(&["class", "set", "standard", "--replicas", "5", "/wide"]).ok();
     Some(cluster)
