@@ -318,6 +318,22 @@ fn mapped_owner_does_not_keep_the_permissions_of_others() {
 }
 
 #[test]
+fn mapped_owner_can_touch_a_file_whose_acl_another_host_has_changed() {
+    let Some((dev, mount)) = shared("idmap,actimeo=3600") else { return };
+    if !can_map_ids(&dev) {
+        return;
+    }
+    private_directory(&mount.path("volume"), ANN);
+    let volume = Detached::shifted(&dev, &mount.path("volume")).unwrap();
+    let remote = Mount::new(&dev, "there", &["--allow-other"]);
+    set_acl(&remote.path("volume/file"), BOB, 4).unwrap();
+    let now = rustix::fs::Timespec { tv_sec: 0, tv_nsec: rustix::fs::UTIME_NOW };
+    let times = rustix::fs::Timestamps { last_access: now, last_modification: now };
+    let touch = || rustix::fs::utimensat(CWD, volume.path("file"), &times, rustix::fs::AtFlags::empty());
+    assert_eq!(as_user(SHIFT + ANN, NONE, touch), Ok(()));
+}
+
+#[test]
 fn rename_leaves_a_whiteout_in_every_mode() {
     let Some((dev, remote)) = mounted() else { return };
     for options in ["rw", "writeback"] {

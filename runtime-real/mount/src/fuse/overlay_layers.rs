@@ -115,7 +115,8 @@ impl FileSystem {
         self.refresh_inodes(outdated.into_iter().flatten().map(|(_, number)| number).collect()).await;
     }
 
-    async fn refresh_inodes(&self, mut numbers: Vec<u64>) {
+    /// Makes the kernel fetch the attributes of inodes whose cached ones are invalid.
+    pub(super) async fn refresh_inodes(&self, mut numbers: Vec<u64>) {
         numbers.retain(|number| locked(&self.nodes).known(*number).is_some());
         // Only root may open a handle, and only a shared mount can be a layer for other users.
         if numbers.is_empty() || !self.is_shared() || !rustix::process::geteuid().is_root() {
@@ -130,7 +131,7 @@ impl FileSystem {
             isolation::run_without_descriptors(|| namespace.enter(|| stat_all(&mount_point, &numbers))?)
         });
         if let Ok(Err(error)) = refreshing.await {
-            tracing::warn!("an overlay may keep using the mode that a file had before its new ACL: {error}");
+            tracing::warn!("the kernel may keep using the former permissions of a file: {error}");
         }
     }
 }

@@ -238,6 +238,8 @@ impl FileSystem {
         let is_final = descriptor.is_some() || self.call(context).is_retry(self.file(number));
         // Only the kernel knows who the caller is under an ID mapping.
         if !is_final || self.kernel_features().maps_ids && process::may_map_ids(thread, descriptor) {
+            // The next attempt fetches no attributes if the caller counts as the owner.
+            self.refresh_inodes(vec![number.0]).await;
             return Err(Errno::ESTALE);
         }
         Ok(Privileges::of(thread).ok_or(Errno::ESTALE)?.over(current.owner))
