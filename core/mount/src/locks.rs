@@ -149,6 +149,11 @@ impl Locks {
         self.locks.contains_key(&owner)
     }
 
+    /// Returns whether any owner may hold an exclusive lock on the file.
+    pub(crate) fn has_exclusive(&self, file: FileId) -> bool {
+        self.details.range(owners_of(file)).any(|(_, details)| details.exclusive.is_some())
+    }
+
     /// Returns the strongest kind of lock that a request may release, if it may release any.
     pub(crate) fn released_by(&self, file: FileId, lock: &Lock) -> Option<LockKind> {
         let details = self.details.get(&Owner::of(file, lock))?;

@@ -6,6 +6,7 @@ pub(crate) mod isolation;
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use cairn_client::{Cluster, FileId};
 pub use cairn_core_mount::{MAX_SAVED_BYTES, Negotiated, SavedMount, SavedMountError};
@@ -13,6 +14,9 @@ use cairn_core_types::path::numbered;
 pub use connection::Connection;
 
 use crate::{MountError, MountOptions, Mounted, Starting, delegations, mounted_directory};
+
+/// How long a handover waits for the dirty pages that other hosts share.
+const SHARED_PAGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the earlier processes of a connection have left.
 #[derive(Debug)]
@@ -65,7 +69,9 @@ pub async fn take_over(
         let inherited = crate::fuse::InheritedConnection { connection, earlier: negotiated, lock_waits };
         file_system.serve_connection(&mount_point, &options, inherited, runtime, on_exit)
     };
-    starting.serve(at, attach).await
+    let (mounted, negotiated) = starting.serve(at, attach).await?;
+    mounted.file_system.resume_page_copies();
+    Ok((mounted, negotiated))
 }
 
 impl Mounted {
@@ -79,6 +85,7 @@ impl Mounted {
         // Every step can wait for the cluster, so all of them run under `stop`, which saves a rescue copy of the
         // unstored changes if they take long.
         let stopping = async {
+            self.file_system.write_back_shared_pages(SHARED_PAGES_TIMEOUT).await;
             lock_waits = tokio::select! {
                 stopped = self.file_system.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
                 _ = self.unmounted() => return self.flush().await.and(Err("the mount has ended".to_owned())),

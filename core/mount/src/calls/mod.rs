@@ -31,6 +31,7 @@ pub use self::locks::{CloseNotice, LockHandles, LockJob, LockOutcome, LockRuntim
 pub use self::lookup::{Entry, EntryName, PageAge};
 pub use self::names::{NewNode, REMOTE_UNLINK_GRACE, RenameOptions};
 pub use self::pages::Occasion;
+pub use self::read::ReadKind;
 pub use self::runtime::{MountSettings, Notification, OpenHandle, OpenMode, Runtime};
 pub use self::stale::{StaleReplies, SystemCallKind};
 use crate::Nodes;

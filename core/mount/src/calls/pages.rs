@@ -187,6 +187,29 @@ impl<R: Runtime> Caches<'_, R> {
         self.notify(number, Notification::InvalidatePages { offset, length }).await;
     }
 
+    /// Returns whether the runtime must [invalidate](Caches::invalidate_pages) a file's pages in the background, after a
+    /// read. Pages that were changed under a lock would otherwise outlast their copies.
+    pub fn is_write_back_due(&self, number: u64) -> bool {
+        let file = FileId(number);
+        self.0.query_write_path(|path| {
+            path.locks().has_exclusive(file) && path.page_copies().take_due_write_back(file)
+        })
+    }
+
+    /// Returns whether other hosts may be changing the pages of a mapped file too.
+    pub fn shares_pages(&self, number: u64) -> bool {
+        self.0.query_write_path(|path| path.page_copies().is_tracked(FileId(number)))
+    }
+
+    /// Resumes copying the pages of a file whose locks a predecessor took. Returns whether the runtime must invalidate them.
+    pub fn resume_page_copies(&self, number: u64) -> bool {
+        let file = FileId(number);
+        self.may_be_mapped(number)
+            && self
+                .0
+                .query_write_path(|path| path.locks().has_exclusive(file) && path.page_copies().begin(file))
+    }
+
     /// Accepts the dirty pages of a shared mapping, which the kernel is writing back.
     pub async fn write_mapped(
         &self,

@@ -13,6 +13,15 @@ const VERSION_TTL: Span = Span::from_ms(1_000);
 /// A read waits this long for a batch, and then fetches its own file.
 const BATCH_TIMEOUT: Span = Span::from_ms(500);
 
+/// Where the kernel puts the data of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadKind {
+    /// Into its page cache.
+    Cached,
+    /// Only into the program's buffer.
+    Direct,
+}
+
 /// The bytes of a range, including buffered writes.
 pub(super) struct ReadData {
     pub(super) data: Bytes,
@@ -106,7 +115,7 @@ impl<R: Runtime> Caches<'_, R> {
 
 impl<R: Runtime> Call<'_, R> {
     /// Reads `size` bytes, or fewer at the end of the file.
-    pub async fn read(&self, handle: &R::Handle, offset: u64, size: usize) -> Result<Bytes> {
+    pub async fn read(&self, handle: &R::Handle, offset: u64, size: usize, kind: ReadKind) -> Result<Bytes> {
         let caches = self.caches();
         if let Some(bytes) = caches.read_prefetched(handle, offset, size).await {
             return Ok(bytes);
@@ -117,9 +126,11 @@ impl<R: Runtime> Call<'_, R> {
         let began = self.runtime.query_write_path(|path| path.page_copies().advance());
         let read = self.wait_for_data(caches.read_through(handle, self.thread(), offset, size)).await?;
         let requested = offset..offset.saturating_add(size as u64);
-        self.runtime.query_write_path(|path| {
-            path.page_copies().on_read(handle.target(0).file, began, requested, &read.data)
-        });
+        if kind == ReadKind::Cached {
+            let file = handle.target(0).file;
+            self.runtime
+                .query_write_path(|path| path.page_copies().on_read(file, began, requested, &read.data));
+        }
         if read.is_provisional {
             caches.update_cached(number, |cached| cached.mark_pages_invalid());
         }

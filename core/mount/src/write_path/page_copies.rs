@@ -19,6 +19,8 @@ use super::{Resize, Write, WriteKind};
 const BLOCK: usize = 4_096;
 /// 64 MiB for all files. A page without a copy is stored whole.
 const MAX_BLOCKS: usize = 16_384;
+/// Once half of that is used, a file with this many copies has its dirty pages written back before any copy is evicted.
+const MIN_BLOCKS_TO_WRITE_BACK: usize = 1_024;
 /// Each changed range becomes an extent. Beyond this number in a block, the closest ones are joined.
 const MAX_RANGES_PER_BLOCK: usize = 64;
 /// A read that overlaps more changes than this leaves no copies.
@@ -35,6 +37,9 @@ struct FileCopies {
     /// The blocks that were changed last, and the moment since which that list is complete.
     changes: VecDeque<(Moment, Range<u64>)>,
     complete_since: Moment,
+    /// The kernel may cache pages that have no copy.
+    has_gaps: bool,
+    is_being_written_back: bool,
 }
 
 /// The copies of all files.
@@ -80,12 +85,27 @@ fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
 }
 
 impl PageCopies {
-    /// Keeps copies of a file from now until its last handle is removed. Returns false if it has them already.
+    /// Keeps copies of a file from now until its last handle is removed. Returns whether the kernel may cache pages
+    /// without a copy, which the caller must invalidate.
     pub fn begin(&mut self, file: FileId) -> bool {
-        let is_new = !self.files.contains_key(&file);
         let complete_since = self.advance();
-        self.files.entry(file).or_insert_with(|| FileCopies { complete_since, ..FileCopies::default() });
-        is_new
+        let new = || FileCopies { complete_since, has_gaps: true, ..FileCopies::default() };
+        core::mem::take(&mut self.files.entry(file).or_insert_with(new).has_gaps)
+    }
+
+    /// Returns whether a file has copies.
+    pub fn is_tracked(&self, file: FileId) -> bool {
+        self.files.contains_key(&file)
+    }
+
+    /// Returns, once, whether a file's pages must be invalidated now, so that no dirty one outlasts its copy.
+    pub fn take_due_write_back(&mut self, file: FileId) -> bool {
+        let is_crowded = self.blocks > MAX_BLOCKS / 2;
+        self.files.get_mut(&file).is_some_and(|copies| {
+            is_crowded
+                && copies.blocks.len() >= MIN_BLOCKS_TO_WRITE_BACK
+                && !core::mem::replace(&mut copies.is_being_written_back, true)
+        })
     }
 
     /// Keeps no more copies of a file.
@@ -99,7 +119,7 @@ impl PageCopies {
         self.now
     }
 
-    /// Records the result of a read that has begun at `began`, before the kernel gets it. The kernel pads a short read with zeros.
+    /// Records the result of a read into the page cache that has begun at `began`, before the kernel gets it. The kernel pads a short read with zeros.
     pub fn on_read(&mut self, file: FileId, began: Moment, requested: Range<u64>, data: &[u8]) {
         if !self.files.contains_key(&file) {
             return;
@@ -111,10 +131,9 @@ impl PageCopies {
                 began > copies.complete_since && !later.any(|(_, blocks)| blocks.contains(&block))
             });
             match is_current {
-                // Only direct I/O reads parts of pages.
                 _ if part.len() < BLOCK => {}
                 true => self.insert(file, block, bytes),
-                false => self.remove(file, block..block + 1, self.now),
+                false => self.discard(file, block..block + 1),
             }
         }
     }
@@ -122,6 +141,7 @@ impl PageCopies {
     /// Records that the kernel has dropped the pages that it had of a range at `began`.
     pub fn on_invalidated(&mut self, file: FileId, began: Moment, bytes: Range<u64>) {
         self.remove(file, blocks_of(&bytes), began);
+        self.files.entry(file).and_modify(|copies| copies.is_being_written_back = false);
     }
 
     /// Records a write that the mount has accepted into the buffer of a file with this stored length.
@@ -133,8 +153,26 @@ impl PageCopies {
         }
     }
 
-    /// Records the end of a synchronous edit of a file that had this length. It may have been applied in part.
-    pub(super) fn on_edited(&mut self, file: FileId, step: &Step, length: u64) {
+    /// Records that a synchronous edit of a file that had this length was applied. The kernel keeps the pages that
+    /// a write or a hole covers in part.
+    pub(super) fn on_edit_applied(&mut self, file: FileId, step: &Step, length: u64) {
+        match step {
+            Step::SendWrite(write, data) => self.on_buffered(file, write, data, length),
+            Step::SendResize(Resize::Hole { offset, end, .. }, _) if self.is_tracked(file) => {
+                let head_end = offset.next_multiple_of(BLOCK as u64).min(*end);
+                let tail = (end - end % BLOCK as u64).max(head_end);
+                self.on_written(file, *offset, &[0; BLOCK][..(head_end - offset) as usize]);
+                self.on_written(file, tail, &[0; BLOCK][..(end - tail) as usize]);
+                if head_end < tail {
+                    self.on_changed(file, head_end..tail);
+                }
+            }
+            _ => self.on_edit_failed(file, step, length),
+        }
+    }
+
+    /// Records the end of any other synchronous edit. It may have been applied in part.
+    pub(super) fn on_edit_failed(&mut self, file: FileId, step: &Step, length: u64) {
         let bytes = match step {
             Step::SendWrite(Write { offset: Some(offset), .. }, data) => *offset..offset + data.len() as u64,
             Step::SendWrite(..) => length..u64::MAX,
@@ -147,7 +185,13 @@ impl PageCopies {
 
     fn on_changed(&mut self, file: FileId, bytes: Range<u64>) {
         self.record_change(file, blocks_of(&bytes));
-        self.remove(file, blocks_of(&bytes), self.now);
+        self.discard(file, blocks_of(&bytes));
+    }
+
+    /// Removes the copies of pages that the kernel may keep.
+    fn discard(&mut self, file: FileId, blocks: Range<u64>) {
+        self.remove(file, blocks, self.now);
+        self.files.entry(file).and_modify(|copies| copies.has_gaps = true);
     }
 
     /// Records mapped pages that the kernel is writing back. Returns the ranges of the data that must be stored.
@@ -214,6 +258,7 @@ impl PageCopies {
             moments.sort_unstable();
             largest.blocks.retain(|_, (at, _)| *at > moments[moments.len() / 2]);
             self.blocks -= moments.len() - largest.blocks.len();
+            largest.has_gaps = true;
         }
     }
 
@@ -232,6 +277,8 @@ impl PageCopies {
 
 #[cfg(test)]
 mod tests {
+    use cairn_core_types::time::UnixNs;
+
     use super::*;
 
     const FILE: FileId = FileId(1);
@@ -280,6 +327,31 @@ mod tests {
     }
 
     #[test]
+    fn synchronous_writes_and_holes_update_the_copies_of_pages_that_stay_cached() {
+        let mut copies = after_read(&[1; 2 * BLOCK]);
+        let write = Write { offset: Some(7), modified: UnixNs::EPOCH, kind: WriteKind::Durable };
+        copies.on_edit_applied(FILE, &Step::SendWrite(write, vec![3].into()), 8_192);
+        let hole = Resize::Hole { offset: 4_000, end: 4_100, may_extend: false };
+        copies.on_edit_applied(FILE, &Step::SendResize(hole, UnixNs::EPOCH), 8_192);
+        assert_eq!(changed(&copies, &[1; 2 * BLOCK]), [(7, 8), (4_000, 4_100)]);
+        assert!(!copies.begin(FILE));
+        copies.on_edit_failed(FILE, &Step::SendWrite(write, vec![4].into()), 8_192);
+        assert!(copies.begin(FILE), "the next lock invalidates the page that has lost its copy");
+    }
+
+    #[test]
+    fn write_back_is_due_once_before_copies_are_evicted() {
+        let mut copies = after_read(&[0; BLOCK]);
+        (1..MAX_BLOCKS as u64 / 2).for_each(|block| copies.insert(FILE, block, &[]));
+        assert!(!copies.take_due_write_back(FILE));
+        copies.insert(FILE, MAX_BLOCKS as u64, &[]);
+        assert_eq!([(); 2].map(|()| copies.take_due_write_back(FILE)), [true, false]);
+        let began = copies.advance();
+        copies.on_invalidated(FILE, began, 0..u64::MAX);
+        assert_eq!(copies.blocks, 0);
+    }
+
+    #[test]
     fn ranges_and_memory_are_bounded() {
         let data: Vec<u8> =
             (0..BLOCK).map(|at| u8::from(at % 4 == 0 && !(2_000..2_008).contains(&at))).collect();
@@ -287,5 +359,6 @@ mod tests {
         assert_eq!(changed(&copies, &data), [(0, 1_997), (2_008, 4_093)]);
         (1..=MAX_BLOCKS as u64).for_each(|block| copies.insert(FILE, block, &[]));
         assert_eq!((copies.blocks, copies.files[&FILE].blocks.len()), (MAX_BLOCKS / 2, MAX_BLOCKS / 2));
+        assert!(copies.begin(FILE), "the next lock invalidates the evicted pages");
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use cairn_client::FileId;
 use cairn_core_mount::ROOT;
+use cairn_core_mount::calls::ReadKind;
 use cairn_core_mount::write_path::{FileCall, Reply, Resize, Target, Write, WriteKind};
 use fuser::asynchronous::{ReadResponse, RequestContext, Result, WriteData};
 use fuser::{AccessFlags, Errno, FileHandle, INodeNo, OpenFlags, Whence};
@@ -41,12 +42,13 @@ impl FileSystem {
         handle: FileHandle,
         offset: u64,
         size: usize,
+        kind: ReadKind,
     ) -> Result<ReadResponse> {
         let handle = self.handle(handle)?;
-        let _busy = (!handle.open_mode.is_direct)
-            .then(|| self.pages.busy(handle.file.number, context.request_id().0));
+        let _busy =
+            (kind == ReadKind::Cached).then(|| self.pages.busy(handle.file.number, context.request_id().0));
         let bytes =
-            self.call(context).read(&handle, offset, size).await.map_err(errno_of).map_err(io_errno)?;
+            self.call(context).read(&handle, offset, size, kind).await.map_err(errno_of).map_err(io_errno)?;
         Ok(ReadResponse::new(bytes))
     }
 

@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use cairn_core_mount::calls::{Entry, EntryName, RenameOptions};
+use cairn_core_mount::calls::{Entry, EntryName, ReadKind, RenameOptions};
 use cairn_core_types::config::MAX_PATH_BYTES;
 use cairn_core_types::message::{FileKind, Lock, LockPlace};
 use cairn_core_types::name;
@@ -276,14 +276,20 @@ impl AsyncFilesystem for Served {
     async fn read(
         &self,
         context: &RequestContext,
-        _number: INodeNo,
+        number: INodeNo,
         handle: FileHandle,
         offset: u64,
         size: u32,
         _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
     ) -> Result<ReadResponse> {
-        self.read_bytes(context, handle, offset, size as usize).await
+        // Only a direct read names its process. The open flags also appear in the faults of a mapping.
+        let kind = if lock_owner.is_some() { ReadKind::Direct } else { ReadKind::Cached };
+        let read = self.read_bytes(context, handle, offset, size as usize, kind).await;
+        if self.caches().is_write_back_due(number.0) {
+            self.file_system.invalidate_in_background(number.0);
+        }
+        read
     }
 
     async fn write(

@@ -25,11 +25,7 @@ impl FileSystem {
     pub(crate) async fn watch_losses(self: Arc<Self>, mut ended: Ended) {
         while tokio::time::timeout(POLL_INTERVAL, ended.wait_for(Option::is_some)).await.is_err() {
             self.rescuer.save_losses().await;
-            // During a handover, no process would answer the requests for which an invalidation can wait.
-            for number in self.rescuer.take_spoiled().into_iter().filter(|_| !self.calls.is_draining()) {
-                let file_system = self.clone();
-                tokio::spawn(async move { file_system.caches().invalidate_pages(number, 0, None).await });
-            }
+            self.rescuer.take_spoiled().into_iter().for_each(|number| self.invalidate_in_background(number));
         }
     }
 

@@ -77,11 +77,40 @@ impl FileSystem {
         self.caches().update_cached(number, update);
     }
 
+    fn open_inodes(&self) -> BTreeSet<u64> {
+        self.files.handles().iter().map(|handle| handle.file.number).collect()
+    }
+
+    pub(super) fn invalidate_in_background(self: &Arc<Self>, number: u64) {
+        // During a handover, no process would answer the requests for which an invalidation can wait.
+        if !self.calls.is_draining() {
+            let file_system = self.clone();
+            tokio::spawn(async move { file_system.caches().invalidate_pages(number, 0, None).await });
+        }
+    }
+
+    /// Has the kernel read the pages again of which only a predecessor had copies.
+    pub(crate) fn resume_page_copies(self: &Arc<Self>) {
+        for number in
+            self.open_inodes().into_iter().filter(|number| self.caches().resume_page_copies(*number))
+        {
+            self.invalidate_in_background(number);
+        }
+    }
+
     /// Makes the kernel write back the dirty pages of all shared mappings. Returns false if that takes longer than `timeout`.
     pub(crate) async fn write_back_mappings(self: &Arc<Self>, timeout: Duration) -> bool {
-        let open: BTreeSet<u64> = self.files.handles().iter().map(|handle| handle.file.number).collect();
+        self.write_back(timeout, |number| self.caches().may_be_mapped(number)).await
+    }
+
+    /// Does that for the files whose page copies a successor would lack.
+    pub(crate) async fn write_back_shared_pages(self: &Arc<Self>, timeout: Duration) -> bool {
+        self.write_back(timeout, |number| self.caches().shares_pages(number)).await
+    }
+
+    async fn write_back(self: &Arc<Self>, timeout: Duration, is_selected: impl Fn(u64) -> bool) -> bool {
         let mut tasks = tokio::task::JoinSet::new();
-        for number in open.into_iter().filter(|number| self.caches().may_be_mapped(*number)) {
+        for number in self.open_inodes().into_iter().filter(|number| is_selected(*number)) {
             let file_system = self.clone();
             tasks.spawn(async move { file_system.caches().invalidate_pages(number, 0, None).await });
         }

@@ -7,7 +7,7 @@ use cairn_core::access::acl::{READ, WRITE};
 use cairn_core::client::{ClientRequest, ClientResponse};
 use cairn_core::error::ClientError;
 use cairn_core::id::FileId;
-use cairn_core::mount::calls::{Occasion, OpenMode, Opening, Runtime, SystemCallKind};
+use cairn_core::mount::calls::{Occasion, OpenMode, Opening, ReadKind, Runtime, SystemCallKind};
 use cairn_core::mount::write_path::{FileCall, Reply, Resize, Target, Write, WriteKind, WritePath};
 use cairn_core::mount::{DelegationCall, QueueReport, SeenAttributes};
 use cairn_core::time::UnixNs;
@@ -167,7 +167,11 @@ impl Mount {
         let (offset, length) = self.kernel().inode(number).pages.missing();
         let mut bytes = Bytes::new();
         if length > 0 {
-            bytes = self.request(&process).read(&handle, offset, length).await.map_err(error_of)?;
+            bytes = self
+                .request(&process)
+                .read(&handle, offset, length, ReadKind::Cached)
+                .await
+                .map_err(error_of)?;
         }
         Ok(self.kernel().inode(number).pages.fill(&bytes))
     }

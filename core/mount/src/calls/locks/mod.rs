@@ -132,6 +132,8 @@ impl<R: LockRuntime> Caches<'_, R> {
         }
         if released == LockKind::Exclusive || self.0.has_mapping(target.thread, number).await != Some(false) {
             self.invalidate_pages(number, 0, None).await;
+            // Older kernels do not wait for the pages that they had already begun to write back.
+            self.0.await_idle_pages(number).await;
         }
     }
 
@@ -259,7 +261,6 @@ impl<R: LockRuntime> Call<'_, R> {
             && caches.may_be_mapped(file.0)
             && !caches.is_confined(Owner::of(file, lock));
         if shares_pages && self.runtime.query_write_path(|path| path.page_copies().begin(file)) {
-            // The pages that are cached already have no copies.
             caches.update_cached(file.0, |cached| cached.mark_pages_invalid());
         }
         caches.refresh(file.0, seen, Occasion::Lock).await;

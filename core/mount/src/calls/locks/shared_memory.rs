@@ -21,8 +21,10 @@ use crate::write_path::{FileCall, Reply, Target};
 const MARKERS: LockPlace = LockPlace { whole: false, from: (1 << 63) + 2, to: u64::MAX };
 /// How many further locks a process may take before it maps the file.
 const MAX_LOCKS_BEFORE_MAPPING: u8 = 8;
+/// Every process of SQLite probes this byte first, so none can use its file from another mount unnoticed. Other programs may not.
+const SQLITE_LIVENESS_BYTE: u64 = 128;
 /// Mounts of 0.3.0 and earlier leave no markers. They protect the files with these suffixes and liveness bytes, and so must later ones.
-const UNMARKED_FILES: [(&str, u64); 3] = [("-shm", 128), ("lock.mdb", 0), ("mdb-lock", 0)];
+const UNMARKED_FILES: [(&str, u64); 3] = [("-shm", SQLITE_LIVENESS_BYTE), ("lock.mdb", 0), ("mdb-lock", 0)];
 
 /// Whose shared memory a file is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,7 +183,7 @@ impl<R: LockRuntime> Caches<'_, R> {
             }
             Role::Unmapped { byte, locks } if !contains(lock, byte) && locks < MAX_LOCKS_BEFORE_MAPPING => {
                 if has_mapping().await == Some(true) {
-                    return self.mark(target, owner, Some(byte), true).await;
+                    return self.mark(target, owner, Some(byte), byte == SQLITE_LIVENESS_BYTE).await;
                 }
                 Role::Unmapped { byte, locks: locks + 1 }
             }
