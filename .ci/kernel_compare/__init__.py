@@ -1,0 +1,1 @@
+"""Compares mounts with a local file system. See docs/internals/testing/kernel-comparison.md."""

@@ -1,0 +1,127 @@
+"""A development cluster, and two mounts of it for each mode."""
+
+import os
+import re
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from . import linux
+from .program import HOSTS, Mode
+from .workers import DEADLINE, Broken, Worker
+
+
+class Daemon:
+    def __init__(self, log: Path, *arguments: str | Path) -> None:
+        self.log = log
+        # The caller's settings must not lead to another cluster, and rescue directories must not outlast the test.
+        environment = {"PATH": os.environ["PATH"], "HOME": str(log.parent)}
+        with log.open("ab") as output:
+            # In a session of its own, the process does not receive Ctrl-C, so the cleanup decides the order of shutdown.
+            self.process = subprocess.Popen(
+                ["setpriv", "--pdeathsig", "KILL", *arguments],
+                stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd="/", env=environment, start_new_session=True,
+            )
+
+    def failure(self, what: str) -> Broken:
+        return Broken(f"{self.log.stem} {what}\n{self.log.read_text(errors='replace')[-2000:]}")
+
+    def check_running(self) -> None:
+        if self.process.poll() is not None:
+            raise self.failure(f"has exited with {self.process.returncode}")
+
+    def await_start(self, is_ready: Callable[[], object]) -> None:
+        deadline = time.monotonic() + DEADLINE
+        while not is_ready():
+            self.check_running()
+            if time.monotonic() > deadline:
+                raise self.failure("does not start")
+            time.sleep(0.02)
+
+    def await_success(self) -> None:
+        try:
+            if self.process.wait(DEADLINE):
+                self.check_running()
+        except subprocess.TimeoutExpired:
+            raise self.failure("does not end") from None
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+
+class Host:
+    """A directory in which programs run, with a process of root that prepares and inspects them."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.administrator = Worker(lambda: os.chdir("/"))
+
+
+class Cluster:
+    def __init__(self, binaries: Path, root: Path) -> None:
+        self.cairn = binaries / "cairn"
+        self.root = root
+        self.address = ""
+        self.daemons: dict[Path, Daemon] = {}
+        self.mounts: dict[Mode, dict[str, Host]] = {}
+        self.started = 0
+
+    def start(self) -> None:
+        data = self.root / "cluster"
+        daemon = Daemon(self.root / "cluster.log", self.cairn, "dev", "--dir", data, "--listen", "127.0.0.1:0")
+        self.daemons[data] = daemon
+
+        def find_address() -> str:
+            self.address = "".join(re.findall(r"export CAIRN_MASTER=(\S+)\n", daemon.log.read_text()))
+            return self.address
+
+        daemon.await_start(find_address)
+
+    def client(self, name: str, *arguments: str | Path) -> Daemon:
+        return Daemon(self.root / f"{name}.log", self.cairn, "--master", self.address, *arguments)
+
+    def hosts(self, mode: Mode) -> dict[str, Host]:
+        """Mounts on first use. Each pair has its own directory, so that no other pair recalls its delegations."""
+        if mode not in self.mounts:
+            self.started += 1
+            name = f"{mode.name}-{self.started}"
+            self.client("mkdir", "mkdir", f"/{name}").await_success()
+            self.mounts[mode] = {host: self.mount(mode, f"/{name}", self.root / f"{name}-{host}") for host in HOSTS}
+        return self.mounts[mode]
+
+    def mount(self, mode: Mode, path: str, point: Path) -> Host:
+        point.mkdir()
+        options = ("-o", mode.options) if mode.options else ()
+        self.daemons[point] = self.client(point.name, "mount", "--foreground", "--path", path, *options, point)
+        self.daemons[point].await_start(lambda: f"/{point.name} " in Path("/proc/self/mountinfo").read_text())
+        return Host(point)
+
+    def check_running(self) -> None:
+        for daemon in self.daemons.values():
+            daemon.check_running()
+
+    def unmount_all(self) -> None:
+        """Fails if a mount reports a loss, or cannot store what it has accepted."""
+        for hosts in self.mounts.values():
+            for host in hosts.values():
+                self.client("umount", "umount", host.directory).await_success()
+                self.daemons[host.directory].await_success()
+
+    def abort(self, mode: Mode) -> None:
+        for host in self.mounts.pop(mode, {}).values():
+            self.remove(host.directory)
+            host.administrator.stop()
+
+    def remove(self, point: Path) -> None:
+        with suppress(OSError):
+            linux.call("umount2", str(point), linux.MNT_FORCE_DETACH)
+        self.daemons.pop(point).kill()
+
+    def stop(self) -> None:
+        for mode in list(self.mounts):
+            self.abort(mode)
+        for point in reversed(list(self.daemons)):
+            self.remove(point)

@@ -1,0 +1,186 @@
+"""Runs one program on both sides, and compares the results."""
+
+import itertools
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from . import allowed, consistency
+from .cluster import Cluster, Host
+from .program import HOSTS, Error, Setup, Step, listing
+from .side import Side
+from .state import Operands, State
+from .workers import Broken, Hung, UserNamespace
+
+# The kernel rounds the expiry of its caches up to a clock tick.
+EXPIRY_MARGIN = 0.05
+
+
+@dataclass
+class Difference(Exception):
+    # The same for all programs that fail in the same way.
+    kind: str
+    details: list[str]
+
+
+@dataclass
+class Report:
+    setup: Setup
+    history: list[tuple[Step, object]] = field(default_factory=list)
+    difference: Difference | None = None
+    has_hung: bool = False
+
+    @property
+    def steps(self) -> list[Step]:
+        return [step for step, _ in self.history]
+
+    def lines(self) -> list[str]:
+        return listing(self.setup, self.history) + (self.difference.details if self.difference else [])
+
+
+def compare(what: str, where: str, expected: object, actual: object) -> None:
+    if expected == actual:
+        return
+    if isinstance(expected, dict) and isinstance(actual, dict):
+        keys = sorted(key for key in expected.keys() | actual.keys() if expected.get(key) != actual.get(key))
+        kind = "other names" if "listing" in what else f"other {', '.join(keys)}"
+        expected = {key: expected.get(key) for key in keys}
+        actual = {key: actual.get(key) for key in keys}
+    elif isinstance(expected, Error) or isinstance(actual, Error):
+        kind = " instead of ".join(result.name if isinstance(result, Error) else "success" for result in (actual, expected))
+    else:
+        kind = "other result"
+    details = [f"{label} {'success' if result is None else str(result)[:600]}" for label, result in (("  local:", expected), ("  mount:", actual))]
+    raise Difference(f"{what}: {kind}", [f"{where} differs", *details])
+
+
+def is_defined(state: State, operands: Operands) -> bool:
+    """Returns whether synchronization can give the step a defined result."""
+    step = operands.step
+    if step.call in ("load", "store") and operands.file:
+        # What a mapping holds beyond the end of the file is unspecified.
+        return (step.offset or 0) + (step.length or 0) <= operands.file.status.st_size
+    return not allowed.is_omitted(state, operands)
+
+
+class Execution:
+    def __init__(self, setup: Setup, local: Side, mounted: Side) -> None:
+        self.setup = setup
+        self.local = local
+        self.mounted = mounted
+        self.state = State(setup, local)
+        self.report = Report(setup)
+
+    def run(self, step: Step) -> None:
+        """Leaves out a step without a defined result, so that any part of a program is a valid program too."""
+        operands = self.state.operands(step)
+        if not operands or not is_defined(self.state, operands) or consistency.need(operands):
+            return
+        self.report.history.append((step, None))
+        expected: object = None
+        match step.call:
+            case "wait":
+                time.sleep(self.setup.mode.cache_seconds + EXPIRY_MARGIN)
+            case "evict":
+                self.mounted.evict(operands.process.host)
+            case "mount_overlay":
+                self.finish_processes()
+                self.state.forget_processes()
+                self.local.mount_overlay("a")
+                self.mounted.mount_overlay("a")
+            case _:
+                expected = self.run_call(operands)
+        consistency.Effects(self.state, operands).apply(expected)
+
+    def run_call(self, operands: Operands) -> object:
+        step = operands.step
+        # Processes take turns, so one may wait only for a lock that is free.
+        immediate = replace(step, flags=step.flags.removesuffix("|WAIT"))
+        expected = self.local.run(immediate)
+        self.report.history[-1] = (step, expected)
+        actual = self.mounted.run(immediate if isinstance(expected, Error) else step)
+        if actual != expected and isinstance(actual, Error) and allowed.may_retry(operands, actual):
+            self.refresh(step)
+            actual = self.mounted.run(step)
+        listed = operands.descriptor if step.call == "finish_listing" else None
+        results = [allowed.comparable(result, operands.file, listed) for result in (expected, actual)]
+        compare(step.call, "the last step", *results)
+        return expected
+
+    def refresh(self, step: Step) -> None:
+        for path in filter(None, (step.path, step.new_path)):
+            for flags in ("", "FOLLOW"):
+                self.mounted.run(Step(step.process, "refresh", path, flags=flags))
+        if step.slot in self.state.descriptors:
+            self.mounted.run(Step(step.process, "refresh", slot=step.slot))
+
+    def finish_processes(self) -> None:
+        compare("exit", "closing all files", self.local.finish_processes(), self.mounted.finish_processes())
+
+    def compare_trees(self) -> None:
+        self.finish_processes()
+        files = self.state.tree()
+        has_overlay = bool(self.setup.view.lower and self.local.holders)
+        for host in HOSTS:
+            if has_overlay and host != "a":
+                self.local.mount_overlay(host)
+                self.mounted.mount_overlay(host)
+            # Symbolic links and special files have no `open` that would check their names.
+            self.mounted.evict(host)
+            expected = self.local.tree(host)
+            actual = self.mounted.tree(host)
+            compare("final listing", f"the final tree on host {host}", dict.fromkeys(expected, "exists"), dict.fromkeys(actual, "exists"))
+            for path in expected:
+                results = [allowed.comparable(tree[path], files.get(path)) for tree in (expected, actual)]
+                compare("final tree", f"at the end, {path} on host {host}", *results)
+
+
+class Bench:
+    """What all programs share."""
+
+    def __init__(self, cluster: Cluster, local: Path) -> None:
+        self.cluster = cluster
+        self.local = Host(local)
+        self.namespace = UserNamespace()
+        self.numbers = itertools.count()
+        self.results: Counter[tuple[str, bool]] = Counter()
+
+    def stop(self) -> None:
+        self.local.administrator.stop()
+        self.namespace.holder.stop()
+
+    def execute(self, setup: Setup, program: Callable[[State], Iterable[Step]]) -> Report:
+        name = str(next(self.numbers))
+        local = Side(setup, dict.fromkeys(HOSTS, self.local), name, self.local.directory / f"{name}-local", self.namespace)
+        mounted = Side(setup, self.cluster.hosts(setup.mode), name, self.local.directory / f"{name}-mounted", self.namespace)
+        execution = Execution(setup, local, mounted)
+        report = execution.report
+        try:
+            local.create()
+            mounted.create()
+            try:
+                for step in program(execution.state):
+                    execution.run(step)
+                execution.compare_trees()
+            except Difference as difference:
+                report.difference = difference
+            execution.state.forget_processes()
+            local.remove()
+            mounted.stop()
+            self.cluster.check_running()
+            # Removal goes by name, and the other host may have changed any.
+            mounted.evict("a")
+            mounted.remove()
+        except Broken as error:
+            lines = str(error).splitlines()
+            report.difference = report.difference or Difference(lines[0], lines)
+            report.has_hung = isinstance(error, Hung)
+            self.cluster.abort(setup.mode)
+        finally:
+            execution.state.forget_processes()
+            local.stop()
+            mounted.stop()
+        self.results.update((step.call, isinstance(result, Error)) for step, result in report.history)
+        return report

@@ -1,0 +1,160 @@
+"""What a test program consists of, and how it is printed."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, fields
+
+HOSTS = ("a", "b")
+# The first ID of each has a local account, so the cluster stores it by name. It stores the others by number.
+USERS = (1, 61001, 61002)
+GROUPS = (2, 61011, 61012)
+# Where the IDs of the user namespace begin on the machine.
+NAMESPACE_BASE = 100_000
+MAPPING_BYTES = 32 << 10
+ACCESS_ACL = "system.posix_acl_access"
+DEFAULT_ACL = "system.posix_acl_default"
+CAPABILITY = "security.capability"
+
+
+@dataclass(frozen=True)
+class Mode:
+    """The options with which both hosts mount."""
+
+    name: str
+    options: str
+    weight: int = 1
+
+    def has(self, option: str) -> bool:
+        return option in self.options.split(",")
+
+    @property
+    def cache_seconds(self) -> int:
+        return int(self.options.partition("actimeo=")[2].partition(",")[0] or 1)
+
+
+MODES = (
+    Mode("default", "", 2),
+    Mode("sync", "sync"),
+    Mode("writeback", "writeback"),
+    Mode("cached", "actimeo=3600,trash"),
+    Mode("shared", "allow_other,idmap", 4),
+    Mode("shared-sync", "allow_other,noidmap,sync"),
+    Mode("shared-writeback", "allow_other,idmap,writeback", 2),
+    Mode("shared-uncached", "allow_other,idmap,actimeo=0,suid,dev", 2),
+    Mode("shared-cached", "allow_other,idmap,actimeo=3600", 3),
+    Mode("shared-cached-writeback", "allow_other,noidmap,writeback,actimeo=3600"),
+)
+
+
+@dataclass(frozen=True)
+class View:
+    """How processes reach the files."""
+
+    name: str
+    weight: int
+    has_namespace: bool = False
+    has_id_mapping: bool = False
+    # For an overlay, where its lower layer is: "local" or "mount".
+    lower: str = ""
+
+
+VIEWS = (
+    View("direct", 9),
+    View("namespace", 1, has_namespace=True),
+    View("id-mapping", 4, has_id_mapping=True),
+    View("overlay", 2, lower="local"),
+    View("overlay-of-mount", 1, lower="mount"),
+    View("overlay-in-namespace", 2, has_namespace=True, lower="local"),
+)
+
+
+@dataclass(frozen=True)
+class Process:
+    host: str
+    user: int = 0
+    groups: tuple[int, ...] = (0,)
+    umask: int = 0o022
+    # Whether it runs in the user namespace. With an ID mapping, such a process uses the mapped mount.
+    in_namespace: bool = False
+
+    def __str__(self) -> str:
+        place = " in the user namespace" if self.in_namespace else ""
+        return f"host {self.host}, user {self.user}{place}, groups {','.join(map(str, self.groups))}, umask {self.umask:03o}"
+
+
+@dataclass(frozen=True)
+class Setup:
+    mode: Mode
+    view: View
+    # The first two are root on each host. They only synchronize, so their `close` ends no lock.
+    processes: tuple[Process, ...]
+
+
+@dataclass(frozen=True)
+class Step:
+    """One call of one process. The method of `calls.Calls` with the same name defines the arguments."""
+
+    process: int
+    call: str
+    path: str = ""
+    new_path: str = ""
+    # The descriptor, mapping or file handle that the call uses, and the one that it creates. Numbers are never
+    # reused, so a step that has lost its descriptor in shrinking cannot reach another file.
+    slot: int | None = None
+    new_slot: int | None = None
+    flags: str = ""
+    mode: int | None = None
+    offset: int | None = None
+    length: int | None = None
+    owner: int | None = None
+    group: int | None = None
+    time: int | None = None
+    name: str = ""
+    value: str = ""
+
+    def has(self, flag: str) -> bool:
+        return flag in self.flags.split("|")
+
+    def __str__(self) -> str:
+        words = [self.call]
+        for field in fields(self)[2:]:
+            value = getattr(self, field.name)
+            if value == field.default:
+                continue
+            match field.name:
+                case "path" | "new_path" | "flags" | "name":
+                    words.append(value)
+                case "slot":
+                    words.append(f"#{value}")
+                case "new_slot":
+                    words.append(f"as #{value}")
+                case "mode":
+                    words.append(f"mode={value:04o}")
+                case _:
+                    words.append(f"{field.name}={value}")
+        return " ".join(words)
+
+
+@dataclass(frozen=True)
+class Error:
+    """The result of a call that has failed."""
+
+    name: str
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+def other_host(host: str) -> str:
+    return HOSTS[1 - HOSTS.index(host)]
+
+
+def listing(setup: Setup, history: Iterable[tuple[Step, object]]) -> list[str]:
+    """Formats steps with their results on the local file system."""
+    lines = []
+    used = set()
+    for step, result in history:
+        used.add(step.process)
+        outcome = "" if result is None else f"  -> {str(result)[:160]}"
+        lines.append(f"{setup.processes[step.process].host}{step.process}: {step}{outcome}")
+    processes = [f"process {setup.processes[index].host}{index}: {setup.processes[index]}" for index in sorted(used)]
+    return [f"mode {setup.mode.name} (-o {setup.mode.options or 'defaults'}), view {setup.view.name}", *processes, *lines]

@@ -1,0 +1,200 @@
+"""What the test knows about the files, descriptors and caches of a running program.
+
+The local file system supplies the tree, so nothing here predicts a result.
+"""
+
+import os
+import stat
+from dataclasses import dataclass, field
+
+from .program import HOSTS, NAMESPACE_BASE, Process, Setup, Step
+from .side import Side
+
+MAX_SYMLINKS = 40
+# The calls that act on a symbolic link itself.
+NOT_FOLLOWING = {"mkdir", "mknod", "symlink", "readlink", "link", "rename", "unlink", "rmdir", "stat", "refresh"}
+
+# One byte of one kind of lock. `flock` does not conflict with the other two interfaces.
+LockedByte = tuple[bool, int]
+
+
+@dataclass
+class Cache:
+    """The state of one file on one host."""
+
+    # What the other host has changed since this one was last guaranteed to see it: "data", "attributes",
+    # "permissions" or "owner".
+    outdated: set[str] = field(default_factory=set)
+    # The same for the names in a directory. True if a special file was involved, which `open` does not check.
+    outdated_names: dict[str, bool] = field(default_factory=dict)
+    # The descriptors and mappings whose writes may still be buffered.
+    unsent: list["Descriptor | Mapping"] = field(default_factory=list)
+    # The descriptor that created the file, while it is open, and whether attribute changes wait for it.
+    creator: "Descriptor | None" = None
+    has_deferred: bool = False
+    # The exclusive locks that this host has released since its last write.
+    released: set[LockedByte] = field(default_factory=set)
+
+
+@dataclass(eq=False)
+class File:
+    status: os.stat_result
+    caches: dict[str, Cache] = field(default_factory=lambda: {host: Cache() for host in HOSTS})
+    # The locks of each process number or descriptor. True if exclusive.
+    locks: dict["int | Descriptor", dict[LockedByte, bool]] = field(default_factory=dict)
+    was_stored_through_mapping: bool = False
+
+    @property
+    def kind(self) -> str:
+        """The first letter in `ls -l`."""
+        return stat.filemode(self.status.st_mode)[0]
+
+    @property
+    def is_special(self) -> bool:
+        return self.kind not in "-dl"
+
+    @property
+    def owner(self) -> int:
+        return self.status.st_uid % NAMESPACE_BASE
+
+
+@dataclass(eq=False)
+class Descriptor:
+    opening: Step
+    file: File
+    # The test's own O_PATH descriptor of the local file, which also works once the file has no name.
+    local: int
+    is_open: bool = True
+    # The names that have changed since a listing began. None if there is no listing.
+    changed_names: set[str] | None = None
+
+
+@dataclass(eq=False)
+class Mapping:
+    opening: Step
+    descriptor: Descriptor
+
+
+@dataclass
+class Walk:
+    """The directories and names that resolve a path, and the file at its end."""
+
+    entries: list[tuple[File, str]]
+    file: File | None
+
+
+@dataclass
+class Operands:
+    """A step, with what it refers to before it runs."""
+
+    step: Step
+    process: Process
+    walks: list[Walk]
+    file: File | None
+    descriptor: Descriptor | None
+    mapping: Mapping | None
+
+    @property
+    def files(self) -> list[File]:
+        return [file for file in (self.file, *(walk.file for walk in self.walks)) if file]
+
+
+class State:
+    def __init__(self, setup: Setup, local: Side) -> None:
+        self.setup = setup
+        self.local = local
+        self.files: dict[int, File] = {}
+        self.descriptors: dict[int | None, Descriptor] = {}
+        self.mappings: dict[int | None, Mapping] = {}
+        self.handles: dict[int | None, tuple[int, File]] = {}
+
+    def record(self, status: os.stat_result, is_new: bool = False) -> File:
+        """A new file can have the inode number of a deleted one."""
+        if is_new or status.st_ino not in self.files:
+            self.files[status.st_ino] = File(status)
+        self.files[status.st_ino].status = status
+        return self.files[status.st_ino]
+
+    def working_directory(self, process: int) -> str:
+        worker = self.local.workers.get(process)
+        return worker.directory if worker else self.local.top("a")
+
+    def tree(self, process: int | None = None) -> dict[str, File]:
+        """All paths below a process's working directory, or below the top."""
+        top = self.local.top("a") if process is None else self.working_directory(process)
+        found = {".": self.record(os.stat(top))}
+
+        def visit(prefix: str) -> None:
+            for name in sorted(os.listdir(f"{top}/{prefix}")):
+                path = prefix + name
+                # An overlay can list a whiteout of its lower layer.
+                if os.path.lexists(f"{top}/{path}"):
+                    found[path] = self.record(os.lstat(f"{top}/{path}"))
+                    if found[path].kind == "d":
+                        visit(f"{path}/")
+
+        if found["."].status.st_nlink:
+            visit("")
+        return found
+
+    def path_of(self, file: File) -> str | None:
+        return next((path for path, found in self.tree().items() if found is file), None)
+
+    def walk(self, process: int, path: str, follow: bool, is_new: bool = False) -> Walk:
+        place = self.working_directory(process)
+        file = self.record(os.stat(place))
+        entries: list[tuple[File, str]] = []
+        names = path.split("/")
+        symlinks = 0
+        while names:
+            name = names.pop(0)
+            if file.kind != "d":
+                return Walk(entries, None)
+            entries.append((file, name))
+            try:
+                status = os.lstat(f"{place}/{name}")
+            except OSError:
+                return Walk(entries, None)
+            if stat.S_ISLNK(status.st_mode) and (names or follow):
+                symlinks += 1
+                if symlinks > MAX_SYMLINKS:
+                    return Walk(entries, None)
+                names[:0] = os.readlink(f"{place}/{name}").split("/")
+            else:
+                place += f"/{name}"
+                file = self.record(status, is_new and not names)
+        return Walk(entries, file)
+
+    def operands(self, step: Step) -> Operands | None:
+        """Returns None if the step lacks its descriptor, mapping, handle or listing."""
+        follow = step.has("FOLLOW") or not (step.call in NOT_FOLLOWING or step.has("EXCL"))
+        walks = [self.walk(step.process, path, follow) for path in (step.path, step.new_path) if path]
+        mapping = self.mappings.get(step.slot)
+        descriptor = mapping.descriptor if mapping else self.descriptors.get(step.slot)
+        if descriptor:
+            # A copy-up can change the inode number.
+            descriptor.file = self.record(os.fstat(descriptor.local))
+            if step.call == "finish_listing" and descriptor.changed_names is None:
+                return None
+            file: File | None = descriptor.file
+        elif step.slot in self.handles:
+            file = self.handles[step.slot][1]
+        elif step.slot is not None:
+            return None
+        else:
+            file = walks[0].file if walks else None
+        return Operands(step, self.setup.processes[step.process], walks, file, descriptor, mapping)
+
+    def descriptors_in_use(self) -> set[Descriptor]:
+        return {*self.descriptors.values(), *(mapping.descriptor for mapping in self.mappings.values())}
+
+    def hosts_using(self, file: File) -> set[str]:
+        return {self.setup.processes[each.opening.process].host for each in self.descriptors_in_use() if each.file is file}
+
+    def forget_processes(self) -> None:
+        for descriptor in self.descriptors_in_use():
+            os.close(descriptor.local)
+        self.descriptors.clear()
+        self.mappings.clear()
+        self.handles.clear()
+        self.files.clear()
