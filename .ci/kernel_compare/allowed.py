@@ -67,6 +67,7 @@ ALLOWED = (
     ),
     Allowance(
         "Extended attributes", "A write through a shared mapping removes security.capability.",
+        omits=lambda _, at, file: file.was_stored_through_mapping and at.step.name == CAPABILITY,
         ignores=lambda file, _: {CAPABILITY} if file.was_stored_through_mapping else None,
     ),
 )

@@ -122,7 +122,7 @@ class Calls:
     """The state of one process, with a method for each kind of step."""
 
     def __init__(self) -> None:
-        self.top = os.open(".", os.O_PATH)
+        self.top = os.open("/proc/self/cwd", os.O_PATH)  # "." would need search permission
         self.descriptors: dict[int | None, int] = {}
         self.mappings: dict[int | None, int] = {}
         self.handles: dict[int | None, bytes] = {}

@@ -9,9 +9,10 @@ from pathlib import Path
 
 from . import allowed, consistency
 from .cluster import Cluster, Host
-from .program import HOSTS, Error, Setup, Step, listing
+from .program import HOSTS, Error, Setup, Step
 from .side import Side
 from .state import Operands, State
+from .text import format_program
 from .workers import Broken, Hung, UserNamespace
 
 # The kernel rounds the expiry of its caches up to a clock tick.
@@ -37,7 +38,7 @@ class Report:
         return [step for step, _ in self.history]
 
     def lines(self) -> list[str]:
-        return listing(self.setup, self.history) + (self.difference.details if self.difference else [])
+        return format_program(self.setup, self.history) + (self.difference.details if self.difference else [])
 
 
 def compare(what: str, where: str, expected: object, actual: object) -> None:

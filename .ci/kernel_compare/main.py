@@ -16,8 +16,9 @@ from . import linux
 from .cluster import Cluster
 from .execution import Bench, Report
 from .generation import Generator, choose_setup
-from .program import MODES, VIEWS, Setup
+from .program import MODES, VIEWS, Setup, Step
 from .shrinking import shrink
+from .text import parse_program
 from .workers import Broken
 
 DESCRIPTION = """Runs the same random programs on two mounts of one cluster and on a local directory, and compares the results.
@@ -25,6 +26,13 @@ Needs root and FUSE. See docs/internals/testing/kernel-comparison.md."""
 # The local file system must support ACLs, file handles, ID mappings and overlays.
 LOCAL_FILE_SYSTEM = "ext4"
 FIRST_KERNEL_WITH_ID_MAPPINGS = (6, 12)
+
+
+def read_program(path: str) -> tuple[Setup, list[Step]]:
+    try:
+        return parse_program(Path(path).read_text())
+    except (OSError, ValueError) as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -37,6 +45,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--no-shrink", action="store_true", help="print failing programs in full")
     parser.add_argument("--mode", choices=[mode.name for mode in MODES], action="append", help="only seeds with this mode; repeatable")
     parser.add_argument("--view", choices=[view.name for view in VIEWS], action="append", help="only seeds with this view; repeatable")
+    parser.add_argument("--replay", metavar="FILE", type=read_program, help="run a printed program instead of random ones")
     parser.add_argument("--verbose", action="store_true", help="also print the programs that pass, and how often each call failed")
     arguments = parser.parse_args()
     if arguments.programs is None and arguments.minutes is None:
@@ -98,6 +107,13 @@ def show(title: str, lines: list[str]) -> None:
     print(title, *lines, sep="\n    ", flush=True)
 
 
+def replay(bench: Bench, setup: Setup, steps: list[Step]) -> bool:
+    report = bench.execute(setup, lambda _: steps)
+    verdict = f"fails: {report.difference.kind}" if report.difference else "passes"
+    show(f"the program {verdict}; {len(report.history)} of its {len(steps)} steps have run", report.lines())
+    return not report.difference
+
+
 def run_programs(bench: Bench, arguments: argparse.Namespace) -> bool:
     """Returns whether all programs have passed."""
     start = time.monotonic()
@@ -115,8 +131,8 @@ def run_programs(bench: Bench, arguments: argparse.Namespace) -> bool:
             if len(failures[kind]) == 1:
                 print(f"seed {seed} fails after {time.monotonic() - start:.0f} s: {kind}", flush=True)
                 shrunk = report if arguments.no_shrink else shrink(bench, report)
-                replay = shlex.join([sys.argv[0], str(arguments.binaries), "--seed", str(seed), "--programs", "1"])
-                show(f"  {len(shrunk.history)} of its {len(report.history)} steps, with the local results:", [*shrunk.lines(), f"replay: {replay}"])
+                command = shlex.join([sys.argv[0], str(arguments.binaries), "--seed", str(seed), "--programs", "1"])
+                show(f"  {len(shrunk.history)} of its {len(report.history)} steps, with the local results:", [*shrunk.lines(), f"replay: {command}"])
             if not arguments.keep_going:
                 break
         elif arguments.verbose:
@@ -142,7 +158,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     try:
         with started_bench(arguments.binaries.resolve()) as bench:
-            has_passed = run_programs(bench, arguments)
+            has_passed = replay(bench, *arguments.replay) if arguments.replay else run_programs(bench, arguments)
             bench.cluster.unmount_all()
     except Broken as error:
         print(f"failed: {error}")

@@ -1,7 +1,6 @@
-"""What a test program consists of, and how it is printed."""
+"""What a test program consists of."""
 
-from collections.abc import Iterable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 
 HOSTS = ("a", "b")
 # The first ID of each has a local account, so the cluster stores it by name. It stores the others by number.
@@ -76,10 +75,6 @@ class Process:
     # Whether it runs in the user namespace. With an ID mapping, such a process uses the mapped mount.
     in_namespace: bool = False
 
-    def __str__(self) -> str:
-        place = " in the user namespace" if self.in_namespace else ""
-        return f"host {self.host}, user {self.user}{place}, groups {','.join(map(str, self.groups))}, umask {self.umask:03o}"
-
 
 @dataclass(frozen=True)
 class Setup:
@@ -114,25 +109,6 @@ class Step:
     def has(self, flag: str) -> bool:
         return flag in self.flags.split("|")
 
-    def __str__(self) -> str:
-        words = [self.call]
-        for field in fields(self)[2:]:
-            value = getattr(self, field.name)
-            if value == field.default:
-                continue
-            match field.name:
-                case "path" | "new_path" | "flags" | "name":
-                    words.append(value)
-                case "slot":
-                    words.append(f"#{value}")
-                case "new_slot":
-                    words.append(f"as #{value}")
-                case "mode":
-                    words.append(f"mode={value:04o}")
-                case _:
-                    words.append(f"{field.name}={value}")
-        return " ".join(words)
-
 
 @dataclass(frozen=True)
 class Error:
@@ -146,15 +122,3 @@ class Error:
 
 def other_host(host: str) -> str:
     return HOSTS[1 - HOSTS.index(host)]
-
-
-def listing(setup: Setup, history: Iterable[tuple[Step, object]]) -> list[str]:
-    """Formats steps with their results on the local file system."""
-    lines = []
-    used = set()
-    for step, result in history:
-        used.add(step.process)
-        outcome = "" if result is None else f"  -> {str(result)[:160]}"
-        lines.append(f"{setup.processes[step.process].host}{step.process}: {step}{outcome}")
-    processes = [f"process {setup.processes[index].host}{index}: {setup.processes[index]}" for index in sorted(used)]
-    return [f"mode {setup.mode.name} (-o {setup.mode.options or 'defaults'}), view {setup.view.name}", *processes, *lines]
