@@ -50,9 +50,12 @@ def isolate_mounts() -> None:
 
 
 def refresh_attributes(file: str | int, follow: bool = True) -> None:
+    """Takes the place of waiting for the attribute cache to expire."""
     flags = AT_STATX_FORCE_SYNC | (0 if follow else AT_SYMLINK_NOFOLLOW)
     where = (file, "", flags | AT_EMPTY_PATH) if isinstance(file, int) else (AT_FDCWD, file, flags)
-    call("statx", *where, STATX_BASIC_STATS, ctypes.create_string_buffer(256))
+    # A mount does not see the flag, and may serve one request from its own cache, within the time that the manual allows.
+    for _ in range(2):
+        call("statx", *where, STATX_BASIC_STATS, ctypes.create_string_buffer(256))
 
 
 def evict(mount_point: str) -> None:
