@@ -32,8 +32,12 @@ ALLOWED = (
         omits=lambda _, at, file: at.step.call in OPENS and file.kind == "c",
     ),
     Allowance(
-        "Permissions", "A new owner may be rejected, or get ESTALE, until the cache expires.",
-        retries=lambda at, file, error: "owner" in file.caches[at.process.host].outdated and error.name in ("EPERM", "EACCES", "ESTALE"),
+        "Permissions", "Cached permissions are checked as well as current ones, so a new right may wait until the cache expires.",
+        retries=lambda at, file, error: "permissions" in file.caches[at.process.host].outdated and error.name in ("EPERM", "EACCES"),
+    ),
+    Allowance(
+        "Permissions", "Changing attributes through a descriptor can give ESTALE after another machine has changed the owner.",
+        retries=lambda at, file, error: "owner" in file.caches[at.process.host].outdated and at.descriptor and error.name == "ESTALE",
     ),
     Allowance(
         "Permissions", "chown keeps the set-ID bits of a file that root owns and that has no name.",
