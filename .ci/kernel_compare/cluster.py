@@ -9,19 +9,26 @@ from contextlib import suppress
 from pathlib import Path
 
 from . import linux
-from .program import HOSTS, Mode
+from .program import GROUPS, HOSTS, Mode
 from .workers import DEADLINE, Broken, Worker
+
+# Root cannot enter another user's private mounts, so it has a third one next to them.
+ROOT_HOST = "c"
+# With these, the mount depends on neither fusermount3 nor the mode of /dev/fuse. They give it nothing in the cluster.
+MOUNT_CAPABILITIES = "+sys_admin,+dac_override"
 
 
 class Daemon:
-    def __init__(self, log: Path, *arguments: str | Path) -> None:
+    def __init__(self, log: Path, *arguments: str | Path, user: int = 0) -> None:
         self.log = log
+        identity = [f"--reuid={user}", f"--regid={GROUPS[0]}", "--clear-groups"]
+        capabilities = [f"--{kind}-caps={MOUNT_CAPABILITIES}" for kind in ("inh", "ambient")]
         # The caller's settings must not lead to another cluster, and rescue directories must not outlast the test.
         environment = {"PATH": os.environ["PATH"], "HOME": str(log.parent)}
         with log.open("ab") as output:
             # In a session of its own, the process does not receive Ctrl-C, so the cleanup decides the order of shutdown.
             self.process = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "KILL", *arguments],
+                ["setpriv", *(identity + capabilities if user else []), "--pdeathsig", "KILL", *arguments],
                 stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd="/", env=environment, start_new_session=True,
             )
 
@@ -55,8 +62,9 @@ class Daemon:
 class Host:
     """A directory in which programs run, with a process of root that prepares and inspects them."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, is_local: bool = False) -> None:
         self.directory = directory
+        self.is_local = is_local
         self.administrator = Worker(lambda: os.chdir("/"))
 
 
@@ -80,8 +88,8 @@ class Cluster:
 
         daemon.await_start(find_address)
 
-    def client(self, name: str, *arguments: str | Path) -> Daemon:
-        return Daemon(self.root / f"{name}.log", self.cairn, "--master", self.address, *arguments)
+    def client(self, name: str, *arguments: str | Path, user: int = 0) -> Daemon:
+        return Daemon(self.root / f"{name}.log", self.cairn, "--master", self.address, *arguments, user=user)
 
     def hosts(self, mode: Mode) -> dict[str, Host]:
         """Mounts on first use. Each pair has its own directory, so that no other pair recalls its delegations."""
@@ -89,13 +97,18 @@ class Cluster:
             self.started += 1
             name = f"{mode.name}-{self.started}"
             self.client("mkdir", "mkdir", f"/{name}").await_success()
-            self.mounts[mode] = {host: self.mount(mode, f"/{name}", self.root / f"{name}-{host}") for host in HOSTS}
+            self.mounts[mode] = {}
+            for host in HOSTS:
+                self.mounts[mode][host] = self.mount(name, host, mode.options, mode.user)
+            if mode.user:
+                self.mounts[mode][ROOT_HOST] = self.mount(name, ROOT_HOST, "", 0)
         return self.mounts[mode]
 
-    def mount(self, mode: Mode, path: str, point: Path) -> Host:
+    def mount(self, name: str, host: str, options: str, user: int) -> Host:
+        point = self.root / f"{name}-{host}"
         point.mkdir()
-        options = ("-o", mode.options) if mode.options else ()
-        self.daemons[point] = self.client(point.name, "mount", "--foreground", "--path", path, *options, point)
+        arguments = ("-o", options) if options else ()
+        self.daemons[point] = self.client(point.name, "mount", "--foreground", "--path", f"/{name}", *arguments, point, user=user)
         self.daemons[point].await_start(lambda: f"/{point.name} " in Path("/proc/self/mountinfo").read_text())
         return Host(point)
 
@@ -105,9 +118,9 @@ class Cluster:
 
     def unmount_all(self) -> None:
         """Fails if a mount reports a loss, or cannot store what it has accepted."""
-        for hosts in self.mounts.values():
-            for host in hosts.values():
-                self.client("umount", "umount", host.directory).await_success()
+        for mode, hosts in self.mounts.items():
+            for name, host in hosts.items():
+                self.client("umount", "umount", host.directory, user=mode.user if name in HOSTS else 0).await_success()
                 self.daemons[host.directory].await_success()
 
     def abort(self, mode: Mode) -> None:

@@ -7,11 +7,8 @@ docs/reference/posix-compatibility.md. Whatever they do not require, programs le
 import os
 from dataclasses import dataclass
 
-from .program import Error, Step, other_host
-from .state import Descriptor, File, LockedByte, Mapping, Operands, State
-
-# Programs lock ranges within this many bytes, or up to infinity.
-LOCK_BYTES = 6
+from .program import RECORD_BYTES, RECORDS, Error, Step, other_host
+from .state import WHOLE_FILE, Descriptor, File, Mapping, Operands, State
 
 OPENS = {"open", "reopen", "open_by_handle"}
 READS = {"read", "read_sparse", "size", "load"}
@@ -36,6 +33,27 @@ class Need:
 
 def is_write(step: Step) -> bool:
     return step.call in WRITES or step.has("TRUNC")
+
+
+def records(step: Step) -> set[int]:
+    if step.name == "flock":
+        return {WHOLE_FILE}
+    start = step.offset or 0
+    return set(range(start // RECORD_BYTES, (start + step.length - 1) // RECORD_BYTES + 1 if step.length else RECORDS + 1))
+
+
+def exclusive_records(descriptor: Descriptor) -> set[int]:
+    locks = [descriptor.file.locks.get(owner, {}) for owner in (descriptor, descriptor.opening.process)]
+    return {record for held in locks for record, is_exclusive in held.items() if is_exclusive and 0 <= record < RECORDS}
+
+
+def is_within_lock(operands: Operands) -> bool:
+    """Returns whether the step accesses only existing bytes that its process has locked exclusively."""
+    step = operands.step
+    descriptor = operands.descriptor
+    if step.call not in ("read", "write", "load", "store") or not descriptor or descriptor.opening.has("APPEND"):
+        return False
+    return (step.offset or 0) + (step.length or 0) <= descriptor.file.status.st_size and records(step) <= exclusive_records(descriptor)
 
 
 def path_need(operands: Operands) -> Need | None:
@@ -70,6 +88,9 @@ def need(operands: Operands) -> Need | None:
     if not operands.file:
         return None
     file = operands.file
+    # The hosts can use different records at the same time, even in one page.
+    if is_within_lock(operands) and not file.caches[host].has_unseen_unlocked_write and not records(step) & file.caches[host].unseen_records:
+        return None
     if (is_write(step) or step.call in READS | ATTRIBUTE_CHANGES | ATTRIBUTE_READS) and file.caches[other_host(host)].unsent:
         return Need("send", file)
     # A store writes a whole page back, so the rest of the page must be current.
@@ -81,11 +102,6 @@ def need(operands: Operands) -> Need | None:
     if step.call == "munmap" and operands.mapping in file.caches[host].unsent and operands.descriptor and not operands.descriptor.is_open:
         return Need("msync", file)
     return None
-
-
-def locked_bytes(step: Step) -> set[LockedByte]:
-    start = step.offset or 0
-    return {(step.name == "flock", byte) for byte in range(start, start + step.length if step.length else LOCK_BYTES + 1)}
 
 
 class Effects:
@@ -162,7 +178,14 @@ class Effects:
             elif step.has("TRUNC"):
                 self.write(file, descriptor)
         if file:
-            file.caches[self.host].outdated.discard("data")
+            self.refresh_data(file)
+
+    def refresh_data(self, file: File) -> None:
+        cache = file.caches[self.host]
+        cache.outdated.discard("data")
+        if not file.caches[self.other].unsent:
+            cache.unseen_records.clear()
+            cache.has_unseen_unlocked_write = False
 
     def use(self, file: File) -> None:
         step = self.step
@@ -196,6 +219,10 @@ class Effects:
         cache = file.caches[self.host]
         cache.released.clear()
         self.outdate(file, "data", "attributes")
+        if is_within_lock(self.operands):
+            file.caches[self.other].unseen_records |= records(self.step)
+        else:
+            file.caches[self.other].has_unseen_unlocked_write = True
         file.was_stored_through_mapping |= isinstance(writer, Mapping)
         if writer and writer not in cache.unsent:
             is_durable = self.step.call == "write" and (self.state.setup.mode.has("sync") or writer.opening.has("SYNC"))
@@ -242,20 +269,21 @@ class Effects:
             self.release(descriptor.file, descriptor.file.locks.pop(descriptor, {}))
             os.close(descriptor.local)
 
-    def release(self, file: File, locks: dict[LockedByte, bool]) -> None:
-        file.caches[self.host].released.update(byte for byte, is_exclusive in locks.items() if is_exclusive)
+    def release(self, file: File, locks: dict[int, bool]) -> None:
+        file.caches[self.host].released.update(record for record, is_exclusive in locks.items() if is_exclusive)
 
     def lock(self, file: File, owner: int | Descriptor) -> None:
         held = file.locks.setdefault(owner, {})
-        affected = locked_bytes(self.step)
+        affected = records(self.step)
         if not self.step.has("EX"):
-            self.release(file, {byte: held.pop(byte) for byte in affected if byte in held})
+            self.release(file, {record: held.pop(record) for record in affected if record in held})
         if self.step.has("UN"):
             return
         held.update(dict.fromkeys(affected, self.step.has("EX")))
+        file.caches[self.host].unseen_records -= affected
         writer = file.caches[self.other]
         if writer.released & affected:
             if writer.unsent and self.state.setup.mode.cache_seconds:
                 file.caches[self.host].outdated.add("attributes")
             writer.unsent.clear()
-            file.caches[self.host].outdated.discard("data")
+            self.refresh_data(file)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from . import allowed, consistency
-from .cluster import Cluster, Host
+from .cluster import ROOT_HOST, Cluster, Host
 from .program import HOSTS, Error, Setup, Step
 from .side import Side
 from .state import Operands, State
@@ -63,6 +63,9 @@ def is_defined(state: State, operands: Operands) -> bool:
     if step.call in ("load", "store") and operands.file:
         # What a mapping holds beyond the end of the file is unspecified.
         return (step.offset or 0) + (step.length or 0) <= operands.file.status.st_size
+    if step.call == "read_sparse" and operands.descriptor and operands.descriptor.opening.has("WRONLY"):
+        # Whether it gets as far as a read depends on the holes.
+        return False
     return not allowed.is_omitted(state, operands)
 
 
@@ -124,7 +127,7 @@ class Execution:
         self.finish_processes()
         files = self.state.tree()
         has_overlay = bool(self.setup.view.lower and self.local.holders)
-        for host in HOSTS:
+        for host in self.mounted.inspectors:
             if has_overlay and host != "a":
                 self.local.mount_overlay(host)
                 self.mounted.mount_overlay(host)
@@ -143,7 +146,7 @@ class Bench:
 
     def __init__(self, cluster: Cluster, local: Path) -> None:
         self.cluster = cluster
-        self.local = Host(local)
+        self.local = Host(local, is_local=True)
         self.namespace = UserNamespace()
         self.numbers = itertools.count()
         self.results: Counter[tuple[str, bool]] = Counter()
@@ -154,7 +157,7 @@ class Bench:
 
     def execute(self, setup: Setup, program: Callable[[State], Iterable[Step]]) -> Report:
         name = str(next(self.numbers))
-        local = Side(setup, dict.fromkeys(HOSTS, self.local), name, self.local.directory / f"{name}-local", self.namespace)
+        local = Side(setup, dict.fromkeys((*HOSTS, ROOT_HOST), self.local), name, self.local.directory / f"{name}-local", self.namespace)
         mounted = Side(setup, self.cluster.hosts(setup.mode), name, self.local.directory / f"{name}-mounted", self.namespace)
         execution = Execution(setup, local, mounted)
         report = execution.report
@@ -171,8 +174,6 @@ class Bench:
             local.remove()
             mounted.stop()
             self.cluster.check_running()
-            # Removal goes by name, and the other host may have changed any.
-            mounted.evict("a")
             mounted.remove()
         except Broken as error:
             lines = str(error).splitlines()

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from . import consistency
-from .consistency import LOCK_BYTES, Need
+from .consistency import Need, exclusive_records
 from .execution import is_defined
 from .program import (
     ACCESS_ACL,
@@ -19,6 +19,8 @@ from .program import (
     HOSTS,
     MAPPING_BYTES,
     MODES,
+    RECORD_BYTES,
+    RECORDS,
     USERS,
     VIEWS,
     Process,
@@ -35,6 +37,7 @@ TOPICS: dict[str, dict[str, float]] = {
     "data": {"write": 8, "read": 8, "truncate": 3, "fallocate": 3, "fsync": 1},
     "mappings": {"mapped_access": 8, "unmap": 1},
     "locks": {"transaction": 8, "lock": 4},
+    "records": {"use_record": 12},
     "names": {"rename": 7, "link": 3, "remove": 4, "mkdir": 3, "symlink": 1, "mknod": 0.4, "tmpfile": 1},
     "directories": {"list_directory": 4, "chdir": 1, "mkdir": 2},
     "modes": {"chmod": 8, "chown": 6, "access": 3},
@@ -43,7 +46,6 @@ TOPICS: dict[str, dict[str, float]] = {
     "handles": {"handle": 4, "evict": 1},
 }
 MAX_DESCRIPTORS = 4  # of one process
-MAX_SYNCHRONIZATIONS = 12  # before one step
 MAX_WAITS = 2
 OFFSETS = (0, 0, 0, 1, 100, 4000, 4096, 5000, 8192, 12_288, 20_000)
 LENGTHS = (1, 10, 100, 100, 4096, 5000, 8192, 16_384)
@@ -57,15 +59,16 @@ def choose_setup(seed: int) -> Setup:
     rng = random.Random(f"setup {seed}")
     mode = rng.choices(MODES, [mode.weight for mode in MODES])[0]
     is_shared = mode.has("allow_other")
-    views = [view for view in VIEWS if (is_shared or view is VIEWS[0]) and (mode.has("idmap") or not view.has_id_mapping)]
+    views = [view for view in VIEWS if mode.has("idmap") or not view.has_id_mapping] if is_shared else [VIEWS[0]]
     view = rng.choices(views, [view.weight for view in views])[0]
     # A write-back mount keeps its delegations only while the other host stays away.
     is_alone = view.lower or rng.random() < (0.4 if mode.has("writeback") else 0.1)
     hosts = ("a", "a") if is_alone else HOSTS
-    processes = [Process(host, in_namespace=view.has_namespace) for host in hosts]
+    mounter_groups = GROUPS[:2] if mode.user else (0,)
+    processes = [Process(host, mode.user, mounter_groups, in_namespace=view.has_namespace) for host in hosts]
     for index in range(rng.randint(3, 6)):
-        user = rng.choice(USERS) if is_shared and index > 0 and rng.random() < 0.85 else 0
-        groups = tuple(rng.sample(GROUPS, rng.randint(1, 2))) if user else (0,)
+        user = rng.choice(USERS) if is_shared and index > 0 and rng.random() < 0.85 else mode.user
+        groups = tuple(rng.sample(GROUPS, rng.randint(1, 2))) if is_shared and user else mounter_groups
         in_namespace = view.has_namespace or (view.has_id_mapping and rng.random() < 0.8)
         processes.append(Process(hosts[(index + seed) % 2], user, groups, rng.choice((0, 0, 0, 0o002, 0o022, 0o027, 0o077)), in_namespace))
     return Setup(mode, view, tuple(processes))
@@ -111,13 +114,15 @@ class Generator:
     def synchronized(self, step: Step) -> Steps:
         """Yields the step after what it needs, or gives up if no step can provide that."""
         pending = [step]
-        for _ in range(2 * MAX_SYNCHRONIZATIONS):
-            operands = self.state.operands(pending[-1]) if pending else None
+        tried = set()
+        while pending:
+            operands = self.state.operands(pending[-1])
             if not operands or not is_defined(self.state, operands):
                 return
             if not (need := consistency.need(operands)):
                 yield pending.pop()
-            elif remedy := self.remedy(pending[-1], need):
+            elif (remedy := self.remedy(pending[-1], need)) and (remedy, need) not in tried:
+                tried.add((remedy, need))
                 pending.append(remedy)
             else:
                 return
@@ -221,17 +226,21 @@ class Generator:
         step = self.step("lock", slot=slot, name=name, flags=kind + ("|WAIT" if kind != "UN" and self.chance(0.3) else ""))
         if name == "flock" or self.chance(0.4):
             return step
-        return replace(step, offset=self.rng.randrange(LOCK_BYTES - 2), length=self.rng.randrange(4))
+        return replace(step, offset=RECORD_BYTES * self.rng.randrange(RECORDS - 2), length=RECORD_BYTES * self.rng.randrange(4))
+
+    def mapping(self, descriptor: Descriptor) -> tuple[list[Step], int | None]:
+        """A mapping of the descriptor, and the step that creates it if there is none yet."""
+        for slot, mapping in self.state.mappings.items():
+            if mapping.descriptor is descriptor:
+                return [], slot
+        step = self.step("mmap", slot=descriptor.opening.new_slot, new_slot=next(self.slots))
+        return [replace(step, flags="READ" if descriptor.opening.has("RDONLY") else "WRITE")], step.new_slot
 
     def access_mapping(self, slot: int | None) -> Steps:
-        descriptor = self.state.descriptors.get(slot)
-        if not descriptor:
-            return
-        mapping = next((number for number, each in self.state.mappings.items() if each.descriptor is descriptor), None)
-        if mapping is None:
-            mapping = next(self.slots)
-            yield self.step("mmap", slot=slot, new_slot=mapping, flags="READ" if descriptor.opening.has("RDONLY") else "WRITE")
-        yield from self.load_or_store(mapping)
+        if descriptor := self.state.descriptors.get(slot):
+            steps, mapping = self.mapping(descriptor)
+            yield from steps
+            yield from self.load_or_store(mapping)
 
     def load_or_store(self, slot: int | None) -> Steps:
         if not (mapping := self.state.mappings.get(slot)):
@@ -331,6 +340,30 @@ class Generator:
             else:
                 yield self.write_step(slot) if self.chance(0.5) else self.step("read", slot=slot, length=MAPPING_BYTES)
         yield self.step("close", slot=slot) if self.chance(0.1) else replace(lock, flags="UN" if self.chance(0.95) else "SH")
+
+    def use_record(self) -> Steps:
+        """Often keeps the record locked, so that other processes use its neighbors meanwhile."""
+        steps, slot = self.descriptor("RDONLY", "WRONLY", "APPEND")
+        yield from steps
+        if not (descriptor := self.state.descriptors.get(slot)):
+            return
+        if os.fstat(descriptor.local).st_size < RECORDS * RECORD_BYTES:
+            yield self.step("truncate", slot=slot, length=RECORDS * RECORD_BYTES)
+        held = sorted(exclusive_records(descriptor))
+        start = RECORD_BYTES * self.rng.choice(held or range(RECORDS))
+        name = "ofd" if self.lock_interface == "ofd" else "posix"
+        lock = self.step("lock", slot=slot, flags="EX", offset=start, length=RECORD_BYTES, name=name)
+        if not held:
+            yield lock
+        is_mapped = self.chance(0.6)
+        steps, target = self.mapping(descriptor) if is_mapped else ([], slot)
+        yield from steps
+        if self.chance(0.6):
+            yield self.step("load" if is_mapped else "read", slot=target, offset=start, length=RECORD_BYTES)
+        extent: dict[str, Any] = {"offset": start + self.rng.choice((0, 1, 700)), "length": self.rng.choice((1, 100, 800))}
+        yield self.step("store" if is_mapped else "write", slot=target, value=next(self.letters), **extent)
+        if self.chance(0.5):
+            yield replace(lock, flags="UN")
 
     def mkdir(self) -> Steps:
         yield self.step("mkdir", self.new_path("d"), mode=self.file_mode(is_directory=True))

@@ -68,6 +68,7 @@ def evict(mount_point: str) -> None:
 
 
 def id_mapped_mount(path: str, namespace: int) -> int:
+    """Returns a descriptor of a mount that is attached nowhere."""
     tree = call("syscall", SYS_OPEN_TREE, AT_FDCWD, path, OPEN_TREE_CLONE)
     attributes = struct.pack("4Q", MOUNT_ATTR_IDMAP, 0, 0, namespace)
     call("syscall", SYS_MOUNT_SETATTR, tree, "", AT_EMPTY_PATH, attributes, len(attributes))

@@ -9,6 +9,9 @@ GROUPS = (2, 61011, 61012)
 # Where the IDs of the user namespace begin on the machine.
 NAMESPACE_BASE = 100_000
 MAPPING_BYTES = 32 << 10
+# Programs lock whole records, which share pages. A lock of length 0 also covers one further record, which stands for the rest.
+RECORD_BYTES = 1500
+RECORDS = 6
 ACCESS_ACL = "system.posix_acl_access"
 DEFAULT_ACL = "system.posix_acl_default"
 CAPABILITY = "security.capability"
@@ -16,11 +19,13 @@ CAPABILITY = "security.capability"
 
 @dataclass(frozen=True)
 class Mode:
-    """The options with which both hosts mount."""
+    """How both hosts mount."""
 
     name: str
     options: str
     weight: int = 1
+    # The user that mounts. Every process of a private mount runs as that user.
+    user: int = 0
 
     def has(self, option: str) -> bool:
         return option in self.options.split(",")
@@ -34,7 +39,9 @@ MODES = (
     Mode("default", "", 2),
     Mode("sync", "sync"),
     Mode("writeback", "writeback"),
-    Mode("cached", "actimeo=3600,trash"),
+    Mode("cached", "actimeo=3600,trash,noexec"),
+    Mode("user", "", 2, user=USERS[0]),
+    Mode("user-writeback", "writeback", user=USERS[0]),
     Mode("shared", "allow_other,idmap", 4),
     Mode("shared-sync", "allow_other,noidmap,sync"),
     Mode("shared-writeback", "allow_other,idmap,writeback", 2),
@@ -80,7 +87,8 @@ class Process:
 class Setup:
     mode: Mode
     view: View
-    # The first two are root on each host. They only synchronize, so their `close` ends no lock.
+    # The first two belong to the user that has mounted, one on each host. They only synchronize, so their `close`
+    # ends no lock.
     processes: tuple[Process, ...]
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from . import calls, linux
 from .calls import Attributes, Calls
-from .cluster import Host
-from .program import GROUPS, NAMESPACE_BASE, USERS, Setup, Step
+from .cluster import ROOT_HOST, Host
+from .program import GROUPS, HOSTS, NAMESPACE_BASE, USERS, Process, Setup, Step
 from .workers import UserNamespace, Worker, become
 
 
@@ -44,6 +44,8 @@ class Side:
         self.name = name
         self.scratch = scratch
         self.namespace = namespace
+        # The hosts on which root prepares and reads the tree.
+        self.inspectors = (ROOT_HOST,) if setup.mode.user else HOSTS
         self.workers: dict[int, Worker] = {}
         # For each host, the process whose working directory is the ID-mapped mount or the overlay.
         self.holders: dict[str, Worker] = {}
@@ -55,7 +57,7 @@ class Side:
     def create(self) -> None:
         names = ("lower", "upper", "work", "merged") if self.setup.view.lower else ("top",)
         base = NAMESPACE_BASE if self.setup.view.has_namespace else 0
-        self.hosts["a"].administrator.call(create_directories, [self.directory("a", name) for name in names], base)
+        self.hosts[self.inspectors[0]].administrator.call(create_directories, [self.directory(self.inspectors[0], name) for name in names], base)
 
     def top(self, host: str) -> str:
         """Where the program's paths begin. Until an overlay is mounted, programs fill its lower layer."""
@@ -63,10 +65,13 @@ class Side:
             return str(self.directory(host, "top"))
         return self.holders[host].directory if host in self.holders else str(self.directory(host, "lower"))
 
-    def mapped_top(self, host: str) -> str:
-        if host not in self.holders:
-            self.holders[host] = Worker(lambda: os.fchdir(linux.id_mapped_mount(self.top(host), self.namespace.open())))
-        return self.holders[host].directory
+    def start_directory(self, process: Process) -> str:
+        top = self.top(process.host)
+        if not (self.setup.view.has_id_mapping and process.in_namespace):
+            return top
+        if process.host not in self.holders:
+            self.holders[process.host] = Worker(lambda: os.fchdir(linux.id_mapped_mount(top, self.namespace.open())))
+        return self.holders[process.host].directory
 
     def mount_overlay(self, host: str) -> None:
         """Ends all processes first, because the layers may be in use on only one host at a time."""
@@ -87,10 +92,14 @@ class Side:
     def worker(self, index: int) -> Worker:
         if index not in self.workers:
             process = self.setup.processes[index]
-            is_mapped = self.setup.view.has_id_mapping and process.in_namespace
-            top = self.mapped_top(process.host) if is_mapped else self.top(process.host)
+            top = self.start_directory(process)
 
             def prepare() -> None:
+                # A private mount rejects root, and only root can follow a path to another user's working directory.
+                if self.setup.mode.user:
+                    become(process)
+                    os.chdir(top)
+                    return
                 os.chdir(top)
                 if process.in_namespace:
                     self.namespace.enter()
@@ -107,7 +116,8 @@ class Side:
         return f"/proc/{worker.pid}/fd/{worker.call(descriptor_of, slot)}"
 
     def evict(self, host: str) -> None:
-        self.hosts[host].administrator.call(evict, self.hosts[host].directory)
+        if not self.hosts[host].is_local:
+            self.hosts[host].administrator.call(evict, self.hosts[host].directory)
 
     def finish_processes(self) -> list[object]:
         """Returns the errors of their last calls."""
@@ -128,6 +138,9 @@ class Side:
 
     def remove(self) -> None:
         self.stop()
-        self.hosts["a"].administrator.call(remove_tree, self.hosts["a"].directory / self.name)
+        host = self.hosts[self.inspectors[0]]
+        # Removal goes by name, and another host may have changed any.
+        self.evict(self.inspectors[0])
+        host.administrator.call(remove_tree, host.directory / self.name)
         if self.scratch.exists():
             shutil.rmtree(self.scratch)

@@ -14,8 +14,8 @@ MAX_SYMLINKS = 40
 # The calls that act on a symbolic link itself.
 NOT_FOLLOWING = {"mkdir", "mknod", "symlink", "readlink", "link", "rename", "unlink", "rmdir", "stat", "refresh"}
 
-# One byte of one kind of lock. `flock` does not conflict with the other two interfaces.
-LockedByte = tuple[bool, int]
+# What `flock` locks, in place of a record's number. It does not conflict with record locks.
+WHOLE_FILE = -1
 
 
 @dataclass
@@ -33,15 +33,18 @@ class Cache:
     creator: "Descriptor | None" = None
     has_deferred: bool = False
     # The exclusive locks that this host has released since its last write.
-    released: set[LockedByte] = field(default_factory=set)
+    released: set[int] = field(default_factory=set)
+    # The records that the other host has written under their locks, and whether it has written without such a lock.
+    unseen_records: set[int] = field(default_factory=set)
+    has_unseen_unlocked_write: bool = False
 
 
 @dataclass(eq=False)
 class File:
     status: os.stat_result
     caches: dict[str, Cache] = field(default_factory=lambda: {host: Cache() for host in HOSTS})
-    # The locks of each process number or descriptor. True if exclusive.
-    locks: dict["int | Descriptor", dict[LockedByte, bool]] = field(default_factory=dict)
+    # The locked records of each process number or descriptor. True if exclusive.
+    locks: dict["int | Descriptor", dict[int, bool]] = field(default_factory=dict)
     was_stored_through_mapping: bool = False
 
     @property
