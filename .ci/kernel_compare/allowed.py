@@ -1,10 +1,12 @@
 """The table of allowed differences. A row needs a statement in the manual; anything else is a fault."""
 
+import os
+import stat
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from .consistency import OPENS
-from .program import CAPABILITY, Error
+from .program import CAPABILITY, XATTRS, Error, Step
 from .state import Descriptor, File, Operands, State
 
 
@@ -19,6 +21,15 @@ class Allowance:
     ignores: Callable[[File, Descriptor | None], set[str] | None] = lambda *_: None
     # Whether the mount may return this error until the file's attributes are refreshed. The step is then repeated.
     retries: Callable[[Operands, File, Error], object] = lambda *_: False
+    # Whether the row applies only to a mount without root's identity.
+    without_root: bool = False
+
+
+def denies_owner(step: Step, permissions: int) -> bool:
+    """Returns whether the step sets a mode or an ACL in which the owner lacks one of these permissions."""
+    if step.call == "setxattr" and step.value.startswith("u::"):
+        return int(step.value[3]) & permissions != permissions
+    return step.call in ("chmod", "mkdir") and (step.mode or 0) >> 6 & permissions != permissions
 
 
 # Access times and block counts ("stat and timestamps", "Sparse files and fallocate") are never read.
@@ -42,6 +53,18 @@ ALLOWED = (
     Allowance(
         "Permissions", "chown keeps the set-ID bits of a file that root owns and that has no name.",
         omits=lambda _, at, file: at.step.call == "chown" and file.owner == 0 and file.status.st_nlink == 0,
+    ),
+    Allowance(
+        "Permissions", "Where the master decides, a process needs search permission on every directory above the one that it works in.",
+        omits=lambda _, at, file: file.kind == "d" and denies_owner(at.step, os.X_OK), without_root=True,
+    ),
+    Allowance(
+        "Permissions", "If another machine removes a permission soon after open, read and write fail with EIO.",
+        omits=lambda state, at, file: denies_owner(at.step, os.R_OK | os.W_OK) and state.hosts_using(file) - {at.process.host}, without_root=True,
+    ),
+    Allowance(
+        "Permissions", "The mount shows no extended attributes of a file that the caller may not read, other than ACLs.",
+        ignores=lambda file, _: None if file.status.st_mode & stat.S_IRUSR else set(XATTRS), without_root=True,
     ),
     Allowance(
         "Names and directories", "Pipes connect only processes on the same machine.",
@@ -77,16 +100,22 @@ ALLOWED = (
 )
 
 
+def rows(state: State) -> list[Allowance]:
+    return [row for row in ALLOWED if state.setup.mode.user or not row.without_root]
+
+
 def is_omitted(state: State, operands: Operands) -> bool:
-    return operands.file is not None and any(row.omits(state, operands, operands.file) for row in ALLOWED)
+    """A step whose file does not exist is judged by the directory."""
+    file = operands.file or next((walk.entries[-1][0] for walk in operands.walks), None)
+    return file is not None and any(row.omits(state, operands, file) for row in rows(state))
 
 
-def may_retry(operands: Operands, error: Error) -> bool:
-    return any(row.retries(operands, file, error) for row in ALLOWED for file in operands.files)
+def may_retry(state: State, operands: Operands, error: Error) -> bool:
+    return any(row.retries(operands, file, error) for row in rows(state) for file in operands.files)
 
 
-def comparable(result: object, file: File | None, listing: Descriptor | None = None) -> object:
+def comparable(state: State, result: object, file: File | None, listing: Descriptor | None = None) -> object:
     if not isinstance(result, dict) or not file:
         return result
-    ignored = {key for row in ALLOWED for key in row.ignores(file, listing) or ()}
+    ignored = {key for row in rows(state) for key in row.ignores(file, listing) or ()}
     return {key: value for key, value in result.items() if key not in ignored}

@@ -105,11 +105,11 @@ class Execution:
         expected = self.local.run(immediate)
         self.report.history[-1] = (step, expected)
         actual = self.mounted.run(immediate if isinstance(expected, Error) else step)
-        if actual != expected and isinstance(actual, Error) and allowed.may_retry(operands, actual):
+        if actual != expected and isinstance(actual, Error) and allowed.may_retry(self.state, operands, actual):
             self.refresh(step)
             actual = self.mounted.run(step)
         listed = operands.descriptor if step.call == "finish_listing" else None
-        results = [allowed.comparable(result, operands.file, listed) for result in (expected, actual)]
+        results = [allowed.comparable(self.state, result, operands.file, listed) for result in (expected, actual)]
         compare(step.call, "the last step", *results)
         return expected
 
@@ -137,7 +137,7 @@ class Execution:
             actual = self.mounted.tree(host)
             compare("final listing", f"the final tree on host {host}", dict.fromkeys(expected, "exists"), dict.fromkeys(actual, "exists"))
             for path in expected:
-                results = [allowed.comparable(tree[path], files.get(path)) for tree in (expected, actual)]
+                results = [allowed.comparable(self.state, tree[path], files.get(path)) for tree in (expected, actual)]
                 compare("final tree", f"at the end, {path} on host {host}", *results)
 
 

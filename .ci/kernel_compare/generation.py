@@ -13,7 +13,6 @@ from .consistency import Need, exclusive_records
 from .execution import is_defined
 from .program import (
     ACCESS_ACL,
-    CAPABILITY,
     DEFAULT_ACL,
     GROUPS,
     HOSTS,
@@ -23,6 +22,7 @@ from .program import (
     RECORDS,
     USERS,
     VIEWS,
+    XATTRS,
     Process,
     Setup,
     Step,
@@ -431,7 +431,7 @@ class Generator:
         yield from self.on_file("removexattr", name=self.rng.choice((ACCESS_ACL, ACCESS_ACL, DEFAULT_ACL)))
 
     def xattr_name(self) -> str:
-        return self.rng.choice(("user.a", "user.a", "user.a", "user.b", "trusted.a", "security.a", CAPABILITY))
+        return self.rng.choices(XATTRS, (3, 1, 1, 1, 1))[0]
 
     def set_xattr(self) -> Steps:
         name = self.xattr_name()

@@ -15,6 +15,7 @@ RECORDS = 6
 ACCESS_ACL = "system.posix_acl_access"
 DEFAULT_ACL = "system.posix_acl_default"
 CAPABILITY = "security.capability"
+XATTRS = ("user.a", "user.b", "trusted.a", "security.a", CAPABILITY)
 
 
 @dataclass(frozen=True)
