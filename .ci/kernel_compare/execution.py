@@ -66,6 +66,9 @@ def is_defined(state: State, operands: Operands) -> bool:
     if step.call == "read_sparse" and operands.descriptor and operands.descriptor.opening.has("WRONLY"):
         # Whether it gets as far as a read depends on the holes.
         return False
+    if step.has("SEEK") and operands.file and not operands.file.status.st_nlink:
+        # No position is valid in a deleted directory, and the error depends on its value.
+        return False
     return not allowed.is_omitted(state, operands)
 
 

@@ -34,6 +34,7 @@ from .state import Descriptor, File, Mapping, State
 # because a fault often needs several steps of a few kinds on one file.
 TOPICS: dict[str, dict[str, float]] = {
     "files": {"create": 5, "open": 6, "close": 4, "read_file": 4, "append": 3, "stat": 4},
+    "caches": {"revisit": 8},
     "data": {"write": 8, "read": 8, "truncate": 3, "fallocate": 3, "fsync": 1},
     "mappings": {"mapped_access": 8, "unmap": 1},
     "locks": {"transaction": 8, "lock": 4},
@@ -45,6 +46,9 @@ TOPICS: dict[str, dict[str, float]] = {
     "attributes": {"utimes": 4, "set_xattr": 6, "remove_xattr": 2},
     "handles": {"handle": 4, "evict": 1},
 }
+# What `revisit` combines.
+USES = ("read_file", "read_file", "read_file", "append", "append", "access", "stat", "truncate", "utimes", "set_xattr", "chmod", "set_acl")
+CHANGES = ("chmod", "chmod", "chown", "set_acl", "set_acl", "remove_acl", "rename", "rename", "link", "remove", "append", "truncate")
 MAX_DESCRIPTORS = 4  # of one process
 MAX_WAITS = 2
 OFFSETS = (0, 0, 0, 1, 100, 4000, 4096, 5000, 8192, 12_288, 20_000)
@@ -88,6 +92,8 @@ class Generator:
         self.names = self.rng.choice((1, 2, 2, 3, 5))
         self.lock_interface = self.rng.choice(("posix", "ofd", "flock"))
         self.set_id_rate = self.rng.choice((0, 0.1, 0.6))
+        # The file to which `revisit` confines the other actions.
+        self.focus: File | None = None
         self.waits = MAX_WAITS if self.setup.mode.cache_seconds == 1 and self.chance(0.15) else 0
         self.weights: dict[str, float] = {}
         for topic, weights in TOPICS.items():
@@ -104,10 +110,14 @@ class Generator:
 
     def actions(self, weights: dict[str, float], count: int) -> Steps:
         for name in self.rng.choices(list(weights), list(weights.values()), k=count):
-            self.process = self.rng.choice(self.actors)
-            action: Callable[[], Steps] = getattr(self, name)
-            for step in action():
+            for step in self.act(self.rng.choice(self.actors), name):
                 yield from self.synchronized(step)
+
+    def act(self, process: int, *names: str) -> Steps:
+        for name in names:
+            self.process = process
+            action: Callable[[], Steps] = getattr(self, name)
+            yield from action()
 
     # Synchronization
 
@@ -167,6 +177,7 @@ class Generator:
         """Usually a path that exists, and its file."""
         tree = self.state.tree(self.process)
         paths = [path for path, file in tree.items() if file.kind in kinds and (path != "." or kinds == "d" or self.chance(0.1))]
+        paths = [path for path in paths if tree[path] is self.focus] or paths
         path = self.rng.choice(paths) if paths and self.chance(0.95) else self.new_path(kinds[0])
         links = [path for path, file in tree.items() if file.kind == "l"]
         if links and self.chance(0.1):
@@ -178,15 +189,15 @@ class Generator:
 
     def on_file(self, call: str, kinds: str = "-dlpsc", by_owner: float = 0.7, **arguments: Any) -> Steps:
         """Makes a call by path or by descriptor, often as a user that may."""
-        descriptors = self.own_descriptors(kinds)
+        descriptors = [each for each in self.own_descriptors(kinds) if self.focus in (None, each.file)]
         if descriptors and self.chance(0.25):
             yield self.step(call, slot=self.rng.choice(descriptors).opening.new_slot, **arguments)
             return
         path, file = self.existing(kinds)
-        if file and self.chance(by_owner):
+        if file and not self.focus and self.chance(by_owner):
             self.process = self.rng.choice([index for index in self.actors if self.setup.processes[index].user in (0, file.owner)])
         yield self.step(call, path, **arguments)
-        if call != "stat" and self.chance(0.2):
+        if call != "stat" and not self.focus and self.chance(0.2):
             yield self.step("stat", path)
 
     def file_mode(self, is_directory: bool = False) -> int:
@@ -253,6 +264,20 @@ class Generator:
             yield self.step("store", slot=slot, offset=offset, length=min(self.rng.choice(LENGTHS), size - offset), value=next(self.letters))
 
     # Actions
+
+    def revisit(self) -> Steps:
+        """Uses a file in the same way before and after another process changes it, because only then can a cache be wrong."""
+        self.focus = self.existing("-" if self.chance(0.8) else "d")[1]
+        if not self.focus:
+            return
+        user = self.process
+        use = self.rng.choice(USES)
+        changer = self.rng.choice([index for index in self.actors if self.setup.processes[index].user in (0, self.focus.owner)])
+        yield from self.act(user, use)
+        for _ in range(self.rng.randint(1, 3)):
+            yield from self.act(changer, *self.rng.choices(CHANGES, k=self.rng.randint(1, 3)))
+            yield from self.act(user, use)
+        self.focus = None
 
     def create(self) -> Steps:
         step, slot = self.opened(self.new_path("-"), "RDWR|CREAT" + self.rng.choice(("", "|EXCL", "|TRUNC")), self.file_mode())
