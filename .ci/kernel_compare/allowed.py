@@ -5,7 +5,7 @@ import stat
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .consistency import OPENS
+from .consistency import ATTRIBUTE_CHANGES, OPENS
 from .program import CAPABILITY, XATTRS, Error, Step
 from .state import Descriptor, File, Operands, State
 
@@ -43,16 +43,18 @@ ALLOWED = (
         omits=lambda _, at, file: at.step.call in OPENS and file.kind == "c",
     ),
     Allowance(
-        "Permissions", "Cached permissions are checked as well as current ones, so a new right may wait until the cache expires.",
-        retries=lambda at, file, error: "permissions" in file.caches[at.process.host].outdated and error.name in ("EPERM", "EACCES"),
+        "Permissions", "A new owner may be rejected until the cache expires.",
+        retries=lambda at, file, error: "owner" in file.caches[at.process.host].outdated and error.name in ("EPERM", "EACCES"),
     ),
     Allowance(
-        "Permissions", "Changing attributes through a descriptor can give ESTALE after another machine has changed the owner.",
-        retries=lambda at, file, error: "owner" in file.caches[at.process.host].outdated and at.descriptor and error.name == "ESTALE",
+        "Permissions", "Under an ID mapping, a call on a descriptor's attributes gets ESTALE if the cached permissions are outdated.",
+        retries=lambda at, file, error: (
+            "permissions" in file.caches[at.process.host].outdated and at.descriptor and at.is_id_mapped and error.name == "ESTALE"
+        ),
     ),
     Allowance(
-        "Permissions", "chown keeps the set-ID bits of a file that root owns and that has no name.",
-        omits=lambda _, at, file: at.step.call == "chown" and file.owner == 0 and file.status.st_nlink == 0,
+        "Permissions", "Any change of a file's data by a user other than root clears set-ID bits, so a store through a mapping does.",
+        ignores=lambda file, _: {"mode"} if file.was_stored_through_mapping and file.status.st_mode & 0o6000 else None, without_root=True,
     ),
     Allowance(
         "Permissions", "Where the master decides, a process needs search permission on every directory above the one that it works in.",
@@ -77,8 +79,14 @@ ALLOWED = (
         ),
     ),
     Allowance(
-        "readdir", "An entry that is created or deleted during a listing may or may not appear.",
+        "readdir", "An entry that is created or deleted during a listing may or may not appear. Before the first readdir, a rewind has no effect.",
         ignores=lambda _, listing: listing.changed_names if listing else None,
+    ),
+    Allowance(
+        "fsync, fdatasync and sync", "If another machine has changed the owner, a deferred change of attributes fails only when it is sent.",
+        omits=lambda _, at, file: (
+            at.step.call in ATTRIBUTE_CHANGES and file.caches[at.process.host].creator and "owner" in file.caches[at.process.host].outdated
+        ),
     ),
     Allowance(
         "mmap", "Mappings follow mmap(2), which leaves open when a store updates the modification time.",

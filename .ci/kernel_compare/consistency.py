@@ -56,18 +56,28 @@ def is_within_lock(operands: Operands) -> bool:
     return (step.offset or 0) + (step.length or 0) <= descriptor.file.status.st_size and records(step) <= exclusive_records(descriptor)
 
 
+def checked_kinds(step: Step, is_inner: bool) -> set[str]:
+    """The kinds of cached file whose names this `open` checks. For others, the kernel returns ENOTDIR or EISDIR without asking."""
+    if is_inner or step.has("DIRECTORY"):
+        return set("dl")
+    return set("-dl" if step.call == "reopen" or step.flags == "RDONLY" else "-l")
+
+
 def path_need(operands: Operands) -> Need | None:
     host = operands.process.host
     # The kernel decides from cached attributes whether O_TMPFILE has a directory, and what the file inherits.
     checks_path = operands.step.call in OPENS and not operands.step.has("TMPFILE")
     for walk in operands.walks:
-        for directory, name in walk.entries:
+        for position, (directory, name) in enumerate(walk.entries):
             cache = directory.caches[host]
             if "permissions" in cache.outdated and operands.step.call not in ("reopen", "refresh"):
                 return Need("attributes", directory)
-            if cache.outdated_names.get(name):
+            if (kinds := cache.outdated_names.get(name)) is None:
+                continue
+            # The opening of a special file uses cached names.
+            if kinds - set("-dl"):
                 return Need("expiry", directory)
-            if name in cache.outdated_names and not checks_path:
+            if not checks_path or kinds - checked_kinds(operands.step, position in walk.inner):
                 return Need("name", directory, name)
     return None
 
@@ -121,7 +131,7 @@ class Effects:
             for directory, name in self.operands.walks[0].entries:
                 directory.caches[self.host].outdated_names.pop(name, None)
         if step.call in ("start_listing", "finish_listing") and self.operands.descriptor:
-            self.operands.descriptor.changed_names = set() if step.call == "start_listing" else None
+            self.list_directory(self.operands.descriptor)
         if step.call == "lock" and step.name == "flock" and isinstance(result, Error) and file and self.operands.descriptor:
             # A conversion gives up the old lock first; see flock(2).
             file.locks.pop(self.operands.descriptor, None)
@@ -139,6 +149,12 @@ class Effects:
     def outdate(self, file: File, *what: str) -> None:
         is_cached = self.state.setup.mode.cache_seconds > 0
         file.caches[self.other].outdated.update(each for each in what if is_cached or each == "data")
+
+    def list_directory(self, descriptor: Descriptor) -> None:
+        descriptor.is_listing = self.step.call == "start_listing"
+        if descriptor.is_listing and descriptor.has_listed:
+            descriptor.changed_names.clear()
+        descriptor.has_listed = True
 
     def expire(self) -> None:
         for file in self.state.files.values():
@@ -158,10 +174,10 @@ class Effects:
             directory, name = walk.entries[-1]
             self.outdate(directory, "attributes")
             if self.state.setup.mode.cache_seconds:
-                names = directory.caches[self.other].outdated_names
-                names[name] = is_special or names.get(name, False)
+                kinds = directory.caches[self.other].outdated_names.setdefault(name, set())
+                kinds.update(walk.file.kind if walk.file else "", "p" if is_special else "")
             for descriptor in self.state.descriptors.values():
-                if descriptor.file is directory and descriptor.changed_names is not None:
+                if descriptor.file is directory:
                     descriptor.changed_names.add(name)
 
     def open(self) -> None:

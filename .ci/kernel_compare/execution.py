@@ -140,6 +140,9 @@ class Execution:
             actual = self.mounted.tree(host)
             compare("final listing", f"the final tree on host {host}", dict.fromkeys(expected, "exists"), dict.fromkeys(actual, "exists"))
             for path in expected:
+                if has_overlay:
+                    # An overlay's inode numbers depend on whether its layers share a file system, as only the local ones do.
+                    expected[path]["first name"] = actual[path]["first name"] = None
                 results = [allowed.comparable(self.state, tree[path], files.get(path)) for tree in (expected, actual)]
                 compare("final tree", f"at the end, {path} on host {host}", *results)
 

@@ -423,7 +423,7 @@ class Generator:
         else:
             step, slot = self.opened(self.existing("d")[0], "RDONLY|DIRECTORY")
             yield step
-        if slot in self.state.descriptors and self.state.descriptors[slot].changed_names is None:
+        if slot in self.state.descriptors and not self.state.descriptors[slot].is_listing:
             yield self.step("start_listing", slot=slot, length=self.rng.choice((32, 80, 4096)))
         if self.chance(0.7):
             yield self.step("finish_listing", slot=slot, length=self.rng.choice((32, 80, 4096)), flags=self.rng.choice(("", "SEEK")))

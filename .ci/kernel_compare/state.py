@@ -25,8 +25,8 @@ class Cache:
     # What the other host has changed since this one was last guaranteed to see it: "data", "attributes",
     # "permissions" or "owner".
     outdated: set[str] = field(default_factory=set)
-    # The same for the names in a directory. True if a special file was involved, which `open` does not check.
-    outdated_names: dict[str, bool] = field(default_factory=dict)
+    # The same for the names in a directory. Each has the kinds of file for which it may still be cached.
+    outdated_names: dict[str, set[str]] = field(default_factory=dict)
     # The descriptors and mappings whose writes may still be buffered.
     unsent: list["Descriptor | Mapping"] = field(default_factory=list)
     # The descriptor that created the file, while it is open, and whether attribute changes wait for it.
@@ -68,8 +68,10 @@ class Descriptor:
     # The test's own O_PATH descriptor of the local file, which also works once the file has no name.
     local: int
     is_open: bool = True
-    # The names that have changed since a listing began. None if there is no listing.
-    changed_names: set[str] | None = None
+    is_listing: bool = False
+    has_listed: bool = False
+    # The names that have changed since a listing began. The first one begins with `open`.
+    changed_names: set[str] = field(default_factory=set)
 
 
 @dataclass(eq=False)
@@ -84,6 +86,8 @@ class Walk:
 
     entries: list[tuple[File, str]]
     file: File | None
+    # The positions of the entries that further names follow.
+    inner: set[int]
 
 
 @dataclass
@@ -96,6 +100,7 @@ class Operands:
     file: File | None
     descriptor: Descriptor | None
     mapping: Mapping | None
+    is_id_mapped: bool
 
     @property
     def files(self) -> list[File]:
@@ -148,25 +153,28 @@ class State:
         file = self.record(os.stat(place))
         entries: list[tuple[File, str]] = []
         names = path.split("/")
+        inner: set[int] = set()
         symlinks = 0
         while names:
             name = names.pop(0)
             if file.kind != "d":
-                return Walk(entries, None)
+                return Walk(entries, None, inner)
+            if names:
+                inner.add(len(entries))
             entries.append((file, name))
             try:
                 status = os.lstat(f"{place}/{name}")
             except OSError:
-                return Walk(entries, None)
+                return Walk(entries, None, inner)
             if stat.S_ISLNK(status.st_mode) and (names or follow):
                 symlinks += 1
                 if symlinks > MAX_SYMLINKS:
-                    return Walk(entries, None)
+                    return Walk(entries, None, inner)
                 names[:0] = os.readlink(f"{place}/{name}").split("/")
             else:
                 place += f"/{name}"
                 file = self.record(status, is_new and not names)
-        return Walk(entries, file)
+        return Walk(entries, file, inner)
 
     def operands(self, step: Step) -> Operands | None:
         """Returns None if the step lacks its descriptor, mapping, handle or listing."""
@@ -177,7 +185,7 @@ class State:
         if descriptor:
             # A copy-up can change the inode number.
             descriptor.file = self.record(os.fstat(descriptor.local))
-            if step.call == "finish_listing" and descriptor.changed_names is None:
+            if step.call == "finish_listing" and not descriptor.is_listing:
                 return None
             file: File | None = descriptor.file
         elif step.slot in self.handles:
@@ -186,7 +194,8 @@ class State:
             return None
         else:
             file = walks[0].file if walks else None
-        return Operands(step, self.setup.processes[step.process], walks, file, descriptor, mapping)
+        process = self.setup.processes[step.process]
+        return Operands(step, process, walks, file, descriptor, mapping, self.setup.view.has_id_mapping and process.in_namespace)
 
     def descriptors_in_use(self) -> set[Descriptor]:
         return {*self.descriptors.values(), *(mapping.descriptor for mapping in self.mappings.values())}
