@@ -40,7 +40,7 @@ MODES = (
     Mode("default", "", 2),
     Mode("sync", "sync"),
     Mode("writeback", "writeback"),
-    Mode("cached", "actimeo=3600,trash,noexec"),
+    Mode("cached", "actimeo=3600,trash"),
     Mode("user", "", 2, user=USERS[0]),
     Mode("user-writeback", "writeback", user=USERS[0]),
     Mode("shared", "allow_other,idmap", 4),
