@@ -25,6 +25,8 @@ fn set_id_bits_and_devices_take_effect_only_if_the_line_or_the_command_names_the
     for (line, command, expected) in [
         ("defaults", "", "rw,nosuid,nodev"),
         ("suid,dev", "", "rw"),
+        ("user=root", "", "rw,nosuid,nodev"),
+        ("user=root,suid", "", "rw,nodev"),
         ("dev", "-o suid,nodev", "rw,nodev"),
         ("suid,nosuid", "", "rw,nosuid,nodev"),
     ] {

@@ -80,8 +80,11 @@ pub(crate) fn translate_arguments(arguments: &[OsString]) -> Result<Option<Vec<O
         return Err("usage: mount.cairn HOST[:PORT][,HOST…]:/PATH DIRECTORY [-o OPTIONS]".into());
     };
     let passed = options.iter().filter_map(|options| options.to_str()).flat_map(|options| options.split(','));
-    // `mount.fuse` adds these two of its own accord.
-    let is_added = |option: &&str| is_invoked_by_fuse_helper(arguments) && ["suid", "dev"].contains(option);
+    // `mount.fuse` adds these two of its own accord, and so does mount(8) when it sees `user=NAME`.
+    let names_user = passed.clone().any(|option| option.starts_with("user="));
+    let has_additions =
+        is_invoked_by_fuse_helper(arguments) || names_user && omitted_options::is_run_by_mount();
+    let is_added = |option: &&str| has_additions && ["suid", "dev"].contains(option);
     let mut options: Vec<&str> = omitted_options::recover(source, Path::new(mount_point));
     options.extend(passed.filter(|option| !is_added(option)));
     let mut command_line: Vec<OsString> = vec![arguments[0].clone()];

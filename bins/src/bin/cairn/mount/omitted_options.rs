@@ -43,6 +43,10 @@ pub(super) fn recover(source: &OsStr, mount_point: &Path) -> Vec<&'static str> {
         .collect()
 }
 
+pub(super) fn is_run_by_mount() -> bool {
+    mount_command_line().is_some()
+}
+
 /// Returns the arguments of the mount(8) that has started this process. A shell or the helper's own foreground process may be in between.
 fn mount_command_line() -> Option<Vec<String>> {
     let parent_of = |process: &str| {
