@@ -6,13 +6,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from .consistency import ATTRIBUTE_CHANGES, OPENS
-from .program import CAPABILITY, XATTRS, Error, Step
+from .program import CAPABILITY, XATTRS, Error, Step, other_host
 from .state import Descriptor, File, Operands, State
 
 
 @dataclass(frozen=True)
 class Allowance:
-    # A section of docs/reference/posix-compatibility.md, and what it says.
+    # A section of docs/reference/posix-compatibility.md or docs/guides/mount.md, and what it says.
     section: str
     statement: str
     # Whether programs leave a step out.
@@ -104,6 +104,17 @@ ALLOWED = (
         "Extended attributes", "A write through a shared mapping removes security.capability.",
         omits=lambda _, at, file: file.was_stored_through_mapping and at.step.name == CAPABILITY,
         ignores=lambda file, _: {CAPABILITY} if file.was_stored_through_mapping else None,
+    ),
+    Allowance(
+        "Deleted files and snapshots", "A file that another client moves to the trash within 2 seconds of its open can become stale.",
+        omits=lambda state, at, _: (
+            state.setup.mode.has("trash") and at.removed and at.removed.status.st_nlink == 1
+            and state.hosts_using(at.removed) == {other_host(at.process.host)}
+        ),
+    ),
+    Allowance(
+        "Volumes and overlays", "If the hard link by which an overlay first found a file is removed, the others fail with ESTALE.",
+        omits=lambda state, at, _: at.removed and at.removed.status.st_nlink > 1 and state.in_upper_layer(at.removed),
     ),
 )
 

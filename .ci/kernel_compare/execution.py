@@ -69,6 +69,10 @@ def is_defined(state: State, operands: Operands) -> bool:
     if step.has("SEEK") and operands.file and not operands.file.status.st_nlink:
         # No position is valid in a deleted directory, and the error depends on its value.
         return False
+    if step.call == "link" and operands.file and state.setup.view.lower == "local" and state.is_from_lower_layer(operands.file):
+        # An overlay in a user namespace, or with a lower layer on another file system without a UUID, cannot trace a copy to
+        # its origin. The new name then gets a second inode, with its own locks and cached mode, also with tmpfs as the upper layer.
+        return False
     return not allowed.is_omitted(state, operands)
 
 
@@ -129,7 +133,7 @@ class Execution:
     def compare_trees(self) -> None:
         self.finish_processes()
         files = self.state.tree()
-        has_overlay = bool(self.setup.view.lower and self.local.holders)
+        has_overlay = self.state.has_overlay
         for host in self.mounted.inspectors:
             if has_overlay and host != "a":
                 self.local.mount_overlay(host)

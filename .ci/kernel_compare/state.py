@@ -106,6 +106,13 @@ class Operands:
     def files(self) -> list[File]:
         return [file for file in (self.file, *(walk.file for walk in self.walks)) if file]
 
+    @property
+    def removed(self) -> File | None:
+        """The file other than a directory that loses a name if the step succeeds."""
+        is_replacing = self.step.call == "rename" and self.step.flags in ("", "WHITEOUT") and self.walks[0].file is not self.walks[1].file
+        file = self.walks[-1].file if is_replacing or self.step.call == "unlink" else None
+        return file if file and file.kind != "d" else None
+
 
 class State:
     def __init__(self, setup: Setup, local: Side) -> None:
@@ -147,6 +154,20 @@ class State:
 
     def path_of(self, file: File) -> str | None:
         return next((path for path, found in self.tree().items() if found is file), None)
+
+    @property
+    def has_overlay(self) -> bool:
+        return bool(self.setup.view.lower and self.local.holders)
+
+    def in_upper_layer(self, file: File) -> str | None:
+        """Where the local overlay's upper layer has a file."""
+        paths = (f"{self.local.directory('a', 'upper')}/{path}" for path, found in self.tree().items() if found is file)
+        return next(filter(os.path.lexists, paths), None) if self.has_overlay else None
+
+    def is_from_lower_layer(self, file: File) -> bool:
+        if upper := self.in_upper_layer(file):
+            return any(name.endswith(".overlay.origin") for name in os.listxattr(upper, follow_symlinks=False))
+        return self.has_overlay and self.path_of(file) is not None
 
     def walk(self, process: int, path: str, follow: bool, is_new: bool = False) -> Walk:
         place = self.working_directory(process)
