@@ -410,3 +410,17 @@ fn rename_and_link_advance_ctime_and_other_mounts_see_the_same_times() {
         assert!(linked.0 == written.0 && linked.1 > renamed.1, "{renamed:?} {linked:?}");
     });
 }
+
+#[test]
+fn file_moves_into_the_directory_whose_place_its_own_has_taken() {
+    let Some(dev) = dev_if_mountable() else { return };
+    let mount = Mount::new(&dev, "here", &["-o", "actimeo=3600"]);
+    let remote = Mount::new(&dev, "there", &[]);
+    fs::create_dir(mount.path("current")).unwrap();
+    fs::rename(remote.path("current"), remote.path("old")).unwrap();
+    fs::create_dir(remote.path("current")).unwrap();
+    fs::write(remote.path("current/file"), b"text").unwrap();
+    assert_eq!(fs::read(mount.path("current/file")).unwrap(), b"text");
+    fs::rename(mount.path("current/file"), mount.path("old/file")).unwrap();
+    assert_eq!(fs::read(remote.path("old/file")).unwrap(), b"text");
+}

@@ -156,3 +156,16 @@ fn deferred_mode_is_the_mask_of_an_acl_after_it_was_sent() {
     getxattr(&path, "system.posix_acl_access", &mut stored).unwrap();
     assert_eq!(stored, acl);
 }
+
+#[test]
+fn grant_applies_to_an_open_file_that_another_host_has_also_written() {
+    let Some((dev, mount)) = shared("actimeo=3600") else { return };
+    let remote = Mount::new(&dev, "there", &["--allow-other"]);
+    chmod(&mount.mount_point, 0o755);
+    fs::write(remote.path("file"), b"old").unwrap();
+    chmod(&remote.path("file"), 0o600);
+    let _open = File::open(mount.path("file")).unwrap();
+    fs::write(remote.path("file"), b"longer").unwrap();
+    chmod(&remote.path("file"), 0o644);
+    assert_eq!(as_user(ANN, NONE, || fs::read(mount.path("file"))).unwrap(), b"longer");
+}

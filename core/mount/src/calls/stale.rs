@@ -45,11 +45,18 @@ struct StaleReply {
     file: Option<FileId>,
     /// The thread's system call with its arguments, if the mount may read it.
     call: Option<String>,
-    /// For a missing name, the file that the retry is expected to find under it.
-    successor: Option<FileId>,
+    absence: Option<Absence>,
     /// The thread's last lookup since. If its result is outdated again, it was still valid during this call,
     /// though not for later calls.
     lookup: Option<(Lookup, Time)>,
+}
+
+/// A name that was missing in a directory whose path may be outdated.
+#[derive(Clone, Copy, Debug)]
+struct Absence {
+    directory: FileId,
+    /// The file that the retry is expected to find under the name.
+    successor: FileId,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -98,10 +105,10 @@ impl<R: Runtime> Call<'_, R> {
 
     /// Like `is_retry`, for a thread that has not found a name in the directory.
     pub(super) fn is_lookup_retry(&self, directory: FileId, successor: FileId) -> bool {
-        self.check_retry(directory, Some(Lookup::Found(directory)), Some(successor))
+        self.check_retry(directory, Some(Lookup::Found(directory)), Some(Absence { directory, successor }))
     }
 
-    fn check_retry(&self, file: FileId, expected_lookup: Option<Lookup>, successor: Option<FileId>) -> bool {
+    fn check_retry(&self, file: FileId, expected_lookup: Option<Lookup>, absence: Option<Absence>) -> bool {
         let call = self.runtime.system_call(self.context);
         let now = self.runtime.now();
         let key = (self.thread(), (self.thread() == 0).then_some(file));
@@ -116,7 +123,7 @@ impl<R: Runtime> Call<'_, R> {
             is_same_call != Some(false) && (reply.file == Some(file) || is_fresh)
         });
         if !is_retry {
-            replies.insert(key, StaleReply { at: now, file: Some(file), call, successor, lookup: None });
+            replies.insert(key, StaleReply { at: now, file: Some(file), call, absence, lookup: None });
         }
         is_retry
     }
@@ -141,7 +148,11 @@ impl<R: Runtime> Call<'_, R> {
             return self.on_call_finished();
         }
         self.update_stale_reply(|reply| {
-            reply.file.take_if(|_| reply.successor == Some(file));
+            // A rename has two paths, so it can find both files. It goes on if one path still leads to the directory.
+            if reply.absence.take_if(|absence| absence.directory == file).is_some() {
+                reply.file = Some(file);
+            }
+            reply.file.take_if(|_| reply.absence.is_some_and(|absence| absence.successor == file));
             reply.lookup = Some((Lookup::Found(file), self.runtime.now()));
         });
     }

@@ -1,5 +1,7 @@
 //! Tracks where the kernel may have authorized a call with permissions that another host has changed since.
 
+use cairn_core_types::access::acl::SET_ID;
+
 use super::{Nodes, SeenAttributes};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,7 +26,9 @@ impl PermissionChange {
     };
 
     pub(super) fn observe(&mut self, before: &SeenAttributes, after: &SeenAttributes) {
-        let permissions = |known: &SeenAttributes| (known.mode, known.owner, known.has_acl);
+        // Writes clear a file's set-ID bits, also in the middle of an overlay's copy-up. That ends no right to the file.
+        let cleared = if after.directory { 0 } else { SET_ID & !after.mode };
+        let permissions = |known: &SeenAttributes| (known.mode & !cleared, known.owner, known.has_acl);
         self.is_unreported |= permissions(before) != permissions(after);
         self.is_owner_unreported |= before.owner != after.owner;
         if before.owner.0 != after.owner.0 {
@@ -113,6 +117,22 @@ mod tests {
         assert_eq!(state(&nodes), (false, None));
         nodes.on_acl_changed(7);
         assert_eq!((nodes.has_unreported_permissions(7), nodes.has_unreported_owner(7)), (true, false));
+    }
+
+    #[test]
+    fn cleared_set_id_bit_of_a_file_needs_no_report() {
+        let is_unreported = |directory, modes: [u16; 2]| {
+            let [before, after] = modes.map(|mode| {
+                SeenAttributes::of(&FileStatus { directory, mode, ..FileStatus::default() }, (0, 0))
+            });
+            let mut change = PermissionChange::default();
+            change.observe(&before, &after);
+            change.is_unreported
+        };
+        assert!(!is_unreported(false, [0o6755, 0o755]));
+        assert!(is_unreported(false, [0o755, 0o4755]));
+        assert!(is_unreported(false, [0o6755, 0o750]));
+        assert!(is_unreported(true, [0o2755, 0o755]));
     }
 
     #[test]

@@ -49,6 +49,7 @@ impl FileSystem {
         let handle = handle.and_then(|handle| self.files.at(handle.0));
         let Attributes { known, is_provisional } =
             self.call(context).attributes(number.0, handle).await.map_err(errno_of)?;
+        self.report_ignored_permissions(number).await;
         let mut attributes = self.convert_attributes(number.0, &known);
         attributes.ino = INodeNo(locked(&self.nodes).visible_inode_number(number.0, &known));
         let ttl = if is_provisional { Duration::ZERO } else { self.timeouts.attributes };

@@ -3,7 +3,7 @@
 //! An overlay checks permissions against its own copy of a file's mode, which it takes from the kernel's inode at a lookup and after a change. The reply
 //! to `setxattr` has no attributes, and no notification sets any. So the mount itself asks the kernel for them before it replies.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -30,6 +30,8 @@ const MAX_OUTDATED: usize = 16_384;
 pub(super) struct OverlayLayers {
     /// Until an overlay uses the mount, the inodes whose modes it would miss, and since when. Other mounts need not pay for the requests.
     outdated: Mutex<Option<VecDeque<(Instant, u64)>>>,
+    /// The inodes for which `report_ignored_permissions` is running.
+    reporting: Mutex<BTreeSet<u64>>,
     namespace: MountNamespace,
     mount_point: PathBuf,
 }
@@ -38,6 +40,7 @@ impl OverlayLayers {
     pub(super) fn new(namespace: &MountNamespace, mount_point: &Path) -> OverlayLayers {
         OverlayLayers {
             outdated: Mutex::new(Some(VecDeque::new())),
+            reporting: Mutex::default(),
             namespace: namespace.clone(),
             mount_point: std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned()),
         }
@@ -113,6 +116,17 @@ impl FileSystem {
     async fn on_overlay_detected(&self) {
         let outdated = locked(&self.overlay_layers.outdated).take();
         self.refresh_inodes(outdated.into_iter().flatten().map(|(_, number)| number).collect()).await;
+    }
+
+    /// Called before a reply with attributes. If the mount has dropped pages meanwhile, the kernel ignores the reply and goes on to check
+    /// the caller against the old mode, without asking again.
+    pub(super) async fn report_ignored_permissions(&self, number: INodeNo) {
+        let is_ignored = locked(&self.nodes).has_unreported_permissions(number.0);
+        // The requests that this causes come through here too.
+        if is_ignored && locked(&self.overlay_layers.reporting).insert(number.0) {
+            self.refresh_inodes(vec![number.0]).await;
+            locked(&self.overlay_layers.reporting).remove(&number.0);
+        }
     }
 
     /// Makes the kernel fetch the attributes of inodes whose cached ones are invalid.
