@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from .consistency import ATTRIBUTE_CHANGES, OPENS
-from .program import CAPABILITY, XATTRS, Error, Step, other_host
+from .program import ACCESS_ACL, CAPABILITY, XATTRS, Error, Step, other_host
 from .state import Descriptor, File, Operands, State
 
 
@@ -79,6 +79,10 @@ ALLOWED = (
         ),
     ),
     Allowance(
+        "Names and directories", "Calls that change a deleted directory's attributes or read the extended ones may fail.",
+        omits=lambda _, at, file: file is at.file and file.kind == "d" and not file.status.st_nlink and at.step.call in ATTRIBUTE_CHANGES | {"stat"},
+    ),
+    Allowance(
         "readdir", "An entry that is created or deleted during a listing may or may not appear. Before the first readdir, a rewind has no effect.",
         ignores=lambda _, listing: listing.changed_names if listing else None,
     ),
@@ -93,12 +97,22 @@ ALLOWED = (
         ignores=lambda file, _: {"mtime"} if file.was_stored_through_mapping else None,
     ),
     Allowance(
+        "Sparse files and fallocate", "A call that changes neither the size nor the data leaves the modification time as it is.",
+        ignores=lambda file, _: {"mtime"} if file.was_last_preallocated else None,
+    ),
+    Allowance(
         "Locks", "Locks on directories apply only to the local machine.",
         omits=lambda _, at, file: at.step.call in ("lock", "test_lock") and file.kind != "-",
     ),
     Allowance(
         "Locks", "A lock that ends with munmap is released a moment later.",
         omits=lambda _, at, file: at.step.call == "munmap" and at.descriptor and not at.descriptor.is_open and file.locks.get(at.descriptor),
+    ),
+    Allowance(
+        "ACLs", "Removing the access ACL keeps the set-group-ID bit, even through an overlay.",
+        omits=lambda state, at, file: (
+            state.has_overlay and (at.step.call, at.step.name) == ("removexattr", ACCESS_ACL) and file.status.st_mode & stat.S_ISGID
+        ),
     ),
     Allowance(
         "Extended attributes", "A write through a shared mapping removes security.capability.",

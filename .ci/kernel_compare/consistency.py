@@ -208,6 +208,9 @@ class Effects:
         descriptor = self.operands.descriptor
         mapping = self.operands.mapping
         cache = file.caches[self.host]
+        if step.call in WRITES | {"utimes"}:
+            is_within_size = (step.offset or 0) + (step.length or 0) <= file.status.st_size
+            file.was_last_preallocated = step.call == "fallocate" and (step.flags == "KEEP_SIZE" or not step.flags and is_within_size)
         if step.call in WRITES:
             self.write(file, mapping or descriptor)
         elif step.call in ATTRIBUTE_CHANGES:

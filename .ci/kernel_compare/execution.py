@@ -69,6 +69,9 @@ def is_defined(state: State, operands: Operands) -> bool:
     if step.has("SEEK") and operands.file and not operands.file.status.st_nlink:
         # No position is valid in a deleted directory, and the error depends on its value.
         return False
+    if step.has("TMPFILE") and operands.file and not operands.file.status.st_nlink:
+        # In a deleted directory, ext4 gives EPERM, unlike for any other creation.
+        return False
     if step.call == "link" and operands.file and state.setup.view.lower == "local" and state.is_from_lower_layer(operands.file):
         # An overlay in a user namespace, or with a lower layer on another file system without a UUID, cannot trace a copy to
         # its origin. The new name then gets a second inode, with its own locks and cached mode, also with tmpfs as the upper layer.

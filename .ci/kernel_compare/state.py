@@ -46,6 +46,8 @@ class File:
     # The locked records of each process number or descriptor. True if exclusive.
     locks: dict["int | Descriptor", dict[int, bool]] = field(default_factory=dict)
     was_stored_through_mapping: bool = False
+    # Whether the last call to set the local modification time was an `fallocate` that changed neither size nor data.
+    was_last_preallocated: bool = False
 
     @property
     def kind(self) -> str:

@@ -424,3 +424,16 @@ fn file_moves_into_the_directory_whose_place_its_own_has_taken() {
     fs::rename(mount.path("current/file"), mount.path("old/file")).unwrap();
     assert_eq!(fs::read(remote.path("old/file")).unwrap(), b"text");
 }
+
+#[test]
+fn dangling_link_in_a_renamed_directory_is_missing_and_not_stale() {
+    let Some(dev) = dev_if_mountable() else { return };
+    let mount = Mount::new(&dev, "here", &["-o", "actimeo=3600"]);
+    let remote = Mount::new(&dev, "there", &[]);
+    fs::create_dir(mount.path("current")).unwrap();
+    fs::rename(remote.path("current"), remote.path("old")).unwrap();
+    fs::create_dir_all(remote.path("current/target")).unwrap();
+    std::os::unix::fs::symlink("target", remote.path("old/link")).unwrap();
+    File::open(mount.path("current")).unwrap();
+    assert_eq!(errno_of(File::open(mount.path("old/link"))), Errno::NOENT);
+}

@@ -268,3 +268,20 @@ fn lock_waiters(dev: &Dev) -> usize {
     let line = metrics.lines().find(|line| line.starts_with("cairn_master_lock_waiters")).unwrap();
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
+
+#[test]
+fn mapping_reaches_the_end_that_open_has_found_despite_a_buffered_write() {
+    let Some(dev) = dev_if_mountable() else { return };
+    let [here, there] = ["here", "there"].map(|name| Mount::new(&dev, name, &["-o", "actimeo=3600"]));
+    fs::write(here.path("file"), b"").unwrap();
+    let file = open(&here, "file");
+    open(&there, "file").write_all_at(b"z", LENGTH as u64 - 1).unwrap();
+    file.write_all_at(b"a", 0).unwrap();
+    let mapping = Mapping::new(&open(&here, "file"));
+    // A system call gets `EFAULT` where the test itself would get `SIGBUS`.
+    let mut copy = File::create(dev.create_local_dir("local").join("copy")).unwrap();
+    // SAFETY: nothing changes the mapped bytes meanwhile.
+    let mapped = unsafe { std::slice::from_raw_parts(mapping.0.cast::<u8>(), LENGTH) };
+    copy.write_all(mapped).unwrap();
+    assert_eq!([mapping.get(0), mapping.get(LENGTH - 1)], *b"az");
+}

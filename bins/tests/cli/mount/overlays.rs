@@ -193,3 +193,22 @@ fn chown_of_an_unnamed_file_clears_its_set_id_bits() {
     fchown(&file, Some(ANN), Some(ANN)).unwrap();
     assert_eq!(file.metadata().unwrap().mode() & 0o7777, 0o700);
 }
+
+#[test]
+fn set_group_id_bit_depends_on_the_groups_of_the_caller() {
+    let Some((_dev, mount)) = shared("rw") else { return };
+    let layers = layers(&mount.mount_point);
+    for (name, group) in [("member", ANN), ("outsider", BOB)] {
+        let path = layers[0].join(name);
+        fs::write(&path, b"").unwrap();
+        chown(&path, Some(ANN), Some(group)).unwrap();
+        chmod(&path, 0o2644);
+    }
+    let Some(merged) = Detached::overlay(layers, &[]) else { return };
+    as_user(ANN, NONE, || {
+        chown(merged.path("member"), None, Some(ANN)).unwrap();
+        set_acl(&merged.path("outsider"), BOB, 6).unwrap();
+    });
+    let modes = ["member", "outsider"].map(|name| fs::metadata(merged.path(name)).unwrap().mode() & 0o7777);
+    assert_eq!(modes, [0o2644, 0o660]);
+}

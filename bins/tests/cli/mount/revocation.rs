@@ -169,3 +169,16 @@ fn grant_applies_to_an_open_file_that_another_host_has_also_written() {
     chmod(&remote.path("file"), 0o644);
     assert_eq!(as_user(ANN, NONE, || fs::read(mount.path("file"))).unwrap(), b"longer");
 }
+
+#[test]
+fn grant_applies_right_after_an_open_that_has_dropped_pages() {
+    let Some((dev, mount)) = shared("actimeo=3600") else { return };
+    let remote = Mount::new(&dev, "there", &["--allow-other"]);
+    chmod(&mount.mount_point, 0o755);
+    fs::write(mount.path("file"), b"old").unwrap();
+    chmod(&mount.path("file"), 0o600);
+    fs::write(remote.path("file"), b"new").unwrap();
+    let _open = File::open(mount.path("file")).unwrap();
+    chmod(&remote.path("file"), 0o644);
+    assert_eq!(as_user(ANN, NONE, || fs::read(mount.path("file"))).unwrap(), b"new");
+}

@@ -4,7 +4,10 @@ use alloc::sync::Arc;
 
 use cairn_core_types::message::{FileStatus, MasterRequest};
 
-use super::{Caches, Call, FAST_FAIL_TIMEOUT, Failure, Occasion, Result, Runtime, is_missing, status_in};
+use super::{
+    Caches, Call, FAST_FAIL_TIMEOUT, Failure, Occasion, Result, Runtime, SystemCallKind, is_missing,
+    status_in,
+};
 use crate::{ROOT, SeenAttributes};
 
 /// The reply to a request for attributes.
@@ -80,9 +83,14 @@ impl<R: Runtime> Call<'_, R> {
     /// Serves a request for attributes, before which the kernel has dropped the file's cached ACLs.
     pub async fn attributes(&self, number: u64, handle: Option<Arc<R::Handle>>) -> Result<Attributes> {
         let caches = self.caches();
-        let ignored = caches.names().take_ignored_reply(number);
         let may_check_permissions = handle.is_none() && number != ROOT && self.runtime.settings().is_shared;
-        let (seen, status) = match ignored {
+        // The kernel also asks before it denies an access, and needs the current permissions then.
+        let is_reusable = |_: &SeenAttributes| {
+            let kind = || self.runtime.system_call_kind(self.context);
+            !may_check_permissions || matches!(kind(), SystemCallKind::ReadsStatus | SystemCallKind::Unknown)
+        };
+        let ignored = caches.names().take_ignored_reply(number);
+        let (seen, status) = match ignored.filter(is_reusable) {
             Some(seen) => (seen, None),
             None => self.fetch_status(number, handle).await?,
         };

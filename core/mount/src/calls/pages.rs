@@ -160,16 +160,22 @@ impl<R: Runtime> Caches<'_, R> {
     async fn extend_cached_length(&self, number: u64, version: ContentVersion, may_flush: bool) {
         let (content, length) = version;
         let Some(handle) = self.0.find_handle(number, |handle| handle.mode().reads) else { return };
+        let offset = length - 1;
         // The kernel already knows about local positioned writes.
         let is_unchanged = || {
-            let view =
-                self.0.query_write_path(|path| path.open_file_view(FileId(number), Default::default()));
-            view.is_some_and(|view| (may_flush || view.held.is_none()) && view.stored.0 == content)
+            self.0.query_write_path(|path| {
+                let Some(view) = path.open_file_view(FileId(number), Default::default()) else {
+                    return false;
+                };
+                let is_last_byte_stored = view.held.is_none_or(|(_, end)| {
+                    end == view.stored.1 && matches!(path.read(handle.target(0), offset, 1), Ok((_, Some(_))))
+                });
+                (may_flush || is_last_byte_stored) && view.stored.0 == content
+            })
         };
         if !is_unchanged() {
             return;
         }
-        let offset = length - 1;
         let Some(Ok(last)) = self.within(LAST_BYTE_TIMEOUT, self.read_through(&handle, 0, offset, 1)).await
         else {
             return;

@@ -12,7 +12,7 @@ use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::message::{FileKind, FileStatus, MasterRequest};
 
 use super::failure::is_invalid_path;
-use super::{Call, EntryName, Failure, Result, Runtime, SystemCallKind, allows, is_missing};
+use super::{Call, EntryName, Failure, Result, Runtime, SystemCallKind, is_missing, surely_allows};
 use crate::Route;
 
 impl<R: Runtime> Call<'_, R> {
@@ -111,7 +111,7 @@ impl<R: Runtime> Call<'_, R> {
             return Ok(());
         }
         let needs = if status.directory { READ | EXECUTE } else { READ | WRITE };
-        if allows(&self.identity().await, status, needs)
+        if surely_allows(&self.identity().await, status, needs)
             || !self.is_in(SystemCallKind::OpensPath)
             || self.may_be_retrying()
         {
@@ -134,7 +134,7 @@ impl<R: Runtime> Call<'_, R> {
         let is_link = self.runtime.nodes().known(number).is_some_and(|known| known.kind == FileKind::Link);
         let has_no_path = || {
             let kind = self.runtime.system_call_kind(self.context);
-            matches!(kind, SystemCallKind::CreatesName | SystemCallKind::Other)
+            matches!(kind, SystemCallKind::CreatesName | SystemCallKind::ReadsStatus | SystemCallKind::Other)
         };
         if !is_link && has_no_path() || self.is_open_retry(self.file(number)) {
             Ok(())

@@ -26,6 +26,8 @@ pub enum SystemCallKind {
     OpensHandle,
     /// It creates something other than a regular file that it opens.
     CreatesName,
+    /// It is a variant of `stat`.
+    ReadsStatus,
     /// It does none of these.
     Other,
     /// The mount cannot find out.
@@ -165,9 +167,12 @@ impl<R: Runtime> Call<'_, R> {
 
     /// Records that the thread has read a link. That may end its call, or the walk may go on.
     pub(super) fn record_followed(&self, link: FileId) {
+        let directory = self.runtime.nodes().place(link.0).map(|(directory, _)| self.file(directory));
         self.update_stale_reply(|reply| {
             reply.file.take_if(|file| *file == link);
-            reply.lookup = None;
+            // A relative target continues in the link's directory, which is as fresh as the link.
+            let found = reply.lookup.filter(|(lookup, _)| *lookup == Lookup::Found(link));
+            reply.lookup = found.zip(directory).map(|((_, at), directory)| (Lookup::Found(directory), at));
         });
     }
 

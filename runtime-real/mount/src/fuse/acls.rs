@@ -109,8 +109,11 @@ impl FileSystem {
         if !self.writes.state().may_defer(self.file(number)) {
             self.fetch_attributes(context, number, None).await?;
         }
-        let mode = self.known(number.0).ok_or(Errno::ESTALE)?.mode;
+        let known = self.known(number.0).ok_or(Errno::ESTALE)?;
+        let mode = known.mode;
         let affects_set_group_id = kind == AclKind::Access && acl.is_some() && mode & SET_GROUP_ID != 0;
+        let drops_set_group_id =
+            drops_set_group_id || affects_set_group_id && self.overlay_clears_set_group_id(context, &known);
         // Without the kernel's decision, the master goes by the caller's own groups.
         let mut changes = SetAttr::default();
         if affects_set_group_id && self.kernel_features().flags_acls && !drops_set_group_id {

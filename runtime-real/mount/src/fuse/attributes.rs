@@ -17,7 +17,7 @@ use super::FileSystem;
 use super::errno::{errno_of, is_in_snapshot};
 use super::pages::Occasion;
 use super::permissions::is_root;
-use super::requests::acting_as;
+use super::requests::{acting_as, caller_of};
 use super::rights::Right;
 use super::set_id::{counts_as_write, keeps_set_id, may_be_copy_up};
 use super::system_calls::SystemCall;
@@ -92,7 +92,11 @@ impl FileSystem {
                 requested.mode = Some(copy.mode);
             } else if drops_set_id {
                 // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
-                let current = self.fetch_attributes(context, number, handle).await?;
+                let mut current = self.fetch_attributes(context, number, handle).await?;
+                // A copy belongs to the overlay's creator so far, whose group says nothing about the caller.
+                if copy.is_some() && caller_of(context).is_some_and(|caller| caller.uid != current.owner.0) {
+                    current.owner = changes.uid.zip(changes.gid).unwrap_or(current.owner);
+                }
                 requested.mode = self.without_set_id(context, &current);
             }
         }

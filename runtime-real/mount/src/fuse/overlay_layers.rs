@@ -45,6 +45,11 @@ impl OverlayLayers {
             mount_point: std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned()),
         }
     }
+
+    /// Returns whether an overlay has used the mount.
+    pub(super) fn is_in_use(&self) -> bool {
+        locked(&self.outdated).is_none()
+    }
 }
 
 /// Calls `stat` on an inode. A path would not do: its lookup could wait for a call that needs the inode's lock, which the caller holds.
@@ -97,8 +102,8 @@ impl FileSystem {
 
     /// Detects an overlay that is being mounted, which calls `statfs` on each layer.
     pub(super) async fn detect_new_overlay(&self, context: &RequestContext) {
-        let is_first = locked(&self.overlay_layers.outdated).is_some();
-        if is_first && SystemCall::of(context.pid()).is_some_and(|call| call.mounts()) {
+        if !self.overlay_layers.is_in_use() && SystemCall::of(context.pid()).is_some_and(|call| call.mounts())
+        {
             self.on_overlay_detected().await;
         }
     }

@@ -60,16 +60,30 @@ pub(super) fn counts_as_write(thread: u32, changes: &SetAttr, is_flagged: bool) 
 }
 
 impl FileSystem {
+    fn is_in_group(&self, context: &RequestContext, owner: (u32, u32)) -> bool {
+        Privileges::of(context.pid()).is_none_or(|caller| {
+            // A container's volumes have the mapping of its user namespace. A wrong guess keeps a bit that gives no privilege.
+            let mapped = caller.mapped(owner).filter(|_| self.kernel_features().maps_ids);
+            mapped.into_iter().chain([owner]).any(|owner| caller.keeps_set_group_id(owner))
+        })
+    }
+
     /// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
     pub(super) fn without_set_id(&self, context: &RequestContext, known: &SeenAttributes) -> Option<u16> {
-        let is_in_group = || {
-            Privileges::of(context.pid()).is_none_or(|caller| {
-                // A container's volumes have the mapping of its user namespace. A wrong guess keeps a bit that gives no privilege.
-                let mapped = caller.mapped(known.owner).filter(|_| self.kernel_features().maps_ids);
-                mapped.into_iter().chain([known.owner]).any(|owner| caller.keeps_set_group_id(owner))
-            })
-        };
+        let is_in_group = || self.is_in_group(context, known.owner);
         if known.directory { None } else { acl::without_set_id(known.mode, is_in_group) }
+    }
+
+    /// Returns whether an ACL that may have come through an overlay clears the set-group-ID bit. FUSE drops the overlay's request for that.
+    pub(super) fn overlay_clears_set_group_id(
+        &self,
+        context: &RequestContext,
+        known: &SeenAttributes,
+    ) -> bool {
+        self.overlay_layers.is_in_use()
+            && !self.is_in_group(context, known.owner)
+            // In other calls, the overlay is copying or inheriting an ACL.
+            && SystemCall::of(context.pid()).is_none_or(|call| call.sets_xattr())
     }
 
     /// Clears the set-user-ID and set-group-ID bits of a file that is being written.

@@ -34,6 +34,11 @@ const CREATES_NAME: &[c_long] = calls![
     libc::SYS_mkdirat, libc::SYS_mknodat, libc::SYS_symlinkat, libc::SYS_linkat, libc::SYS_bind;
     libc::SYS_mkdir, libc::SYS_mknod, libc::SYS_symlink, libc::SYS_link
 ];
+const READS_STATUS: &[c_long] =
+    calls![libc::SYS_statx, libc::SYS_newfstatat, libc::SYS_fstat; libc::SYS_stat, libc::SYS_lstat];
+const XATTR_SETTERS: &[c_long] =
+    &[libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr, SYS_SETXATTRAT];
+const SYS_SETXATTRAT: c_long = 463;
 /// Calls of the x32 ABI have this bit in their numbers.
 const X32_BIT: c_long = 1 << 30;
 
@@ -101,6 +106,10 @@ impl SystemCall {
         XATTR_LISTINGS.contains(&self.number)
     }
 
+    pub(super) fn sets_xattr(&self) -> bool {
+        XATTR_SETTERS.contains(&self.number)
+    }
+
     pub(super) fn mounts(&self) -> bool {
         [libc::SYS_mount, libc::SYS_fsconfig].contains(&self.number)
     }
@@ -139,6 +148,7 @@ pub(super) fn kind_of(thread: u32) -> SystemCallKind {
             SystemCallKind::OpensPath
         }
         Some(call) if CREATES_NAME.contains(&call.number) => SystemCallKind::CreatesName,
+        Some(call) if READS_STATUS.contains(&call.number) => SystemCallKind::ReadsStatus,
         None if !process::is_kernel_thread(thread) => SystemCallKind::Unknown,
         _ => SystemCallKind::Other,
     }
