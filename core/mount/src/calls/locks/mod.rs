@@ -14,6 +14,7 @@ use core::pin::Pin;
 use cairn_core_types::error::ClientError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Lock, LockKind, MasterReply, MasterRequest};
+use cairn_core_types::time::Span;
 
 pub use self::close_notices::CloseNotice;
 pub use self::handles::LockHandles;
@@ -22,6 +23,11 @@ use super::{Caches, Call, Failure, Occasion, OpenHandle, Response, Result, Runti
 use crate::Owner;
 use crate::locks::covers_file;
 use crate::write_path::{FileCall, Reply, Target, Waiter};
+
+/// How long a non-blocking call waits for the outcome of a reservation. The master ends an unused one sooner.
+const RESERVATION_TIMEOUT: Span = Span::from_ms(3_000);
+/// The first and the maximum interval between its requests meanwhile.
+const RESERVATION_POLL_INTERVAL: (Span, Span) = (Span::from_ms(2), Span::from_ms(100));
 
 /// What the lock sequences need beyond a [`Runtime`].
 pub trait LockRuntime: Runtime {
@@ -233,20 +239,30 @@ impl<R: LockRuntime> Call<'_, R> {
         outcome
     }
 
+    /// Fails only because of a lock that is held. If the lock is merely reserved for a waiter, that waiter either takes it
+    /// in a moment, or has been interrupted and is soon ignored.
     async fn lock_at_once(&self, target: Target, lock: &Lock) -> Result<LockOutcome> {
         let caches = self.caches();
-        let reply = self.wait_for_data(caches.try_lock(target, lock, Waiter::default())).await?;
-        if reply != Reply::Conflict {
-            return Ok(reply.into());
-        }
-        let testing = async {
-            caches.record_probe(target, lock).await?;
-            caches.test_after_closes(target.file, lock).await
-        };
-        match self.runtime.wait(self.context, testing).await? {
-            Ok(found) if found.kind != LockKind::Free => Ok(LockOutcome::Conflict),
-            Ok(_) => Ok(self.wait_for_data(caches.try_lock(target, lock, Waiter::default())).await?.into()),
-            Err(error) => Ok(LockOutcome::Failed(error)),
+        let deadline = self.runtime.now() + RESERVATION_TIMEOUT;
+        let mut pause = Span(0);
+        loop {
+            let reply = self.wait_for_data(caches.try_lock(target, lock, Waiter::default())).await?;
+            if reply != Reply::Conflict {
+                return Ok(reply.into());
+            }
+            let testing = async {
+                caches.record_probe(target, lock).await?;
+                caches.test_after_closes(target.file, lock).await
+            };
+            match self.runtime.wait(self.context, testing).await? {
+                Ok(found)
+                    if found.kind == LockKind::Free
+                        && (pause == Span(0) || self.runtime.now() < deadline) => {}
+                Ok(_) => return Ok(LockOutcome::Conflict),
+                Err(error) => return Ok(LockOutcome::Failed(error)),
+            }
+            self.runtime.sleep(pause).await;
+            pause = (pause + pause).clamp(RESERVATION_POLL_INTERVAL.0, RESERVATION_POLL_INTERVAL.1);
         }
     }
 
