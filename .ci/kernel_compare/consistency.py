@@ -8,7 +8,7 @@ import os
 from dataclasses import dataclass
 
 from .program import RECORD_BYTES, RECORDS, Error, Step, other_host
-from .state import WHOLE_FILE, Descriptor, File, Mapping, Operands, State
+from .state import WHOLE_FILE, Descriptor, File, Mapping, Operands, State, Walk
 
 OPENS = {"open", "reopen", "open_by_handle"}
 READS = {"read", "read_sparse", "size", "load"}
@@ -128,8 +128,7 @@ class Effects:
         step = self.step
         file = self.operands.file
         if step.call in ("open", "reopen") and result in (None, Error("ENOENT")):
-            for directory, name in self.operands.walks[0].entries:
-                directory.caches[self.host].outdated_names.pop(name, None)
+            self.refresh_names(self.operands.walks[0], is_found=result is None)
         if step.call in ("start_listing", "finish_listing") and self.operands.descriptor:
             self.list_directory(self.operands.descriptor)
         if step.call == "lock" and step.name == "flock" and isinstance(result, Error) and file and self.operands.descriptor:
@@ -149,6 +148,14 @@ class Effects:
     def outdate(self, file: File, *what: str) -> None:
         is_cached = self.state.setup.mode.cache_seconds > 0
         file.caches[self.other].outdated.update(each for each in what if is_cached or each == "data")
+
+    def refresh_names(self, walk: Walk, is_found: bool) -> None:
+        """ENOENT is also the right result below an outdated name, which can then stay in the cache."""
+        for position, (directory, name) in enumerate(walk.entries):
+            names = directory.caches[self.host].outdated_names
+            if not is_found and position in walk.inner and name in names:
+                return
+            names.pop(name, None)
 
     def list_directory(self, descriptor: Descriptor) -> None:
         descriptor.is_listing = self.step.call == "start_listing"

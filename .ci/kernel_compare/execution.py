@@ -1,6 +1,7 @@
 """Runs one program on both sides, and compares the results."""
 
 import itertools
+import stat
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -71,6 +72,9 @@ def is_defined(state: State, operands: Operands) -> bool:
         return False
     if step.has("TMPFILE") and operands.file and not operands.file.status.st_nlink:
         # In a deleted directory, ext4 gives EPERM, unlike for any other creation.
+        return False
+    if step.has("CHR") and state.setup.mode.user and not operands.walks[0].entries[-1][0].status.st_mode & stat.S_IWUSR:
+        # Two errors apply, and POSIX allows either. The kernel returns EPERM before a private mount can check the directory.
         return False
     if step.call == "link" and operands.file and state.setup.view.lower == "local" and state.is_from_lower_layer(operands.file):
         # An overlay in a user namespace, or with a lower layer on another file system without a UUID, cannot trace a copy to

@@ -285,3 +285,17 @@ fn mapping_reaches_the_end_that_open_has_found_despite_a_buffered_write() {
     copy.write_all(mapped).unwrap();
     assert_eq!([mapping.get(0), mapping.get(LENGTH - 1)], *b"az");
 }
+
+#[test]
+fn seek_finds_no_hole_where_it_has_just_found_data_in_a_dirty_page() {
+    use rustix::fs::{SeekFrom, seek};
+    let Some(dev) = dev_if_mountable() else { return };
+    let mount = Mount::new(&dev, "here", &[]);
+    File::create(mount.path("file")).unwrap().write_all_at(&[1; LENGTH], 100).unwrap();
+    let file = open(&mount, "file");
+    rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockExclusive).unwrap();
+    let mapping = Mapping::new(&file);
+    mapping.set(1_500, 2);
+    let data = seek(&file, SeekFrom::Data(0)).unwrap();
+    assert!(seek(&file, SeekFrom::Hole(data)).unwrap() > 1_500);
+}

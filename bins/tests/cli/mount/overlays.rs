@@ -212,3 +212,17 @@ fn set_group_id_bit_depends_on_the_groups_of_the_caller() {
     let modes = ["member", "outsider"].map(|name| fs::metadata(merged.path(name)).unwrap().mode() & 0o7777);
     assert_eq!(modes, [0o2644, 0o660]);
 }
+
+#[test]
+fn copy_stays_usable_on_a_host_that_has_not_seen_its_origin() {
+    let Some((dev, mount)) = shared("rw") else { return };
+    let first = layers(&mount.mount_point);
+    fs::write(mount.path("lower/file"), b"old").unwrap();
+    let Some(merged) = Detached::overlay(first, &[]) else { return };
+    fs::write(merged.path("file"), b"new").unwrap();
+    drop(merged);
+    let remote = Mount::new(&dev, "there", &["--allow-other"]);
+    let merged = Detached::overlay(layers(&remote.mount_point), &[]).unwrap();
+    // Only the second call revalidates the origin.
+    assert_eq!([(); 2].map(|()| fs::read(merged.path("file")).unwrap()), [b"new"; 2]);
+}

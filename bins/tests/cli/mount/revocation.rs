@@ -182,3 +182,22 @@ fn grant_applies_right_after_an_open_that_has_dropped_pages() {
     chmod(&remote.path("file"), 0o644);
     assert_eq!(as_user(ANN, NONE, || fs::read(mount.path("file"))).unwrap(), b"new");
 }
+
+#[test]
+fn repeated_open_of_a_forbidden_file_sees_its_deletion() {
+    let Some((dev, mount)) = shared("actimeo=3600") else { return };
+    let remote = Mount::new(&dev, "there", &["--allow-other"]);
+    chmod(&mount.mount_point, 0o777);
+    fs::write(mount.path("old"), b"").unwrap();
+    chmod(&mount.path("old"), 0o600);
+    fs::rename(remote.path("old"), remote.path("new")).unwrap();
+    let path = std::ffi::CString::new(mount.path("new").as_os_str().as_encoded_bytes()).unwrap();
+    let errors = as_user(ANN, NONE, || {
+        [(); 2].map(|()| {
+            let error = rustix::fs::open(&path, OFlags::RDONLY, rustix::fs::Mode::empty()).unwrap_err();
+            let _ = fs::remove_file(remote.path("new"));
+            error
+        })
+    });
+    assert_eq!(errors, [Errno::ACCESS, Errno::NOENT]);
+}

@@ -90,7 +90,8 @@ impl<R: Runtime> Call<'_, R> {
             !may_check_permissions || matches!(kind(), SystemCallKind::ReadsStatus | SystemCallKind::Unknown)
         };
         let ignored = caches.names().take_ignored_reply(number);
-        let (seen, status) = match ignored.filter(is_reusable) {
+        let ignored = ignored.filter(is_reusable);
+        let (seen, status) = match ignored {
             Some(seen) => (seen, None),
             None => self.fetch_status(number, handle).await?,
         };
@@ -98,6 +99,10 @@ impl<R: Runtime> Call<'_, R> {
             self.check_before_denial(number, &status).await?;
         }
         let known = caches.refresh(number, seen, Occasion::Stat).await;
+        if ignored.is_some() {
+            // Even if the kernel ignores them again, they are too old for a third reply.
+            self.runtime.nodes().take_ignored_reply(number);
+        }
         self.runtime.nodes().on_reply(number, self.began);
         Ok(Attributes { known, is_provisional: caches.is_length_provisional(number, &known) })
     }

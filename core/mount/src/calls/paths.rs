@@ -104,6 +104,7 @@ impl<R: Runtime> Call<'_, R> {
     /// Checks the path by which an `open` has reached a file whose permissions the kernel is checking. If they deny
     /// the access, no other request follows, although the path may lead to another file by now.
     pub(super) async fn check_before_denial(&self, number: u64, status: &FileStatus) -> Result<()> {
+        let is_repeated = self.record_permission_check(status.node);
         let route = self.route(number);
         let is_in_place =
             status.names > 0 && self.runtime.nodes().path(number).as_ref() == Some(&status.path);
@@ -111,11 +112,15 @@ impl<R: Runtime> Call<'_, R> {
             return Ok(());
         }
         let needs = if status.directory { READ | EXECUTE } else { READ | WRITE };
-        if surely_allows(&self.identity().await, status, needs)
-            || !self.is_in(SystemCallKind::OpensPath)
-            || self.may_be_retrying()
-        {
+        if surely_allows(&self.identity().await, status, needs) || !self.is_in(SystemCallKind::OpensPath) {
             return Ok(());
+        }
+        if self.may_be_retrying() {
+            // After a denied retry, a new call can have the same arguments.
+            if !is_repeated || route.names.is_empty() || self.follow(&route).await?.is_some() {
+                return Ok(());
+            }
+            self.on_call_finished();
         }
         self.check_route(number).await
     }

@@ -51,6 +51,8 @@ struct StaleReply {
     /// The thread's last lookup since. If its result is outdated again, it was still valid during this call,
     /// though not for later calls.
     lookup: Option<(Lookup, Time)>,
+    /// The kernel has since fetched the permissions of the file that this lookup found. If they deny the access, the call has ended.
+    is_checked: bool,
 }
 
 /// A name that was missing in a directory whose path may be outdated.
@@ -125,7 +127,10 @@ impl<R: Runtime> Call<'_, R> {
             is_same_call != Some(false) && (reply.file == Some(file) || is_fresh)
         });
         if !is_retry {
-            replies.insert(key, StaleReply { at: now, file: Some(file), call, absence, lookup: None });
+            replies.insert(
+                key,
+                StaleReply { at: now, file: Some(file), call, absence, lookup: None, is_checked: false },
+            );
         }
         is_retry
     }
@@ -156,7 +161,19 @@ impl<R: Runtime> Call<'_, R> {
             }
             reply.file.take_if(|_| reply.absence.is_some_and(|absence| absence.successor == file));
             reply.lookup = Some((Lookup::Found(file), self.runtime.now()));
+            reply.is_checked = false;
         });
+    }
+
+    /// Records that the kernel is fetching a file's permissions. Returns whether it has done so before, since a retry found the file.
+    pub(super) fn record_permission_check(&self, file: FileId) -> bool {
+        let mut is_repeated = false;
+        self.update_stale_reply(|reply| {
+            if reply.lookup.is_some_and(|(lookup, _)| lookup == Lookup::Found(file)) {
+                is_repeated = core::mem::replace(&mut reply.is_checked, true);
+            }
+        });
+        is_repeated
     }
 
     pub(super) fn record_missing(&self, directory: FileId) {

@@ -212,7 +212,12 @@ impl FileSystem {
         let handle = self.handle(handle)?;
         let number = handle.file.number;
         let is_hole = whence == Whence::Hole;
-        let found = self.seek_stored(context, &handle, offset, is_hole).await?.unwrap_or_else(|| {
+        let mut found = self.seek_stored(context, &handle, offset, is_hole).await?;
+        // The attempt may have written back mapped pages. A guess could report data where the next call finds a hole.
+        if found.is_none() && self.caches().may_be_mapped(number) {
+            found = self.seek_stored(context, &handle, offset, is_hole).await?;
+        }
+        let found = found.unwrap_or_else(|| {
             // Reporting the whole file as data is always valid.
             let end = self.known(number).map_or(0, |known| known.length);
             (offset < end).then_some(if is_hole { end } else { offset })

@@ -17,7 +17,10 @@ impl FileSystem {
         context: &RequestContext,
         number: INodeNo,
     ) -> Result<EntryResponse> {
-        let status = self.status_in_mount(context, number).await?;
+        let (status, relative) = self.status_in_mount(context, number).await?;
+        if !status.directory {
+            self.name_origin(context, &relative).await;
+        }
         Ok(self.entry(self.call(context).record_unnamed_entry(number.0, &status).await))
     }
 
@@ -27,7 +30,7 @@ impl FileSystem {
         context: &RequestContext,
         number: INodeNo,
     ) -> Result<EntryResponse> {
-        let path = self.status_in_mount(context, number).await?.path;
+        let path = self.status_in_mount(context, number).await?.0.path;
         if number.0 == ROOT {
             return Err(Errno::ESTALE);
         }
@@ -38,8 +41,12 @@ impl FileSystem {
         Ok(self.entry(self.call(context).record_unnamed_entry(parent, &status).await))
     }
 
-    /// Returns the status of an inode that still has a name below the mounted directory. A handle may come from another mount.
-    async fn status_in_mount(&self, context: &RequestContext, number: INodeNo) -> Result<FileStatus> {
+    /// Returns the status of an inode that still has a name below the mounted directory, and its path from there. A handle may come from another mount.
+    async fn status_in_mount(
+        &self,
+        context: &RequestContext,
+        number: INodeNo,
+    ) -> Result<(FileStatus, String)> {
         let stat = |number| self.existing(context, MasterRequest::StatFile { file: self.file(number) });
         let root = stat(INodeNo(ROOT)).await?;
         let status = stat(number).await?;
@@ -50,7 +57,8 @@ impl FileSystem {
             // The master also accepts a content id, which would give the file a second inode.
             && status.node.0 == number.0
             && relative.is_some_and(|rest| rest.starts_with('/'));
-        if is_inside || number.0 == ROOT { Ok(status) } else { Err(Errno::ESTALE) }
+        let relative = relative.unwrap_or_default().to_owned();
+        if is_inside || number.0 == ROOT { Ok((status, relative)) } else { Err(Errno::ESTALE) }
     }
 
     pub(super) async fn existing(

@@ -1,4 +1,4 @@
-//! Shows an overlay the mode that results from a new ACL.
+//! Fills the kernel's caches where an overlay, or a permission check, reads them without asking the mount.
 //!
 //! An overlay checks permissions against its own copy of a file's mode, which it takes from the kernel's inode at a lookup and after a change. The reply
 //! to `setxattr` has no attributes, and no notification sets any. So the mount itself asks the kernel for them before it replies.
@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Instant;
 
+use cairn_core_types::name;
 use fuser::INodeNo;
 use fuser::asynchronous::RequestContext;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
 
 use super::FileSystem;
 use super::system_calls::SystemCall;
@@ -75,10 +76,8 @@ fn stat_by_number(root: &OwnedFd, number: u64) -> io::Result<()> {
     Ok(())
 }
 
-fn stat_all(mount_point: &Path, numbers: &[u64]) -> io::Result<()> {
-    let root =
-        rustix::fs::open(mount_point, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    numbers.iter().try_for_each(|number| match stat_by_number(&root, *number) {
+fn stat_all(root: &OwnedFd, numbers: &[u64]) -> io::Result<()> {
+    numbers.iter().try_for_each(|number| match stat_by_number(root, *number) {
         // The file has been deleted.
         Err(error) if error.raw_os_error() == Some(libc::ESTALE) => Ok(()),
         result => result,
@@ -141,16 +140,52 @@ impl FileSystem {
         if numbers.is_empty() || !self.is_shared() || !rustix::process::geteuid().is_root() {
             return;
         }
+        if let Err(error) = self.in_own_mount(move |root| stat_all(root, &numbers)).await {
+            tracing::warn!("the kernel may keep using the former permissions of a file: {error}");
+        }
+    }
+
+    /// Makes the kernel cache the name of a file whose handle an overlay may be decoding, as it does for the origin of each copy.
+    /// The overlay revalidates what it gets, which always fails for a file without a name. `path` is relative to the mounted directory.
+    pub(super) async fn name_origin(&self, context: &RequestContext, path: &str) {
+        if !self.overlay_layers.is_in_use()
+            || SystemCall::of(context.pid()).is_some_and(|call| call.opens_by_handle())
+        {
+            return;
+        }
+        let names = path.split('/').filter(|name| !name.is_empty());
+        let path: PathBuf = names.map(|name| OsStr::from_bytes(&name::unescape(name)).to_owned()).collect();
+        let look_up = move |root: &OwnedFd| {
+            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            rustix::fs::openat2(
+                root,
+                path,
+                flags,
+                Mode::empty(),
+                ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV,
+            )?;
+            Ok(())
+        };
+        if let Err(error) = self.in_own_mount(look_up).await {
+            tracing::warn!("an overlay may report a copy of a file in its lower layer as stale: {error}");
+        }
+    }
+
+    /// Makes calls on this mount, given its root.
+    async fn in_own_mount(
+        &self,
+        work: impl FnOnce(&OwnedFd) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
         let namespace = self.overlay_layers.namespace.clone();
         let mount_point = self.overlay_layers.mount_point.clone();
         // Like a notification, this needs requests to be read during a handover.
         let running = self.calls.notifying();
-        let refreshing = tokio::task::spawn_blocking(move || {
+        let working = tokio::task::spawn_blocking(move || {
             let _running = running;
-            isolation::run_without_descriptors(|| namespace.enter(|| stat_all(&mount_point, &numbers))?)
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            let open_and_work = || work(&rustix::fs::open(&mount_point, flags, Mode::empty())?);
+            isolation::run_without_descriptors(|| namespace.enter(open_and_work)?)
         });
-        if let Ok(Err(error)) = refreshing.await {
-            tracing::warn!("the kernel may keep using the former permissions of a file: {error}");
-        }
+        working.await?
     }
 }
