@@ -130,6 +130,10 @@ ALLOWED = (
         "Volumes and overlays", "If the hard link by which an overlay first found a file is removed, the others fail with ESTALE.",
         omits=lambda state, at, _: at.removed and at.removed.status.st_nlink > 1 and state.in_upper_layer(at.removed),
     ),
+    Allowance(
+        "Volumes and overlays", "A call that renames onto a file from O_TMPFILE, or tries to create its name, fails with ESTALE.",
+        omits=lambda state, at, _: state.has_overlay and at.displaced and at.displaced.was_created_unnamed,
+    ),
 )
 
 

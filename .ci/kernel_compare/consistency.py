@@ -198,6 +198,7 @@ class Effects:
             self.state.descriptors[step.new_slot] = descriptor
             if is_new:
                 file.caches[self.host].creator = descriptor
+                file.was_created_unnamed = step.has("TMPFILE")
             elif step.has("TRUNC"):
                 self.write(file, descriptor)
         if file:

@@ -46,6 +46,7 @@ class File:
     # The locked records of each process number or descriptor. True if exclusive.
     locks: dict["int | Descriptor", dict[int, bool]] = field(default_factory=dict)
     was_stored_through_mapping: bool = False
+    was_created_unnamed: bool = False
     # Whether the last call to set the local modification time was an `fallocate` that changed neither size nor data.
     was_last_preallocated: bool = False
 
@@ -107,6 +108,12 @@ class Operands:
     @property
     def files(self) -> list[File]:
         return [file for file in (self.file, *(walk.file for walk in self.walks)) if file]
+
+    @property
+    def displaced(self) -> File | None:
+        """The file that has the name which the step is to give to another."""
+        gives_name = self.step.call in ("rename", "link", "mkdir", "mknod", "symlink") or self.step.has("EXCL")
+        return self.walks[-1].file if gives_name else None
 
     @property
     def removed(self) -> File | None:

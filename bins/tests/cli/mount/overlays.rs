@@ -226,3 +226,15 @@ fn copy_stays_usable_on_a_host_that_has_not_seen_its_origin() {
     // Only the second call revalidates the origin.
     assert_eq!([(); 2].map(|()| fs::read(merged.path("file")).unwrap()), [b"new"; 2]);
 }
+
+#[test]
+fn unnamed_file_stays_usable_under_its_new_name() {
+    let Some((_dev, mount)) = shared("actimeo=0") else { return };
+    let Some(merged) = Detached::overlay(layers(&mount.mount_point), &[]) else { return };
+    let opened =
+        File::options().write(true).custom_flags(OFlags::TMPFILE.bits() as i32).open(merged.path(""));
+    // Overlays support this from Linux 6.10.
+    let Ok(file) = opened else { return assert_eq!(errno_of(opened), Errno::OPNOTSUPP) };
+    rustix::fs::linkat(&file, "", CWD, merged.path("file"), rustix::fs::AtFlags::EMPTY_PATH).unwrap();
+    assert_eq!([(); 2].map(|()| fs::read(merged.path("file")).unwrap()), [b""; 2]);
+}

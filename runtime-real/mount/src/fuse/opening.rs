@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cairn_client::{FileStatus, MasterRequest};
 use cairn_core_mount::calls::{Entry, EntryName, Opening, allows, is_privileged};
 use cairn_core_mount::write_path::{FileCall, StoredGrowth};
 use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
-use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags};
+use fuser::{AccessFlags, Errno, FileHandle, FopenFlags, Generation, INodeNo, OpenAccMode, OpenFlags};
 
 use super::FileSystem;
 use super::errno::{errno_of, io_errno, is_in_snapshot};
@@ -23,6 +23,8 @@ use crate::{CommitMode, locked};
 const FMODE_EXEC: i32 = 0x20;
 /// How many times to try a name that other clients keep creating and removing.
 const MAX_ATTEMPTS: u32 = 10;
+/// An overlay keeps revalidating the entry of an unnamed file after `linkat`. That lookup cannot succeed, so the entry must not expire.
+const UNNAMED_ENTRY_TTL: Duration = Duration::from_secs(i32::MAX as u64);
 
 fn open_mode_of(flags: OpenFlags) -> OpenMode {
     OpenMode {
@@ -180,7 +182,10 @@ impl FileSystem {
         // The kernel counts this as a lookup, although there is no name.
         let known = self.call(context).record_unnamed_entry(number, &status).await.known;
         locked(&self.nodes).opened(number);
-        Ok((self.entry(Entry { number, known, is_old: false }), opened(handle.id, handle.open_mode)))
+        let attributes = self.convert_attributes(number, &known);
+        let entry =
+            EntryResponse::new(self.timeouts.attributes, UNNAMED_ENTRY_TTL, attributes, Generation(0));
+        Ok((entry, opened(handle.id, handle.open_mode)))
     }
 
     /// A program may read the file that it has just created, whatever the mode.
