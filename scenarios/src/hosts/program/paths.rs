@@ -126,6 +126,11 @@ impl Hosts {
             self.record_call(host, Call::Access(tag, guest, needs), Some(result))?;
         }
         let Ok(Opened::File(number, _)) = opened else { return Ok(()) };
+        // Closing a descriptor that can write stores the file's buffer, which the model must know.
+        if needs & WRITE != 0 && !self.flush(host, Node { number, tag }).await? {
+            let _ = self.hosts[host].mount.release(Handle { id, number, tag }.target()).await;
+            return Ok(());
+        }
         self.read_and_close(host, Handle { id, number, tag }).await
     }
 
