@@ -35,6 +35,16 @@ def is_write(step: Step) -> bool:
     return step.call in WRITES or step.has("TRUNC")
 
 
+def is_idle_allocation(step: Step, file: File) -> bool:
+    """Returns whether the step is an `fallocate` that changes neither the size nor the data."""
+    if step.call != "fallocate":
+        return False
+    start = step.offset or 0
+    if step.has("PUNCH_HOLE") or step.has("ZERO_RANGE"):
+        return step.has("KEEP_SIZE") and start >= file.status.st_size
+    return step.has("KEEP_SIZE") or start + (step.length or 0) <= file.status.st_size
+
+
 def records(step: Step) -> set[int]:
     if step.name == "flock":
         return {WHOLE_FILE}
@@ -107,6 +117,9 @@ def need(operands: Operands) -> Need | None:
     if step.call in READS | {"store"} and "data" in file.caches[host].outdated:
         return Need("data", file)
     if step.call in ATTRIBUTE_READS and "attributes" in file.caches[host].outdated:
+        return Need("attributes", file)
+    # The master sees no change here, so the cached mode decides whether set-ID bits are cleared.
+    if is_idle_allocation(step, file) and "permissions" in file.caches[host].outdated:
         return Need("attributes", file)
     # After `munmap`, only the descriptor is left to send the pages with.
     if step.call == "munmap" and operands.mapping in file.caches[host].unsent and operands.descriptor and not operands.descriptor.is_open:
@@ -217,8 +230,7 @@ class Effects:
         mapping = self.operands.mapping
         cache = file.caches[self.host]
         if step.call in WRITES | {"utimes"}:
-            is_within_size = (step.offset or 0) + (step.length or 0) <= file.status.st_size
-            file.was_last_preallocated = step.call == "fallocate" and (step.flags == "KEEP_SIZE" or not step.flags and is_within_size)
+            file.was_last_preallocated = is_idle_allocation(step, file)
         if step.call in WRITES:
             self.write(file, mapping or descriptor)
         elif step.call in ATTRIBUTE_CHANGES:

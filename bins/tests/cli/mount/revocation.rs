@@ -201,3 +201,17 @@ fn repeated_open_of_a_forbidden_file_sees_its_deletion() {
     });
     assert_eq!(errors, [Errno::ACCESS, Errno::NOENT]);
 }
+
+#[test]
+fn owner_outside_the_group_keeps_set_group_id_in_chown_only_with_the_capability() {
+    let Some((_dev, mount)) = shared("rw") else { return };
+    let path = mount.path("file");
+    fs::write(&path, b"").unwrap();
+    chown(&path, Some(ANN), Some(BOB)).unwrap();
+    chmod(&path, 0o2644);
+    let modes = [CapabilitySet::FSETID, NONE].map(|capabilities| {
+        as_user(ANN, capabilities, || chown(&path, None, Some(BOB)).unwrap());
+        fs::metadata(&path).unwrap().mode() & 0o7777
+    });
+    assert_eq!(modes, [0o2644, 0o644]);
+}

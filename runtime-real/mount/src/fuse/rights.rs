@@ -88,7 +88,10 @@ fn needed_capabilities(caller: &Credentials, known: &SeenAttributes, changes: &S
     let is_chown = changes.uid.or(changes.gid).is_some();
     let gives_away = changes.uid.is_some_and(|uid| uid != owner)
         || changes.gid.is_some_and(|gid| gid != group && !caller.is_in_group(gid));
-    let sets_group_id = changes.mode.is_some_and(|mode| mode.bits() & SET_GROUP_ID != 0);
+    // If a change of owner must clear the bit, the mount sends the new mode with it.
+    let kept = (is_chown && !known.directory).then_some(known.mode);
+    let sets_group_id =
+        changes.mode.map(|mode| mode.bits()).or(kept).is_some_and(|mode| mode & SET_GROUP_ID != 0);
     let mut needed = CapabilitySet::empty();
     needed.set(CapabilitySet::CHOWN, gives_away || is_chown && caller.uid != owner);
     needed.set(CapabilitySet::FOWNER, !is_chown && caller.uid != owner);
