@@ -156,6 +156,8 @@ struct Node {
     last_invalidation: u64,
     /// When the kernel last ignored a reply with its attributes.
     ignored_at: Option<Time>,
+    /// The `open` that has created it is about to fetch its attributes.
+    is_being_created: bool,
 }
 
 impl Node {
@@ -175,6 +177,7 @@ impl Node {
             acls: None,
             last_invalidation: 0,
             ignored_at: None,
+            is_being_created: false,
         }
     }
 }

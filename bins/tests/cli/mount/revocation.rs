@@ -215,3 +215,15 @@ fn owner_outside_the_group_keeps_set_group_id_in_chown_only_with_the_capability(
     });
     assert_eq!(modes, [0o2644, 0o644]);
 }
+
+#[test]
+fn read_only_file_can_be_created_in_a_directory_that_another_host_has_renamed() {
+    let Some((dev, mount)) = shared("actimeo=0") else { return };
+    let remote = Mount::new(&dev, "there", &["--allow-other"]);
+    chmod(&mount.mount_point, 0o755);
+    fs::create_dir(mount.path("old")).unwrap();
+    chmod(&mount.path("old"), 0o777);
+    fs::rename(remote.path("old"), remote.path("new")).unwrap();
+    let create = || File::options().write(true).create_new(true).mode(0o400).open(mount.path("new/file"));
+    as_user(ANN, NONE, create).unwrap();
+}

@@ -104,6 +104,10 @@ impl<R: Runtime> Call<'_, R> {
     /// Checks the path by which an `open` has reached a file whose permissions the kernel is checking. If they deny
     /// the access, no other request follows, although the path may lead to another file by now.
     pub(super) async fn check_before_denial(&self, number: u64, status: &FileStatus) -> Result<()> {
+        // A retry of an `open` that has created the file would find it in its way.
+        if self.runtime.nodes().take_uncached_creation(number) {
+            return Ok(());
+        }
         let is_repeated = self.record_permission_check(status.node);
         let route = self.route(number);
         let is_in_place =

@@ -37,6 +37,16 @@ impl Nodes {
         }
     }
 
+    /// Records that the kernel will not cache the attributes of a new file, so the `open` that creates it asks for them.
+    pub fn on_uncached_creation(&mut self, number: u64) {
+        self.nodes.entry(number).and_modify(|node| node.is_being_created = true);
+    }
+
+    /// Returns, once, whether that has happened to a file.
+    pub fn take_uncached_creation(&mut self, number: u64) -> bool {
+        self.nodes.get_mut(&number).is_some_and(|node| core::mem::take(&mut node.is_being_created))
+    }
+
     /// Records that the kernel is going to ignore the current attributes of a file.
     pub fn on_reply_ignored(&mut self, number: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {

@@ -141,6 +141,9 @@ impl FileSystem {
         self.record_open(&handle);
         let known =
             self.caches().refresh(number, self.record_status(number, &status).await, Occasion::Open).await;
+        if is_new && self.timeouts.attributes.is_zero() {
+            locked(&self.nodes).on_uncached_creation(number);
+        }
         // The length after an append is only known once it is stored.
         if is_new && !handle.open_mode.is_direct {
             self.record_creation(number, context.pid(), since);
