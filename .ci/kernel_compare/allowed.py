@@ -21,6 +21,8 @@ class Allowance:
     ignores: Callable[[File, Descriptor | None], set[str] | None] = lambda *_: None
     # Whether the mount may return this error until the file's attributes are refreshed. The step is then repeated.
     retries: Callable[[Operands, File, Error], object] = lambda *_: False
+    # Errors of which the mount may return another one than the local disk.
+    equates: Callable[[Operands], set[str] | None] = lambda _: None
     # Whether the row applies only to a mount without root's identity.
     without_root: bool = False
 
@@ -43,8 +45,15 @@ ALLOWED = (
         omits=lambda _, at, file: at.step.call in OPENS and file.kind == "c",
     ),
     Allowance(
-        "Permissions", "A new owner may be rejected until the cache expires.",
-        retries=lambda at, file, error: "owner" in file.caches[at.process.host].outdated and error.name in ("EPERM", "EACCES"),
+        "Permissions", "A new owner may be rejected until the cache expires, or once if the ACL has changed too.",
+        retries=lambda at, file, error: (
+            ("owner" in file.caches[at.process.host].outdated or file.caches[at.process.host].unseen_changes == {"owner", "acl"})
+            and error.name in ("EPERM", "EACCES")
+        ),
+    ),
+    Allowance(
+        "Permissions", "Where the master decides, a forbidden removal of the wrong kind of file fails with ENOTDIR or EISDIR.",
+        equates=lambda at: {"EACCES", "ENOTDIR", "EISDIR"} if at.step.call in ("rmdir", "unlink", "rename") else None, without_root=True,
     ),
     Allowance(
         "Permissions", "Under an ID mapping, a call on a descriptor's attributes gets ESTALE if the cached permissions are outdated.",
@@ -149,6 +158,10 @@ def is_omitted(state: State, operands: Operands) -> bool:
 
 def may_retry(state: State, operands: Operands, error: Error) -> bool:
     return any(row.retries(operands, file, error) for row in rows(state) for file in operands.files)
+
+
+def is_equivalent(state: State, operands: Operands, expected: Error, actual: Error) -> bool:
+    return any({expected.name, actual.name} <= (row.equates(operands) or set()) for row in rows(state))
 
 
 def comparable(state: State, result: object, file: File | None, listing: Descriptor | None = None) -> object:

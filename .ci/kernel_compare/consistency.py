@@ -140,6 +140,8 @@ class Effects:
     def apply(self, result: object) -> None:
         step = self.step
         file = self.operands.file
+        if file and step.path:
+            file.caches[self.host].unseen_changes.clear()
         if step.call in ("open", "reopen") and result in (None, Error("ENOENT")):
             self.refresh_names(self.operands.walks[0], is_found=result is None)
         if step.call in ("start_listing", "finish_listing") and self.operands.descriptor:
@@ -273,6 +275,7 @@ class Effects:
         self.outdate(file, "attributes")
         if step.call != "utimes":
             self.outdate(file, "permissions")
+            file.caches[self.other].unseen_changes.add("owner" if step.call == "chown" else "acl")
         if step.call == "chown":
             self.outdate(file, "owner")
         removes_permissions = step.call == "chmod" and file.status.st_mode & 0o777 & ~(step.mode or 0)

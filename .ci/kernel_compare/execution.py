@@ -122,6 +122,8 @@ class Execution:
         if actual != expected and isinstance(actual, Error) and allowed.may_retry(self.state, operands, actual):
             self.refresh(step)
             actual = self.mounted.run(step)
+        if isinstance(expected, Error) and isinstance(actual, Error) and allowed.is_equivalent(self.state, operands, expected, actual):
+            return expected
         listed = operands.descriptor if step.call == "finish_listing" else None
         results = [allowed.comparable(self.state, result, operands.file, listed) for result in (expected, actual)]
         compare(step.call, "the last step", *results)

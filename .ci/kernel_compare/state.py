@@ -25,7 +25,9 @@ class Cache:
     # What the other host has changed since this one was last guaranteed to see it: "data", "attributes",
     # "permissions" or "owner".
     outdated: set[str] = field(default_factory=set)
-    # The same for the names in a directory. Each has the kinds of file for which it may still be cached.
+    # Which of "owner" and "acl" the other host has changed since this one last looked the file up, even without a cache timeout.
+    unseen_changes: set[str] = field(default_factory=set)
+    # The outdated names in a directory. Each has the kinds of file for which it may still be cached.
     outdated_names: dict[str, set[str]] = field(default_factory=dict)
     # The descriptors and mappings whose writes may still be buffered.
     unsent: list["Descriptor | Mapping"] = field(default_factory=list)

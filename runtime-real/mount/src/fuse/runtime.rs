@@ -111,7 +111,7 @@ impl Runtime for FileSystem {
     }
 
     fn system_call(&self, context: &RequestContext) -> Option<String> {
-        system_calls::system_call(context.pid())
+        system_calls::identify_call(context.pid())
     }
 
     fn system_call_kind(&self, context: &RequestContext) -> SystemCallKind {

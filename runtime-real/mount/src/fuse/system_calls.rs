@@ -3,6 +3,7 @@
 //! A request does not say that. But an overlay or another stacked file system opens, lists and changes files in the middle of unrelated
 //! calls, and the kernel repeats only calls by path after `ESTALE`.
 
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use cairn_core_mount::calls::SystemCallKind;
@@ -41,6 +42,8 @@ const XATTR_SETTERS: &[c_long] =
 const SYS_SETXATTRAT: c_long = 463;
 /// Calls of the x32 ABI have this bit in their numbers.
 const X32_BIT: c_long = 1 << 30;
+/// How long to wait for a process's memory, which one of its threads can lock while it waits for this mount.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
     /// The flags of the request, if it opens a file or a directory.
@@ -94,6 +97,15 @@ impl SystemCall {
             .unwrap_or(false)
     }
 
+    /// Returns the address of the path, if the call opens one.
+    fn opened_path_address(&self) -> Option<u64> {
+        match self.number {
+            libc::SYS_io_uring_enter => None,
+            libc::SYS_openat | libc::SYS_openat2 | libc::SYS_execveat => Some(self.arguments[1]),
+            number => OPENS_BY_PATH.contains(&number).then_some(self.arguments[0]),
+        }
+    }
+
     pub(super) fn is_chown(&self) -> bool {
         CHOWNS.contains(&self.number)
     }
@@ -126,8 +138,30 @@ impl SystemCall {
     }
 }
 
+/// Returns a text that is equal for the requests of one system call. It includes the path of an `open`, because programs
+/// reuse one buffer for many paths, and the mount does not learn that the kernel has denied the previous call.
+pub(super) fn identify_call(thread: u32) -> Option<String> {
+    let mut line = system_call(thread)?;
+    let address = SystemCall::parse(&line).and_then(|call| call.opened_path_address());
+    line.extend(address.and_then(|address| read_path(thread, address)));
+    Some(line)
+}
+
+fn read_path(thread: u32, address: u64) -> Option<String> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let read = move || {
+        let mut bytes = [0; libc::PATH_MAX as usize];
+        let length =
+            std::fs::File::open(format!("/proc/{thread}/mem")).ok()?.read_at(&mut bytes, address).ok()?;
+        let path = bytes[..length].split(|byte| *byte == 0).next()?;
+        sender.send(path.escape_ascii().to_string()).ok()
+    };
+    std::thread::Builder::new().spawn(read).ok()?;
+    receiver.recv_timeout(MEMORY_TIMEOUT).ok()
+}
+
 /// Returns the number and the arguments of the system call in which a thread waits. Reading them needs the right to trace it.
-pub(super) fn system_call(thread: u32) -> Option<String> {
+fn system_call(thread: u32) -> Option<String> {
     // The thread may not have gone to sleep yet. On a busy machine, it first has to wait for a processor.
     for attempt in 0..200 {
         let line = std::fs::read_to_string(format!("/proc/{thread}/syscall")).ok()?;
@@ -157,6 +191,14 @@ pub(super) fn kind_of(thread: u32) -> SystemCallKind {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn path_is_read_up_to_its_end() {
+        let buffer = b"/d/\xff\0stale";
+        let path = read_path(std::process::id(), buffer.as_ptr() as u64);
+        assert_eq!(path.as_deref(), Some(r"/d/\xff"));
+        assert_eq!(read_path(std::process::id(), 8), None);
+    }
 
     #[test]
     fn only_numbers_of_the_native_abi_are_interpreted() {
