@@ -1,5 +1,6 @@
 """The file objects that `CairnFileSystem.open` returns."""
 
+import gc
 import io
 import threading
 from collections.abc import Callable
@@ -20,6 +21,27 @@ if TYPE_CHECKING:
 
 def _size(size: int | None) -> int:
     return -1 if size is None else size
+
+
+def _is_being_wrapped(file: object) -> bool:
+    """Returns whether the constructor of an `io.TextIOWrapper` is running on this file."""
+    # That wrapper is among the youngest objects, so the search ends early.
+    for generation in range(3):
+        for wrapper in gc.get_objects(generation):
+            if issubclass(type(wrapper), io.TextIOWrapper):
+                layers = gc.get_referents(wrapper)
+                layers += [layer.raw for layer in layers if isinstance(layer, io.BufferedWriter)]
+                if any(layer is file for layer in layers) and _is_uninitialized(wrapper):
+                    return True
+    return False
+
+
+def _is_uninitialized(wrapper: io.TextIOWrapper) -> bool:
+    try:
+        io.TextIOWrapper.writable(wrapper)
+    except ValueError:
+        return True
+    return False
 
 
 class _File(io.BufferedIOBase):
@@ -193,14 +215,27 @@ class CairnWriter(_WritableFile[_native.Writer]):
     """Writes a new file, which appears when it is closed or collected, or appends to a file."""
 
     _position = 0
+    _may_be_wrapped = False
 
     @property
     def autocommit(self) -> bool:
+        """Whether `close` publishes the file. Otherwise `commit` does."""
         return self._output.autocommit
 
-    def seekable(self) -> bool:
-        # Only `tell` works. `io.TextIOWrapper` needs it to write a byte order mark at the start, and nowhere else.
+    @autocommit.setter
+    def autocommit(self, value: bool) -> None:
+        self._output.autocommit = value
+
+    def writable(self) -> bool:
+        # A text wrapper asks this before `seekable`. Other callers of `seekable` are thus spared the search.
+        self._may_be_wrapped = True
         return True
+
+    def seekable(self) -> bool:
+        # A writer cannot seek. But `io.TextIOWrapper` puts its byte order mark at the start, and nowhere else, only if
+        # its constructor may call `tell`. It forwards a program's later calls to this method.
+        may_be_wrapped, self._may_be_wrapped = self._may_be_wrapped, False
+        return may_be_wrapped and _is_being_wrapped(self)
 
     def tell(self) -> int:
         return self._position

@@ -1,6 +1,7 @@
 """The fsspec file system."""
 
 import errno
+import functools
 import os
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -87,13 +88,13 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def _tree(self) -> ClusterTree:
         return ClusterTree(self._client)
 
-    @property
+    @functools.cached_property
     def snapshots(self) -> Snapshots:
-        return Snapshots(self._client)
+        return Snapshots(self._connection)
 
-    @property
+    @functools.cached_property
     def feeds(self) -> Feeds:
-        return Feeds(self._client)
+        return Feeds(self._connection)
 
     @property
     def transaction(self) -> _transactions.ThreadTransaction:

@@ -4,6 +4,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from . import _native
+from ._unclosed import store_postponed
 from ._values import PathLike, absolute
 
 
@@ -29,7 +30,12 @@ class Snapshots:
     """The snapshot operations of a file system, available as `CairnFileSystem.snapshots`."""
 
     def __init__(self, client: _native.Client) -> None:
-        self._client = client
+        self._connection = client
+
+    @property
+    def _client(self) -> _native.Client:
+        store_postponed()
+        return self._connection
 
     def create(self, directory: PathLike, name: str) -> str:
         """Creates a snapshot, and returns the URL under which any reader finds the directory as it is now."""

@@ -25,6 +25,13 @@ def test_a_text_file_has_one_byte_order_mark(fs, root, encoding):
     assert fs.cat(f"{root}/f") == "waa".encode(encoding)
 
 
+@pytest.mark.parametrize("mode", ["wb", "ab", "w", "a"])
+def test_a_writer_says_that_it_cannot_seek(fs, root, mode):
+    with fs.open(f"{root}/own", mode) as own, fsspec.open(f"cairn://{root}/wrapped", mode) as wrapped:
+        for file in (own, wrapped):
+            assert (file.readable(), file.writable(), file.seekable()) == (False, True, False)
+
+
 @pytest.mark.parametrize("compression", ["gzip", "bz2", "xz", "zip"])
 def test_compressed_files_round_trip(fs, root, compression):
     fs.write_text(f"{root}/closed", "text", compression=compression)

@@ -1,6 +1,7 @@
 import gzip
 import multiprocessing
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import fsspec
 import pytest
@@ -68,3 +69,20 @@ def test_unclosed_files_are_committed_whole(fs, root):
             file.write("text")
         assert fs.find(root) == []
     assert [gzip.decompress(data) for data in fs.cat(f"{root}/*").values()] == [b"text"] * 3
+
+
+def test_setting_autocommit_defers_one_file(fs, root):
+    with fs.open(f"{root}/f", "wb") as file:
+        file.autocommit = False
+        file.write(b"later")
+    assert not fs.exists(f"{root}/f")
+    file.commit()
+    assert fs.cat_file(f"{root}/f") == b"later"
+
+
+def test_snapshots_can_be_mocked(fs, root):
+    with mock.patch.object(fs, "snapshots") as snapshots:
+        assert fs.snapshots is snapshots
+    with mock.patch.object(fs.snapshots, "list", return_value=["mocked"]):
+        assert fs.snapshots.list(root) == ["mocked"]
+    assert fs.snapshots.list(root) == []
