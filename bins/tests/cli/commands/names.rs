@@ -98,6 +98,20 @@ fn patterns_delete_only_what_they_describe() {
 }
 
 #[test]
+fn backslash_escapes_only_a_wildcard_and_otherwise_matches_itself() {
+    let dev = Dev::start();
+    dev.cairn(&["--literal", "touch", r"/t\a1", r"/t\b", "/ta2", "/t*", "/t[1]"]).ok();
+    for _ in 0..2 {
+        dev.cairn(&["rm", "-f", r"/t\a*"]).ok();
+    }
+    assert_eq!(dev.cairn(&["find", "/", "-name", r"t\*"]).ok(), "/t*\n");
+    assert_eq!(dev.cairn(&["rm", r"/t\*", r"/t\[1\]"]).ok(), "deleted /t*\ndeleted /t[1]\n");
+    assert_eq!(dev.cairn(&["find", "/", "-name", r"t\*"]).ok(), "/t\\b\n");
+    assert_eq!(dev.cairn(&["rm", r"/t\*"]).ok(), "deleted /t\\b\n");
+    assert_eq!(dev.cairn_line("find / -type f").ok(), "/ta2\n");
+}
+
+#[test]
 fn mv_replaces_only_an_empty_directory() {
     let dev = Dev::start();
     dev.cairn_line("mkdir -p /from/x /empty /full/y").ok();

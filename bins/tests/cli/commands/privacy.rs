@@ -169,6 +169,20 @@ fn sync_never_exposes_private_directories_while_copying() {
 }
 
 #[test]
+fn cp_warns_if_a_replaced_file_has_more_readers_than_the_source() {
+    let dev = Dev::start();
+    for line in ["touch /secret /public /other", "chmod 600 /secret", "chmod 644 /public /other"] {
+        dev.cairn_line(line).ok();
+    }
+    assert_eq!(dev.cairn_line("cp -f /other /public").without_waiting_note().error_with_code(0), "");
+    let warning = dev.cairn_line("--quiet cp -f /secret /public").error_with_code(0);
+    assert!(
+        warning.contains("/public: keeps its permissions, so more users can read it than /secret"),
+        "{warning}"
+    );
+}
+
+#[test]
 fn copies_neither_expose_a_private_file_nor_run_as_their_new_owner() {
     let dev = Dev::start();
     for line in ["mkdir /d", "touch /d/program /secret", "chmod 4755 /d/program", "chmod 600 /secret"] {

@@ -13,6 +13,7 @@ mod options;
 mod preserve;
 mod progress;
 pub(crate) mod put;
+mod readers;
 pub(crate) mod server_copy;
 mod source;
 pub(crate) mod sync;

@@ -17,6 +17,7 @@ use super::local::local_path;
 use super::location::{Attributes, EntryKind, Location};
 use super::options::Options;
 use super::preserve::mode_without_acl;
+use super::readers::has_more_readers;
 use crate::args::{ConcatArgs, CpArgs};
 use crate::modes::{creation_mode, new_file_mode};
 use crate::names::follow_symlinks::link_target;
@@ -96,6 +97,12 @@ impl Copier<'_> {
             old.mode &= 0o777;
             old.set_times(copy.modified_at(), None);
             self.preserver.count_ownership(self.cluster.copy_attributes(&old, &copy).await?);
+            if has_more_readers(old.permissions(), source.permissions(), &user) {
+                self.out.print_error(&format!(
+                    "{}: keeps its permissions, so more users can read it than {from}; `cp -p` copies the source's permissions",
+                    old.path
+                ));
+            }
         }
         Ok(copy)
     }

@@ -1,5 +1,7 @@
 //! `cairn find`: lists the entries below a path that match all given conditions.
 
+use std::cell::RefCell;
+
 use anyhow::Result;
 use cairn_common::now_ms;
 use cairn_common::output::{Output, status_json};
@@ -10,35 +12,63 @@ use glob::MatchOptions;
 use runtime_real::client::Cluster;
 
 use super::pattern;
-use super::pattern::Pattern;
+use super::pattern::{Backslash, Pattern};
 use crate::args::{FindArgs, KindArg};
 use crate::operand::Operand;
 use crate::paths::base_name;
 use crate::tally::{Tally, for_each_operand};
 
-struct Filter<'a> {
-    args: &'a FindArgs,
+/// The conditions on an entry's name and path.
+struct Patterns {
     name: Option<Pattern>,
     iname: Option<Pattern>,
     path: Option<Pattern>,
+}
+
+impl Patterns {
+    fn new(args: &FindArgs, backslash: Backslash) -> Result<Patterns> {
+        let parse_name = |text: &str| pattern::parse_name(text, backslash);
+        Ok(Patterns {
+            name: args.name.as_deref().map(parse_name).transpose()?,
+            iname: args.iname.as_ref().map(|text| parse_name(&text.to_lowercase())).transpose()?,
+            path: args.path.as_deref().map(|text| pattern::parse(text, backslash)).transpose()?,
+        })
+    }
+
+    fn accept(&self, path: &str) -> bool {
+        let name = base_name(path).unwrap_or("/");
+        let any_case = MatchOptions { case_sensitive: false, ..MatchOptions::default() };
+        self.name.as_ref().is_none_or(|pattern| pattern.matches_with(name, MatchOptions::new()))
+            && self.iname.as_ref().is_none_or(|pattern| pattern.matches_with(&name.to_lowercase(), any_case))
+            && self.path.as_ref().is_none_or(|pattern| pattern.matches_with(path, MatchOptions::new()))
+    }
+}
+
+/// The second reading of ambiguous patterns. Its results count only if the first matches no path.
+struct Fallback {
+    patterns: Patterns,
+    results: Vec<(String, FileStatus)>,
+}
+
+impl Fallback {
+    fn new(args: &FindArgs) -> Option<Fallback> {
+        [&args.name, &args.iname, &args.path]
+            .into_iter()
+            .flatten()
+            .find(|text| pattern::is_ambiguous(text))?;
+        Some(Fallback { patterns: Patterns::new(args, Backslash::Ordinary).ok()?, results: Vec::new() })
+    }
+}
+
+/// The conditions on an entry's attributes.
+struct Filter<'a> {
+    args: &'a FindArgs,
     now_ms: u64,
 }
 
 impl Filter<'_> {
-    fn new(args: &FindArgs) -> Result<Filter<'_>> {
-        Ok(Filter {
-            name: args.name.as_deref().map(pattern::parse_name).transpose()?,
-            iname: args.iname.as_ref().map(|text| pattern::parse_name(&text.to_lowercase())).transpose()?,
-            path: args.path.as_deref().map(pattern::parse).transpose()?,
-            now_ms: now_ms(),
-            args,
-        })
-    }
-
-    fn accepts(&self, path: &str, entry: &FileStatus) -> bool {
+    fn accepts(&self, entry: &FileStatus) -> bool {
         let args = self.args;
-        let name = base_name(path).unwrap_or("/");
-        let any_case = MatchOptions { case_sensitive: false, ..MatchOptions::default() };
         let minutes =
             (i128::from(self.now_ms) * 1_000_000 - entry.modified_at().as_nanos()).max(0) as f64 / 60e9;
         let kind = match entry.kind {
@@ -51,10 +81,7 @@ impl Filter<'_> {
             FileKind::Link => unescape_target(&entry.notes).len() as u64,
             _ => entry.length,
         };
-        self.name.as_ref().is_none_or(|pattern| pattern.matches_with(name, MatchOptions::new()))
-            && self.iname.as_ref().is_none_or(|pattern| pattern.matches_with(&name.to_lowercase(), any_case))
-            && self.path.as_ref().is_none_or(|pattern| pattern.matches_with(path, MatchOptions::new()))
-            && args.kind.is_none_or(|wanted| Some(wanted) == kind)
+        args.kind.is_none_or(|wanted| Some(wanted) == kind)
             && args.size.is_none_or(|size| !entry.directory && size.matches(length()))
             && args.mtime.is_none_or(|days| days.matches_elapsed(minutes / 1440.0))
             && args.mmin.is_none_or(|wanted| wanted.matches_elapsed(minutes))
@@ -65,17 +92,30 @@ impl Filter<'_> {
 }
 
 pub(crate) async fn find(cluster: &Cluster, out: Output, args: FindArgs) -> Result<()> {
-    let filter = Filter::new(&args)?;
-    let print_if_matching = |path: &str, entry: &FileStatus, depth: usize| {
-        if depth < args.mindepth || !filter.accepts(path, entry) {
-            return Ok(());
-        }
+    let patterns = Patterns::new(&args, Backslash::Escapes)?;
+    let fallback = RefCell::new(Fallback::new(&args));
+    let filter = Filter { args: &args, now_ms: now_ms() };
+    let print = |path: &str, entry: &FileStatus| {
         if args.print0 && !out.json {
             return out.print_bytes(format!("{path}\0").as_bytes());
         }
         let mut value = status_json(entry);
         value["path"] = path.into();
         out.print_result(path, &value)
+    };
+    let print_if_matching = |path: &str, entry: &FileStatus, depth: usize| {
+        let is_wanted = depth >= args.mindepth && filter.accepts(entry);
+        if patterns.accept(path) {
+            fallback.take();
+            return if is_wanted { print(path, entry) } else { Ok(()) };
+        }
+        if let Some(fallback) = &mut *fallback.borrow_mut()
+            && is_wanted
+            && fallback.patterns.accept(path)
+        {
+            fallback.results.push((path.to_owned(), entry.clone()));
+        }
+        Ok(())
     };
     let search_tree = async |top: &Operand| {
         let tally = Tally::default();
@@ -103,5 +143,9 @@ pub(crate) async fn find(cluster: &Cluster, out: Output, args: FindArgs) -> Resu
         }
         tally.finish("searched", None)
     };
-    for_each_operand(out, &args.paths.operands, "searched", search_tree).await
+    let searched = for_each_operand(out, &args.paths.operands, "searched", search_tree).await;
+    for (path, entry) in fallback.take().into_iter().flat_map(|fallback| fallback.results) {
+        print(&path, &entry)?;
+    }
+    searched
 }

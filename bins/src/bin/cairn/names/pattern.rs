@@ -13,6 +13,7 @@ use cairn_core::name;
 use glob::MatchOptions;
 use runtime_real::client::{Cluster, FileStatus};
 
+pub(crate) use self::syntax::{Backslash, is_ambiguous};
 use crate::paths::{join, without_slash};
 
 /// As in a shell, a wildcard does not match a leading dot.
@@ -24,9 +25,11 @@ const NAME_MATCHING: MatchOptions =
 pub(crate) struct Pattern(glob::Pattern);
 
 impl Pattern {
-    fn new(text: &str) -> Result<Pattern, &'static str> {
-        let glob = syntax::to_glob(&one_character_per_escape(text))?;
-        glob::Pattern::new(&glob).map(Pattern).map_err(|error| error.msg)
+    /// Parses `text`, after `adjust` has seen its translation.
+    fn new(text: &str, backslash: Backslash, adjust: fn(String) -> String) -> Result<Pattern> {
+        let glob = syntax::to_glob(&one_character_per_escape(text), backslash).map(adjust);
+        let parsed = glob.and_then(|glob| glob::Pattern::new(&glob).map_err(|error| error.msg));
+        parsed.map(Pattern).map_err(|error| usage(format!("{text:?} is not a valid pattern: {error}")))
     }
 
     pub(crate) fn matches_with(&self, text: &str, options: MatchOptions) -> bool {
@@ -52,19 +55,17 @@ fn one_character_per_escape(text: &str) -> Cow<'_, str> {
 }
 
 /// Parses an argument that must be a pattern.
-pub(crate) fn parse(text: &str) -> Result<Pattern> {
-    Pattern::new(text).map_err(|error| usage(format!("{text:?} is not a valid pattern: {error}")))
+pub(crate) fn parse(text: &str, backslash: Backslash) -> Result<Pattern> {
+    Pattern::new(text, backslash, |glob| glob)
 }
 
 /// Parses a pattern for one name, in which several stars mean the same as one.
-pub(super) fn parse_name(text: &str) -> Result<Pattern> {
-    let mut collapsed = String::new();
-    for character in text.chars() {
-        if character != '*' || !collapsed.ends_with('*') || collapsed.ends_with("\\*") {
-            collapsed.push(character);
-        }
-    }
-    parse(&collapsed)
+pub(super) fn parse_name(text: &str, backslash: Backslash) -> Result<Pattern> {
+    Pattern::new(text, backslash, |glob| {
+        let mut characters: Vec<char> = glob.chars().collect();
+        characters.dedup_by(|next, previous| *next == '*' && *previous == '*');
+        characters.into_iter().collect()
+    })
 }
 
 pub(super) fn is_pattern(text: &str) -> bool {
@@ -81,13 +82,12 @@ pub(crate) async fn expand(cluster: &Cluster, paths: &mut Vec<String>) -> Result
             expanded.push(path);
             continue;
         }
-        match matches(cluster, &path).await? {
-            found if found.is_empty() => expanded.push(path),
-            found => {
-                matched.extend(found.iter().cloned());
-                expanded.extend(found);
-            }
+        let mut found = matches(cluster, &path, Backslash::Escapes).await?;
+        if found.is_empty() && is_ambiguous(&path) {
+            found = matches(cluster, &path, Backslash::Ordinary).await?;
         }
+        matched.extend(found.iter().cloned());
+        expanded.extend(if found.is_empty() { vec![path] } else { found });
     }
     *paths = expanded;
     Ok(matched)
@@ -116,7 +116,7 @@ fn is_absence(error: &MasterError) -> bool {
     )
 }
 
-async fn matches(cluster: &Cluster, path: &str) -> Result<Vec<String>> {
+async fn matches(cluster: &Cluster, path: &str, backslash: Backslash) -> Result<Vec<String>> {
     let mut found = vec![String::from("/")];
     let components: Vec<&str> = path.split('/').filter(|component| !component.is_empty()).collect();
     let mut is_literal = true;
@@ -125,7 +125,8 @@ async fn matches(cluster: &Cluster, path: &str) -> Result<Vec<String>> {
         // In `/run[1]/*`, an existing `/run[1]` must not stand for `/run1`.
         is_literal =
             is_literal && (!is_pattern(component) || exists(cluster, &join(&found[0], component)).await?);
-        let pattern = if !is_literal && is_pattern(component) { parse_name(component).ok() } else { None };
+        let pattern =
+            if !is_literal && is_pattern(component) { parse_name(component, backslash).ok() } else { None };
         let is_wanted = |entry: &FileStatus| entry.directory || is_last && !path.ends_with('/');
         let mut next = Vec::new();
         for directory in found {
@@ -170,17 +171,25 @@ struct Exclusion {
 
 impl Excluded {
     pub(crate) fn new(patterns: &[String]) -> Result<Excluded> {
-        let parse_one = |text: &String| {
+        let parse_one = |text: &str, backslash| -> Result<Exclusion> {
             let only_directories = text.len() > 1 && text.ends_with('/');
             let trimmed = text.trim_end_matches('/');
             let matches_whole_path = trimmed.contains('/');
             Ok(Exclusion {
-                pattern: parse(trimmed.trim_start_matches('/'))?,
+                pattern: parse(trimmed.trim_start_matches('/'), backslash)?,
                 matches_whole_path,
                 only_directories,
             })
         };
-        patterns.iter().map(parse_one).collect::<Result<_>>().map(Excluded)
+        let mut exclusions = Vec::new();
+        for text in patterns {
+            exclusions.push(parse_one(text, Backslash::Escapes)?);
+            // An excluded entry is neither overwritten nor deleted, so both readings can apply.
+            if is_ambiguous(text) {
+                exclusions.extend(parse_one(text, Backslash::Ordinary).ok());
+            }
+        }
+        Ok(Excluded(exclusions))
     }
 
     /// Returns whether the entry at the relative `path` is excluded.
@@ -201,7 +210,9 @@ mod tests {
     #[test]
     fn escaped_byte_matches_as_one_character() {
         let matches = |pattern: &[u8]| {
-            parse(&name::from_input(pattern)).unwrap().matches_with(&name::escape(b"men\xfa"), NAME_MATCHING)
+            parse(&name::from_input(pattern), Backslash::Escapes)
+                .unwrap()
+                .matches_with(&name::escape(b"men\xfa"), NAME_MATCHING)
         };
         assert!(matches(b"men?") && matches(b"*\xfa") && matches(b"men[%//F0-%//FF]"));
         assert!(!matches(b"*A") && !matches(b"men???") && !matches(b"*\xfb"));
@@ -209,7 +220,7 @@ mod tests {
 
     #[test]
     fn names_are_excluded_anywhere_and_paths_from_the_top() {
-        let patterns = ["*.tmp", "/top", "cache/", "a/*/x", "deep/**"].map(String::from);
+        let patterns = ["*.tmp", "/top", "cache/", "a/*/x", "deep/**", r"w\*"].map(String::from);
         let excluded = Excluded::new(&patterns).unwrap();
         for (path, directory) in [
             ("x.tmp", false),
@@ -218,6 +229,8 @@ mod tests {
             ("d/cache", true),
             ("a/b/x", false),
             ("deep/a/b", false),
+            ("w*", false),
+            (r"w\x", false),
         ] {
             assert!(excluded.excludes(path, directory), "{path}");
         }

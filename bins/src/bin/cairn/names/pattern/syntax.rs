@@ -15,13 +15,32 @@ const CLASSES: [(&str, &str); 9] = [
     ("xdigit", "0-9A-Fa-f"),
 ];
 
+/// The characters that a backslash can escape.
+const SPECIAL: [char; 5] = ['*', '?', '[', ']', '\\'];
+
+/// What a backslash before a special character means. Names from Windows contain backslashes, so `tmp\*` is ambiguous.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Backslash {
+    /// It escapes that character. This reading comes first.
+    Escapes,
+    /// It stands for itself.
+    Ordinary,
+}
+
+/// Returns whether the two readings of a backslash can differ for this pattern.
+pub(crate) fn is_ambiguous(pattern: &str) -> bool {
+    pattern.match_indices('\\').any(|(at, _)| pattern[at + 1..].starts_with(SPECIAL))
+}
+
 /// Returns the equivalent pattern, or the reason why there is none.
-pub(super) fn to_glob(pattern: &str) -> Result<String, &'static str> {
+pub(super) fn to_glob(pattern: &str, backslash: Backslash) -> Result<String, &'static str> {
     let mut glob = String::new();
     let mut rest = pattern.chars();
     while let Some(next) = rest.next() {
         match next {
-            '\\' => glob.push_str(&glob::Pattern::escape(&rest.next().unwrap_or('\\').to_string())),
+            '\\' if backslash == Backslash::Escapes && rest.as_str().starts_with(SPECIAL) => {
+                glob.push_str(&glob::Pattern::escape(&String::from_iter(rest.next())));
+            }
             '[' => rest = push_set(&mut glob, rest.as_str())?.chars(),
             other => glob.push(other),
         }
@@ -60,9 +79,16 @@ mod tests {
 
     #[test]
     fn shell_syntax_is_translated_or_rejected() {
-        for (shell, glob) in [("[^a^]*", "[!a^]*"), ("[][:digit:]]^", "[]0-9]^"), (r"\[\a\*\", r"[[]a[*]\")] {
-            assert_eq!(to_glob(shell).unwrap(), glob);
+        for (shell, glob) in
+            [("[^a^]*", "[!a^]*"), ("[][:digit:]]^", "[]0-9]^"), (r"\[\a\*\\\", r"[[]\a[*]\\")]
+        {
+            assert_eq!(to_glob(shell, Backslash::Escapes).unwrap(), glob);
         }
-        assert!(["[", "[]", "[^]", "[[:digits:]]"].iter().all(|shell| to_glob(shell).is_err()));
+        assert_eq!(to_glob(r"\a\*\\", Backslash::Ordinary).unwrap(), r"\a\*\\");
+        assert!(
+            ["[", "[]", "[^]", "[[:digits:]]"]
+                .iter()
+                .all(|shell| to_glob(shell, Backslash::Escapes).is_err())
+        );
     }
 }
