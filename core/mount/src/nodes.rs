@@ -158,6 +158,8 @@ struct Node {
     ignored_at: Option<Time>,
     /// The `open` that has created it is about to fetch its attributes.
     is_being_created: bool,
+    /// An overlay holds it by the entry from `O_TMPFILE`, which the kernel cannot look up again.
+    is_unnamed_in_overlay: bool,
 }
 
 impl Node {
@@ -178,6 +180,7 @@ impl Node {
             last_invalidation: 0,
             ignored_at: None,
             is_being_created: false,
+            is_unnamed_in_overlay: false,
         }
     }
 }

@@ -63,7 +63,14 @@ impl Nodes {
         let mut route = self.route_by(number, |inode| Some(valid_dentry(inode)?.0));
         let other_link = self.dentries.of(number).nth(1);
         route.is_ambiguous |= other_link.is_some_and(|(_, dentry)| self.now < self.expiry(dentry));
+        // A doubt would cause a retry that cannot succeed. No other client changes an overlay's upper layer.
+        route.is_ambiguous &= !self.nodes.get(&number).is_some_and(|node| node.is_unnamed_in_overlay);
         route
+    }
+
+    /// Records that an overlay has created this file for a program's `O_TMPFILE`.
+    pub fn on_unnamed_in_overlay(&mut self, number: u64) {
+        self.nodes.entry(number).and_modify(|node| node.is_unnamed_in_overlay = true);
     }
 
     /// Returns the routes to an inode that the kernel may still be using, if another client has changed one of

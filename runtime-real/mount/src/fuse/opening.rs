@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cairn_client::{FileStatus, MasterRequest};
-use cairn_core_mount::calls::{Entry, EntryName, Opening, allows, is_privileged};
+use cairn_core_mount::calls::{Entry, EntryName, Opening, SystemCallKind, allows, is_privileged};
 use cairn_core_mount::write_path::{FileCall, StoredGrowth};
 use cairn_core_types::message::FileKind;
 use fuser::asynchronous::{EntryResponse, OpenResponse, RequestContext, Result};
@@ -16,6 +16,7 @@ use super::errno::{errno_of, io_errno, is_in_snapshot};
 use super::immediate::if_ready;
 use super::pages::Occasion;
 use super::permissions::permission_bits;
+use super::system_calls::{kind_of, with_open_flags};
 use crate::files::{Handle, OpenMode, OpenRequest};
 use crate::{CommitMode, locked};
 
@@ -185,6 +186,11 @@ impl FileSystem {
         // The kernel counts this as a lookup, although there is no name.
         let known = self.call(context).record_unnamed_entry(number, &status).await.known;
         locked(&self.nodes).opened(number);
+        if is_requested
+            && with_open_flags(flags, async { kind_of(context.pid()) }).await == SystemCallKind::Other
+        {
+            locked(&self.nodes).on_unnamed_in_overlay(number);
+        }
         let attributes = self.convert_attributes(number, &known);
         let entry =
             EntryResponse::new(self.timeouts.attributes, UNNAMED_ENTRY_TTL, attributes, Generation(0));
