@@ -130,6 +130,35 @@ fn mistyped_settings_are_rejected_but_stored_ones_load_with_a_warning() {
 }
 
 #[test]
+fn rule_that_expires_nothing_needs_no_filter() {
+    let (_cluster, _gateway, ann) = start_with_bucket("team");
+    let put = |actions: &str| {
+        let rule = format!("<Rule><Status>Enabled</Status>{actions}</Rule>");
+        let rules = format!("<LifecycleConfiguration>{rule}</LifecycleConfiguration>");
+        ann.call("PUT", "/team?lifecycle", &[], rules.as_bytes()).code()
+    };
+    let abort = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>3</DaysAfterInitiation>\
+        </AbortIncompleteMultipartUpload>";
+    assert_eq!(put(&format!("{abort}<Expiration><Days>9</Days></Expiration>")), "400 MalformedXML");
+    assert_eq!(put(abort), "200");
+    assert!(ann.call("POST", "/team/a?uploads", &[], b"").header("x-amz-abort-date").is_some());
+}
+
+#[test]
+fn deny_can_precede_the_first_key_of_its_user() {
+    use super::policies::{set_policy, statement};
+    let (cluster, gateway, ann) = start_with_bucket("team");
+    ann.put_all(&["draft", "final"]);
+    set_policy(
+        &ann,
+        &[statement("Allow", "*", "s3:GetObject", "/*"), statement("Deny", "bob", "s3:GetObject", "/draft")],
+    );
+    until("the gateway warns", || gateway.log().contains(r#"unknown users ["bob"]"#));
+    let bob = Client::new(&gateway, "team", Some(&key(&cluster, "bob")));
+    assert_eq!([bob.get("draft").0, bob.get("final").0], [403, 200]);
+}
+
+#[test]
 fn tags_of_a_new_bucket_and_the_minimum_object_size_are_read_back() {
     let (_cluster, _gateway, ann) = start_with_bucket("site");
     let create = |key: &str| {

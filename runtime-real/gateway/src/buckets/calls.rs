@@ -1,5 +1,7 @@
 //! The parts that the S3 operations on bucket settings share.
 
+use std::collections::BTreeSet;
+
 use axum::http::Extensions;
 use s3s::dto::{BucketLifecycleConfiguration, TransitionDefaultMinimumObjectSize as MinimumSize};
 use s3s::{S3Result, s3_error};
@@ -74,14 +76,28 @@ impl Store {
         Ok(to_xml(&configuration)? + suffix)
     }
 
-    async fn mistake_in_policy(&self, policy: &Policy) -> cairn_client::Result<Option<String>> {
-        Ok(policy.mistake(&self.keys.unknown_users(policy.denied_users()).await?))
+    /// Returns the first mistake in a policy. Without one, warns of denied users that do not exist yet.
+    async fn review_policy(&self, policy: &Policy, bucket: &str) -> cairn_client::Result<Option<String>> {
+        let denied = policy.denied_users();
+        let known = if denied.is_empty() { BTreeSet::new() } else { self.keys.known_users().await? };
+        let mistake = policy.mistake(&known);
+        let unknown: Vec<_> = denied.into_iter().filter(|user| !known.contains(*user)).collect();
+        if mistake.is_none() && !unknown.is_empty() {
+            tracing::warn!(
+                "S3: a Deny in the policy of the bucket {bucket} names the unknown users {unknown:?}: \
+                 check the spelling, unless they will get access keys later"
+            );
+        }
+        Ok(mistake)
     }
 
     /// Validates a new policy, more strictly than a stored one.
     pub(crate) async fn check_policy(&self, document: &Stamped) -> S3Result<()> {
         let reason = match Policy::parse(&document.text, &document.bucket) {
-            Ok(policy) => self.mistake_in_policy(&policy).await.map_err(|error| s3_error_for(error, ""))?,
+            Ok(policy) => self
+                .review_policy(&policy, &document.bucket)
+                .await
+                .map_err(|error| s3_error_for(error, ""))?,
             Err(reason) => Some(reason),
         };
         reason.map_or(Ok(()), |reason| Err(s3_error!(MalformedPolicy, "{reason}")))
@@ -97,7 +113,7 @@ impl Store {
             let Ok(settings) = self.buckets.load(directory).await else { continue };
             if let (Some((policy, _)), Some(Stamped { bucket, .. })) =
                 (&settings.policy, &settings.documents.policy)
-                && let Some(reason) = self.mistake_in_policy(policy).await?
+                && let Some(reason) = self.review_policy(policy, bucket).await?
             {
                 tracing::warn!(
                     "S3: a Deny in the policy of the bucket {bucket} may protect nothing: {reason}"

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use cairn_client::{ClientError, Cluster, Identity, MasterError, MemberStatus};
+use cairn_client::{ClientError, Cluster, Identity, MasterError, MasterReply, MasterRequest, MemberStatus};
 use cairn_core_types::access::Role;
 use futures_util::future::BoxFuture;
 use s3s::auth::{S3Auth, SecretKey};
@@ -77,6 +77,7 @@ impl std::fmt::Debug for Keys {
 
 /// How long a stale read waits for the leader before it uses the last known value.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1_500);
+const PRINCIPALS_PER_PAGE: u32 = 1_000;
 
 fn invalid(text: String) -> ClientError {
     ClientError::Master(MasterError::InvalidArgument(text))
@@ -206,21 +207,23 @@ impl Keys {
         Ok(groups.map(|groups| Identity { user: identity.user.clone(), groups }))
     }
 
-    /// Returns those of `users` that are not principals of a secure cluster, or have no key in an insecure one.
-    pub(crate) async fn unknown_users(
-        &self,
-        mut users: BTreeSet<String>,
-    ) -> cairn_client::Result<BTreeSet<String>> {
-        users.retain(|user| user != "root" && user != NOBODY);
-        if self.is_closed().await? {
-            for user in users.clone() {
-                if self.member(&user).await?.is_some() {
-                    users.remove(&user);
-                }
-            }
-        } else if !users.is_empty() {
-            for key in self.list().await? {
-                users.remove(&key.user);
+    /// Returns the users that have joined a secure cluster, or have a key in an insecure one.
+    pub(crate) async fn known_users(&self) -> cairn_client::Result<BTreeSet<String>> {
+        let mut users = BTreeSet::from(["root".to_owned(), NOBODY.to_owned()]);
+        if !self.is_closed().await? {
+            users.extend(self.list().await?.into_iter().map(|key| key.user));
+            return Ok(users);
+        }
+        let mut after = None;
+        while let MasterReply::Members { members, more, .. } =
+            self.cluster.master(MasterRequest::ListMembers { after, limit: PRINCIPALS_PER_PAGE }).await?
+        {
+            after = members.last().filter(|_| more).map(|last| last.name.clone());
+            users.extend(
+                members.into_iter().filter(|member| member.role == Role::User).map(|member| member.name),
+            );
+            if after.is_none() {
+                break;
             }
         }
         Ok(users)

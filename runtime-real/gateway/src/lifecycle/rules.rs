@@ -78,10 +78,13 @@ fn header_time(ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs((ms / 1000).min(LAST_HTTP_DATE))
 }
 
-/// Describes the first rule that covers the whole bucket without saying so. Earlier releases stored such rules.
+/// Describes the first rule that expires the whole bucket without saying so. Earlier releases stored such rules.
 pub(crate) fn mistake_in(configuration: &BucketLifecycleConfiguration) -> Option<String> {
     let only_empty_and = LifecycleRuleFilter { and: Some(Default::default()), ..Default::default() };
-    (1..).zip(&configuration.rules).filter(|(_, rule)| rule.prefix.is_none()).find_map(|(number, rule)| {
+    let expires = |expiration: &LifecycleExpiration| expiration.days.is_some() || expiration.date.is_some();
+    let needs_filter =
+        |rule: &LifecycleRule| rule.prefix.is_none() && rule.expiration.as_ref().is_some_and(expires);
+    (1..).zip(&configuration.rules).filter(|(_, rule)| needs_filter(rule)).find_map(|(number, rule)| {
         let problem = match &rule.filter {
             None => "the element Filter is missing",
             Some(filter) if *filter == only_empty_and => "the element And is empty",

@@ -7,24 +7,51 @@ use super::pattern::Pattern;
 use super::{Condition, Effect, Policy, Statement, Test};
 use crate::names::can_begin_keys;
 
+/// The number of characters from which a user's name may have two slips.
+const LONG_NAME: usize = 8;
+
 impl Policy {
     fn denials(&self) -> impl Iterator<Item = (usize, &Statement)> {
         (1..).zip(&self.statements).filter(|(_, statement)| statement.effect == Effect::Deny)
     }
 
     /// Returns the users that Deny statements name.
-    pub(crate) fn denied_users(&self) -> BTreeSet<String> {
-        self.denials().flat_map(|(_, statement)| statement.users.iter().flatten().cloned()).collect()
+    pub(crate) fn denied_users(&self) -> BTreeSet<&String> {
+        self.denials().flat_map(|(_, statement)| statement.users.iter().flatten()).collect()
     }
 
-    /// Describes the first mistake. `unknown` holds those of [`Policy::denied_users`] that do not exist.
-    pub(crate) fn mistake(&self, unknown: &BTreeSet<String>) -> Option<String> {
+    /// Describes the first mistake. `known` holds the users that exist.
+    pub(crate) fn mistake(&self, known: &BTreeSet<String>) -> Option<String> {
         self.denials().find_map(|(number, statement)| {
-            let user = statement.users.iter().flatten().find(|user| unknown.contains(*user));
-            let user = user.map(|user| format!("the Principal names the unknown user {user:?}: correct it, or first give the user an access key"));
+            let user = statement.users.iter().flatten().find_map(|user| in_user(user, known));
             Some(format!("statement {number}: {}", user.or_else(|| statement.mistake.clone())?))
         })
     }
+}
+
+/// An unknown user alone is no mistake: a careful owner denies a user before giving that user a key.
+fn in_user(user: &str, known: &BTreeSet<String>) -> Option<String> {
+    if known.contains(user) {
+        return None;
+    }
+    let problem = if user.trim() != user {
+        "begins or ends with white space: remove it".to_owned()
+    } else if user.contains([',', ';', ':', '/', '"']) {
+        "is not one name: write several principals as a list".to_owned()
+    } else {
+        let similar = known.iter().find(|name| resembles(user, name))?;
+        format!("resembles {similar:?}: correct it, or first give the user an access key")
+    };
+    Some(format!("the Principal names the unknown user {user:?}, which {problem}"))
+}
+
+/// Whether `typed` differs from `name` only in case and by one slip, or by two if the name is long.
+fn resembles(typed: &str, name: &str) -> bool {
+    let length = name.chars().count();
+    let slips = if length < LONG_NAME { 1 } else { 2 };
+    // Comparing the lengths first bounds the work for a long principal.
+    typed.chars().count().abs_diff(length) <= slips
+        && strsim::osa_distance(&typed.to_lowercase(), &name.to_lowercase()) <= slips
 }
 
 fn in_key(example: &str) -> Option<&'static str> {
@@ -83,10 +110,15 @@ mod tests {
 
     #[test]
     fn deny_that_matches_nothing_parses_and_is_reported_by_element() {
-        let mistake = |text: &str| Policy::parse(text, "bkt").unwrap().mistake(&["Bob".into()].into());
-        assert_eq!(mistake(VALID), None);
+        let mistake = |text: &str| Policy::parse(text, "bkt").unwrap().mistake(&["bob".into()].into());
+        for user in ["bob", "eve", "bobby.tables@example.com"] {
+            assert_eq!(mistake(&VALID.replace("bob", user)), None);
+        }
         for (valid, mistyped, element) in [
-            ("bob", "Bob", "Principal"),
+            ("bob", "BOB", "Principal"),
+            ("bob", "bbo", "Principal"),
+            ("bob", "eve ", "Principal"),
+            ("bob", "bob,eve", "Principal"),
             ("bkt/", "bkt//", "Resource"),
             ("bkt/", "bkt/./", "Resource"),
             ("a b/.*", "", "Resource"),
