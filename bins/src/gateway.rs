@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytesize::ByteSize;
-use cairn_common::exit::usage;
+use cairn_common::exit::{Exit, usage};
 use cairn_common::root;
-use cairn_gateway::{Controls, Gateway, GatewayError, GatewayOptions, Network, Serving, TlsCertificate};
+use cairn_gateway::{
+    Controls, Gateway, GatewayError, GatewayOptions, Network, Serving, TlsCertificate, TlsError,
+};
 use clap::Args;
 use runtime_real::client::Cluster;
 use runtime_real::config::ClientOptions;
@@ -95,7 +97,7 @@ const BULK_WINDOW_BYTES: u64 = 8 * 1024 * 1024;
 /// Runs a gateway until SIGINT or SIGTERM.
 ///
 /// # Errors
-/// Returns a message for the operator, with exit code 2 if the gateway could not start.
+/// Returns a message for the operator, with exit code 2 if the gateway cannot start without one.
 pub fn run_gateway(args: GatewayArgs) -> Result<()> {
     runtime_real::log::init(runtime_real::log::LogFormat::Text, &args.log_filter).map_err(usage)?;
     if let Some(parent) = args.end_with_parent {
@@ -118,9 +120,17 @@ async fn bind(flag: &str, listen: &str) -> Result<TcpListener> {
     TcpListener::bind(listen).await.map_err(bind_error)
 }
 
+fn load_certificate(certificate: PathBuf, key: PathBuf) -> Result<TlsCertificate> {
+    TlsCertificate::load(certificate, key).map_err(|error| match error {
+        // A renewal or the clock ends these without an operator, so a service manager should try again.
+        TlsError::Expired(_) | TlsError::NotValidYet(_) => Exit::Failed.because(error),
+        _ => usage(error),
+    })
+}
+
 async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
     let certificate = match args.tls_cert.zip(args.tls_key) {
-        Some((certificate, key)) => Some(Arc::new(TlsCertificate::load(certificate, key).map_err(usage)?)),
+        Some((certificate, key)) => Some(Arc::new(load_certificate(certificate, key)?)),
         None => None,
     };
     let scheme = if certificate.is_some() { "https" } else { "http" };

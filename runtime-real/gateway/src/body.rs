@@ -1,5 +1,8 @@
-//! Receives the body of an object or a part in blocks. Another thread hashes each block while the next one
-//! arrives and the client sends it to the chunkservers.
+//! The one reader of request bodies. Objects, parts, the files of forms and documents all arrive through it, once
+//! their framing has been removed. It enforces the declared length, the size limit, the quota and the checksums.
+//!
+//! A body arrives in blocks. Another thread hashes each block while the next one arrives and the client sends it
+//! to the chunkservers.
 
 use std::time::Duration;
 
@@ -9,6 +12,7 @@ use s3s::dto::StreamingBlob;
 use s3s::{S3Result, TrailingHeaders, s3_error};
 use tokio::task::JoinHandle;
 
+use crate::access::policy::MAX_POLICY_BYTES;
 use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum};
 use crate::errors::broken_body;
 use crate::space::Reservation;
@@ -19,15 +23,110 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const BLOCK_BYTES: usize = 1024 * 1024;
 /// Hashing less than this is cheaper than handing it to another thread.
 const INLINE_HASH_BYTES: usize = 64 * 1024;
+/// The maximum size of an object or a part in one request, as in S3.
+pub(crate) const MAX_OBJECT_BYTES: u64 = 5 << 30;
+/// The maximum size of an XML body, which is buffered in memory. A list of 10,000 parts with checksums takes
+/// half of it.
+pub(crate) const MAX_XML_BYTES: u64 = 8 * 1024 * 1024;
 
-/// A body to store, with the length and checksums that the client declared.
+/// What a body is, which decides the sizes that it may have.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) enum Kind {
+    /// Data that the gateway itself reads from the cluster.
+    #[default]
+    Copied,
+    /// An object or a part.
+    Object,
+    /// An object whose key ends with a slash.
+    Marker,
+    Xml,
+    Policy,
+}
+
+/// What a form says about the size of its file, which has no declared length.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FileSize {
+    /// The file has at least this many bytes, going by the length of the whole form.
+    pub(crate) expected: u64,
+    /// The range that the form's policy allows.
+    pub(crate) min: u64,
+    pub(crate) max: u64,
+}
+
+impl Kind {
+    /// Rejects a body that has, or will have, `length` bytes or more.
+    pub(crate) fn check_max(self, length: u64) -> S3Result<()> {
+        Err(match self {
+            Kind::Object if length > MAX_OBJECT_BYTES => s3_error!(
+                EntityTooLarge,
+                "one request can store at most 5 GiB: use a multipart upload with smaller parts"
+            ),
+            Kind::Marker if length > 0 => {
+                s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty")
+            }
+            Kind::Xml if length > MAX_XML_BYTES => {
+                s3_error!(MaxMessageLengthExceeded, "an XML body may have at most {MAX_XML_BYTES} bytes")
+            }
+            Kind::Policy if length > MAX_POLICY_BYTES as u64 => {
+                s3_error!(MalformedPolicy, "a policy can have at most {MAX_POLICY_BYTES} bytes")
+            }
+            _ => return Ok(()),
+        })
+    }
+}
+
+/// A body without its framing, with the length and checksums that the client declared.
 #[derive(Default)]
 pub(crate) struct Content {
+    pub(crate) kind: Kind,
     pub(crate) body: Option<StreamingBlob>,
     pub(crate) length: Option<i64>,
+    /// Set if the body is the file of a form.
+    pub(crate) form: Option<FileSize>,
     pub(crate) declared: DeclaredChecksums,
     pub(crate) trailers: Option<TrailingHeaders>,
     pub(crate) reservation: Option<Reservation>,
+}
+
+impl Content {
+    /// Returns the least number of bytes that the client has announced.
+    fn expected(&self) -> u64 {
+        self.form.map_or(self.length.unwrap_or(0).max(0) as u64, |form| form.expected)
+    }
+
+    fn check_max(&self, length: u64) -> S3Result<()> {
+        match self.form {
+            Some(FileSize { max, .. }) if length > max => {
+                Err(s3_error!(EntityTooLarge, "the policy allows at most {max} bytes"))
+            }
+            _ => self.kind.check_max(length),
+        }
+    }
+
+    /// Rejects a body whose announced size exceeds its limit. [`Blocks::new`] does so too, but a caller that
+    /// reserves space should ask first, because freeing space would not help the client.
+    pub(crate) fn check_size(&self) -> S3Result<()> {
+        self.check_max(self.expected())
+    }
+
+    /// Checks that the body may grow to `length` bytes, and reserves them.
+    fn admit(&mut self, length: u64) -> S3Result<()> {
+        if let Some(declared) = self.length.filter(|declared| length as i64 > *declared) {
+            return Err(s3_error!(IncompleteBody, "the body is longer than the declared {declared} bytes"));
+        }
+        self.check_max(length)?;
+        self.reservation.as_mut().map_or(Ok(()), |reservation| reservation.reserve(length))
+    }
+
+    /// Reads and verifies a body whose limit lets it fit into memory.
+    pub(crate) async fn read_whole(self) -> S3Result<Vec<u8>> {
+        let mut blocks = Blocks::new(self)?;
+        let mut whole = Vec::new();
+        while let Some(block) = blocks.next().await? {
+            whole.extend_from_slice(&block);
+        }
+        blocks.verify().await.map(|_| whole)
+    }
 }
 
 /// The length and hashes of a body that matches its declarations.
@@ -53,7 +152,9 @@ pub(crate) struct Blocks {
 }
 
 impl Blocks {
+    /// Fails, without reading anything, if the announced size exceeds the limit or the reservation.
     pub(crate) fn new(mut content: Content) -> S3Result<Blocks> {
+        content.admit(content.expected())?;
         let hashing = Box::new(Hashing::new(std::mem::take(&mut content.declared))?);
         Ok(Blocks { content, hasher: Some(Hasher::Idle(hashing)), unconsumed: Bytes::new(), received: 0 })
     }
@@ -101,10 +202,7 @@ impl Blocks {
                 None => self.content.body = None,
             }
             self.received += self.unconsumed.len() as u64;
-            self.content
-                .reservation
-                .iter_mut()
-                .try_for_each(|reservation| reservation.reserve(self.received))?;
+            self.content.admit(self.received)?;
         }
         Ok(true)
     }
@@ -123,11 +221,16 @@ impl Blocks {
     pub(crate) async fn verify(&mut self) -> S3Result<Verified> {
         while self.next().await?.is_some() {}
         let length = self.received;
-        if self.content.length.is_some_and(|declared| declared as u64 != length) {
+        if let Some(declared) = self.content.length.filter(|declared| *declared as u64 != length) {
             return Err(s3_error!(
                 IncompleteBody,
-                "the body has {length} bytes, which is not the declared length"
+                "the body ended after {length} of the declared {declared} bytes"
             ));
+        }
+        if let Some(FileSize { min, .. }) = self.content.form
+            && length < min
+        {
+            return Err(s3_error!(EntityTooSmall, "the policy requires at least {min} bytes"));
         }
         let (etag, checksum) = self.take_hashing().await?.finish(self.content.trailers.as_ref())?;
         Ok(Verified { length, etag, checksum })
@@ -166,9 +269,23 @@ mod tests {
 
     #[tokio::test]
     async fn body_of_another_length_than_declared_is_rejected() {
-        for declared in [0, 4, 6, -1] {
+        for declared in [0, 4, 6] {
             let verified = blocks(&Bytes::from_static(b"hello"), 2, Some(declared)).verify().await;
             assert_eq!(verified.err().unwrap().code().as_str(), "IncompleteBody");
+        }
+    }
+
+    #[tokio::test]
+    async fn endless_body_is_rejected_at_its_declared_length_or_its_limit() {
+        for (kind, length, code) in [
+            (Kind::Object, Some(5_000), "IncompleteBody"),
+            (Kind::Marker, None, "InvalidArgument"),
+            (Kind::Policy, None, "MalformedPolicy"),
+        ] {
+            let pieces = futures_util::stream::repeat(Bytes::from_static(&[0; 1_000]));
+            let body = Some(StreamingBlob::wrap(pieces.map(Ok::<_, std::io::Error>)));
+            let error = Content { kind, body, length, ..Content::default() }.read_whole().await.unwrap_err();
+            assert_eq!(error.code().as_str(), code, "{kind:?}");
         }
     }
 }

@@ -11,9 +11,10 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::network::OverTls;
@@ -33,6 +34,10 @@ const READ_BYTES: usize = 128 * 1024;
 const MAX_HEADERS: usize = 2048;
 /// How long shutdown waits for responses in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the server discards input after its last response, in total and without any arriving.
+const LINGER_TIME: Duration = Duration::from_secs(30);
+const LINGER_IDLE_TIME: Duration = Duration::from_secs(3);
+const LINGER_READ_BYTES: usize = 16 * 1024;
 
 /// A connection with or without TLS.
 trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -59,7 +64,7 @@ impl Server {
                 () = self.stop.cancelled() => break,
                 accepted = listener.accept() => accepted,
             };
-            let (stream, peer) = match accepted {
+            let (mut stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Probably out of file descriptors. Wait for other connections to close.
@@ -72,8 +77,13 @@ impl Server {
             let (server, connection_guard) = (self.clone(), connection_guard.clone());
             tokio::spawn(async move {
                 let _open = connection_guard;
+                let connection = async {
+                    server.serve_connection(&mut stream, peer, &slot).await?;
+                    server.stop.run_until_cancelled(timeout(LINGER_TIME, linger(&mut stream))).await;
+                    io::Result::Ok(())
+                };
                 tokio::select! {
-                    result = server.serve_connection(stream, peer, &slot) => if let Err(error) = result {
+                    result = connection => if let Err(error) = result {
                         tracing::debug!("S3: a connection with {peer} ended: {error}");
                     },
                     () = slot.evicted.cancelled() => {}
@@ -81,19 +91,19 @@ impl Server {
             });
         }
         drop((listener, connection_guard));
-        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, connections_closed.recv()).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, connections_closed.recv()).await;
     }
 
     async fn serve_connection(
         &self,
-        stream: TcpStream,
+        stream: &mut TcpStream,
         peer: SocketAddr,
         slot: &Arc<Slot>,
     ) -> io::Result<()> {
         let _ = stream.set_nodelay(true);
         // Drop a client that stops reading its response.
-        let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, SEND_TIMEOUT.as_millis() as u32);
-        let transport: Box<dyn Transport> = match &self.certificate {
+        let _ = rustix::net::sockopt::set_tcp_user_timeout(&*stream, SEND_TIMEOUT.as_millis() as u32);
+        let transport: Box<dyn Transport + '_> = match &self.certificate {
             Some(certificate) => match self.stop.run_until_cancelled(certificate.accept(stream)).await {
                 Some(handshake) => Box::new(handshake?),
                 None => return Ok(()),
@@ -131,4 +141,12 @@ impl Server {
         connection.as_mut().graceful_shutdown();
         connection.await.map_err(io::Error::other)
     }
+}
+
+/// Discards input until the client closes the connection. Closing it with unread input would reset it, and a client
+/// that is still sending a rejected body would report that instead of the response.
+async fn linger(stream: &mut TcpStream) {
+    let _ = stream.shutdown().await;
+    let mut discarded = vec![0; LINGER_READ_BYTES];
+    while let Ok(Ok(1..)) = timeout(LINGER_IDLE_TIME, stream.read(&mut discarded)).await {}
 }

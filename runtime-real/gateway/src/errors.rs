@@ -71,6 +71,11 @@ pub(crate) fn custom(code: &'static str, status: StatusCode, message: impl Into<
 /// recognized by their text.
 pub(crate) fn broken_body(error: StdError) -> S3Error {
     let text = error.to_string();
+    let error = match error.downcast::<ClientError>() {
+        // The body is the source of a copy.
+        Ok(error) => return s3_error_for(*error, ""),
+        Err(error) => error,
+    };
     match error.downcast::<S3Error>() {
         Ok(error) => *error,
         Err(_) if text.contains("Sha256Mismatch") => custom(

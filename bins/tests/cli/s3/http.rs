@@ -163,3 +163,13 @@ fn unsigned_or_unsupported_requests_are_rejected_early() {
     let upload = notes.bucket.create_multipart_upload(Some(&eve), "hers");
     assert_eq!(notes.send_signed(upload, &[], b"").status, 403);
 }
+
+/// An HTTP/2 client could make the gateway hold responses indefinitely.
+#[test]
+fn http2_is_not_offered() {
+    let (_cluster, gateway, _) = start();
+    let http2_preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    let mut response = Vec::new();
+    let _ = connect(gateway.address(), http2_preface).take(9).read_to_end(&mut response);
+    assert!(response.is_empty() || response.starts_with(b"HTTP/1"), "{response:?}");
+}

@@ -16,10 +16,10 @@ use super::*;
 type TlsStream = StreamOwned<ClientConnection, TcpStream>;
 
 /// A self-signed certificate with its key.
-struct Pair(rcgen::CertifiedKey<rcgen::KeyPair>);
+pub(super) struct Pair(rcgen::CertifiedKey<rcgen::KeyPair>);
 
 impl Pair {
-    fn new() -> Pair {
+    pub(super) fn new() -> Pair {
         Pair(rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap())
     }
 
@@ -31,30 +31,31 @@ impl Pair {
         cluster.write_local("tls.key", pem("PRIVATE KEY", &self.0.signing_key.serialize_der()).as_bytes())
     }
 
-    /// Connects as a client that trusts only this certificate.
-    fn connect(
-        &self,
-        gateway: &Daemon,
-        version: &'static SupportedProtocolVersion,
-    ) -> std::io::Result<TlsStream> {
+    /// Returns the configuration of a client that trusts only this certificate.
+    pub(super) fn trust(&self, version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::clone(self.0.cert.der())).unwrap();
         let mut provider = CryptoProvider::clone(&cairn_trust::provider());
         provider.cipher_suites = DEFAULT_CIPHER_SUITES.to_vec();
         let config =
             ClientConfig::builder_with_provider(Arc::new(provider)).with_protocol_versions(&[version]);
-        let config = config.unwrap().with_root_certificates(roots).with_no_client_auth();
-        let mut connection =
-            ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
-        let mut socket = TcpStream::connect(gateway.address())?;
-        connection.complete_io(&mut socket)?;
-        Ok(StreamOwned::new(connection, socket))
+        Arc::new(config.unwrap().with_root_certificates(roots).with_no_client_auth())
     }
 
-    fn start_gateway(&self, cluster: &Daemons) -> Daemon {
+    fn connect(&self, gateway: &Daemon, version: &'static SupportedProtocolVersion) -> io::Result<TlsStream> {
+        handshake(self.trust(version), TcpStream::connect(gateway.address())?)
+    }
+
+    pub(super) fn start_gateway(&self, cluster: &Daemons) -> Daemon {
         let (certificate, key) = (self.write_certificate(cluster), self.write_key(cluster));
         cluster.gateway_with("https", &["--tls-cert", &certificate, "--tls-key", &key])
     }
+}
+
+pub(super) fn handshake(config: Arc<ClientConfig>, mut socket: TcpStream) -> io::Result<TlsStream> {
+    let mut connection = ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
+    connection.complete_io(&mut socket)?;
+    Ok(StreamOwned::new(connection, socket))
 }
 
 fn pem(label: &str, der: &[u8]) -> String {
@@ -117,5 +118,26 @@ fn gateway_does_not_start_with_a_mismatched_pair_or_half_of_one() {
         let finished = cluster.run(GATEWAY, &[&addresses, flags].concat());
         assert_eq!(finished.code, 2, "{}", finished.err);
         assert_contains(&finished.err, message);
+    }
+}
+
+#[test]
+fn systemd_restarts_a_gateway_whose_certificate_is_outside_its_validity_period() {
+    let unit = include_str!("../../../../packaging/cairn-gateway.service");
+    let final_codes = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus=")).unwrap();
+    let cluster = Daemons::start(1);
+    for (year, message) in [(2000, "has expired"), (2999, "is not valid yet")] {
+        let mut parameters = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        parameters.not_before = rcgen::date_time_ymd(year, 1, 1);
+        parameters.not_after = rcgen::date_time_ymd(year + 1, 1, 1);
+        let signing_key = rcgen::KeyPair::generate().unwrap();
+        let pair =
+            Pair(rcgen::CertifiedKey { cert: parameters.self_signed(&signing_key).unwrap(), signing_key });
+        let (certificate, key) = (pair.write_certificate(&cluster), pair.write_key(&cluster));
+        let addresses = ["--master", cluster.master(), "--listen", "127.0.0.1:0", "--http-listen", ""];
+        let finished = cluster
+            .run(GATEWAY, &[&addresses[..], &["--tls-cert", &certificate, "--tls-key", &key]].concat());
+        assert_contains(&finished.err, message);
+        assert!(finished.code != 0 && final_codes.split(' ').all(|code| code != finished.code.to_string()));
     }
 }

@@ -2,8 +2,11 @@
 
 mod access_keys;
 mod authorization;
+mod bodies;
 mod checksums;
+mod copy_sources;
 mod forms;
+mod framings;
 mod http;
 mod https;
 mod lifecycle;
@@ -23,14 +26,17 @@ mod standbys;
 use rusty_s3::actions::{CreateMultipartUpload, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
 
+use self::framings::{Framing, Wire, with_each_framing};
 use super::*;
 
 /// An S3 client for one bucket and one gateway.
+#[derive(Clone)]
 struct Client {
     /// The gateway's socket address, regardless of the host name in URLs.
     address: String,
     bucket: Bucket,
     key: Option<Credentials>,
+    wire: Wire,
 }
 
 /// A status and a body.
@@ -111,16 +117,27 @@ impl Client {
         key: Option<&Credentials>,
     ) -> Client {
         let bucket = Bucket::new(url.parse().unwrap(), style, name.to_owned(), "us-east-1").unwrap();
-        Client { address: gateway.address().to_owned(), bucket, key: key.cloned() }
+        Client { address: gateway.address().to_owned(), bucket, key: key.cloned(), wire: Wire::default() }
     }
 
     /// Sends a request whose signature covers these headers.
-    fn send_signed<'a>(
+    fn send_signed<'a, A: S3Action<'a>>(
         &self,
-        mut action: impl S3Action<'a>,
+        mut action: A,
         headers: &[(&'a str, &'a str)],
         body: &[u8],
     ) -> Reply {
+        if !self.wire.is_plain() {
+            let url = action.sign(Duration::ZERO);
+            let query = url.query_pairs().filter(|(name, _)| !name.starts_with("X-Amz-"));
+            let query: Vec<_> = query.map(|(name, value)| format!("{name}={value}")).collect();
+            return self.call(
+                A::METHOD.to_str(),
+                &format!("{}?{}", url.path(), query.join("&")),
+                headers,
+                body,
+            );
+        }
         let mut lines = format!("Content-Length: {}\r\n", body.len());
         for (name, value) in headers {
             action.headers_mut().insert(*name, *value);
@@ -164,11 +181,9 @@ impl Client {
         format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n{lines}", self.address)
     }
 
-    /// Sends a request built by `request_line`.
+    /// Sends any request, in the client's framing. `target` is as for `request_line`.
     fn call(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
-        let (line, length) = (self.request_line(method, target, headers), body.len());
-        let head = format!("{line}Content-Length: {length}\r\nConnection: close\r\n\r\n");
-        Reply::read(connect(&self.address, &[head.as_bytes(), body].concat()))
+        Reply::read(self.transmit(&self.frame(method, target, headers, body, body.len()).bytes()))
     }
 
     /// Sends a request without headers or a body, and returns its [`Reply::code`].
@@ -184,8 +199,11 @@ impl Client {
     }
 
     fn put(&self, key: &str, headers: &str, bytes: &[u8]) -> StatusAndBody {
-        let headers = format!("Content-Length: {}\r\n{headers}", bytes.len());
-        let reply = self.send_unsigned(&self.bucket.put_object(self.key.as_ref(), key), &headers, bytes);
+        let action = self.bucket.put_object(self.key.as_ref(), key);
+        let reply = match headers {
+            "" => self.send_signed(action, &[], bytes),
+            _ => self.send_unsigned(&action, &format!("Content-Length: {}\r\n{headers}", bytes.len()), bytes),
+        };
         (reply.status, reply.body)
     }
 

@@ -4,30 +4,34 @@ use super::*;
 
 #[test]
 fn cdata_and_references_are_read_correctly_in_every_xml_body() {
-    let (_cluster, _gateway, ann) = start_with_bucket("site");
-    for key in ["log", "log.old"] {
-        assert_eq!(ann.put(key, "", b"x").0, 200);
-    }
-    let delete = |prolog: &str| {
-        let body = format!("{prolog}<Delete><Object><Key>log<![CDATA[.old]]></Key></Object></Delete>");
-        ann.call("POST", "/site?delete", &[], body.as_bytes())
-    };
-    assert_eq!(delete("<!DOCTYPE Delete>").code(), "400 MalformedXML");
-    assert_eq!(delete("").status, 200);
-    assert_eq!((ann.get("log").0, ann.get("log.old").0), (200, 404));
+    with_each_framing("site", |_, ann| {
+        for key in ["log", "log.old"] {
+            assert_eq!(ann.put(key, "", b"x").0, 200);
+        }
+        let delete = |prolog: &str| {
+            let body = format!("{prolog}<Delete><Object><Key>log<![CDATA[.old]]></Key></Object></Delete>");
+            ann.call("POST", "/site?delete", &[], body.as_bytes())
+        };
+        assert_eq!(delete("<!DOCTYPE Delete>").code(), "400 MalformedXML");
+        assert_eq!(delete("").status, 200);
+        assert_eq!((ann.get("log").0, ann.get("log.old").0), (200, 404));
 
-    let tags = "<Tagging><TagSet><Tag><Key>a<![CDATA[b]]></Key><Value>c<!-- -->&#100;</Value></Tag></TagSet></Tagging>";
-    assert_eq!(ann.call("PUT", "/site/log?tagging", &[], tags.as_bytes()).status, 200);
-    assert_contains(&ann.call("GET", "/site/log?tagging", &[], b"").text(), "<Key>ab</Key><Value>cd</Value>");
+        let tags = "<Tagging><TagSet><Tag><Key>a<![CDATA[b]]></Key><Value>c<!-- -->&#100;</Value></Tag></TagSet></Tagging>";
+        assert_eq!(ann.call("PUT", "/site/log?tagging", &[], tags.as_bytes()).status, 200);
+        assert_contains(
+            &ann.call("GET", "/site/log?tagging", &[], b"").text(),
+            "<Key>ab</Key><Value>cd</Value>",
+        );
 
-    let upload = ann.begin_upload("parts", &[]);
-    let etag = ann.upload_part("parts", &upload, 12, b"part");
-    let parts = format!(
-        "<CompleteMultipartUpload><Part><PartNumber>1<![CDATA[2]]></PartNumber><ETag><![CDATA[{etag}]]></ETag></Part>\
+        let upload = ann.begin_upload("parts", &[]);
+        let etag = ann.upload_part("parts", &upload, 12, b"part");
+        let parts = format!(
+            "<CompleteMultipartUpload><Part><PartNumber>1<![CDATA[2]]></PartNumber><ETag><![CDATA[{etag}]]></ETag></Part>\
          </CompleteMultipartUpload>"
-    );
-    ann.call("POST", &format!("/site/parts?uploadId={upload}"), &[], parts.as_bytes());
-    assert_eq!(ann.get("parts"), (200, b"part".to_vec()));
+        );
+        ann.call("POST", &format!("/site/parts?uploadId={upload}"), &[], parts.as_bytes());
+        assert_eq!(ann.get("parts"), (200, b"part".to_vec()));
+    });
 }
 
 #[test]

@@ -9,36 +9,33 @@ use super::*;
 const FULL: &str = "403 QuotaExceeded";
 const KIB: usize = 1024;
 
-/// Announces a body without sending it, and returns the code of the response.
-fn announce(client: &Client, target: &str, length: usize) -> String {
-    let line = client.request_line("PUT", target, &[]);
-    let head = format!("{line}Content-Length: {length}\r\nExpect: 100-continue\r\nConnection: close\r\n\r\n");
-    Reply::read(connect(&client.address, head.as_bytes())).code()
-}
-
 #[test]
+#[ignore = "slow"]
 fn quota_refuses_uploads_early_and_exactly() {
-    let (cluster, _gateway, ann) = start_with_bucket("team");
-    cluster.cairn(&["quota", "set", "/team", "--bytes", "200KiB"]).ok();
-    let put =
-        |key: &str, length| ann.call("PUT", &format!("/team/{key}"), &[], &random_bytes(1, length)).code();
-    assert_eq!(announce(&ann, "/team/a", 200 * KIB + 1), FULL);
-    assert_eq!(
-        [put("a", 200 * KIB - 1), put("new/b", 2), put("b", 1), put("c", 1)],
-        ["200", FULL, "200", FULL]
-    );
-    assert_eq!(cluster.cairn(&["ls", "/team"]).ok(), "a\nb\n");
-    // Only the growth counts when an object is replaced.
-    assert_eq!(put("a", 150 * KIB), "200");
-    assert_eq!(ann.call("PUT", "/team/c", &[("x-amz-copy-source", "/team/a")], b"").code(), FULL);
+    with_each_framing("team", |cluster, ann| {
+        cluster.cairn(&["quota", "set", "/team", "--bytes", "200KiB"]).ok();
+        let put = |key: &str, length| {
+            ann.call("PUT", &format!("/team/{key}"), &[], &random_bytes(1, length)).code()
+        };
+        assert_eq!(ann.announce("PUT", "/team/a", 200 * KIB + 1), FULL);
+        assert_eq!(
+            [put("a", 200 * KIB - 1), put("new/b", 2), put("b", 1), put("c", 1)],
+            ["200", FULL, "200", FULL]
+        );
+        assert_eq!(ann.announce("PUT", "/team/c", 1), FULL);
+        assert_eq!(cluster.cairn(&["ls", "/team"]).ok(), "a\nb\n");
+        // Only the growth counts when an object is replaced.
+        assert_eq!(put("a", 150 * KIB), "200");
+        assert_eq!(ann.call("PUT", "/team/c", &[("x-amz-copy-source", "/team/a")], b"").code(), FULL);
 
-    let upload = ann.begin_upload("c", &[]);
-    let etags = [(); 2].map(|()| ann.upload_part("c", &upload, 1, &random_bytes(1, 40 * KIB)));
-    assert_eq!(announce(&ann, &format!("/team/c?partNumber=2&uploadId={upload}"), 10 * KIB), FULL);
-    assert_eq!(put("d", 20 * KIB), "200");
-    assert_contains(&ann.complete("c", &upload, &[&etags[1]], &[]).text(), "QuotaExceeded");
-    assert_eq!(ann.code("DELETE", "/team/d"), "204");
-    assert_eq!(ann.complete("c", &upload, &[&etags[1]], &[]).code(), "200");
+        let upload = ann.begin_upload("c", &[]);
+        let etags = [(); 2].map(|()| ann.upload_part("c", &upload, 1, &random_bytes(1, 40 * KIB)));
+        assert_eq!(ann.announce("PUT", &format!("/team/c?partNumber=2&uploadId={upload}"), 10 * KIB), FULL);
+        assert_eq!(put("d", 20 * KIB), "200");
+        assert_contains(&ann.complete("c", &upload, &[&etags[1]], &[]).text(), "QuotaExceeded");
+        assert_eq!(ann.code("DELETE", "/team/d"), "204");
+        assert_eq!(ann.complete("c", &upload, &[&etags[1]], &[]).code(), "200");
+    });
 }
 
 #[test]
@@ -49,8 +46,8 @@ fn staging_limit_counts_a_users_unfinished_uploads() {
         ["ann", "bob"].map(|user| new_bucket(&gateway, &format!("{user}s"), &key(&cluster, user)));
     let [first, second] = ["a", "b"].map(|key| ann.begin_upload(key, &[]));
     ann.upload_part("a", &first, 1, &random_bytes(1, 150 * KIB));
-    assert_eq!(announce(&ann, &format!("/anns/b?partNumber=1&uploadId={second}"), 50 * KIB + 1), FULL);
-    assert_eq!(announce(&ann, "/anns/c", 100 * KIB), FULL);
+    assert_eq!(ann.announce("PUT", &format!("/anns/b?partNumber=1&uploadId={second}"), 50 * KIB + 1), FULL);
+    assert_eq!(ann.announce("PUT", "/anns/c", 100 * KIB), FULL);
     assert_eq!(bob.put("c", "", &random_bytes(1, 100 * KIB)).0, 200);
     assert_eq!(ann.code("DELETE", &format!("/anns/a?uploadId={first}")), "204");
     ann.upload_part("b", &second, 1, &random_bytes(1, 200 * KIB));

@@ -66,6 +66,11 @@ pub(crate) struct User {
 }
 
 impl User {
+    /// Returns the gateway itself as a user, whom nothing restricts.
+    pub(crate) fn root(store: &Store) -> User {
+        User::new(store, store.cluster.identity(), None)
+    }
+
     pub(super) fn new(store: &Store, identity: Identity, grant: Option<Grant>) -> User {
         let Identity { user: name, groups } = identity.clone();
         User {

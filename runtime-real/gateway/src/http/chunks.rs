@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use axum::http::request::Parts;
@@ -13,7 +14,6 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, S3Result, s3_error};
-use tokio::sync::oneshot;
 
 /// The maximum size of a signed chunk, in bytes.
 const MAX_SIGNED_CHUNK: u64 = 16 * 1024 * 1024;
@@ -26,18 +26,22 @@ pub(super) fn is_chunked(head: &Parts) -> bool {
     payload_hash.any(|payload_hash| payload_hash.as_bytes().starts_with(b"STREAMING-"))
 }
 
-/// Returns the body with its chunks split up. Errors go to `error_tx`, because `s3s` would replace them with
-/// an error of its own.
-pub(super) fn split(body: Body, error_tx: oneshot::Sender<S3Error>) -> Body {
-    let body = StreamingBlob::from(body);
-    let error_tx = Some(error_tx);
-    StreamingBlob::wrap(SplitBody {
-        body,
-        splitter: ChunkSplitter::default(),
-        ready: VecDeque::new(),
-        error_tx,
-    })
-    .into()
+/// Carries an error in the framing past `s3s`, which would replace it with one of its own.
+#[derive(Clone, Default)]
+pub(super) struct FramingError(Arc<Mutex<Option<S3Error>>>);
+
+impl FramingError {
+    pub(super) fn take(&self) -> Option<S3Error> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+/// Returns the body with its chunks split up, and puts a [`FramingError`] into the request's extensions.
+pub(super) fn split(head: &mut Parts, body: Body) -> Body {
+    let error = FramingError::default();
+    head.extensions.insert(error.clone());
+    let splitter = ChunkSplitter::default();
+    StreamingBlob::wrap(SplitBody { body: body.into(), splitter, ready: VecDeque::new(), error }).into()
 }
 
 fn malformed() -> S3Error {
@@ -142,8 +146,7 @@ struct SplitBody {
     body: StreamingBlob,
     splitter: ChunkSplitter,
     ready: VecDeque<Bytes>,
-    /// Receives the first error. After that, the stream stays pending forever.
-    error_tx: Option<oneshot::Sender<S3Error>>,
+    error: FramingError,
 }
 
 impl Stream for SplitBody {
@@ -152,9 +155,6 @@ impl Stream for SplitBody {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         loop {
-            if this.error_tx.is_none() {
-                return Poll::Pending;
-            }
             if let Some(bytes) = this.ready.pop_front() {
                 return Poll::Ready(Some(Ok(bytes)));
             }
@@ -164,15 +164,14 @@ impl Stream for SplitBody {
                     Err(error) => error,
                 },
                 Some(Err(error)) => s3_error!(IncompleteBody, "the body ended early: {error}"),
-                // `s3s` could not detect the truncation of a chunk that was split into several.
-                None if !matches!(this.splitter.next, Expected::Line | Expected::Trailers) => {
-                    s3_error!(IncompleteBody, "the body ended in the middle of a chunk")
+                // `s3s` would accept a body that ends between two chunks.
+                None if this.splitter.next != Expected::Trailers => {
+                    s3_error!(IncompleteBody, "the body ended before its last chunk")
                 }
                 None => return Poll::Ready(None),
             };
-            if let Some(error_tx) = this.error_tx.take() {
-                let _ = error_tx.send(error);
-            }
+            *this.error.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+            return Poll::Ready(Some(Err(malformed())));
         }
     }
 }
@@ -269,17 +268,15 @@ mod tests {
     async fn truncated_chunk_is_reported_as_incomplete_body() {
         for (body, code) in [
             ("5\r\nabc", Some("IncompleteBody")),
+            ("3\r\nabc\r\n", Some("IncompleteBody")),
+            ("", Some("IncompleteBody")),
             ("z\r\n", Some("InvalidRequest")),
             ("3\r\nabc\r\n0\r\n", None),
         ] {
-            let (error_tx, error) = oneshot::channel();
-            let mut body = split(Body::from(body.to_owned()), error_tx);
-            let all = async { while body.next().await.is_some() {} };
-            let error = tokio::select! {
-                biased;
-                () = all => None,
-                error = error => error.ok(),
-            };
+            let mut head = crate::tests::request("PUT", "/b/k", &[]);
+            let result = split(&mut head, Body::from(body.to_owned())).store_all_limited(100).await;
+            let error = head.extensions.get::<FramingError>().unwrap().take();
+            assert_eq!(result.is_err(), error.is_some());
             assert_eq!(error.map(|error| error.code().as_str().to_owned()).as_deref(), code);
         }
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::task::Poll;
 
 use axum::http::HeaderValue;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::request::Parts;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -19,11 +19,14 @@ use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{Body, S3Error, S3Result, s3_error};
 
 use super::unsupported::is_unsupported;
+use crate::body::{FileSize, Kind};
 use crate::ids::random_name;
 use crate::responses::Encoding;
 
 /// The maximum size of the fields before the file. S3 allows 20 KB.
 const MAX_FIELDS_BYTES: usize = 64 * 1024;
+/// Fields after the file are ignored. The file's size is estimated as if they had at most this size.
+const TRAILING_FIELDS_BYTES: u64 = 64 * 1024;
 /// The parser searches a part's headers from their start for every piece that arrives, so this bounds the work that tiny pieces can cause.
 const MAX_PART_HEADERS: usize = 4 * 1024;
 /// Padding for the placeholder file that `s3s` receives, which has the minimum size that the policy allows.
@@ -36,6 +39,7 @@ pub(crate) struct Form(Arc<Mutex<Option<Posted>>>);
 
 pub(crate) struct Posted {
     pub(crate) file: StreamingBlob,
+    pub(crate) size: FileSize,
     /// In the format of the `x-amz-tagging` header.
     pub(crate) tagging: Option<String>,
     pub(crate) acl: Option<String>,
@@ -63,6 +67,10 @@ fn malformed() -> S3Error {
     s3_error!(MalformedPOSTRequest, "the body must be a multipart form whose last field is the file")
 }
 
+fn ended_early() -> S3Error {
+    s3_error!(IncompleteBody, "the form ended early")
+}
+
 /// Reads a form up to its file. Returns the form to pass to `s3s`, and puts the file's stream into the
 /// request's extensions.
 pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
@@ -72,6 +80,11 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         .and_then(|content_type| content_type.to_str().ok())
         .unwrap_or_default();
     let boundary = content_type.split(';').find_map(|part| part.trim().strip_prefix("boundary="));
+    let length =
+        head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+    let least_file_bytes =
+        |before: usize| length.unwrap_or(0).saturating_sub(before as u64 + TRAILING_FIELDS_BYTES);
+    Kind::Object.check_max(least_file_bytes(MAX_FIELDS_BYTES))?;
     let (mut feed, mut parser) = Feed::new(body, boundary.ok_or_else(malformed)?.trim_matches('"'));
     let mut fields: Vec<(String, String)> = Vec::new();
     let (part, file_name) = loop {
@@ -121,8 +134,9 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         });
     let form = RewrittenForm::new(&fields)?;
     head.headers.insert(CONTENT_TYPE, form.content_type);
-    let file = stream::try_unfold(File { feed, part, length: 0, min_bytes, max_bytes }, File::next_piece);
-    let posted = Posted { file: StreamingBlob::wrap(file), tagging, acl };
+    let size = FileSize { expected: least_file_bytes(feed.received), min: min_bytes, max: max_bytes };
+    let file = stream::try_unfold(File { feed, part }, File::next_piece);
+    let posted = Posted { file: StreamingBlob::wrap(file), size, tagging, acl };
     head.extensions.insert(Form(Arc::new(Mutex::new(Some(posted)))));
 
     let zeros = std::iter::repeat_n(Bytes::from_static(&ZEROS), (min_bytes / ZEROS.len() as u64) as usize);
@@ -212,8 +226,7 @@ impl Feed {
                     malformed()
                 });
             }
-            let next_piece = self.body.next().await.and_then(Result::ok);
-            let piece = next_piece.ok_or_else(|| s3_error!(IncompleteBody, "the form ended early"))?;
+            let piece = self.body.next().await.and_then(Result::ok).ok_or_else(ended_early)?;
             self.received = self.received.saturating_add(piece.len());
             self.pieces.send(piece).map_err(|_| malformed())?;
         }
@@ -247,25 +260,20 @@ fn names_of(part: &Field<'_>) -> S3Result<(String, String)> {
 struct File {
     feed: Feed,
     part: Field<'static>,
-    length: u64,
-    /// The size range that the policy allows.
-    min_bytes: u64,
-    max_bytes: u64,
 }
 
 impl File {
     async fn next_piece(mut self) -> S3Result<Option<(Bytes, File)>> {
         while let Some(piece) = self.feed.drive(self.part.chunk(), usize::MAX).await? {
-            self.length += piece.len() as u64;
-            if self.length > self.max_bytes {
-                return Err(s3_error!(EntityTooLarge, "the policy allows at most {} bytes", self.max_bytes));
-            }
             if !piece.is_empty() {
                 return Ok(Some((piece, self)));
             }
         }
-        if self.length < self.min_bytes {
-            return Err(s3_error!(EntityTooSmall, "the policy requires at least {} bytes", self.min_bytes));
+        // The rest is ignored, but a request that is cut off must not take effect.
+        let mut ignored = 0;
+        while let Some(piece) = self.feed.body.next().await {
+            ignored += piece.map_err(|_| ended_early())?.len() as u64;
+            Kind::Object.check_max(ignored)?;
         }
         Ok(None)
     }
@@ -274,6 +282,7 @@ impl File {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::body::Content;
 
     fn form(fields: &[(&str, &str)], file: &str) -> Vec<u8> {
         let mut form = String::new();
@@ -296,17 +305,9 @@ mod tests {
             form.chunks(piece).map(|piece| Ok::<_, S3Error>(Bytes::copy_from_slice(piece))).collect();
         let mut rewritten = take(&mut head, StreamingBlob::wrap(stream::iter(pieces)).into()).await?;
         let rewritten = rewritten.store_all_limited(1 << 24).await.unwrap();
-        let mut posted = head.extensions.get::<Form>().unwrap().take().unwrap();
-        let mut file = Ok(Vec::new());
-        while let Some(bytes) = posted.file.next().await {
-            match (&mut file, bytes) {
-                (Ok(file), Ok(bytes)) => file.extend_from_slice(&bytes),
-                (file, Err(error)) => {
-                    *file = Err(error.downcast::<S3Error>().unwrap().code().as_str().to_owned())
-                }
-                (Err(_), Ok(_)) => panic!("the stream continued after an error"),
-            }
-        }
+        let Posted { file, size, .. } = head.extensions.get::<Form>().unwrap().take().unwrap();
+        let content = Content { form: Some(size), body: Some(file), ..Content::default() };
+        let file = content.read_whole().await.map_err(|error| error.code().as_str().to_owned());
         Ok((String::from_utf8_lossy(&rewritten).into_owned(), file))
     }
 

@@ -28,9 +28,9 @@ use hyper::body::Incoming;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3, S3Error, S3Result, s3_error};
-use tokio::sync::oneshot;
 
 use crate::access::network::{Network, Source};
+use crate::body::MAX_XML_BYTES;
 use crate::checks::decoded;
 use crate::errors::s3_error_for;
 use crate::keys::Verifier;
@@ -47,9 +47,6 @@ use received::Received;
 const MASTER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the master's responsiveness is checked after that time.
 const MASTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum size of an XML body, which is buffered in memory. A list of 10,000 parts with checksums takes
-/// half of it.
-const MAX_XML: usize = 8 * 1024 * 1024;
 
 /// Request counters for the metrics.
 #[derive(Debug, Default)]
@@ -96,7 +93,7 @@ impl Frontend {
                 service.set_host(hosts.clone());
             }
             config.normalize_forward_slash_path = false;
-            config.xml_max_body_size = MAX_XML;
+            config.xml_max_body_size = MAX_XML_BYTES as usize;
             service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
             service.build()
         };
@@ -179,7 +176,6 @@ impl Frontend {
     ) -> Result<HttpResponse, HttpError> {
         let (mut head, body) = request.into_parts();
         let body = Body::http_body(body);
-        let (error_tx, error_rx) = oneshot::channel();
         let frontend = match &self.lagging {
             Some(lagging) if self.allows_stale(&head) => lagging,
             _ => self,
@@ -192,7 +188,7 @@ impl Frontend {
                 return browsers::preflight(&head, cors).or_else(error_response);
             }
             let service = if forms::is_form(&head) { &frontend.calls } else { &frontend.signatures };
-            match self.validate(&mut head, peer, body, error_tx).await {
+            match self.validate(&mut head, peer, body).await {
                 Ok(body) => service.call(HttpRequest::from_parts(head, body)).await,
                 Err(error) => error_response(error),
             }
@@ -200,7 +196,6 @@ impl Frontend {
         tokio::select! {
             biased;
             response = response => response,
-            Ok(error) = error_rx => error_response(error),
             error = frontend.wait_for_outage(logged) => error_response(error),
         }
     }
@@ -225,15 +220,8 @@ impl Frontend {
         head.method == Method::HEAD || head.method == Method::GET && !has_key
     }
 
-    /// Validates a request and returns the body for `s3s`. Errors found later, while the body streams, go to
-    /// `error_tx`.
-    async fn validate(
-        &self,
-        head: &mut Parts,
-        peer: SocketAddr,
-        body: Body,
-        error_tx: oneshot::Sender<S3Error>,
-    ) -> S3Result<Body> {
+    /// Validates a request and returns the body for `s3s`.
+    async fn validate(&self, head: &mut Parts, peer: SocketAddr, body: Body) -> S3Result<Body> {
         let path = self.hosts.path(head);
         let query = unsupported::check(head, &path)?;
         signed::check(head, &query)?;
@@ -248,7 +236,7 @@ impl Frontend {
         if forms::is_form(head) {
             forms::take(head, body).await
         } else if chunks::is_chunked(head) {
-            Ok(chunks::split(body, error_tx))
+            Ok(chunks::split(head, body))
         } else {
             Ok(body)
         }

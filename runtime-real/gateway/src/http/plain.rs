@@ -2,23 +2,23 @@
 //! before the signature is verified, because it may cover them. So the first service only authenticates. This
 //! module then removes the signature and those headers, and passes the request to the second service.
 
-use std::sync::{Arc, Mutex, PoisonError};
-
 use async_trait::async_trait;
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, RANGE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use futures_util::{StreamExt as _, stream};
+use futures_util::TryStreamExt as _;
 use s3s::dto::{Range, StreamingBlob};
 use s3s::route::S3Route;
 use s3s::service::S3Service;
-use s3s::{Body, HttpRequest, S3Error, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
+use s3s::{Body, HttpRequest, S3Request, S3Response, S3Result, s3_error};
 
+use super::chunks::FramingError;
 use super::unsupported::without_signature;
-use super::{MAX_XML, xml};
-use crate::checks::pairs;
-use crate::checksums::{DeclaredChecksums, Hashing};
+use super::xml;
+use crate::body::Content;
 use crate::errors::broken_body;
 use crate::{conditions, expires};
+
+const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
 
 /// The access key with which a request was signed.
 #[derive(Clone)]
@@ -42,67 +42,17 @@ fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
     address.parse().map_err(|_| s3_error!(InvalidURI, "the request URI is invalid"))
 }
 
-/// Returns the declared checksums of a body that is a document for `s3s`. Objects and parts are verified
-/// where they are stored.
-fn document_checksums(request: &S3Request<Body>) -> S3Result<Option<DeclaredChecksums>> {
-    let query = pairs(request.uri.query().unwrap_or_default());
-    let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
-    Ok(if ["delete", "tagging", "cors", "lifecycle", "policy"].into_iter().any(has) {
-        Some(DeclaredChecksums::of(&request.headers)?)
-    } else if request.method == Method::POST {
-        // In `CompleteMultipartUpload`, the checksum headers describe the object, not the body.
-        Some(DeclaredChecksums {
-            md5: DeclaredChecksums::of(&request.headers)?.md5,
-            ..DeclaredChecksums::default()
-        })
-    } else {
-        None
-    })
-}
-
-/// Holds an error in the request body, which `s3s` would report as an internal error.
-type BodyError = Arc<Mutex<Option<S3Error>>>;
-
-/// Wraps a body so that it ends with an error unless it matches its checksums and signature.
-fn checked(
-    body: Body,
-    mut hashing: Option<Hashing>,
-    trailers: Option<TrailingHeaders>,
-    body_error: BodyError,
-) -> Body {
-    let mut body = StreamingBlob::from(body);
-    let bytes = stream::poll_fn(move |cx| {
-        body.poll_next_unpin(cx).map(|next| {
-            let error = match next {
-                Some(Ok(bytes)) => {
-                    hashing.iter_mut().for_each(|hashing| hashing.update(&bytes));
-                    return Some(Ok(bytes));
-                }
-                Some(Err(error)) => broken_body(error),
-                None => hashing.take()?.finish(trailers.as_ref()).err()?,
-            };
-            *body_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
-            Some(Err(s3_error!(IncompleteBody)))
-        })
-    });
-    StreamingBlob::wrap(bytes).into()
-}
-
-/// Reads a [`checked`] XML body to its end, and returns it in the form that `s3s` reads correctly.
-async fn read_document(kind: xml::Document, body: Body, body_error: &BodyError) -> S3Result<String> {
-    let mut body = StreamingBlob::from(body);
-    let mut document = Vec::new();
-    while let Some(next) = body.next().await {
-        let Ok(bytes) = next else {
-            let cause = body_error.lock().unwrap_or_else(PoisonError::into_inner).take();
-            return Err(cause.unwrap_or_else(|| s3_error!(IncompleteBody)));
-        };
-        if document.len() + bytes.len() > MAX_XML {
-            return Err(s3_error!(MaxMessageLengthExceeded, "an XML body may have at most {MAX_XML} bytes"));
-        }
-        document.extend_from_slice(&bytes);
-    }
-    kind.read(&document)
+/// Returns the declared length of a body without its framing, and makes that the `Content-Length`. Over HTTPS,
+/// SDKs declare only the decoded length.
+fn take_length(headers: &mut HeaderMap) -> S3Result<Option<i64>> {
+    let name = if headers.contains_key(DECODED_LENGTH) { DECODED_LENGTH } else { CONTENT_LENGTH.as_str() };
+    let Some(value) = headers.remove(name) else { return Ok(None) };
+    let length = value.to_str().ok().and_then(|text| text.parse::<u64>().ok());
+    let length = length.ok_or_else(|| s3_error!(InvalidArgument, "{name} must be a number of bytes"))?;
+    // Any larger length exceeds the same limits.
+    let length = i64::try_from(length).unwrap_or(i64::MAX);
+    headers.insert(CONTENT_LENGTH, length.into());
+    Ok(Some(length))
 }
 
 #[async_trait]
@@ -117,7 +67,6 @@ impl S3Route for Plain {
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let hashing = document_checksums(&request)?.map(Hashing::new).transpose()?;
         let S3Request {
             input, method, uri, mut headers, mut extensions, credentials, trailing_headers, ..
         } = request;
@@ -137,23 +86,32 @@ impl S3Route for Plain {
         if let Some(trailers) = trailing_headers.clone() {
             extensions.insert(trailers);
         }
-        let body_error = BodyError::default();
-        let mut body = checked(input, hashing, trailing_headers, body_error.clone());
-        if let Some(kind) = document {
-            let document = read_document(kind, body, &body_error).await?;
-            headers.insert(CONTENT_LENGTH, document.len().into());
-            let document = bytes::Bytes::from(document);
-            extensions.insert(xml::Normalized(document.clone()));
-            body = Body::from(document);
+        let length = take_length(&mut headers)?;
+        let framing_error = extensions.remove::<FramingError>().unwrap_or_default();
+        let mut body: Body = StreamingBlob::wrap(
+            StreamingBlob::from(input)
+                .map_err(move |error| framing_error.take().unwrap_or_else(|| broken_body(error))),
+        )
+        .into();
+        if let Some(document) = document {
+            let content = Content {
+                kind: document.kind(),
+                body: Some(StreamingBlob::from(body)),
+                length,
+                declared: document.checksums(&headers)?,
+                trailers: trailing_headers,
+                ..Content::default()
+            };
+            let text = document.read(content.read_whole().await?)?;
+            headers.insert(CONTENT_LENGTH, text.len().into());
+            extensions.insert(xml::Normalized(text.clone()));
+            body = Body::from(text);
         }
         let mut plain = HttpRequest::new(body);
         (*plain.method_mut(), *plain.uri_mut()) = (method, unsigned(uri.path(), &query)?);
         *plain.headers_mut() = headers;
         *plain.extensions_mut() = extensions;
         let response = self.0.call(plain).await.map_err(|error| s3_error!(InternalError, "{:?}", error))?;
-        if let Some(error) = body_error.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            return Err(error);
-        }
         let (head, body) = response.into_parts();
         // `s3s` sets status 206 only for GET.
         let is_partial = head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE);
@@ -182,6 +140,21 @@ mod tests {
             assert_eq!(range(&headers).is_some(), is_kept, "{header}");
         }
         assert_eq!(range(&HeaderMap::new()), None);
+    }
+
+    #[test]
+    fn decoded_length_replaces_that_of_the_framed_body() {
+        let length = |headers| {
+            let mut headers = crate::tests::request("PUT", "/b/k", headers).headers;
+            let length = take_length(&mut headers).map_err(|error| error.code().as_str().to_owned())?;
+            assert_eq!(headers.get(CONTENT_LENGTH), length.map(HeaderValue::from).as_ref());
+            Ok::<_, String>(length)
+        };
+        assert_eq!(length(&[]), Ok(None));
+        assert_eq!(length(&[("content-length", "90")]), Ok(Some(90)));
+        assert_eq!(length(&[("content-length", "90"), (DECODED_LENGTH, "5")]), Ok(Some(5)));
+        assert_eq!(length(&[(DECODED_LENGTH, "18446744073709551615")]), Ok(Some(i64::MAX)));
+        assert_eq!(length(&[(DECODED_LENGTH, "5x")]), Err("InvalidArgument".into()));
     }
 
     #[test]

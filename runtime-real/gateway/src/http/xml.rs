@@ -4,11 +4,14 @@
 //! returns, reads `1.5` as 1, and rejects most character references above U+FFFF. Several of these would make it act on the wrong key.
 //! The output has only tags, text, `&amp;` and `&lt;`. `s3s` still checks the nesting and the schema.
 
-use axum::http::Method;
+use axum::http::{HeaderMap, Method};
+use bytes::Bytes;
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::schema::{self, Schema};
 use super::unsupported::{Level, Query};
+use crate::body::Kind;
+use crate::checksums::DeclaredChecksums;
 
 /// Elements whose content is an integer.
 pub(super) const INTEGERS: [&str; 7] = [
@@ -23,42 +26,70 @@ pub(super) const INTEGERS: [&str; 7] = [
 /// The white space of XML.
 pub(super) const SPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
-/// Marks a request whose body is an XML document that the gateway acts on.
+/// Marks a request whose body is a document that the gateway acts on.
 #[derive(Clone, Copy)]
-pub(super) struct Document {
-    schema: Option<Schema>,
+pub(super) enum Document {
+    Xml(Option<Schema>),
+    /// The list of parts of `CompleteMultipartUpload`.
+    Parts,
+    /// A bucket policy, which is JSON.
+    Policy,
 }
 
 /// A request's normalized XML body, for the handlers that need elements which `s3s` skips.
 #[derive(Clone)]
-pub(crate) struct Normalized(pub(crate) bytes::Bytes);
+pub(crate) struct Normalized(pub(crate) Bytes);
 
-/// Returns the kind of XML body of a request, if the gateway implements it. `path` begins with the bucket.
+/// Returns the kind of document in a request, if the gateway implements it. `path` begins with the bucket.
 pub(super) fn document_of(method: &Method, path: &str, query: &Query) -> Option<Document> {
     let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
     let is_bucket = || Level::of(path) == Level::Bucket;
-    let schema = match *method {
-        Method::POST if has("delete") || has("uploadId") => None,
-        Method::PUT if has("cors") => Some(schema::CORS),
-        Method::PUT if has("lifecycle") => Some(schema::LIFECYCLE),
-        Method::PUT if has("tagging") => Some(schema::TAGGING),
+    Some(match *method {
+        Method::POST if has("delete") => Document::Xml(None),
+        Method::POST if has("uploadId") => Document::Parts,
+        Method::PUT if has("cors") => Document::Xml(Some(schema::CORS)),
+        Method::PUT if has("lifecycle") => Document::Xml(Some(schema::LIFECYCLE)),
+        Method::PUT if has("tagging") => Document::Xml(Some(schema::TAGGING)),
+        Method::PUT if has("policy") => Document::Policy,
+        Method::PUT if has("acl") && !has("uploadId") => Document::Xml(None),
         // Without any other name in the query, the request creates the bucket.
         Method::PUT
             if is_bucket() && query.iter().all(|(name, _)| name.to_ascii_lowercase().starts_with("x-")) =>
         {
-            None
+            Document::Xml(None)
         }
         _ => return None,
-    };
-    Some(Document { schema })
+    })
 }
 
 impl Document {
-    /// Normalizes a body, and checks its structure.
-    pub(super) fn read(self, body: &[u8]) -> S3Result<String> {
-        let text = normalize(body)?;
-        self.schema.map_or(Ok(()), |schema| schema::check(schema, &text))?;
-        Ok(text)
+    pub(super) fn kind(self) -> Kind {
+        match self {
+            Document::Policy => Kind::Policy,
+            Document::Xml(_) | Document::Parts => Kind::Xml,
+        }
+    }
+
+    /// Returns the checksums that a request declares for this document.
+    pub(super) fn checksums(self, headers: &HeaderMap) -> S3Result<DeclaredChecksums> {
+        let declared = DeclaredChecksums::of(headers)?;
+        Ok(match self {
+            // These headers describe the completed object.
+            Document::Parts => DeclaredChecksums { values: Default::default(), ..declared },
+            Document::Xml(_) | Document::Policy => declared,
+        })
+    }
+
+    /// Normalizes an XML body, and checks its structure.
+    pub(super) fn read(self, body: Vec<u8>) -> S3Result<Bytes> {
+        if let Document::Policy = self {
+            return Ok(body.into());
+        }
+        let text = normalize(&body)?;
+        if let Document::Xml(Some(schema)) = self {
+            schema::check(schema, &text)?;
+        }
+        Ok(text.into())
     }
 }
 

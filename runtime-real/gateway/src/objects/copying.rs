@@ -1,6 +1,5 @@
 //! `CopyObject`. A copy shares the chunks of its source, so no data is moved.
 
-use axum::http::Extensions;
 use cairn_client::{FileStatus, Replaces};
 use cairn_core_types::message::PackKey;
 use s3s::dto::*;
@@ -10,7 +9,7 @@ use crate::access::decision::Target;
 use crate::access::operations::Feature;
 use crate::access::{Caller, User, owner_bits};
 use crate::body::Content;
-use crate::checks::{check_version, reject_unsupported, tags_of, user_metadata};
+use crate::checks::{reject_unsupported, tags_of, user_metadata};
 use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
 use crate::errors::s3_error_for;
@@ -20,24 +19,6 @@ use crate::objects::directories::USUAL_MODE;
 use crate::permissions::{NewMode, marker_mode};
 use crate::responses::{ApiResult, bytes, headers, respond};
 use crate::store::{ATTEMPTS, Store, set_mode, touch};
-
-impl Store {
-    /// Has reading the source of a copy decided. Returns its location, and the user as whom it is read.
-    pub(crate) async fn source(
-        &self,
-        request: &Extensions,
-        source: &CopySource,
-    ) -> S3Result<(ObjectPath, User)> {
-        match source {
-            CopySource::Bucket { bucket, key, version_id } => {
-                check_version(version_id.as_deref())?;
-                let reader = Caller::of(request)?.authorize_source(bucket, key, version_id.is_some()).await?;
-                Ok((self.root.object_path(bucket, key)?, reader))
-            }
-            _ => Err(s3_error!(NotImplemented, "access points are not supported")),
-        }
-    }
-}
 
 impl User {
     /// Copies a file that this user can read into the private directory of `recipient`, who then owns the copy.
@@ -95,7 +76,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
     let user = User::of(&req.extensions)?;
     let caller = Caller::of(&req.extensions)?;
     let to = store.root.object_path(&input.bucket, &input.key)?;
-    let (from, reader) = store.source(&req.extensions, &input.copy_source).await?;
+    let (from, reader) = store.source(&req.extensions, &req.headers).await?;
     let acl = input.acl.as_ref().map(ObjectCannedACL::as_str);
     let requested_mode = user.object_mode(acl, &input.bucket, &input.key).await?;
     let replaces_metadata = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;

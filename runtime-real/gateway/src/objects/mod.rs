@@ -7,4 +7,5 @@ pub(crate) mod directories;
 pub(crate) mod listing;
 pub(crate) mod reading;
 pub(crate) mod small;
+mod source;
 pub(crate) mod writing;

@@ -122,7 +122,9 @@ impl User {
         let destination = fresh.unwrap_or(cached);
 
         let received = async {
-            let reservation = Some(self.reservation(object, None, content.length).await?);
+            // Without a length, the quotas are always fetched, so that a waiting client need not send its body.
+            let length = content.length.filter(|length| *length == 0 || !put.expects_continue);
+            let reservation = Some(self.reservation(object, None, length).await?);
             let mut blocks = Blocks::new(Content { reservation, ..content })?;
             let data = blocks.next().await?.unwrap_or_default();
             Ok::<_, S3Error>((data, blocks.verify().await?, blocks))

@@ -10,7 +10,7 @@ use super::small::{SmallPut, is_small};
 use crate::access::decision::Target;
 use crate::access::operations::Feature;
 use crate::access::{Caller, User, owner_bits};
-use crate::body::Content;
+use crate::body::{Content, Kind};
 use crate::checks::{reject_unsupported, tags_of, user_metadata};
 use crate::checksums::{DeclaredChecksums, fields, set_checksum};
 use crate::conditions::Conditions;
@@ -30,10 +30,12 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
     let mut input = req.input;
     let mut declared = DeclaredChecksums::of(&req.headers)?;
     let mut conditions = Conditions::of(&req.extensions);
-    if let Some(Posted { file, tagging, acl }) = posted {
+    let mut form = None;
+    if let Some(Posted { file, size, tagging, acl }) = posted {
         // For a form upload, the form's file and fields replace the body and headers.
         input.body = Some(file);
         input.content_length = None;
+        form = Some(size);
         declared = DeclaredChecksums {
             md5: input.content_md5.take(),
             values: fields!(input),
@@ -77,8 +79,17 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
     };
     metadata.checked_text()?;
     let declared = declared.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
-    let content =
-        Content { body: input.body, length: input.content_length, declared, trailers, reservation: None };
+    let kind = if object.is_directory { Kind::Marker } else { Kind::Object };
+    let content = Content {
+        kind,
+        body: input.body,
+        length: input.content_length,
+        form,
+        declared,
+        trailers,
+        reservation: None,
+    };
+    content.check_size()?;
     let status = if !object.is_directory && is_small(content.length) {
         let mode = NewMode::of(mode);
         let expects_continue = req.headers.contains_key(EXPECT);
@@ -126,9 +137,6 @@ impl User {
             return self.publish(&stored.path, object, conditions, metadata, NewMode::of(mode)).await;
         }
         self.discard(&stored.path, false).await;
-        if stored.length > 0 {
-            return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
-        }
         self.mark(object, metadata.clone(), mode).await
     }
 }

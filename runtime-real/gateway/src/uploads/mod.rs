@@ -10,7 +10,7 @@ use s3s::{S3Request, S3Result, s3_error};
 
 use crate::access::network::Source;
 use crate::access::{User, owner_bits};
-use crate::body::Content;
+use crate::body::{Content, Kind};
 use crate::checks::{limit, reject_unsupported, tags_of, user_metadata};
 use crate::checksums::{DeclaredChecksums, check_joinable, fields, set_checksum};
 use crate::conditions::Conditions;
@@ -94,8 +94,15 @@ pub(crate) async fn put_part(req: S3Request<UploadPartInput>) -> ApiResult<Uploa
     };
     let declared = declared.or(input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str));
     let mut values = declared.values.clone();
-    let content =
-        Content { body: input.body, length: input.content_length, declared, trailers, reservation: None };
+    let content = Content {
+        kind: Kind::Object,
+        body: input.body,
+        length: input.content_length,
+        declared,
+        trailers,
+        ..Content::default()
+    };
+    content.check_size()?;
     let metadata = user.add_part(&state, input.part_number, content).await?;
     let e_tag = Some(ETag::Strong(metadata.etag.clone()));
     let mut output = UploadPartOutput { e_tag, ..UploadPartOutput::default() };
@@ -131,7 +138,7 @@ pub(crate) async fn copy_part(
     let input = req.input;
     let user = User::of(&req.extensions)?;
     let state = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
-    let (from, source_user) = store.source(&req.extensions, &input.copy_source).await?;
+    let (from, source_user) = store.source(&req.extensions, &req.headers).await?;
     let (status, old, reader) = source_user.open(&from).await?;
     Conditions::of_source(&req.extensions).check_copying(&status, &old)?;
     let range = match input.copy_source_range {
@@ -143,7 +150,7 @@ pub(crate) async fn copy_part(
     let body = reader.map(|reader| StreamingBlob::wrap(Body::new(reader, range.start, length)));
     let declared =
         DeclaredChecksums { algorithm: state.upload.algorithm.clone(), ..DeclaredChecksums::default() };
-    let content = Content { body, length: Some(length as i64), declared, trailers: None, reservation: None };
+    let content = Content { body, length: Some(length as i64), declared, ..Content::default() };
     let metadata = user.add_part(&state, input.part_number, content).await?;
     let e_tag = Some(ETag::Strong(metadata.etag.clone()));
     let mut result =

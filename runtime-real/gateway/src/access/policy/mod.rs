@@ -15,6 +15,9 @@ use super::network::{Network, Source};
 use crate::keys::NOBODY;
 use pattern::Pattern;
 
+/// S3's limit on the size of a policy.
+pub(crate) const MAX_POLICY_BYTES: usize = 20 * 1024;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Effect {
     Allow,

@@ -5,12 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::json::Json;
 use super::pattern::Pattern;
-use super::{Condition, Effect, Policy, Statement, Test, mistakes};
+use super::{Condition, Effect, MAX_POLICY_BYTES, Policy, Statement, Test, mistakes};
 use crate::access::actions::{self, Action};
 use crate::access::operations::in_policies;
 
-/// S3's limit on the size of a policy, in bytes.
-const MAX_BYTES: usize = 20 * 1024;
 /// The version of the policy language that introduced variables.
 const VERSION: &str = "2012-10-17";
 const OLD_VERSION: &str = "2008-10-17";
@@ -63,8 +61,8 @@ fn texts(value: Option<Json>, element: &str) -> Parsed<Vec<String>> {
 impl Policy {
     /// Parses the policy of the bucket with this name.
     pub(crate) fn parse(document: &str, bucket: &str) -> Parsed<Policy> {
-        if document.len() > MAX_BYTES {
-            return Err(format!("a policy can have at most {MAX_BYTES} bytes"));
+        if document.len() > MAX_POLICY_BYTES {
+            return Err(format!("a policy can have at most {MAX_POLICY_BYTES} bytes"));
         }
         let json = serde_json::from_str(document).map_err(|error| format!("invalid JSON: {error}"))?;
         let [version, id, statements] = members(json, "a policy", ["Version", "Id", "Statement"])?;

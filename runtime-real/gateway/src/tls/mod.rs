@@ -1,27 +1,29 @@
 //! HTTPS: a certificate from PEM files that is reloaded when they change, and the handshake.
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+mod pair;
+mod pem;
+
+use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::DEFAULT_CIPHER_SUITES;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, RootCertStore, ServerConfig};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use pair::{KeyProblem, Leaf};
+
 /// The files are polled, because Kubernetes and ACME clients renew them by swapping links in other directories.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_PEM_BYTES: u64 = 1 << 20;
 /// How much of a plain HTTP request is read before its connection is closed.
 const MAX_DRAINED_BYTES: u64 = 1 << 20;
 /// The first byte that a TLS client sends.
@@ -49,8 +51,12 @@ pub enum TlsError {
     #[error("the certificate in {0:?} is not valid yet; check this machine's clock")]
     NotValidYet(PathBuf),
     #[error(
-        "cannot use {certificate:?} with {key:?}: {error}; an X.509 v3 certificate with an RSA, P-256, P-384 or Ed25519 key is required"
+        "certificate {number} in {path:?} is damaged, or is not labelled CERTIFICATE; copy the chain again"
     )]
+    DamagedChain { path: PathBuf, number: usize },
+    #[error("cannot use the first certificate in {path:?}: {reason}")]
+    UnusableCertificate { path: PathBuf, reason: String },
+    #[error("cannot use {certificate:?} with {key:?}: {error}")]
     Unsupported { certificate: PathBuf, key: PathBuf, error: rustls::Error },
 }
 
@@ -128,9 +134,12 @@ impl TlsCertificate {
     }
 
     /// Performs the handshake on a new connection. A client that sends plain HTTP gets an S3 error.
-    pub(crate) async fn accept(&self, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn accept<'a>(
+        &self,
+        stream: &'a mut TcpStream,
+    ) -> io::Result<TlsStream<&'a mut TcpStream>> {
         let config = self.current.read().unwrap_or_else(PoisonError::into_inner).config.clone();
-        let handshake = async {
+        let handshake = async move {
             let mut first = [HANDSHAKE_RECORD];
             stream.peek(&mut first).await?;
             if first[0] == HANDSHAKE_RECORD {
@@ -147,68 +156,39 @@ impl TlsCertificate {
 }
 
 impl PemFiles {
-    fn read_chain(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let pem = read_pem(&self.certificate)?;
-        match CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
-            Ok(chain) if !chain.is_empty() => Ok(chain),
-            _ => Err(TlsError::NoCertificate(self.certificate.clone())),
-        }
-    }
-
     fn load(&self) -> Result<Loaded, TlsError> {
-        let chain = self.read_chain()?;
-        let key = PrivateKeyDer::from_pem_slice(&read_pem(&self.key)?);
-        let key = key.map_err(|_| TlsError::NoKey(self.key.clone()))?;
-        self.check_validity_period(&chain[0])?;
+        let chain = pem::read_chain(&self.certificate)?;
+        let key = pem::read_key(&self.key)?;
+        let unusable = |reason| TlsError::UnusableCertificate { path: self.certificate.clone(), reason };
+        let leaf = Leaf::parse(&chain[0]).map_err(unusable)?;
+        let now = UnixTime::now().as_secs() as i64;
+        if now > leaf.not_after {
+            return Err(TlsError::Expired(self.certificate.clone()));
+        }
+        if now < leaf.not_before {
+            return Err(TlsError::NotValidYet(self.certificate.clone()));
+        }
+        let key = leaf.signing_key(&key).map_err(|problem| match problem {
+            KeyProblem::Unsupported(reason) => unusable(reason),
+            KeyProblem::Mismatch => {
+                TlsError::WrongKey { certificate: self.certificate.clone(), key: self.key.clone() }
+            }
+        })?;
         // The cluster's own connections use only two suites of TLS 1.3.
         let mut provider = CryptoProvider::clone(&cairn_trust::provider());
         provider.cipher_suites = DEFAULT_CIPHER_SUITES.to_vec();
-        let config = ServerConfig::builder_with_provider(Arc::new(provider))
-            .with_safe_default_protocol_versions()
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.clone(), key));
-        let mut config = config.map_err(|error| self.explain(error))?;
+        let builder =
+            ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
+        let builder = builder.map_err(|error| TlsError::Unsupported {
+            certificate: self.certificate.clone(),
+            key: self.key.clone(),
+            error,
+        })?;
+        let resolver = SingleCertAndKey::from(CertifiedKey::new(chain.clone(), key));
+        let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(resolver));
         config.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         Ok(Loaded { chain, config: Arc::new(config) })
     }
-
-    fn check_validity_period(&self, certificate: &CertificateDer<'_>) -> Result<(), TlsError> {
-        use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
-        let parsed = ParsedCertificate::try_from(certificate).map_err(|error| self.explain(error))?;
-        // Without trust anchors this always fails, but the dates are checked before the issuer.
-        let (no_anchors, now) = (RootCertStore::empty(), UnixTime::now());
-        match rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, &no_anchors, &[], now, &[]) {
-            Err(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })) => {
-                Err(TlsError::Expired(self.certificate.clone()))
-            }
-            Err(rustls::Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. })) => {
-                Err(TlsError::NotValidYet(self.certificate.clone()))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn explain(&self, error: rustls::Error) -> TlsError {
-        let certificate = self.certificate.clone();
-        match error {
-            rustls::Error::InconsistentKeys(_) => TlsError::WrongKey { certificate, key: self.key.clone() },
-            error => TlsError::Unsupported { certificate, key: self.key.clone(), error },
-        }
-    }
-}
-
-/// Reads a file without the byte order marks that editors add, also in the middle of concatenated files.
-fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let read = || {
-        // Opening a pipe would block, and reading a device might never end.
-        if !path.metadata()?.is_file() {
-            return Err(io::Error::other("it is not a regular file"));
-        }
-        let mut bytes = Vec::new();
-        File::open(path)?.take(MAX_PEM_BYTES).read_to_end(&mut bytes)?;
-        bytes.retain(u8::is_ascii);
-        Ok(bytes)
-    };
-    read().map_err(|error| TlsError::Unreadable { path: path.to_owned(), error })
 }
 
 #[cfg(test)]
@@ -257,7 +237,7 @@ mod tests {
         assert!(matches!(load(&expired, &expired_key), Err(TlsError::Expired(_))));
         assert!(matches!(load(&future, &future_key), Err(TlsError::NotValidYet(_))));
         let not_x509 = key.replace("PRIVATE KEY", "CERTIFICATE");
-        assert!(matches!(load(&not_x509, &key), Err(TlsError::Unsupported { .. })));
+        assert!(matches!(load(&not_x509, &key), Err(TlsError::UnusableCertificate { .. })));
         let directory = TempDir::new().unwrap();
         let result = TlsCertificate::load(directory.path(), directory.path());
         assert!(matches!(result, Err(TlsError::Unreadable { .. })));
@@ -267,6 +247,34 @@ mod tests {
     fn one_file_from_a_windows_editor_can_hold_both() {
         let both = pem_pair(2000, 3000).map(|pem| format!("\u{feff}{}", pem.replace('\n', "\r\n"))).concat();
         load(&both, &both).unwrap();
+    }
+
+    #[test]
+    fn chain_is_served_whole_or_rejected() {
+        let [leaf, key] = pem_pair(2000, 3000);
+        let [intermediate, _] = pem_pair(2000, 3000);
+        let served =
+            |chain: &str| load(chain, &key).map(|loaded| loaded.current.into_inner().unwrap().chain.len());
+        for separator in ["", " ", "\n\t", "\r", "\nsubject=CN = ca\n"] {
+            let chain = format!("{}{separator}{intermediate}", leaf.trim_end());
+            assert_eq!(served(&chain).unwrap(), 2, "{separator:?}");
+        }
+        let commented: String = intermediate.lines().map(|line| format!("# {line}\n")).collect();
+        assert_eq!(served(&format!("{leaf}{commented}")).unwrap(), 1);
+        let all = [&*leaf, &*intermediate, &*key].map(str::trim_end).concat();
+        assert_eq!(load(&all, &all).unwrap().current.into_inner().unwrap().chain.len(), 2);
+
+        let first_bytes = &intermediate.lines().nth(1).unwrap()[..64];
+        for (part, damaged) in [
+            ("-----BEGIN CERTIFICATE-----\n", ""),
+            ("-----END CERTIFICATE-----\n", ""),
+            ("-----BEGIN", "----BEGIN"),
+            ("CERTIFICATE", "TRUSTED CERTIFICATE"),
+            (first_bytes, ""),
+        ] {
+            let result = served(&format!("{leaf}{}{leaf}", intermediate.replace(part, damaged)));
+            assert!(matches!(result, Err(TlsError::DamagedChain { number: 2, .. })), "{part}: {result:?}");
+        }
     }
 
     #[test]
