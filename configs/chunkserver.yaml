@@ -86,3 +86,5 @@
 #  small_write_bytes: 64KiB
 # The last chunk of an append log is sealed after this time without an append.
 #  tail_idle_ms: 24h
+# A volume goes out of service when one of its operations has taken this long, and returns when it responds.
+#  disk_timeout_ms: 20s

@@ -117,3 +117,5 @@
 #  accept_backup_hold_ms: 7d
 # Dead and retained bytes may exceed the live data by this much for each writing client, before replication.
 #  garbage_allowance_bytes: 512MiB
+# The master reports its disk as hung when an operation has taken this long.
+#  disk_timeout_ms: 20s

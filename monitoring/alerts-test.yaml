@@ -91,6 +91,22 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="CairnChunkserverNotReady", alertstate="firing", severity="warning", job="cairn-chunkserver", instance="b:7411"}'
             value: 1
+  - name: a hung disk raises only its own alert
+    interval: 1m
+    input_series:
+      - {series: 'cairn_ready{job="cairn-chunkserver", instance="a:7411"}', values: '0x30'}
+      - {series: 'cairn_volume_ready{job="cairn-chunkserver", instance="a:7411", volume="0"}', values: '0x30'}
+      - {series: 'cairn_volume_hung{job="cairn-chunkserver", instance="a:7411", volume="0"}', values: '1x30'}
+      - {series: 'cairn_ready{job="cairn-master", instance="m:7401"}', values: '0x30'}
+      - {series: 'cairn_master_disk_hung{job="cairn-master", instance="m:7401"}', values: '1x30'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="CairnDiskHung", alertstate="firing", severity="warning", job="cairn-chunkserver", instance="a:7411", volume="0"}'
+            value: 1
+          - labels: 'ALERTS{alertname="CairnMasterDiskHung", alertstate="firing", severity="critical", job="cairn-master", instance="m:7401"}'
+            value: 1
   - name: a damaged journal alerts for an hour after it is found at startup
     interval: 1m
     input_series:

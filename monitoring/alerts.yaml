@@ -21,7 +21,7 @@ groups:
             There is no leader, so clients cannot open or store files. A majority of the masters must be running and able to reach each
             other. `curl http://MASTER:7401/health` shows which peers each master is waiting for, or what to do.
       - alert: CairnMasterNotReady
-        expr: cairn_ready{job="cairn-master"} == 0
+        expr: cairn_ready{job="cairn-master"} == 0 unless cairn_master_disk_hung == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -37,6 +37,14 @@ groups:
           summary: >-
             The disk of the master at {{ $labels.instance }} is full. If it is the only master, the cluster is read-only. Free some space or
             grow the file system; the master resumes automatically.
+      - alert: CairnMasterDiskHung
+        expr: cairn_master_disk_hung == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The disk of the master at {{ $labels.instance }} does not complete operations. If it is the only master, no change succeeds.
+            Check the kernel's log (`dmesg`) and the disk; the master resumes automatically.
       - alert: CairnDataMissing
         # Only the leader knows where replicas are. A master that has lost its peers counts none.
         expr: cairn_master_missing_chunks > 0 unless on (job, instance) cairn_master_leads == 0
@@ -121,7 +129,7 @@ groups:
             {{ $value }} chunkservers are much slower than the others; `cairn status` lists them. Clients do not wait for them. Look for a
             failing disk (`smartctl -a`), swapping, or other programs on those machines.
       - alert: CairnDiskOutOfUse
-        expr: cairn_volume_ready == 0
+        expr: cairn_volume_ready == 0 unless cairn_volume_hung == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -129,6 +137,14 @@ groups:
             Disk {{ $labels.volume }} of the chunkserver at {{ $labels.instance }} (numbered from 0 in `data`) is unavailable: missing,
             failed, read-only, or still being scanned after startup. `curl http://{{ $labels.instance }}/health` gives the reason. Remount
             or replace the disk.
+      - alert: CairnDiskHung
+        expr: cairn_volume_hung == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Disk {{ $labels.volume }} of the chunkserver at {{ $labels.instance }} (numbered from 0 in `data`) does not complete operations.
+            Its replicas are being repaired elsewhere, and it returns when it responds. Check the kernel's log (`dmesg`) and the disk.
       - alert: CairnDiskFull
         expr: cairn_volume_full == 1 or cairn_volume_no_inodes == 1
         for: 1h

@@ -66,8 +66,9 @@ impl CommonArgs {
         override_with(options.log_filter, self.log_filter.clone());
     }
 
-    /// Initializes logging, and ties the process to its parent if requested.
+    /// Initializes logging and the handling of panics, and ties the process to its parent if requested.
     fn init_process(&self, settings: &Settings) -> Result<Log> {
+        cairn_node::panics::exit_on_panic();
         let log = Log::init(settings.log_format, &settings.log_filter)?;
         self.end_with_parent.map_or(Ok(()), exit_with_parent)?;
         Ok(log)
@@ -319,14 +320,17 @@ fn serve(
     // User data must stay private, whatever the mode of the data directory.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(async {
+    let result = runtime.block_on(async {
         let handle = start.await.map_err(usage)?;
         let signal = shutdown_signal(reload)?;
         if let Some(file) = ports_file {
             write_ports(handle.address(), handle.http_address(), file)?;
         }
         until_signal(handle, signal).await
-    })
+    });
+    // A blocking task may be waiting for a disk that hangs.
+    runtime.shutdown_background();
+    result
 }
 
 async fn until_signal(handle: Handle, signal: impl Future<Output = ()>) -> Result<()> {

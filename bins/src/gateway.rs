@@ -99,6 +99,7 @@ const BULK_WINDOW_BYTES: u64 = 8 * 1024 * 1024;
 /// # Errors
 /// Returns a message for the operator, with exit code 2 if the gateway cannot start without one.
 pub fn run_gateway(args: GatewayArgs) -> Result<()> {
+    cairn_node::panics::exit_on_panic();
     runtime_real::log::init(runtime_real::log::LogFormat::Text, &args.log_filter).map_err(usage)?;
     if let Some(parent) = args.end_with_parent {
         exit_with_parent(parent)?;
@@ -196,6 +197,13 @@ fn monitoring_routes(gateway: Arc<Gateway>, cluster: Cluster) -> axum::Router {
             }
         }
     };
-    let metrics = move || std::future::ready(gateway.metrics());
+    let metrics = move || {
+        let (name, help) = cairn_node::console::DROPPED_LINES_METRIC;
+        let dropped = cairn_node::console::dropped_lines();
+        std::future::ready(format!(
+            "{}# HELP {name} {help}\n# TYPE {name} counter\n{name} {dropped}\n",
+            gateway.metrics()
+        ))
+    };
     axum::Router::new().route("/health", get(health)).route("/metrics", get(metrics))
 }

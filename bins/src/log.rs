@@ -25,11 +25,12 @@ impl Log {
         let log = Log { filter: handle, is_json: Arc::default() };
         // Install both layers now: a layer added later could not format the spans that are already open.
         let (json_for_text_layer, json_for_json_layer) = (log.is_json.clone(), log.is_json.clone());
-        let text = fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
+        let text =
+            fmt::layer().with_writer(runtime_real::log::stderr()).with_ansi(std::io::stderr().is_terminal());
         let text = text
             .with_target(false)
             .with_filter(dynamic_filter_fn(move |_, _| !json_for_text_layer.load(Relaxed)));
-        let json = fmt::layer().with_writer(std::io::stderr).json().flatten_event(true);
+        let json = fmt::layer().with_writer(runtime_real::log::stderr()).json().flatten_event(true);
         let json = json.with_filter(dynamic_filter_fn(move |_, _| json_for_json_layer.load(Relaxed)));
         // An error means that a subscriber is already installed.
         let _ = tracing_subscriber::registry().with(filter_layer).with(text).with(json).try_init();

@@ -4208,6 +4208,9 @@ pub struct MasterStatus {
     /// The highest feature level that it supports, if the leader knows it.
     #[prost(uint32, optional, tag = "7")]
     pub feature_level: ::core::option::Option<u32>,
+    /// Its disk does not complete operations.
+    #[prost(bool, tag = "8")]
+    pub hung: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServerStatus {
@@ -4290,6 +4293,9 @@ pub struct VolumeStatus {
     pub quarantine_bytes: u64,
     #[prost(enumeration = "Medium", optional, tag = "7")]
     pub medium: ::core::option::Option<i32>,
+    /// The condition is VOLUME_CONDITION_HUNG, and `condition` has VOLUME_CONDITION_FAILED.
+    #[prost(bool, tag = "8")]
+    pub hung: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Findings {
@@ -5795,6 +5801,8 @@ pub enum VolumeCondition {
     ReadOnly = 5,
     Missing = 6,
     Failed = 7,
+    /// Never sent, because earlier releases reject it: see `VolumeStatus.hung`.
+    Hung = 8,
 }
 impl VolumeCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -5811,6 +5819,7 @@ impl VolumeCondition {
             Self::ReadOnly => "VOLUME_CONDITION_READ_ONLY",
             Self::Missing => "VOLUME_CONDITION_MISSING",
             Self::Failed => "VOLUME_CONDITION_FAILED",
+            Self::Hung => "VOLUME_CONDITION_HUNG",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -5824,6 +5833,7 @@ impl VolumeCondition {
             "VOLUME_CONDITION_READ_ONLY" => Some(Self::ReadOnly),
             "VOLUME_CONDITION_MISSING" => Some(Self::Missing),
             "VOLUME_CONDITION_FAILED" => Some(Self::Failed),
+            "VOLUME_CONDITION_HUNG" => Some(Self::Hung),
             _ => None,
         }
     }

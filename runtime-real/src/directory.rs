@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use cairn_core::disk::DiskError;
 use cairn_core::master::checkpoint;
@@ -100,12 +101,19 @@ pub(crate) struct DataDir {
     path: PathBuf,
     kind: Kind,
     opened: File,
+    /// Whether its disk does not complete operations, so that a shutdown must not wait for it.
+    pub(crate) is_hung: AtomicBool,
 }
 
 impl DataDir {
     #[cfg(test)]
     pub(crate) fn unlocked(path: &Path) -> Arc<DataDir> {
-        Arc::new(DataDir { path: path.to_owned(), kind: Kind::Volume, opened: File::open(path).unwrap() })
+        Arc::new(DataDir {
+            path: path.to_owned(),
+            kind: Kind::Volume,
+            opened: File::open(path).unwrap(),
+            is_hung: false.into(),
+        })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -221,7 +229,7 @@ pub(crate) fn lock(path: &Path, kind: Kind) -> Result<Arc<DataDir>, StartError> 
     check_kind(path, kind).map_err(unusable)?;
     let opened = File::open(path).map_err(|error| unusable(error.to_string()))?;
     match opened.try_lock() {
-        Ok(()) => Ok(Arc::new(DataDir { path: path.to_owned(), kind, opened })),
+        Ok(()) => Ok(Arc::new(DataDir { path: path.to_owned(), kind, opened, is_hung: false.into() })),
         Err(TryLockError::WouldBlock) => Err(StartError::Locked { path: path.to_owned() }),
         Err(TryLockError::Error(error)) => Err(unusable(format!("can't be locked: {error}"))),
     }

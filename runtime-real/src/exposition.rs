@@ -70,8 +70,11 @@ fn process_metrics(ready: bool) -> Vec<Metric> {
     };
     let descriptors = std::fs::read_dir("/proc/self/fd").ok().map(|open| open.count() as u64);
     let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let (name, help) = cairn_node::console::DROPPED_LINES_METRIC;
+    let dropped = gauge(name, help, Some(cairn_node::console::dropped_lines()));
     [
         gauge("cairn_ready", "1 if the daemon is serving requests, otherwise 0.", Some(u64::from(ready))),
+        dropped.map(|metric| Metric { kind: MetricKind::Counter, ..metric }),
         gauge("process_resident_memory_bytes", "Resident memory size in bytes.", resident_bytes()),
         gauge("process_open_fds", "Number of open file descriptors.", descriptors),
         gauge("process_max_fds", "Maximum number of open file descriptors.", max),

@@ -1,21 +1,48 @@
-//! Sets up a process's logging, as text or as JSON.
+//! Sets up a process's logging, as text or as JSON. Messages go through [`cairn_node::console`], so logging cannot fail or block.
 
 mod rate_limit;
 
-use std::io::{IsTerminal, Stderr};
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
 
+use cairn_node::console;
 use tracing_subscriber::EnvFilter;
 
 pub use self::rate_limit::RateLimited;
 use crate::config::ConfigError;
 pub use crate::config::LogFormat;
 
+/// How long a mount waits for one of its messages to be written.
+const MOUNT_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Returns the writer for a subscriber that logs to standard error.
+pub fn stderr() -> fn() -> console::Stderr {
+    console::start(|text| tracing::warn!("{text}"));
+    || console::Stderr
+}
+
+/// Standard error for a mount. Its messages are rare and explain the error that a program is about to get, so each is written first, unless
+/// the log is blocked.
+struct PromptStderr;
+
+impl Write for PromptStderr {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        console::print_error(text);
+        console::flush(MOUNT_FLUSH_TIMEOUT);
+        Ok(text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Sends this process's log to standard error, with this [`filter`]. A second call has no effect.
 ///
 /// # Errors
 /// Fails if the filter is invalid.
 pub fn init(format: LogFormat, configured: &str) -> Result<(), ConfigError> {
-    let builder = tracing_subscriber::fmt().with_env_filter(filter(configured)?).with_writer(std::io::stderr);
+    let builder = tracing_subscriber::fmt().with_env_filter(filter(configured)?).with_writer(stderr());
     let builder = builder.with_ansi(std::io::stderr().is_terminal());
     // An error means that the host program has already set a subscriber, which stays in effect.
     let _ = match format {
@@ -25,12 +52,13 @@ pub fn init(format: LogFormat, configured: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Like [`init`] with the text format, but omits frequent warnings, and calls `stderr` for each message.
+/// Like [`init`] with the text format, but for a mount: it omits frequent warnings.
 ///
 /// # Errors
 /// Fails if the filter is invalid.
-pub fn init_rate_limited(configured: &str, stderr: fn() -> Stderr) -> Result<(), ConfigError> {
-    let builder = tracing_subscriber::fmt().with_env_filter(filter(configured)?).with_writer(stderr);
+pub fn init_rate_limited(configured: &str) -> Result<(), ConfigError> {
+    console::start(|text| console::print_error(format!("{text}\n")));
+    let builder = tracing_subscriber::fmt().with_env_filter(filter(configured)?).with_writer(|| PromptStderr);
     let builder = builder.with_ansi(std::io::stderr().is_terminal()).with_target(false);
     let _ = builder.map_event_format(RateLimited::new).try_init();
     Ok(())

@@ -50,8 +50,8 @@ const JOURNAL: &str = "journal-";
 #[derive(Debug)]
 pub(crate) struct PageCache {
     boot: BootId,
-    /// Each directory with its marker file, held open until this is dropped.
-    marked: Vec<(OwnedFd, File)>,
+    /// The position and descriptor of each directory with its marker file, held open until this is dropped.
+    marked: Vec<(usize, OwnedFd, File)>,
 }
 
 /// The state of one directory's page cache.
@@ -99,7 +99,7 @@ impl PageCache {
         };
         let mut marked = Vec::new();
         let mut first_error = None;
-        for (directory, found) in directories.iter().zip(found) {
+        for (position, (directory, found)) in directories.iter().zip(found).enumerate() {
             let marker = match found {
                 MarkerState::Intact(old, file) if old == id => Ok(file),
                 _ => mark(*directory, id),
@@ -108,7 +108,7 @@ impl PageCache {
                 let directory = directory.try_clone_to_owned()?;
                 let is_set = hint::is_set(file.as_fd()).unwrap_or(false);
                 let result = if is_set { Ok(()) } else { hint::set(file.as_fd()) };
-                marked.push((directory, file));
+                marked.push((position, directory, file));
                 result
             });
             first_error = first_error.or(result.err());
@@ -129,17 +129,26 @@ impl PageCache {
     }
 
     /// Keeps the marker files open until `machine` has ended. After a clean shutdown, sets `is_writing` and
-    /// flushes the page cache to disk.
+    /// flushes the page cache to the disks that do not hang. `directories` are those of [`PageCache::of`].
     pub(crate) async fn hold_until(
         self,
         machine: impl Future<Output = End>,
         is_writing: Arc<AtomicBool>,
+        directories: Vec<Arc<DataDir>>,
     ) -> End {
         let end = machine.await;
         if matches!(end, End::Halted { failed: false, .. }) && syncfs_reports_errors() {
             is_writing.store(true, Ordering::Relaxed);
             let (sender, mut receiver) = tokio::sync::mpsc::channel(self.marked.len().max(1));
-            for (directory, file) in self.marked {
+            for (position, directory, file) in self.marked {
+                if directories
+                    .get(position)
+                    .is_some_and(|directory| directory.is_hung.load(Ordering::Relaxed))
+                {
+                    // Closing a file can wait for its disk too.
+                    std::thread::spawn(move || drop((directory, file)));
+                    continue;
+                }
                 let sender = sender.clone();
                 // Use a plain thread: on a hung disk, a runtime task would keep the process from exiting.
                 std::thread::spawn(move || {
@@ -374,7 +383,7 @@ mod tests {
         let shut_down = |cache: PageCache| {
             let machine = async { End::Halted { reason: String::new(), failed: false } };
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            runtime.block_on(cache.hold_until(machine, Arc::default()));
+            runtime.block_on(cache.hold_until(machine, Arc::default(), Vec::new()));
         };
         let open = || {
             let open = [&a, &b].map(|volume| File::open(volume.path()).unwrap());

@@ -134,6 +134,7 @@ fn describe_disk_faults(faults: &DiskFaults, normal: &DiskFaults) -> Option<Stri
         ("syncs", faults.stuck_syncs),
         ("syncs of directories", faults.stuck_dir_syncs),
         ("lists", faults.stuck_lists),
+        ("all operations", faults.hung),
     ] {
         if is_stuck {
             phrases.push(format!("{label} hang"));

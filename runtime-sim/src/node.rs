@@ -247,9 +247,10 @@ impl Node {
         }
     }
 
-    /// Returns whether the request is a sync that hangs.
-    pub(crate) fn sync_hangs(&self, request: &DiskRequest) -> bool {
+    /// Returns whether the request hangs before it takes effect.
+    pub(crate) fn hangs(&self, request: &DiskRequest) -> bool {
         self.volumes.get(usize::from(volume_of(request))).is_some_and(|Volume { faults, .. }| match request {
+            _ if faults.hung => true,
             DiskRequest::Sync(path) => faults.stuck_syncs || faults.stuck_file == Some(&*path.name),
             DiskRequest::SyncAll { .. } => faults.stuck_syncs,
             DiskRequest::SyncDir(_) => faults.stuck_syncs || faults.stuck_dir_syncs,

@@ -131,6 +131,8 @@ pub struct DiskFaults {
     pub unsynced_suffix: Option<&'static str>,
     /// A random half of the directory listings return only when this is cleared.
     pub stuck_lists: bool,
+    /// Every operation hangs while this is set, and takes effect only afterwards.
+    pub hung: bool,
     /// The file system's size.
     pub capacity_bytes: u64,
 }
@@ -164,6 +166,7 @@ impl Default for DiskFaults {
             stuck_file: None,
             unsynced_suffix: None,
             stuck_lists: false,
+            hung: false,
             capacity_bytes: 64 << 30,
         }
     }

@@ -141,7 +141,7 @@ impl State {
             return;
         }
         let Some(pending) = node.in_flight.get(&op) else { return };
-        if node.sync_hangs(&pending.request) {
+        if node.hangs(&pending.request) {
             node.stuck_ops.push(op);
             self.faults.stuck_syncs += 1;
             return;

@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::workload::operation::Storage;
 
+/// A disk timeout that the faults of a run can exceed.
+pub(crate) const SHORT_DISK_TIMEOUT_MS: u64 = 1_000;
+
 /// A cluster's topology and settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -145,6 +148,10 @@ impl Shape {
         // In most worlds small writes go into the journal. In the others each chunk file is synced.
         shape.chunkserver.small_write_bytes = [0, 700, 64 << 10][shape.chunkserver.lazy_sync_ms as usize % 3];
         shape.chunkserver.lazy_sync_bytes = if rng.chance(1, 4) { 2 << 20 } else { 64 << 20 };
+        if shape.chunkserver.reconnect_ms.is_multiple_of(2) {
+            shape.chunkserver.disk_timeout_ms = SHORT_DISK_TIMEOUT_MS;
+            shape.master.disk_timeout_ms = SHORT_DISK_TIMEOUT_MS;
+        }
         shape
     }
 
@@ -154,8 +161,8 @@ impl Shape {
             ($part:ident: $($field:ident),*) => { $(self.$part.$field = Shape::default().$part.$field;)* };
         }
         restore!(master: heartbeat_ms, dead_after_ms, block_report_ms, lease_ms, seal_grace_ms, seal_timeout_ms);
-        restore!(master: startup_grace_ms, repair_delay_ms, repair_timeout_ms);
-        restore!(chunkserver: reconnect_ms, copy_timeout_ms, lazy_sync_ms, tail_idle_ms);
+        restore!(master: startup_grace_ms, repair_delay_ms, repair_timeout_ms, disk_timeout_ms);
+        restore!(chunkserver: reconnect_ms, copy_timeout_ms, lazy_sync_ms, tail_idle_ms, disk_timeout_ms);
         restore!(client: request_timeout_ms, operation_deadline_ms, retry_ms, read_timeout_ms, append_timeout_ms);
         self.master.upload_expiry_ms = 30_000;
         self.client.keep_upload_ms = 5_000;

@@ -1,7 +1,6 @@
 //! Exit codes, and the mapping from errors to them. See `docs/reference/exit-codes.md`.
 
 use std::fmt;
-use std::io::Write;
 use std::process::ExitCode;
 
 use cairn_core::error::{ClientError, MasterError, Reason};
@@ -54,6 +53,7 @@ impl Exit {
             // PID 1 of a container ignores signals for which it has no handler.
             && std::process::id() != 1
         {
+            cairn_node::console::flush_before_exit();
             // This fails only for an unknown signal. The exit code below then conveys it.
             let _ = emulate_default_handler(signal.as_raw());
         }
@@ -172,7 +172,7 @@ pub fn finish(program: &str, result: anyhow::Result<()>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     // If stderr is unwritable, the exit code still reports the failure.
-    let _ = writeln!(std::io::stderr(), "{program}: {}", escaped_lines(&format!("{error:#}")));
+    cairn_node::console::print_error(format!("{program}: {}\n", escaped_lines(&format!("{error:#}"))));
     let exit = exit_of(&error);
     if exit.signal().is_some() {
         exit.now();

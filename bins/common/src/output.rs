@@ -59,7 +59,7 @@ impl Output {
     /// Prints an error that does not end the command.
     pub fn print_error(self, text: &str) {
         // A failure to write to standard error cannot be reported. The exit code still shows the error.
-        let _ = writeln!(std::io::stderr(), "cairn: {}", escaped_lines(text));
+        cairn_node::console::print_error(format!("cairn: {}\n", escaped_lines(text)));
     }
 
     /// Writes raw bytes to standard output.
@@ -68,13 +68,12 @@ impl Output {
     }
 
     fn print_line(self, text: &str) -> Result<()> {
-        let mut out = std::io::stdout().lock();
-        let text = match (out.is_terminal(), self.json) {
+        let text = match (std::io::stdout().is_terminal(), self.json) {
             (true, true) => escaped_json(text),
             (true, false) => escaped_output(text),
             (false, _) => text.into(),
         };
-        self.check_write(writeln!(out, "{text}"))
+        self.check_write(cairn_node::console::print(&format!("{text}\n")))
     }
 
     /// Decides whether the result of a write to standard output ends the command.

@@ -34,6 +34,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 pub type Launcher = fn(MasterOptions) -> LocalBoxFuture<'static, Result<Handle, StartError>>;
 
 pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<()> {
+    cairn_node::panics::exit_on_panic();
     runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,s3s=off,fuser=error").map_err(usage)?;
     let temporary =
         args.ephemeral.then(|| tempfile::Builder::new().prefix("cairn-dev-").tempdir()).transpose()?;

@@ -168,6 +168,11 @@ impl Chunkserver {
         self.store.volumes.failures()
     }
 
+    /// Returns whether the disk of a volume does not complete operations.
+    pub fn is_volume_hung(&self, index: u16) -> bool {
+        self.store.volumes[index].is_hung()
+    }
+
     /// Returns the number of journals found damaged at startup.
     pub fn damaged_journals(&self) -> u64 {
         self.cx.counters.damaged_journals
@@ -251,6 +256,9 @@ impl Chunkserver {
 
     /// Returns `Ok` if the server is ready, and otherwise the reason why it is not.
     pub(super) fn readiness(&self) -> Result<(), alloc::string::String> {
+        if let Some(index) = (0..self.cx.setup.volumes).find(|index| self.is_volume_hung(*index)) {
+            return Err(self.describe_hang(index));
+        }
         if self.is_ready() {
             return Ok(());
         }

@@ -26,6 +26,7 @@ mod event;
 mod fingerprint;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod hangs;
 mod inspect;
 mod invariants;
 mod journal;

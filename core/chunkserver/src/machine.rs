@@ -19,7 +19,7 @@ use cairn_core_types::time::{Span, Time};
 
 /// The interval of periodic tasks that have no timer of their own, such as expiring copy reads, purging the
 /// quarantine and marking idle journals.
-const HOUSEKEEPING_INTERVAL: Span = Span::from_ms(1_000);
+const HOUSEKEEPING_INTERVAL: Span = cairn_core_types::disk_watch::TICK_INTERVAL;
 
 impl Machine for Chunkserver {
     type Request = ChunkserverCall;
@@ -112,10 +112,12 @@ impl Chunkserver {
         self.with_decodes(|decodes, env| decodes.decodes_due(env));
         if self.next_housekeeping <= self.cx.now {
             self.next_housekeeping = self.cx.now + HOUSEKEEPING_INTERVAL;
+            self.watch_disks();
             self.with_jobs(|jobs, env| jobs.expire_pulls(env));
             self.with_decodes(|decodes, env| decodes.expire_decodes(env));
             self.quarantine.purge(&mut self.cx, &mut self.store);
             self.quarantine.release_fallbacks(&mut self.cx, &mut self.store);
+            self.quarantine.queue_deferred_duplicates(&self.cx, &mut self.store);
             self.quarantine.start_duplicates(&mut self.cx, &mut self.store);
             self.store.journals.write_end_markers(&mut self.cx, &self.store.volumes);
             pipeline::gate_housekeeping(&mut self.cx, &mut self.store);
@@ -339,7 +341,7 @@ impl Chunkserver {
     /// Halts a stopping chunkserver once every journal is synced or its volume is out of service.
     pub(super) fn halt_if_closed(&mut self) {
         let is_closed =
-            |index| self.store.journals[index].is_closed() || !self.store.volumes[index].is_ready();
+            |index| self.store.journals[index].is_closed() || !self.store.volumes[index].is_in_service();
         if self.cx.stopping && (0..self.cx.setup.volumes).all(is_closed) {
             self.cx.out.halt("shut down as asked", false);
         }

@@ -104,7 +104,24 @@ impl Chunkserver {
             let condition = self.store.condition(&self.cx, index);
             let has_condition = |wanted| u64::from(condition == wanted);
             for (name, kind, help, value) in [
-                ("cairn_volume_ready", gauge, "1 if the volume is in service.", u64::from(volume.is_ready())),
+                (
+                    "cairn_volume_ready",
+                    gauge,
+                    "1 if the volume is in service.",
+                    u64::from(volume.is_in_service()),
+                ),
+                (
+                    "cairn_volume_hung",
+                    gauge,
+                    "1 if the disk does not complete operations.",
+                    u64::from(volume.is_hung()),
+                ),
+                (
+                    "cairn_volume_oldest_operation_seconds",
+                    gauge,
+                    "Age of the oldest disk operation in flight.",
+                    self.cx.out.watch.oldest(index).as_ms() / 1_000,
+                ),
                 (
                     "cairn_volume_full",
                     gauge,

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use super::ChunkserverCallReply;
 use cairn_core_types::disk::{DiskPath, DiskRequest};
+use cairn_core_types::disk_watch::DiskWatch;
 use cairn_core_types::id::{ChunkId, OpId, Peer};
 use cairn_core_types::machine::{Effect, Effects, Level};
 use cairn_core_types::message::Message;
@@ -132,6 +133,7 @@ pub(super) struct Outbox {
     effects: Vec<Effect<ChunkserverCallReply>>,
     last_op: u64,
     in_flight: BTreeMap<OpId, Continuation>,
+    pub(super) watch: DiskWatch,
     /// The volume and start time of each in-flight journal sync.
     syncs: BTreeMap<OpId, (u16, Time)>,
     /// When the last write to each volume's journal started.
@@ -166,6 +168,7 @@ impl Outbox {
         self.last_op += 1;
         let op = OpId(self.last_op);
         self.in_flight.insert(op, continuation);
+        self.watch.begin(op, &request);
         self.effects.push(Effect::Disk { op, request });
     }
 
@@ -193,7 +196,15 @@ impl Outbox {
 
     /// Removes and returns the continuation of a completed operation.
     pub(super) fn take_continuation(&mut self, op: OpId) -> Option<Continuation> {
+        self.watch.end(op);
         self.in_flight.remove(&op)
+    }
+
+    /// Ignores the results of the in-flight operations whose continuations match.
+    pub(super) fn ignore(&mut self, matches: impl Fn(&Continuation) -> bool) {
+        for continuation in self.in_flight.values_mut().filter(|continuation| matches(continuation)) {
+            *continuation = Continuation::Ignore;
+        }
     }
 
     pub(super) fn flush(&mut self, into: &mut Effects<ChunkserverCallReply>) {

@@ -121,6 +121,16 @@ impl Chunkserver {
     /// Continues a volume's recovery, and starts what depends on it when it ends.
     pub(super) fn advance_recovery(&mut self, volume: u16, tag: u64, result: DiskResult) {
         let end = self.with_recoveries(|recoveries, env| recoveries.on_recovery(env, volume, tag, result));
+        self.after_recovery_step(volume, end);
+    }
+
+    /// Fails a volume's recovery without waiting for its disk operations.
+    pub(super) fn abandon_recovery(&mut self, volume: u16, error: &DiskError) {
+        let end = self.recoveries.abandon(&mut self.cx, volume, error);
+        self.after_recovery_step(volume, end);
+    }
+
+    fn after_recovery_step(&mut self, volume: u16, end: Option<RecoveryEnd>) {
         self.route_events();
         match end {
             None => return,

@@ -335,7 +335,7 @@ impl Delegated {
         self.holding.iter_mut().for_each(Holding::stop_serving);
     }
 
-    fn report(&mut self, copy: bool) -> QueueReport {
+    pub(crate) fn report(&mut self, copy: bool) -> QueueReport {
         if let Some(loss) = self.losses.report() {
             return QueueReport::Lost(loss);
         }

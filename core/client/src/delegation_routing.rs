@@ -35,6 +35,29 @@ impl Client {
         effects.reply(call, Ok(response));
     }
 
+    /// Returns a copy of the write-back queue, or its unreported loss, without handling an input.
+    #[doc(hidden)]
+    pub fn write_back_queue(&mut self) -> Option<QueueReport> {
+        self.delegated.as_mut().map(|delegated| delegated.report(true))
+    }
+
+    /// Runs `work` and puts `delegated` back, also after a panic, so that the mount can still save its queue.
+    pub(super) fn with_delegated(
+        &mut self,
+        delegated: Box<Delegated>,
+        work: impl FnOnce(&mut Client, &mut Delegated),
+    ) {
+        struct Borrowed<'a>(&'a mut Client, Option<Box<Delegated>>);
+        impl Drop for Borrowed<'_> {
+            fn drop(&mut self) {
+                self.0.delegated = self.1.take();
+            }
+        }
+        if let Borrowed(client, Some(delegated)) = &mut Borrowed(self, Some(delegated)) {
+            work(client, delegated);
+        }
+    }
+
     /// Handles one input while delegations are enabled. `delegated` sees each call first, and either responds
     /// itself or forwards requests to the client, whose responses go back to it.
     pub(super) fn serve_with_delegations(

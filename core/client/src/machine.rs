@@ -442,8 +442,9 @@ impl Machine for Client {
         self.sources.expire_suspects(now);
         let Some(mut delegated) = self.delegated.take() else { return self.serve(input, effects) };
         delegated.host_clock = self.requests.clock;
-        self.serve_with_delegations(&mut delegated, input, effects);
-        self.delegated = Some(delegated);
+        self.with_delegated(delegated, |client, delegated| {
+            client.serve_with_delegations(delegated, input, effects)
+        });
     }
 
     fn next_wake(&self) -> Option<(Time, WakeReason)> {

@@ -201,6 +201,11 @@ impl Master {
         self.cx.is_ready()
     }
 
+    /// Returns whether the master's disk does not complete operations.
+    pub fn is_disk_hung(&self) -> bool {
+        self.raft.hung_disks.is_hung()
+    }
+
     /// Returns the index of the last applied log record.
     pub fn applied_index(&self) -> u64 {
         self.cx.catalog.applied()

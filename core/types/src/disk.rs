@@ -115,6 +115,14 @@ impl DiskRequest {
             DiskRequest::SyncAll { .. } | DiskRequest::Space { .. } => None,
         }
     }
+
+    /// Returns the index of the volume that executes the operation.
+    pub fn volume(&self) -> u16 {
+        match self {
+            DiskRequest::SyncAll { volume } | DiskRequest::Space { volume } => *volume,
+            request => request.path().map_or(0, |path| path.volume),
+        }
+    }
 }
 
 /// What a state machine expects to follow an operation. A runtime may use it to save work, but the semantics

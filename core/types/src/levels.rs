@@ -128,6 +128,9 @@ pub const MIRRORING: u32 = 8;
 /// File ids continue at a point that depends on the cluster and on the time of each start.
 pub const DISTINCT_FILE_IDS: u32 = 9;
 
+/// A master reports to the others that its disk hangs.
+pub const HUNG_DISKS: u32 = 9;
+
 /// The level of this release.
 pub const LATEST: u32 = DISTINCT_FILE_IDS;
 

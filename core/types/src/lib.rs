@@ -15,6 +15,7 @@ pub mod config;
 pub mod consensus;
 pub mod coverage;
 pub mod disk;
+pub mod disk_watch;
 pub mod driver;
 pub mod erasure;
 pub mod error;

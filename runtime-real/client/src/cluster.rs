@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core_client::compaction::{self, Cleaned};
+use cairn_core_client::delegation::QueueReport;
 use cairn_core_client::{Caller, Client, ClientRequest, ClientResponse, ClientSetup};
 use cairn_core_types::config::ClientConfig;
 use cairn_core_types::error::{ClientError, MasterError};
@@ -21,7 +22,7 @@ use crate::features::KnownLevel;
 use crate::holds::Holds;
 use cairn_node::connection::Budget;
 use cairn_node::entropy::random_u64;
-use cairn_node::environment::{self, Node};
+use cairn_node::environment::Node;
 use cairn_node::mailbox::Mailbox;
 use cairn_node::membership::Membership;
 use cairn_node::silence::Silence;
@@ -48,6 +49,7 @@ struct Handle {
     clock: Arc<HostClock>,
     level: KnownLevel,
     holds: Arc<Holds>,
+    orphaned_queue: Mutex<Option<tokio::sync::oneshot::Receiver<QueueReport>>>,
 }
 
 impl Drop for Handle {
@@ -143,11 +145,8 @@ impl ClusterBuilder {
         let node = node.with_listener(move |text| {
             *notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
-        // The task needs no supervision: once the client has halted, every call fails with `Closed`.
-        tokio::spawn(environment::run(
-            Client::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest()),
-            node,
-        ));
+        let client = Client::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest());
+        let orphaned_queue = Mutex::new(Some(crate::task::spawn(client, node)));
         let config = options.tuning;
         let recent = Mutex::default();
         let level = KnownLevel::default();
@@ -163,6 +162,7 @@ impl ClusterBuilder {
                 clock,
                 level,
                 holds: Holds::new(),
+                orphaned_queue,
             }),
             identity: None,
         }
@@ -176,6 +176,13 @@ fn builder_from(identity: Option<&Path>, masters: &str) -> std::result::Result<C
 }
 
 impl Cluster {
+    /// Waits until the client has ended, and returns what its write-back queue held then. Only the first call gets it.
+    #[doc(hidden)]
+    pub async fn take_orphaned_queue(&self) -> Option<QueueReport> {
+        let queue = self.client.orphaned_queue.lock().unwrap_or_else(PoisonError::into_inner).take();
+        queue?.await.ok()
+    }
+
     /// Creates a client for these masters, each given as `host:port`, with default settings and as the user
     /// running this process.
     ///

@@ -54,6 +54,7 @@ mod options;
 mod quotas;
 mod reader;
 mod snapshots;
+mod task;
 mod tree_copy;
 mod walk;
 mod whole;

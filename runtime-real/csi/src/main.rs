@@ -29,9 +29,10 @@ enum Command {
 #[tokio::main]
 async fn main() -> ExitCode {
     let command = Command::parse();
+    cairn_node::panics::exit_on_panic();
     let filter = EnvFilter::try_from_env("CAIRN_LOG").unwrap_or_else(|_| EnvFilter::new("info,fuser=error"));
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false);
-    let log = log.with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
+    let log = log.with_writer(runtime_real::log::stderr()).with_ansi(std::io::stderr().is_terminal());
     match command {
         Command::ServeMount => log.map_event_format(runtime_real::log::RateLimited::new).init(),
         _ => log.init(),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cairn_client::{Cluster, FileId, Result};
+use cairn_client::{ClientError, Cluster, FileId, Result};
 use cairn_core_client::delegation::{DelegationCall, QueueReport};
 use cairn_core_client::{Caller, ClientRequest, ClientResponse};
 
@@ -30,6 +30,9 @@ pub(crate) async fn settle(cluster: &Cluster, file: Option<FileId>) -> Result<()
 pub(crate) async fn poll(cluster: &Cluster, copy: bool) -> QueueReport {
     match cluster.call(ClientRequest::Delegations(DelegationCall::Poll { copy })).await {
         Ok(ClientResponse::Queue(report)) => report,
+        Err(ClientError::Closed) if copy => {
+            cluster.take_orphaned_queue().await.unwrap_or(QueueReport::Pending)
+        }
         _ => QueueReport::Pending,
     }
 }

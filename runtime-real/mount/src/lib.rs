@@ -3,7 +3,6 @@
 //! The caches and logic are in [`cairn_core_mount`]. `fuse` handles the FUSE protocol and is the only
 //! module that depends on `fuser`.
 
-mod default_log;
 mod delegations;
 mod file_mutex;
 mod files;
@@ -11,6 +10,7 @@ mod fuse;
 mod handover;
 mod holds;
 mod locks;
+mod log_file;
 mod mappings;
 mod namespace;
 mod owners;
@@ -21,10 +21,10 @@ mod spill;
 pub mod table;
 mod write_path;
 
-pub use default_log::DefaultLog;
 pub use handover::{
     Connection, MAX_SAVED_BYTES, Negotiated, Predecessor, SavedMount, SavedMountError, Takeover, take_over,
 };
+pub use log_file::LogFile;
 pub use namespace::{MountNamespace, mount_table};
 
 use std::path::{Path, PathBuf};
@@ -335,6 +335,18 @@ impl Mounted {
         match self.ended.clone().wait_for(Option::is_some).await {
             Ok(outcome) => outcome.clone().unwrap_or(Ok(())),
             Err(_) => Err("the FUSE thread exited unexpectedly".to_owned()),
+        }
+    }
+
+    /// Returns a function for a process that must exit at once. It saves the unstored changes in a rescue directory, and blocks until then, so it
+    /// must not run on the runtime.
+    pub fn emergency_save(&self) -> impl FnOnce() + Send + use<> {
+        let rescuer = Arc::downgrade(&self.rescuer);
+        let runtime = Handle::current();
+        move || {
+            if let Some(rescuer) = rescuer.upgrade() {
+                runtime.block_on(rescuer.save_all());
+            }
         }
     }
 

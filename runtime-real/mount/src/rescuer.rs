@@ -153,6 +153,13 @@ impl Rescuer {
         }
     }
 
+    /// Stops buffering and queueing, and saves what is unstored. It starts no flush, because a panic may have left the mount's state wrong.
+    pub(crate) async fn save_all(&self) {
+        self.masters.writes.step(|path| path.set_synchronous(true));
+        let _ = delegations::call(&self.masters.cluster, DelegationCall::Stop).await;
+        self.poll_in(Phase::Exiting).await;
+    }
+
     async fn poll_in(&self, phase: Phase) {
         let mut state = self.state.lock().await;
         if phase == Phase::Exiting {

@@ -133,7 +133,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
         self.control.silence.clone()
     }
 
-    /// Sets the executor that drains each batch of disk operations.
+    /// Sets the executor that drains the disk operations of each input, of which there may be none.
     pub fn with_disk(mut self, disk: Disk<M>) -> Node<M> {
         self.disk = Some(disk);
         self
@@ -415,9 +415,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
 
     fn perform(&mut self, effects: &mut Effects<M::Response>, machine: &M) {
         effects.drain().for_each(|effect| self.perform_effect(effect));
-        if !self.batch.is_empty()
-            && let Some(disk) = &mut self.disk
-        {
+        if let Some(disk) = &mut self.disk {
             disk(&mut self.batch, machine);
         }
     }

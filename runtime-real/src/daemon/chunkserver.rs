@@ -4,22 +4,25 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use cairn_core::chunkserver::{Chunkserver, ChunkserverCall, ChunkserverCallReply, ChunkserverSetup};
 use cairn_core::disk::DiskError;
+use cairn_core::disk_watch::MIN_STARTUP_TIMEOUT;
 use cairn_core::id::Address;
 use cairn_core::message::Medium;
 
 use super::listen::{bind, bind_optional, check_listen, check_optional};
 use super::{
-    Boxed, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread, with_disks,
+    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread,
+    with_disks,
 };
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
 use crate::http::{Readiness, Subject};
 use crate::page_cache::PageCache;
-use crate::{data_plane, directory, http};
+use crate::{data_plane, directory, disk, http};
 use cairn_node::connection::Budget;
 use cairn_node::entropy::{process_id, random_u64};
 use cairn_node::environment::{self, Node};
@@ -98,7 +101,12 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let volumes = u16::try_from(options.data.len()).map_err(|_| {
         StartError::Config(ConfigError::Value { key: "data", what: "too many directories".into() })
     })?;
-    let directories = open_volumes(&options)?;
+    let disk_timeout = Duration::from_millis(options.tuning.disk_timeout_ms);
+    let responding =
+        disk::responding(&options.data, disk_timeout.max(Duration::from_nanos(MIN_STARTUP_TIMEOUT.0)))
+            .await
+            .map_err(|error| StartError::System { what: "starting disk threads", error })?;
+    let directories = open_volumes(&options, &responding)?;
     let volume_paths: Vec<&Path> = directories.iter().flatten().map(|volume| volume.path()).collect();
     let server_auth = credentials::of_chunkserver(&volume_paths, &options, true).await?;
     if !server_auth.masters.is_empty() && options.masters == ChunkserverOptions::default().masters {
@@ -109,7 +117,9 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         bind("listen", &options.listen, any_interface || server_auth.server.is_some()).await?;
     let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
     let cache = PageCache::of(directories.iter().flatten());
-    let medium = |(i, path): (usize, &PathBuf)| options.medium(i).or_else(|| directory::medium(path));
+    let medium = |(i, path): (usize, &PathBuf)| {
+        options.medium(i).or_else(|| responding[i].then(|| directory::medium(path))?)
+    };
     let media: Vec<_> = options.data.iter().enumerate().map(medium).collect();
     if media.contains(&Some(Medium::Ram)) {
         tracing::warn!("a data directory is in memory: its contents are lost on reboot");
@@ -128,7 +138,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         certified: server_auth.server,
         closed: server_auth.server.is_some() && !any_interface && !address.ip().is_loopback(),
     };
-    let locked = directories.iter().flatten().cloned().collect();
+    let locked: Vec<_> = directories.iter().flatten().cloned().collect();
     let budget = Budget::new(options.payload_bytes, options.payload_bytes_per_connection);
     let node = format!("chunkserver {}", setup.address);
     let masters = options.masters.iter().map(String::as_str);
@@ -139,10 +149,13 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         budget.clone().with_workers(tokio::runtime::Handle::current()),
         server_auth.membership,
     );
-    let environment =
-        with_disks(environment, directories, options.disk_threads, |server: &Chunkserver, op, _| {
-            server.disk_hint(op)
-        })?;
+    let disk_use = DiskUse {
+        threads: options.disk_threads,
+        timeout: disk_timeout,
+        hint: |server: &Chunkserver, op, _| server.disk_hint(op),
+        is_hung: Chunkserver::is_volume_hung,
+    };
+    let environment = with_disks(environment, directories, disk_use)?;
     let mailbox = environment.mailbox.clone();
     let thread = start_thread("chunkserver")?;
     let machine = Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest());
@@ -166,18 +179,30 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     super::warn_of_build(&node);
     tracing::info!(node, "data is served on {address}, {http}; volumes: {volumes}");
     let is_writing = Arc::<AtomicBool>::default();
-    let machine = cache.hold_until(ended(machine), is_writing.clone());
-    Ok(Handle::new(address, http_address, machine_handle, machine, tasks, locked, is_writing))
+    let machine = cache.hold_until(ended(machine), is_writing.clone(), locked.clone());
+    Ok(Handle::new(address, http_address, machine_handle, machine, tasks, locked, is_writing)
+        .with_disk_timeout(disk_timeout))
 }
 
-/// Locks the data directories. A missing disk does not prevent serving the others, provided that one of them
+/// Locks the data directories. A missing or hung disk does not prevent serving the others, provided that one of them
 /// is formatted and so identifies the server.
-fn open_volumes(options: &ChunkserverOptions) -> Result<Vec<Result<Arc<DataDir>, DiskError>>, StartError> {
-    let open = |path: &PathBuf| match directory::absence(path) {
+fn open_volumes(
+    options: &ChunkserverOptions,
+    responding: &[bool],
+) -> Result<Vec<Result<Arc<DataDir>, DiskError>>, StartError> {
+    let absence = |path: &PathBuf, responds: bool| match responds {
+        true => directory::absence(path),
+        false => Some(DiskError::Io(format!(
+            "{}: its disk hangs; restart the chunkserver when it responds",
+            path.display()
+        ))),
+    };
+    let open = |(path, responds): (&PathBuf, &bool)| match absence(path, *responds) {
         Some(absence) => Ok(Err(absence)),
         None => directory::lock(path, Kind::Volume).map(Ok),
     };
-    let mut volumes = options.data.iter().map(open).collect::<Result<Vec<_>, StartError>>()?;
+    let mut volumes =
+        options.data.iter().zip(responding).map(open).collect::<Result<Vec<_>, StartError>>()?;
     let has_formatted_volume = volumes.iter().flatten().any(|directory| directory.is_formatted());
     for (path, volume) in options.data.iter().zip(&mut volumes) {
         let absence = match volume {

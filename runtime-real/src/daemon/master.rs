@@ -16,7 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::credentials::ROOT_INVITATION;
 use super::listen::{bind, bind_optional, check_listen, check_optional};
 use super::{
-    Boxed, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread, with_disks,
+    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread,
+    with_disks,
 };
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
@@ -115,9 +116,13 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         access: master_auth.access,
     };
-    let node = with_disks(node, vec![Ok(directory.clone())], options.disk_threads, |_, _, request| {
-        disk_hint(request)
-    })?;
+    let disk_use = DiskUse {
+        threads: options.disk_threads,
+        timeout: Duration::from_millis(options.tuning.disk_timeout_ms),
+        hint: |_, _, request| disk_hint(request),
+        is_hung: |master: &Master, _| master.is_disk_hung(),
+    };
+    let node = with_disks(node, vec![Ok(directory.clone())], disk_use)?;
     let auditor = audit::open_log(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit log", error })?;
     let thread = start_thread("master")?;

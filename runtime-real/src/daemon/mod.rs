@@ -106,21 +106,31 @@ pub(crate) trait MachineHandle: Send + Sync {
     fn stop(&self);
 }
 
-/// Attaches the data directories to a node, with `threads` disk threads for each.
+/// How a state machine uses its data directories.
+struct DiskUse<M> {
+    /// The number of threads for each directory.
+    threads: u16,
+    timeout: Duration,
+    hint: fn(&M, OpId, &DiskRequest) -> DiskHint,
+    is_hung: fn(&M, u16) -> bool,
+}
+
+/// Attaches the data directories to a node.
 fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
     node: Node<M>,
     directories: Vec<Result<Arc<DataDir>, DiskError>>,
-    threads: u16,
-    hint: fn(&M, OpId, &DiskRequest) -> DiskHint,
+    DiskUse { threads, timeout, hint, is_hung }: DiskUse<M>,
 ) -> Result<Node<M>, StartError> {
     let mailbox = node.mailbox.clone();
-    let disks = Disks::start(directories, threads, Arc::new(move |results| mailbox.disk_done(results)))
-        .map_err(|error| StartError::System { what: "starting disk threads", error })?;
+    let disks =
+        Disks::start(directories, threads, timeout, Arc::new(move |results| mailbox.disk_done(results)))
+            .map_err(|error| StartError::System { what: "starting disk threads", error })?;
     Ok(node.with_disk(Box::new(move |batch, machine| {
         disks.submit(batch.drain(..).map(|(op, request)| {
             let hint = hint(machine, op, &request);
             (op, request, hint)
         }));
+        disks.update_hangs(|volume| is_hung(machine, volume));
     })))
 }
 
@@ -153,6 +163,8 @@ pub struct Handle {
     tasks: Vec<AbortHandle>,
     /// Set once the state machine has halted and the page cache is being flushed.
     is_writing: Arc<AtomicBool>,
+    /// How long the state machine may need to halt.
+    shutdown_timeout: Duration,
     /// Holds the locks on the data directories. Dropped last.
     _directories: Vec<Arc<DataDir>>,
 }
@@ -182,7 +194,22 @@ impl Handle {
             // There may be no receiver left.
             let _ = sender.send(Some(end));
         });
-        Handle { address, http, machine_handle, ended, tasks, is_writing, _directories: directories }
+        Handle {
+            address,
+            http,
+            machine_handle,
+            ended,
+            tasks,
+            is_writing,
+            shutdown_timeout: SHUTDOWN_TIMEOUT,
+            _directories: directories,
+        }
+    }
+
+    /// Extends a shutdown by the time that the state machine needs to give up a disk that hangs.
+    pub(crate) fn with_disk_timeout(mut self, timeout: Duration) -> Handle {
+        self.shutdown_timeout += timeout;
+        self
     }
 
     /// Returns the bound address: a master's gRPC port, or a chunkserver's data plane.
@@ -230,11 +257,11 @@ impl Handle {
     }
 
     /// Shuts the daemon down gracefully: makes all acknowledged data durable, closes the connections and
-    /// unlocks the directories. Returns whether it halted within ten seconds, plus up to five minutes for
-    /// flushing the page cache.
+    /// unlocks the directories. Returns whether it halted within ten seconds, plus a chunkserver's `disk_timeout_ms`,
+    /// plus up to five minutes for flushing the page cache.
     pub async fn shutdown(self) -> bool {
         self.machine_handle.shutdown();
-        let mut halted = self.wait_end(SHUTDOWN_TIMEOUT).await;
+        let mut halted = self.wait_end(self.shutdown_timeout).await;
         if !halted && self.is_writing.load(Ordering::Relaxed) {
             halted = self.wait_end(FLUSH_TIMEOUT).await;
         }

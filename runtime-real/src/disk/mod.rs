@@ -7,14 +7,16 @@ mod buffered;
 mod direct;
 mod early_sync;
 mod files;
+mod hangs;
 mod operation;
 mod queue;
 mod residency;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::{JoinHandle, Thread};
+use std::thread::Thread;
+use std::time::Duration;
 
-use cairn_core::disk::{DiskError, DiskHint, DiskOk, DiskPath, DiskRequest, DiskResult};
+use cairn_core::disk::{DiskError, DiskHint, DiskOk, DiskRequest, DiskResult};
 use cairn_core::id::OpId;
 use cairn_core::payload::Payload;
 
@@ -22,6 +24,8 @@ use crate::directory::DataDir;
 use cairn_node::buffer::Pool;
 use early_sync::EarlySyncs;
 use files::Files;
+use hangs::Threads;
+pub(crate) use hangs::responding;
 use queue::{Queue, Task};
 
 /// The longest read that runs on the state machine's thread: two blocks, which a small range can span. Copying and
@@ -31,10 +35,13 @@ const MAX_INLINE_READ_BYTES: u32 = 128 * 1024;
 /// The callback for operations that have completed together.
 pub(crate) type Done = Arc<dyn Fn(Vec<(OpId, DiskResult)>) + Send + Sync>;
 
-/// The data directories of one node. Dropping it ends the threads once their current operations are done.
+/// The data directories of one node. Dropping it ends the threads once their current operations are done, unless those hang.
 pub(crate) struct Disks {
     volumes: Vec<Arc<Volume>>,
-    threads: Vec<JoinHandle<()>>,
+    /// The threads of each volume.
+    threads: Vec<Threads>,
+    /// How long the end of the threads is awaited.
+    timeout: Duration,
     done: Done,
 }
 
@@ -60,10 +67,11 @@ impl Disks {
     pub(crate) fn start(
         directories: Vec<Result<Arc<DataDir>, DiskError>>,
         threads: u16,
+        timeout: Duration,
         done: Done,
     ) -> std::io::Result<Disks> {
         let pool = Arc::new(Pool::default());
-        let mut disks = Disks { volumes: Vec::new(), threads: Vec::new(), done };
+        let mut disks = Disks { volumes: Vec::new(), threads: Vec::new(), timeout, done };
         for (number, directory) in directories.into_iter().enumerate() {
             let volume = Arc::new(Volume {
                 files: directory.map(Files::new),
@@ -71,13 +79,10 @@ impl Disks {
                 state: Mutex::default(),
             });
             disks.volumes.push(volume.clone());
-            for _ in 0..threads.max(1) {
-                let (volume, done) = (volume.clone(), disks.done.clone());
-                let thread = std::thread::Builder::new()
-                    .name(format!("disk-{number}"))
-                    .spawn(move || volume.work(&done))?;
-                disks.threads.push(thread);
-            }
+            let done = disks.done.clone();
+            disks
+                .threads
+                .push(Threads::start(&format!("disk-{number}"), threads.max(1), move || volume.work(&done))?);
         }
         Ok(disks)
     }
@@ -86,7 +91,7 @@ impl Disks {
     pub(crate) fn submit(&self, operations: impl IntoIterator<Item = (OpId, DiskRequest, DiskHint)>) {
         let mut to_wake: Vec<&Arc<Volume>> = Vec::new();
         for (op, request, hint) in operations {
-            let Some(volume) = self.volumes.get(usize::from(volume_of(&request))) else {
+            let Some(volume) = self.volumes.get(usize::from(request.volume())) else {
                 (self.done)(vec![(op, Err(DiskError::Io("no such data directory".into())))]);
                 continue;
             };
@@ -112,10 +117,7 @@ impl Drop for Disks {
             state.queue = Queue::default();
             state.idle.drain(..).for_each(|thread| thread.unpark());
         }
-        for thread in self.threads.drain(..) {
-            // A disk thread that panicked has already printed its message.
-            let _ = thread.join();
-        }
+        self.join_threads();
     }
 }
 
@@ -208,23 +210,6 @@ impl Volume {
             done(results);
         }
     }
-}
-
-fn volume_of(request: &DiskRequest) -> u16 {
-    let path: &DiskPath = match request {
-        DiskRequest::Space { volume } | DiskRequest::SyncAll { volume } => return *volume,
-        DiskRequest::MakeDir(path)
-        | DiskRequest::List(path)
-        | DiskRequest::DirectoryStamp(path)
-        | DiskRequest::Read { path, .. }
-        | DiskRequest::Write { path, .. }
-        | DiskRequest::Sync(path)
-        | DiskRequest::Truncate { path, .. }
-        | DiskRequest::Rename { from: path, .. }
-        | DiskRequest::Remove(path)
-        | DiskRequest::SyncDir(path) => path,
-    };
-    path.volume
 }
 
 #[cfg(test)]

@@ -90,6 +90,15 @@ impl Queue {
         }
     }
 
+    /// Replaces the data of the waiting writes by copies, which releases the buffers that it was received into.
+    pub(super) fn copy_payloads(&mut self) {
+        for (_, request, _) in &mut self.waiting {
+            if let DiskRequest::Write { data, .. } = request {
+                data.iter_mut().for_each(|bytes| *bytes = Bytes::copy_from_slice(bytes));
+            }
+        }
+    }
+
     fn first_free(&self) -> Option<usize> {
         let is_free = |request| write_path(request).is_none_or(|path| !self.writing.contains(path));
         self.waiting.iter().position(|(_, request, _)| is_free(request))

@@ -2,7 +2,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::disk::{DiskOk, Entry};
+use cairn_core::disk::{DiskOk, DiskPath, Entry};
 
 use super::*;
 
@@ -21,7 +21,9 @@ impl Fixture {
         let done: Done = Arc::new(move |results| {
             results.into_iter().for_each(|ended| sender.lock().unwrap().send(ended).unwrap())
         });
-        let disks = Disks::start(vec![Ok(DataDir::unlocked(directory.path()))], 3, done).unwrap();
+        let disks =
+            Disks::start(vec![Ok(DataDir::unlocked(directory.path()))], 3, Duration::from_secs(60), done)
+                .unwrap();
         Fixture { disks, ended, next: 0, directory }
     }
 

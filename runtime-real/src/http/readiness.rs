@@ -142,6 +142,7 @@ mod tests {
             live,
             log_index,
             full: false,
+            hung: false,
             feature_level: None,
         };
         let is_ready = |masters: &[MasterStatus]| has_caught_up(masters, "m:1", 10).is_ok();

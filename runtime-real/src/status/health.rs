@@ -15,6 +15,8 @@ pub enum Health {
     Missing,
     /// There is no space for the operation log.
     LogFull,
+    /// The leader's disk does not complete operations.
+    LogHung,
     /// Too few chunkservers can accept new files.
     NoWrites,
     /// Chunks are below their replication factor, and there are too few chunkservers to repair them.
@@ -36,7 +38,7 @@ pub enum Health {
     InMemory,
     /// All files are fully replicated, but a disk is out of use.
     DiskOut,
-    /// All files are fully replicated, but a master is unreachable or has a full disk.
+    /// All files are fully replicated, but a master is unreachable or has a full or hung disk.
     MasterDegraded,
     /// All files are fully replicated, but a chunkserver is much slower than the others.
     Slow,
@@ -52,6 +54,7 @@ impl Health {
             Health::Starting | Health::Assessing => "starting",
             Health::Missing => "missing",
             Health::LogFull => "log-full",
+            Health::LogHung => "log-hung",
             Health::NoWrites => "no-writes",
             Health::Degraded { .. } => "degraded",
             Health::Repairing => "repairing",
@@ -75,6 +78,8 @@ pub fn health(status: &ClusterStatus) -> Health {
         Health::Missing
     } else if status.log_full {
         Health::LogFull
+    } else if masters_hung(status).any(|master| master.leads) {
+        Health::LogHung
     } else if writable_servers(status) < usize::from(status.quorum) {
         Health::NoWrites
     } else if let Some(goal) = unreachable_target(status) {
@@ -94,7 +99,7 @@ pub fn health(status: &ClusterStatus) -> Health {
         Health::Silent
     } else if is_in_memory(status) {
         Health::InMemory
-    } else if masters_away(status).chain(masters_full(status)).next().is_some() {
+    } else if masters_away(status).chain(masters_full(status)).chain(masters_hung(status)).next().is_some() {
         Health::MasterDegraded
     } else if disks_out(status).next().is_some() {
         Health::DiskOut
@@ -158,12 +163,13 @@ fn writable_servers(status: &ClusterStatus) -> usize {
 
 /// Describes each unusable disk of a live chunkserver: the server's address, the path and the condition.
 pub(super) fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> {
-    use VolumeCondition::{Failed, Missing, ReadOnly};
+    use VolumeCondition::{Failed, Hung, Missing, ReadOnly};
     let live = status.servers.iter().filter(|server| server.live && server.connected);
     live.flat_map(|server| {
         let out = server.volumes.iter().enumerate().filter_map(|(i, volume)| {
-            let condition =
-                volume.condition.filter(|condition| matches!(condition, Failed | Missing | ReadOnly))?;
+            let condition = volume
+                .condition
+                .filter(|condition| matches!(condition, Failed | Hung | Missing | ReadOnly))?;
             let path = server.paths.get(i).map(|path| format!(" {path}")).unwrap_or_default();
             Some(format!("{}{path} ({})", server.address, condition_label(condition)))
         });
@@ -205,6 +211,11 @@ fn masters_full(status: &ClusterStatus) -> impl Iterator<Item = &MasterStatus> {
     status.masters.iter().filter(|master| master.live && master.full && !master.leads)
 }
 
+/// Returns the masters whose disks do not complete operations.
+fn masters_hung(status: &ClusterStatus) -> impl Iterator<Item = &MasterStatus> {
+    status.masters.iter().filter(|master| master.live && master.hung)
+}
+
 /// Returns the addresses of dead and disconnected chunkservers. Any missing data is on these, or on disks
 /// that are out of use.
 pub fn away(status: &ClusterStatus) -> Vec<String> {
@@ -230,6 +241,9 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
                 "reads and repairs continue, but other changes fail until space is freed on its disk"
             )
             .to_owned(),
+        ),
+        Health::LogHung => with_risk(
+            "LOG HUNG: the master's disk does not respond; no change succeeds until it does".to_owned(),
         ),
         Health::NoWrites => {
             let writable_servers = writable_servers(status);
@@ -296,9 +310,14 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let away = names(masters_away(status).collect());
             let full = names(masters_full(status).collect());
             let voters = status.masters.iter().filter(|master| master.votes).count();
-            let healthy_voters =
-                status.masters.iter().filter(|master| master.votes && master.live && !master.full).count();
+            let healthy_voters = status
+                .masters
+                .iter()
+                .filter(|master| master.votes && master.live && !master.full && !master.hung)
+                .count();
+            let hung = names(masters_hung(status).collect());
             let summary = match (away.is_empty(), full.is_empty()) {
+                (true, true) => format!("MASTER HUNG: the disk of {hung} does not respond"),
                 (false, true) => format!("MASTER AWAY: no contact with {away}"),
                 (true, _) => format!("MASTER FULL: no space for the log on the disk of {full}"),
                 (false, false) => {
@@ -373,6 +392,7 @@ pub(super) fn condition_label(condition: VolumeCondition) -> &'static str {
         VolumeCondition::ReadOnly => "read-only",
         VolumeCondition::Missing => "missing",
         VolumeCondition::Failed => "failed",
+        VolumeCondition::Hung => "hung",
         _ => "unknown",
     }
 }
@@ -468,6 +488,29 @@ pub(super) mod tests {
         let message =
             "SLOW: a:1, its responses take 190 ms; new chunks go elsewhere, all files are fully replicated";
         assert_eq!(describe(&status), (message.into(), "replicated"));
+    }
+
+    #[test]
+    fn master_with_a_hung_disk_is_not_healthy() {
+        let describe_with = |leads| {
+            let mut status = cluster(vec![server(true, true, true); 3]);
+            let address = cairn_core::id::Address::new("m:1");
+            status.masters = vec![MasterStatus {
+                address,
+                leads,
+                votes: true,
+                live: true,
+                log_index: 0,
+                full: false,
+                hung: true,
+                feature_level: None,
+            }];
+            describe(&status)
+        };
+        assert!(matches!(describe_with(true), (text, "log-hung") if text.starts_with("LOG HUNG")));
+        assert!(
+            matches!(describe_with(false), (text, "master-away") if text.starts_with("MASTER HUNG: the disk of m:1"))
+        );
     }
 
     #[test]

@@ -134,7 +134,7 @@ pub fn master_json(status: &ClusterStatus, master: &MasterStatus) -> Value {
     json!({
         "address": master.address.0.as_ref(), "leads": master.leads, "votes": master.votes, "live": master.live,
         "log_index": master.log_index, "behind": status.log_index.saturating_sub(master.log_index), "full": master.full,
-        "feature_level": master.feature_level,
+        "hung": master.hung, "feature_level": master.feature_level,
     })
 }
 

@@ -26,6 +26,7 @@
 //! - **A failed volume sync** does not say which files it affected. The next sync of each of them fails too.
 //! - **Stuck syncs**, of everything or only of directories, hang until the fault ends, and make nothing
 //!   durable before then.
+//! - **A hung disk** completes no operation until the fault ends. They then take effect.
 //! - **Stuck listings** return what a directory held when they executed, but a random half of them complete
 //!   only when the fault ends.
 //! - **I/O errors** fail an operation without effect, with a given probability.

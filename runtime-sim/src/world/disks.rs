@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_core::disk::DiskRequest;
 use cairn_core::rng::Rng;
 use cairn_core::time::Time;
 
@@ -91,6 +92,19 @@ impl World {
         self.lock().volume(name, volume).faults
     }
 
+    /// Identifies the oldest operation of a volume that a fault holds back, other than a listing or a sync of the whole volume.
+    pub fn stuck_operation(&self, name: &str, volume: u16) -> Option<u64> {
+        let mut state = self.lock();
+        let node = state.node(name);
+        let counts = |request: &DiskRequest| {
+            request.volume() == volume && !matches!(request, DiskRequest::SyncAll { .. })
+        };
+        node.stuck_ops
+            .iter()
+            .copied()
+            .find(|op| node.in_flight.get(op).is_some_and(|stuck| counts(&stuck.request)))
+    }
+
     /// Resets all volumes to their initial configuration, without errors or hangs.
     pub fn clear_disk_faults(&self) {
         let mut state = self.lock_and_trace("heal all disks");
@@ -100,6 +114,7 @@ impl World {
             stuck_file: None,
             unsynced_suffix: None,
             stuck_lists: false,
+            hung: false,
             ..state.options.disk.without_errors()
         };
         for volume in state.nodes.iter_mut().flat_map(|node| &mut node.volumes) {

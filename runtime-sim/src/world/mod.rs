@@ -102,10 +102,7 @@ pub(crate) fn volume_of(request: &DiskRequest) -> u16 {
     if let DiskRequest::Rename { from, to } = request {
         assert!(from.volume == to.volume, "a rename from one volume to another: {from} to {to}");
     }
-    match request {
-        DiskRequest::Space { volume } | DiskRequest::SyncAll { volume } => *volume,
-        request => request.path().map_or(0, |path| path.volume),
-    }
+    request.volume()
 }
 
 impl State {

@@ -32,6 +32,7 @@ pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
     batch_headers::watch(cluster, violations);
     stripes::watch(cluster, violations);
     halts::watch(cluster, violations);
+    hung_disks::watch(cluster, violations);
     journals::watch(cluster, violations);
     liveness::watch(cluster, violations);
     log_agreement::watch(cluster, violations);

@@ -70,6 +70,7 @@ impl MachineFactory {
             reconnect_ms: 0,
             quarantine_ms: NEVER_MS,
             copy_timeout_ms: NEVER_MS,
+            disk_timeout_ms: NEVER_MS,
             ..ChunkserverConfig::default()
         };
         let seed = name.bytes().fold(7, |seed: u64, byte| seed * 31 + u64::from(byte));

@@ -33,6 +33,7 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::UnnamedCopy { .. } => DiskFaults { unsynced_suffix: Some(".taken"), ..normal },
         Fault::FailedVolumeSync { .. } => DiskFaults { failing_volume_syncs: true, ..normal },
         Fault::VolumeAway { .. } => return volume_away(cluster, node),
+        Fault::HungDisk { .. } => return hang_volume(cluster, node),
         Fault::StuckList { .. } => {
             hang_lists(cluster, &node, true);
             return on_end(move |cluster| hang_lists(cluster, &node, false));
@@ -76,6 +77,20 @@ fn volume_away(cluster: &Cluster, node: String) -> Undo {
     let (volume, ..) = files.iter().find(|(.., chunk)| Some(*chunk) == cluster.cued_chunk())?;
     hide_volume(cluster, &node, *volume);
     on_end(move |cluster| set_normal(cluster, &node))
+}
+
+fn hang_volume(cluster: &Cluster, node: String) -> Undo {
+    let files = cluster.chunk_files(&node);
+    let volume = files
+        .iter()
+        .find(|(.., chunk)| Some(*chunk) == cluster.cued_chunk())
+        .map_or(0, |(volume, ..)| *volume);
+    let set = move |cluster: &Cluster, hung| {
+        let faults = cluster.world.disk_faults(&node, volume);
+        cluster.world.set_disk_faults(&node, volume, DiskFaults { hung, ..faults });
+    };
+    set(cluster, true);
+    on_end(move |cluster| set(cluster, false))
 }
 
 /// An error rate, per million, at which every read fails.

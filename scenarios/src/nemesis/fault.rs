@@ -277,6 +277,8 @@ pub enum Fault {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         names: bool,
     },
+    /// One volume completes no operation: the one with the cue's chunk, or else the first.
+    HungDisk { target: Target },
     /// The result of every second directory listing is delayed.
     StuckList { target: Target },
     /// Disk operations fail.
@@ -375,6 +377,7 @@ macro_rules! targets_of {
             | Fault::Misdirect { target }
             | Fault::Remove { target }
             | Fault::StuckSync { target, .. }
+            | Fault::HungDisk { target }
             | Fault::StuckList { target }
             | Fault::CrashPoint { target, .. } => vec![target],
         }

@@ -129,6 +129,7 @@ impl Fault {
             | Fault::StuckCopy { .. }
             | Fault::UnnamedCopy { .. }
             | Fault::StuckSync { .. }
+            | Fault::HungDisk { .. }
             | Fault::StuckList { .. } => disk::inject(self, cluster),
         }
     }

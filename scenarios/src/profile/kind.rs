@@ -5,7 +5,7 @@ use cairn_core::rng::Rng;
 use super::masters::MasterFault;
 use crate::nemesis::{Cue, Fault, Target};
 use crate::plan::{Injection, Moment};
-use crate::shape::Shape;
+use crate::shape::{SHORT_DISK_TIMEOUT_MS, Shape};
 
 /// A kind of fault pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,6 +186,18 @@ impl Draw<'_> {
             // Pause for long enough that the client's upload expires.
             for_ms += self.shape.master.upload_expiry_ms;
         }
+        let timeout_ms = self.shape.chunkserver.disk_timeout_ms;
+        let fault = match fault {
+            // Derived instead of drawn, so that existing seeds keep their other faults.
+            Fault::StuckSync { target, names: false }
+                if timeout_ms <= SHORT_DISK_TIMEOUT_MS && !for_ms.is_multiple_of(3) =>
+            {
+                // Long enough for the node to notice it.
+                for_ms += timeout_ms + 3_000;
+                Fault::HungDisk { target }
+            }
+            fault => fault,
+        };
         Injection { at_ms: self.at_ms, cue, for_ms, fault }
     }
 

@@ -6,6 +6,7 @@ mod degraded;
 mod failover;
 mod fixture;
 mod guarantees;
+mod hung_disks;
 mod isolated;
 mod limits;
 mod links;

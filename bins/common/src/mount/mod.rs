@@ -31,6 +31,7 @@ pub async fn mount_cluster_at(
         return Err(usage(format!("{} is not a directory; create it first", mount_point.display())));
     }
     let mounted = cairn_mount::mount(cluster.clone(), mount_point, options).await.map_err(mount_error)?;
+    cairn_node::panics::before_exit(mounted.emergency_save());
     // The mount also works without one.
     let _ = watchdog::start(mount_point, &namespace);
     Ok(mounted)

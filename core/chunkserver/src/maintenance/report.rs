@@ -48,6 +48,13 @@ impl Reports {
         }
     }
 
+    /// Lets a running scan end without a volume that hangs.
+    pub(crate) fn skip_hung_volume(&mut self, cx: &mut Context, store: &mut Store, volume: u16) {
+        if self.scanner.skip_volume(cx, store, volume) {
+            self.on_scanned(cx, store);
+        }
+    }
+
     pub(crate) fn on_report_list(
         &mut self,
         cx: &mut Context,
@@ -136,5 +143,5 @@ fn reported_in(store: &Store, ids: RangeInclusive<ChunkId>) -> impl Iterator<Ite
 }
 
 fn is_reported(store: &Store, chunk: ChunkId) -> bool {
-    !store.locks.is_leaving(chunk)
+    !store.locks.is_leaving(chunk) && !store.is_on_hung_volume(chunk)
 }

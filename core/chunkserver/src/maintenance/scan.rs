@@ -120,12 +120,24 @@ impl Scanner {
         }
         let id = cx.next_key();
         let mut scan = Scan { id, changes_at_start: store.changes.count(), ..Scan::default() };
-        for volume in (0..cx.setup.volumes).filter(|volume| store.volumes[*volume].is_ready()) {
+        for volume in (0..cx.setup.volumes).filter(|volume| store.volumes[*volume].is_in_service()) {
             scan.volumes.insert(volume, VolumeScan { waiting: Vec::new(), in_flight: 1 });
             let continuation = Continuation::Report(ScanTarget { scan: id, volume, dir: None });
             cx.out.disk(DiskRequest::List(DiskPath::new(volume, "chunks")), continuation);
         }
         self.scan = Some(scan);
+        self.end_if_done(store)
+    }
+
+    /// Stops examining a volume.
+    pub(super) fn skip_volume(&mut self, cx: &mut Context, store: &mut Store, volume: u16) -> bool {
+        let Some(scan) = &mut self.scan else { return false };
+        scan.volumes.remove(&volume);
+        cx.out.ignore(|continuation| match continuation {
+            Continuation::Report(target) => target.volume == volume,
+            Continuation::ReportStamp(target) => target.volume == volume,
+            _ => false,
+        });
         self.end_if_done(store)
     }
 

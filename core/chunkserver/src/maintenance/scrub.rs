@@ -154,7 +154,7 @@ impl Scrubs {
         let Some(replica) = store.replicas.get(&chunk) else {
             return store.report_replica_gone(cx, chunk, version, None);
         };
-        let ready = store.volumes[replica.volume].is_ready();
+        let ready = store.volumes[replica.volume].is_in_service();
         if replica.version != version || replica.state() == ReplicaState::Open || !ready {
             return store.report_replica_state(cx, chunk);
         }

@@ -34,10 +34,10 @@ pub(super) struct MasterAddresses {
     number: u64,
     written: Vec<Address>,
     next_write: Time,
-    /// The volumes still to be updated, last one first. `writing` has the remaining steps for the current
-    /// volume.
+    /// The volumes still to be updated, last one first. `writing` has the current volume and its
+    /// remaining steps.
     remaining_volumes: Vec<u16>,
-    writing: Option<Script>,
+    writing: Option<(u16, Script)>,
 }
 
 pub(crate) fn encode(number: u64, masters: &[Address]) -> Vec<u8> {
@@ -99,7 +99,8 @@ impl MasterAddresses {
         self.next_write = cx.now + MIN_WRITE_INTERVAL;
         self.number += 1;
         self.written = list.learned().to_vec();
-        self.remaining_volumes = (0..cx.setup.volumes).filter(|index| volumes[*index].is_ready()).collect();
+        self.remaining_volumes =
+            (0..cx.setup.volumes).filter(|index| volumes[*index].is_in_service()).collect();
         self.write_masters(cx);
     }
 
@@ -111,13 +112,22 @@ impl MasterAddresses {
         // A crash may have left a longer temporary file.
         script.step_if_present(DiskRequest::Remove(DiskPath::new(volume, FILE_NEW)));
         script.replace(volume, FILE_NEW, FILE, bytes);
-        self.writing = Some(script);
+        self.writing = Some((volume, script));
         self.step_address_write(cx, None);
+    }
+
+    /// Leaves out a volume that hangs. It keeps an older copy at worst.
+    pub(super) fn skip_hung_volume(&mut self, cx: &mut Context, volume: u16) {
+        self.remaining_volumes.retain(|remaining| *remaining != volume);
+        if self.writing.take_if(|(current, _)| *current == volume).is_some() {
+            cx.out.ignore(|continuation| *continuation == Continuation::Masters);
+            self.write_masters(cx);
+        }
     }
 
     /// Runs the next step of writing the file.
     pub(super) fn step_address_write(&mut self, cx: &mut Context, result: Option<DiskResult>) {
-        let Some(script) = &mut self.writing else { return };
+        let Some((_, script)) = &mut self.writing else { return };
         let failed = result.is_some_and(|result| script.check(&result).is_err());
         if !failed && let Some(request) = script.next() {
             return cx.out.disk(request, Continuation::Masters);

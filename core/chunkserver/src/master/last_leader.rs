@@ -104,7 +104,7 @@ impl LastKnownLeader {
         if self.writing.is_some() || !is_due {
             return;
         }
-        let ready = |index: &u16| volumes[*index].is_ready();
+        let ready = |index: &u16| volumes[*index].is_in_service();
         let mut volumes: Vec<u16> = (0..cx.setup.volumes).filter(ready).collect();
         if volumes.iter().any(|index| !cx.is_memory(*index)) {
             volumes.retain(|index| !cx.is_memory(*index));
@@ -121,6 +121,14 @@ impl LastKnownLeader {
         self.next_write = cx.now + MIN_WRITE_INTERVAL;
         self.writing = Some((script, Written { position, volume }));
         self.position_step(cx, None);
+    }
+
+    /// Writes the position elsewhere if it is being written to `volume`. The late step leaves an older position at worst.
+    pub(super) fn skip_hung_volume(&mut self, cx: &mut Context, volumes: &Volumes, volume: u16) {
+        if self.writing.take_if(|(_, written)| written.volume == volume).is_some() {
+            cx.out.ignore(|continuation| *continuation == Continuation::Position);
+        }
+        self.write_position(cx, volumes);
     }
 
     /// Runs the next step of writing the position. After a failure, the next reported position goes to the

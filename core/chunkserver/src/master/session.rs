@@ -210,6 +210,12 @@ impl Session {
         self.last_leader.write_position(cx, &store.volumes);
     }
 
+    /// Continues on the other volumes if a file about the masters is being written to one that hangs.
+    pub(crate) fn skip_hung_volume(&mut self, cx: &mut Context, store: &Store, volume: u16) {
+        self.last_leader.skip_hung_volume(cx, &store.volumes, volume);
+        self.stored_addresses.skip_hung_volume(cx, volume);
+    }
+
     /// Starts registering with a master. Called when recovery has finished.
     pub(crate) fn open_session(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
         self.set_phase(cx, Phase::Idle(cx.now));
@@ -535,7 +541,7 @@ impl Session {
         if let Some(volume) = self
             .latencies
             .volume_to_probe(slow_sync_threshold)
-            .filter(|volume| store.volumes[*volume].is_ready())
+            .filter(|volume| store.volumes[*volume].is_in_service())
         {
             // Measure the volume's sync time with a no-op record. No chunk has id 0.
             store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::None, true);

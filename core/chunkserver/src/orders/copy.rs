@@ -40,6 +40,8 @@ pub(super) struct Copying {
     moves: bool,
     /// The old replica is removed only after the new files are in place.
     keeps_old: bool,
+    /// The old replica was on a volume that hung when the job started, so the job must not wait for its files.
+    avoids_old: bool,
 }
 
 /// The volume that an order names for a new replica.
@@ -150,11 +152,30 @@ impl JobKind for Copying {
 
     fn is_forgotten(&self, is_unsealed: bool) -> bool {
         match self.phase {
+            _ if self.avoids_old => false,
             Phase::ForgettingOld | Phase::QuarantiningOld | Phase::Forgetting => is_unsealed,
             // An intact replica that is being moved stays valid until the move completes.
             Phase::Finishing => !self.keeps_old,
             _ => false,
         }
+    }
+
+    fn may_be_overtaken(&self) -> bool {
+        // Until then, the job has changed only its staging files.
+        use Phase::{Cleaning, Computing, Preparing, Pulling, ReadingBack, StagingSidecar, Syncing};
+        matches!(
+            self.phase,
+            Preparing | Pulling(_) | Computing | Syncing | ReadingBack { .. } | StagingSidecar | Cleaning
+        )
+    }
+
+    fn awaits_old_volume(&self) -> bool {
+        use Phase::{AwaitingStreamIdle, ForgettingOld, MovingSidecar, QuarantiningOld};
+        !self.keeps_old
+            && matches!(
+                self.phase,
+                AwaitingStreamIdle | MovingSidecar { .. } | ForgettingOld | QuarantiningOld
+            )
     }
 
     fn awaits_old_journal(&self) -> bool {
@@ -176,7 +197,9 @@ impl Copying {
             .replicas
             .get(&sealed.chunk)
             .map(|replica| env.store.volumes[replica.volume].identity().volume);
-        if env.store.replicas.has_intact(&sealed) && (!moves || current_volume == Some(volume)) {
+        let avoids_old = env.store.is_on_hung_volume(sealed.chunk);
+        let has_intact = env.store.replicas.has_intact(&sealed) && !avoids_old;
+        if has_intact && (!moves || current_volume == Some(volume)) {
             // The master may not know which volume holds it.
             reached!("copy.here_already");
             env.store.report_replica_state(env.cx, sealed.chunk);
@@ -184,9 +207,7 @@ impl Copying {
             return None;
         }
         let is_synced = |r: &Replica| r.stored() == Stored::Durable;
-        if env.store.replicas.has_intact(&sealed)
-            && !env.store.replicas.get(&sealed.chunk).is_some_and(is_synced)
-        {
+        if has_intact && !env.store.replicas.get(&sealed.chunk).is_some_and(is_synced) {
             report_copy(env, &sealed, Some("the replica here is still being synced".into()));
             return None;
         }
@@ -234,6 +255,7 @@ impl Copying {
             phase: Phase::Preparing,
             moves,
             keeps_old: false,
+            avoids_old,
         };
         copy.run_script(env, None)?;
         Some(copy)
@@ -354,6 +376,13 @@ impl Copying {
     fn on_staged(&mut self, env: &mut JobContext) -> Option<Suspended> {
         let chunk = self.job.chunk;
         env.store.volumes.charge_bytes(self.job.volume, self.sealed.length);
+        let is_on_target = env.store.replicas.get(&chunk).is_some_and(|r| r.volume == self.job.volume);
+        self.avoids_old |= env.store.is_on_hung_volume(chunk) && !is_on_target;
+        if self.avoids_old {
+            reached!("copy.avoids_hung_volume");
+            self.keeps_old = true;
+            return self.clear_target(env);
+        }
         let is_elsewhere = |r: &Replica| r.volume != self.job.volume && r.stored() == Stored::Durable;
         if self.moves
             && env.store.replicas.has_intact(&self.sealed)
@@ -467,6 +496,8 @@ impl Copying {
         }
         if self.keeps_old {
             env.store.report_replica_gone(env.cx, chunk, self.sealed.version, old);
+            // Its stream may still have operations in flight, whose results are then ignored.
+            env.store.replicas.remove(&chunk);
         }
         env.store.become_sealed(
             env.cx,

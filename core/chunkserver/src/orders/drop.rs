@@ -86,7 +86,7 @@ impl Dropping {
         // Rule 14: the order names a version and a volume, and the replica may have advanced since.
         let current = &env.store.volumes[job.volume];
         let is_other_replica = current.identity().volume != volume || replica.version > version;
-        if !current.is_ready() || is_other_replica {
+        if !current.is_in_service() || is_other_replica {
             reached!("drop.refused");
             return report_drop(env, chunk, version, false);
         }

@@ -199,6 +199,16 @@ pub(super) trait JobKind {
         false
     }
 
+    /// Returns whether a copy to another volume may replace the job, at whichever step it is.
+    fn may_be_overtaken(&self) -> bool {
+        !self.is_leaving()
+    }
+
+    /// Returns whether the job is waiting for the disk of the replica that it replaces.
+    fn awaits_old_volume(&self) -> bool {
+        false
+    }
+
     /// Returns whether the job is waiting for the journal of the replica's current volume, which may differ
     /// from the job's.
     fn awaits_old_journal(&self) -> bool {

@@ -6,6 +6,7 @@ mod copy;
 mod drop;
 mod fence;
 mod flush;
+mod hung;
 pub(super) mod job;
 mod pull;
 mod reconstruct;
@@ -22,6 +23,7 @@ use self::complete::{Completing, LongerPrefix};
 use self::copy::{Copying, Destination, Origin};
 use self::drop::Dropping;
 use self::fence::{Fencing, VoteSubject};
+use self::hung::Parked;
 use self::job::{Job, JobContext, JobEvent, Suspended, Task};
 use self::pull::RemoteChunk;
 use self::reconstruct::{ShardComputation, VerifyingParity};
@@ -43,6 +45,7 @@ pub(super) struct Jobs {
     /// `None` while the job's event is being handled.
     running: BTreeMap<ChunkId, Option<Task>>,
     waiting: BTreeMap<ChunkId, VecDeque<ToServer>>,
+    parked: BTreeMap<ChunkId, Parked>,
     /// The id of the most recent job.
     last_id: u64,
 }
@@ -50,7 +53,7 @@ pub(super) struct Jobs {
 /// Omits the id counter, which does not affect behavior.
 impl Hash for Jobs {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.running, &self.waiting).hash(state);
+        (&self.running, &self.waiting, &self.parked).hash(state);
     }
 }
 
@@ -96,6 +99,7 @@ impl Jobs {
         assert_eq!(self.running.len(), locks.len(), "each job must hold one lock");
         assert!(self.running.values().all(Option::is_some), "a job was not put back after its step");
         assert!(self.waiting.keys().all(|chunk| self.is_running(*chunk)), "an order waits for no job");
+        assert!(self.parked.keys().all(|chunk| self.is_running(*chunk)), "a job is parked for no copy");
     }
 
     /// Updates the chunk's lock, through which other components see its job. Every change of `running` or `waiting` is followed by this.
@@ -104,12 +108,15 @@ impl Jobs {
         let is_drop = |order: &ToServer| matches!(order, ToServer::Drop { .. });
         let is_drop_queued = self.waiting.get(&chunk).is_some_and(|orders| orders.iter().any(is_drop));
         let task = task.as_ref();
+        let parked = self.parked.get(&chunk).map(|parked| &parked.task);
+        let is_forgotten =
+            |is_unsealed| task.into_iter().chain(parked).any(|task| task.is_forgotten(is_unsealed));
         locks.lock(
             chunk,
             Lock {
                 is_leaving: is_drop_queued || task.is_some_and(|task| task.is_leaving()),
-                forgets_sealed: task.is_some_and(|task| task.is_forgotten(false)),
-                forgets_unsealed: task.is_some_and(|task| task.is_forgotten(true)),
+                forgets_sealed: is_forgotten(false),
+                forgets_unsealed: is_forgotten(true),
                 incoming: task.map(|task| (task.job().volume, task.copied_bytes())),
             },
         );
@@ -120,6 +127,9 @@ impl Jobs {
         let Some(chunk) = chunk_of(&order) else { return };
         if !self.is_running(chunk) {
             return self.start_order(env, chunk, order);
+        }
+        if self.bypass_stuck_job(env, chunk, &order) {
+            return;
         }
         let is_duplicate = self.get(chunk).is_some_and(|task| task.job().order == order);
         let kind = core::mem::discriminant(&order);
@@ -210,6 +220,9 @@ impl Jobs {
 
     /// Resumes the chunk's job with an event. Events of earlier jobs are ignored.
     pub(super) fn on_job_event(&mut self, env: &mut JobContext, chunk: ChunkId, id: u64, event: JobEvent) {
+        if let Some(parked) = self.parked.get_mut(&chunk).filter(|parked| parked.task.job().id == id) {
+            return parked.events.push(event);
+        }
         let Some(slot) = self.running.get_mut(&chunk) else { return };
         let Some(mut task) = slot.take_if(|task| task.job().id == id) else { return };
         self.update_lock(&mut env.store.locks, chunk);
@@ -223,6 +236,9 @@ impl Jobs {
             return self.update_lock(&mut env.store.locks, chunk);
         }
         self.running.remove(&chunk);
+        if self.unpark(env, chunk) {
+            return;
+        }
         self.update_lock(&mut env.store.locks, chunk);
         let Some(waiting) = self.waiting.get_mut(&chunk) else { return };
         let next = waiting.pop_front();
@@ -245,6 +261,11 @@ impl Jobs {
     pub(super) fn abort_job_on(&mut self, env: &mut JobContext, chunk: ChunkId, volume: u16) {
         let depends_on_volume = |task: &&Task| task.job().volume == volume || task.awaits_old_journal();
         if let Some(task) = self.get(chunk).filter(depends_on_volume) {
+            if self.parked.contains_key(&chunk) {
+                // The old replica's volume may respond by now, and a new copy would then change the files of the parked job.
+                hung::reject(env, &task.job().order, "the volume has failed");
+                return self.suspend_or_finish(env, chunk, None);
+            }
             self.start_order(env, chunk, task.job().order.clone());
         }
     }

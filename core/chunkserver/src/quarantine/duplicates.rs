@@ -28,6 +28,9 @@ use cairn_core_types::invariant_violated;
 use cairn_core_types::message::ReplicaState;
 use cairn_core_types::reached;
 
+/// Deferred duplicates wait until the queue is shorter than this. A whole disk may be deferred, and each step visits the queue.
+const MAX_QUEUED_DEFERRED: usize = 256;
+
 /// A replica to be quarantined in favor of one on another volume.
 #[derive(Clone, Debug, Hash)]
 struct Duplicate {
@@ -108,6 +111,7 @@ impl Quarantine {
             forgets_first,
             is_fallback: true,
             may_be_newer: replica.may_be_newer(),
+            is_deferred: false,
         };
         store.duplicate_records.insert((replica.volume, chunk), records);
     }
@@ -130,6 +134,22 @@ impl Quarantine {
         }
     }
 
+    /// Queues some of the duplicates that were deferred, if their volumes respond again.
+    pub(crate) fn queue_deferred_duplicates(&mut self, cx: &Context, store: &mut Store) {
+        let responding = (0..cx.setup.volumes).filter(|volume| store.volumes[*volume].is_in_service());
+        let due: Vec<(u16, ChunkId)> = responding
+            .flat_map(|volume| {
+                store.duplicate_records.range((volume, ChunkId(0))..=(volume, ChunkId(u64::MAX)))
+            })
+            .filter(|((_, chunk), duplicate)| duplicate.is_deferred && !store.locks.is_locked(*chunk))
+            .map(|(key, _)| *key)
+            .take(MAX_QUEUED_DEFERRED.saturating_sub(self.duplicates.len()))
+            .collect();
+        for (volume, chunk) in due {
+            self.queue_duplicate(cx, store, chunk, volume);
+        }
+    }
+
     /// Starts to move all duplicates of a chunk that are still in place.
     pub(crate) fn release_duplicates(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId) {
         for volume in 0..cx.setup.volumes {
@@ -145,6 +165,11 @@ impl Quarantine {
     fn queue_duplicate(&mut self, cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) {
         let Some(duplicate) = store.duplicate_records.get_mut(&(volume, chunk)) else { return };
         duplicate.is_fallback = false;
+        // All volumes share the queue, so one that hangs would hold up the others.
+        duplicate.is_deferred = store.volumes[volume].is_hung();
+        if duplicate.is_deferred {
+            return;
+        }
         let forgets_first = duplicate.forgets_first;
         let script = quarantine_steps(cx, store, chunk, volume);
         self.duplicates.waiting.push_back(Duplicate {

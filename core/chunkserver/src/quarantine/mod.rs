@@ -127,6 +127,10 @@ impl Quarantine {
                 self.purges.push_back(retry);
                 continue;
             }
+            if volume.is_hung() {
+                self.purges.push_back(retry);
+                continue;
+            }
             if volume.is_starting() {
                 reached!("quarantine.volume_starts");
                 self.purges.push_back(retry);

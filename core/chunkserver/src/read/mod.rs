@@ -235,12 +235,24 @@ impl Reads {
         cx.out.send(peer, ReadMessage::Reply { read: read.read, result });
     }
 
+    /// Fails the reads that wait for a disk that hangs, so that their readers try other replicas.
+    pub(super) fn fail_hung_reads(&mut self, cx: &mut Context, store: &Store) {
+        let hung = self.in_flight.iter().filter(|(_, read)| store.is_on_hung_volume(read.chunk));
+        for key in hung.map(|(key, _)| *key).collect::<Vec<u64>>() {
+            self.finish_read(cx, key, Err(out_of_use()));
+        }
+    }
+
     /// Cancels the reads of a lost connection.
     pub(super) fn on_reader_lost(&mut self, peer: &Peer) {
         if self.per_connection.remove(peer).is_some() {
             self.in_flight.retain(|_, read| read.peer.as_ref() != Some(peer));
         }
     }
+}
+
+fn out_of_use() -> ChunkError {
+    ChunkError::NotReady("volume is out of use".into())
 }
 
 /// Concatenates adjacent parts into one payload.
@@ -284,7 +296,7 @@ fn check_read(store: &Store, request: ReadRequest) -> Result<&Replica, ChunkErro
         return Err(ChunkError::BeyondEnd { chunk, length: replica.length });
     }
     if !store.volumes[replica.volume].serves_reads() {
-        return Err(ChunkError::NotReady("volume is out of use".into()));
+        return Err(out_of_use());
     }
     Ok(replica)
 }

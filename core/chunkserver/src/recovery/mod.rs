@@ -90,6 +90,16 @@ impl Recoveries {
         }
     }
 
+    /// Ends a volume's recovery with an error. The results of its operations in flight are ignored.
+    pub(super) fn abandon(
+        &mut self,
+        cx: &mut Context,
+        volume: u16,
+        error: &DiskError,
+    ) -> Option<RecoveryEnd> {
+        self.volumes.remove(&volume).map(|_| fail(cx, volume, error))
+    }
+
     /// Continues if all volumes have reached a phase in which they wait for each other.
     pub(super) fn pass_barrier(&mut self, env: &mut RecoveryContext) {
         let have_reached =
@@ -191,7 +201,7 @@ impl Recoveries {
         if !self.volumes.is_empty() || store.volumes.iter().any(Volume::is_starting) {
             return;
         }
-        if !store.volumes.iter().any(Volume::serves_reads) {
+        if store.volumes.failures().count() == usize::from(cx.setup.volumes) {
             return cx.out.halt("none of the volumes can be used; see the messages above", true);
         }
         cx.emit(Event::Recovered);

@@ -61,6 +61,8 @@ pub(super) struct DuplicateRecords {
     pub(super) is_fallback: bool,
     /// Whether its sidecar could not be read, so that its version may exceed that of the preferred replica.
     pub(super) may_be_newer: bool,
+    /// Whether it is no longer needed, but could not be queued for its move because its volume hung.
+    pub(super) is_deferred: bool,
 }
 
 /// The locks repeat the state of the jobs, and the changes matter only to a block report, which hashes them.

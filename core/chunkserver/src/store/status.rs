@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use super::Store;
 use crate::context::Context;
 use crate::replica::Replica;
+use crate::volume::Volume;
 use cairn_core_types::id::{ChunkId, ChunkVersion, VolumeId};
 use cairn_core_types::message::{
     FromServer, ReplicaReport, ReplicaState, SealedChunk, VolumeCondition, VolumeStatus,
@@ -45,7 +46,7 @@ impl Store {
         (0..cx.setup.volumes)
             .map(|index| {
                 let volume = &self.volumes[index];
-                let free_bytes = if volume.is_ready() { self.available_bytes(cx, index) } else { 0 };
+                let free_bytes = if volume.is_in_service() { self.available_bytes(cx, index) } else { 0 };
                 VolumeStatus {
                     volume: volume.identity().volume,
                     total_bytes: volume.space().map_or(0, |(total, _)| total),
@@ -59,10 +60,20 @@ impl Store {
             .collect()
     }
 
+    /// Returns whether the chunk's replica is on a volume that hangs. The master must not count on it, so it is not reported.
+    pub(crate) fn is_on_hung_volume(&self, chunk: ChunkId) -> bool {
+        // A block report asks about every replica, so avoid the lookup.
+        self.volumes.iter().any(Volume::is_hung)
+            && self.replicas.get(&chunk).is_some_and(|replica| self.volumes[replica.volume].is_hung())
+    }
+
     /// Reports a replica's current state to the master.
     pub(crate) fn report_replica_state(&mut self, cx: &mut Context, chunk: ChunkId) {
         let leaving = self.locks.is_leaving(chunk);
         self.changes.touch(chunk);
+        if self.is_on_hung_volume(chunk) {
+            return;
+        }
         if let Some(replica) = self.replicas.get_mut(&chunk) {
             if leaving && replica.state() == ReplicaState::Sealed {
                 reached!("chunkserver.sealed_while_leaving");
@@ -93,6 +104,7 @@ impl Store {
         let chunk = sealed.chunk;
         let error = match self.replicas.get(&chunk) {
             _ if !self.replicas.has_intact(&sealed) => Some("there is no such replica"),
+            _ if self.is_on_hung_volume(chunk) => Some("the replica's disk hangs"),
             Some(replica) if replica.stored().is_at_risk() => Some("the replica is still being synced"),
             _ => None,
         };

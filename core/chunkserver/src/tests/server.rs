@@ -75,6 +75,8 @@ pub(super) struct Server {
     pub(super) block_report_ms: u64,
     /// The change stamp of every directory.
     pub(super) stamp: Option<u64>,
+    /// A volume whose operations are all delayed, once it has completed the given number.
+    pub(super) hangs_after: Option<(u16, usize)>,
     /// The volume and the pipeline position of this server in new grants and orders.
     pub(super) volume: u16,
     pub(super) position: u8,
@@ -112,6 +114,7 @@ impl Server {
             leader: Some("m1"),
             block_report_ms: 3_600_000,
             stamp: None,
+            hangs_after: None,
             volume: 0,
             position: 0,
             to_master: Vec::new(),
@@ -198,7 +201,7 @@ impl Server {
         let event = Event { ms: self.now.since(self.started).as_ms(), text, effect };
         match &event.effect {
             Effect::Disk { op, request }
-                if self.holds.iter().any(|prefix| event.text.starts_with(prefix)) =>
+                if self.holds.iter().any(|prefix| event.text.starts_with(prefix)) || self.hangs(request) =>
             {
                 self.held.push_back((*op, request.clone(), event.text.clone()));
             }
@@ -212,6 +215,14 @@ impl Server {
             _ => self.fetches.extend(event.as_fetch()),
         }
         self.events.push(event);
+    }
+
+    fn hangs(&mut self, request: &DiskRequest) -> bool {
+        let Some((_, left)) = self.hangs_after.as_mut().filter(|(volume, _)| *volume == request.volume())
+        else {
+            return false;
+        };
+        core::mem::replace(left, left.saturating_sub(1)) == 0
     }
 
     fn execute(&mut self, op: OpId, request: &DiskRequest, event: &str) {
@@ -334,6 +345,7 @@ impl Server {
 
     pub(super) fn release_if_any(&mut self) {
         self.holds.clear();
+        self.hangs_after = None;
         for (op, request, event) in core::mem::take(&mut self.held) {
             self.execute(op, &request, &event);
         }

@@ -15,7 +15,7 @@ use self::script::Script;
 use super::context::Context;
 use super::event::Event;
 use super::out::Continuation;
-use cairn_core_types::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
+use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::{ChunkId, Incarnation, VolumeId};
 use cairn_core_types::invariant_violated;
 use cairn_core_types::machine::Level;
@@ -77,6 +77,10 @@ const INODES_PER_CHUNK: u64 = 4;
 pub(super) struct Volume {
     identity: Identity,
     state: VolumeState,
+    /// Whether its disk does not complete operations. This is independent of the state, because their results still count.
+    is_hung: bool,
+    /// The staging files that jobs may have left behind, because they were discarded while the disk hung.
+    leftovers: Vec<DiskPath>,
 
     /// The remaining steps of writing the cluster id to the identity file.
     adopting: Option<Script>,
@@ -106,6 +110,8 @@ impl Volume {
         Volume {
             identity: Identity::default(),
             state: VolumeState::Starting,
+            is_hung: false,
+            leftovers: Vec::new(),
             adopting: None,
             fault: VolumeCondition::Failed,
             space: None,
@@ -203,13 +209,39 @@ impl Volume {
         self.state == VolumeState::Ready
     }
 
+    /// Returns whether new work may start on the volume.
+    pub(super) fn is_in_service(&self) -> bool {
+        self.is_ready() && !self.is_hung
+    }
+
+    pub(super) fn is_hung(&self) -> bool {
+        self.is_hung
+    }
+
+    pub(super) fn set_hung(&mut self, is_hung: bool) {
+        self.is_hung = is_hung;
+    }
+
+    pub(super) fn add_leftover(&mut self, path: DiskPath) {
+        self.leftovers.push(path);
+    }
+
+    /// Starts to remove the leftover staging files, and returns whether there were any.
+    pub(super) fn remove_leftovers(&mut self, cx: &mut Context) -> bool {
+        let has_leftovers = !self.leftovers.is_empty();
+        for path in self.leftovers.drain(..) {
+            cx.out.disk(DiskRequest::Remove(path), Continuation::Ignore);
+        }
+        has_leftovers
+    }
+
     pub(super) fn is_starting(&self) -> bool {
         self.state == VolumeState::Starting
     }
 
     /// Returns whether the volume's sealed replicas can be read.
     pub(super) fn serves_reads(&self) -> bool {
-        matches!(self.state, VolumeState::Ready | VolumeState::ReadOnly(_))
+        matches!(self.state, VolumeState::Ready | VolumeState::ReadOnly(_)) && !self.is_hung
     }
 
     /// Returns whether the file system has too few free inodes for another chunk.
@@ -220,18 +252,19 @@ impl Volume {
     /// Returns the condition to report.
     pub(super) fn condition(&self, available_bytes: u64) -> VolumeCondition {
         match self.state {
+            VolumeState::Failed(_) => self.fault,
+            _ if self.is_hung => VolumeCondition::Hung,
             VolumeState::Starting => VolumeCondition::Starting,
             VolumeState::ReadOnly(_) => VolumeCondition::ReadOnly,
-            VolumeState::Failed(_) => self.fault,
             VolumeState::Ready if self.lacks_inodes() => VolumeCondition::NoInodes,
             VolumeState::Ready if available_bytes == 0 => VolumeCondition::Full,
             VolumeState::Ready => VolumeCondition::Good,
         }
     }
 
-    /// Returns whether the volume accepts chunks: it is ready and belongs to a cluster.
+    /// Returns whether the volume accepts chunks: it is in service and belongs to a cluster.
     pub(super) fn accepts_chunks(&self) -> bool {
-        self.is_ready() && self.identity.cluster.0 != 0
+        self.is_in_service() && self.identity.cluster.0 != 0
     }
 }
 

@@ -75,7 +75,8 @@ impl Cluster {
 
     /// Returns whether all servers are connected and have reported. This visits each of them.
     pub(crate) fn knows_all_replicas(&self, cx: &Context) -> bool {
-        self.have_all_servers_reported(cx) && self.servers.iter().all(|(_, server)| server.is_usable())
+        self.have_all_servers_reported(cx)
+            && self.servers.iter().all(|(_, server)| server.is_usable() && !server.has_hung_disk())
     }
 
     /// Returns the live servers of an open chunk, primary first.

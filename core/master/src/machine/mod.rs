@@ -47,6 +47,10 @@ impl Machine for Master {
         }
         self.cx.now = now;
         self.cx.started.get_or_insert(now);
+        let earlier_effects = effects.as_slice().len();
+        if let Input::DiskDone { op, .. } = &input {
+            self.raft.hung_disks.on_completed(*op);
+        }
         self.raft.wake_up(now);
         // After a stall, the old key must neither sign a token nor be sent with a new lifetime.
         if self.is_ready() && self.cx.access.is_rotation_overdue(now) {
@@ -72,7 +76,10 @@ impl Machine for Master {
             Input::Call { call, request: MasterCall::Metrics } => {
                 let ready =
                     self.log_authority.health(&self.cx, &self.raft).map_err(|error| error.to_string());
-                effects.reply(call, MasterCallReply::Metrics { metrics: self.report().metrics(), ready });
+                let ready = self.raft.hung_disks.health().and(ready);
+                let mut metrics = self.report().metrics();
+                self.raft.hung_disks.add_metrics(&mut metrics);
+                effects.reply(call, MasterCallReply::Metrics { metrics, ready });
             }
             Input::Call { request: MasterCall::Shutdown, .. } => self.on_shutdown(effects),
             Input::Call { request: MasterCall::Clock(clock), .. } => self.on_clock(clock),
@@ -97,6 +104,7 @@ impl Machine for Master {
         if may_reindex && self.leader.stripes.has_stripes_to_assess(&self.cluster) {
             self.reindex_replicas();
         }
+        self.raft.hung_disks.on_started(now, &effects.as_slice()[earlier_effects..]);
     }
 
     fn next_wake(&self) -> Option<(Time, WakeReason)> {
@@ -116,6 +124,7 @@ impl Machine for Master {
         };
         let timers = [
             (log, "the log"),
+            (self.raft.hung_disks.next_wake(), "age of disk operations"),
             (self.raft.next_raft_tick(), "masters"),
             (self.leader.seals.next_wake(), "seal"),
             (self.leader.lock_queues.next_wake(), "lock waiters"),
@@ -182,6 +191,7 @@ impl Master {
     fn on_wake(&mut self, effects: &mut MasterEffects) {
         let now = self.cx.now;
         audit(self.cx.access.summarize_suppressed(now), effects);
+        self.raft.hung_disks.on_wake(now, ms(self.cx.config.disk_timeout_ms), effects);
         self.tick_raft(effects);
         self.declare_silent_servers_dead(effects);
         self.request_report_pages(effects);

@@ -225,6 +225,7 @@ impl RaftNode {
                 self.split_brain_state.merge_served(view.now, fitness.served_ms);
             }
             PeerMessage::Electable => self.callers.disk.on_electable(view.now),
+            PeerMessage::DiskHung => self.hung_disks.on_report(view.now, from),
             PeerMessage::SigningKey(key) if from == self.consensus.raft_status().leader => {
                 self.leaders_key = Some(key)
             }

@@ -178,6 +178,9 @@ impl RaftNode {
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         for master in others.filter(|master| self.level_of(**master) >= Some(levels::CLUSTER_HEALTH)) {
             self.send_to(view, *master, PeerMessage::Fitness(own), out);
+            if self.hung_disks.is_hung() && self.level_of(*master) >= Some(levels::HUNG_DISKS) {
+                self.send_to(view, *master, PeerMessage::DiskHung, out);
+            }
             if leads && let Some(key) = self.leaders_key.clone() {
                 self.send_to(view, *master, PeerMessage::SigningKey(key), out);
             }

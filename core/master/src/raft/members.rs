@@ -351,6 +351,7 @@ impl RaftNode {
             live: true,
             log_index: view.catalog.applied(),
             full: view.log.is_full(),
+            hung: self.hung_disks.is_hung(),
             feature_level: Some(levels::LATEST),
         };
         if !view.catalog.was_ever_replicated() {
@@ -376,6 +377,10 @@ impl RaftNode {
                 .find(|(id, _)| id == master)
                 .map_or(0, |(_, match_index)| *match_index),
             full: is_full(*master),
+            hung: match *master == self.membership.me {
+                true => own.hung,
+                false => self.hung_disks.has_reported(view.now, *master),
+            },
             feature_level: if *master == self.membership.me {
                 own.feature_level
             } else {

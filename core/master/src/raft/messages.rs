@@ -82,6 +82,8 @@ pub(super) enum PeerMessage {
     /// The sender reaches enough voters to be elected without the receiver, whose disk is full or slow.
     /// Requires level 7.
     Electable,
+    /// The sender's disk does not complete operations. Requires level 9.
+    DiskHung,
 }
 
 impl Envelope {
@@ -149,6 +151,7 @@ mod tests {
             Just(PeerMessage::NeedsCheckpoint),
             Just(PeerMessage::Replaced),
             Just(PeerMessage::Electable),
+            Just(PeerMessage::DiskHung),
             any::<(u64, [u8; 32])>().prop_map(|(number, key)| PeerMessage::SigningKey((
                 number,
                 cairn_core_types::access::Secret(key)

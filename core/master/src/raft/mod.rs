@@ -14,6 +14,7 @@ mod diagnosis;
 mod disk_health;
 mod dispatch;
 mod fitness;
+mod hung_disks;
 mod members;
 pub mod messages;
 mod moves;
@@ -35,6 +36,7 @@ use alloc::vec::Vec;
 use self::actions::{Action, Actions};
 use self::age::Age;
 use self::fitness::FitnessTracker;
+use self::hung_disks::HungDisks;
 use self::members::{Contact, Invite};
 use self::messages::PeerMessage;
 use self::proposal::Proposal;
@@ -79,6 +81,7 @@ pub(super) struct RaftNode {
     /// The status of the other masters, and the startup quorum check.
     startup: StartupQuorum,
     pub(super) callers: FitnessTracker,
+    pub(super) hung_disks: HungDisks,
     split_brain_state: SplitBrain,
     age: Age,
     /// The token signing key of the current or most recent leader.
@@ -116,6 +119,7 @@ impl RaftNode {
             votes: VoteFile::default(),
             startup: StartupQuorum::new(seed),
             callers: FitnessTracker::default(),
+            hung_disks: HungDisks::default(),
             split_brain_state: SplitBrain::default(),
             age: Age::default(),
             leaders_key: None,

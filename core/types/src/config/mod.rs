@@ -103,7 +103,11 @@ pub struct MasterConfig {
     pub accept_backup_hold_ms: u64,
     /// Garbage may exceed the live data by this much for each writing client, before replication.
     pub garbage_allowance_bytes: u64,
+    /// The master reports its disk as hung when an operation has taken this long.
+    pub disk_timeout_ms: u64,
 }
+
+const DEFAULT_DISK_TIMEOUT_MS: u64 = 20_000;
 
 fn latest_level() -> u32 {
     crate::levels::LATEST
@@ -144,6 +148,7 @@ impl Default for MasterConfig {
             max_level: latest_level(),
             accept_backup_hold_ms: 7 * 24 * 60 * 60 * 1000,
             garbage_allowance_bytes: 512 * 1024 * 1024,
+            disk_timeout_ms: DEFAULT_DISK_TIMEOUT_MS,
         }
     }
 }
@@ -185,6 +190,8 @@ pub struct ChunkserverConfig {
     pub small_write_bytes: u64,
     /// A file's tail chunk is sealed after this time without an append.
     pub tail_idle_ms: u64,
+    /// A volume goes out of service when one of its operations has taken this long, until it responds again.
+    pub disk_timeout_ms: u64,
 }
 
 impl Default for ChunkserverConfig {
@@ -206,6 +213,7 @@ impl Default for ChunkserverConfig {
             // The append after a seal starts a new chunk. With a short timeout, appending one line an hour
             // would create thousands of chunks.
             tail_idle_ms: 24 * 60 * 60 * 1000,
+            disk_timeout_ms: DEFAULT_DISK_TIMEOUT_MS,
         }
     }
 }

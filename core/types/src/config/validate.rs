@@ -127,6 +127,11 @@ impl MasterConfig {
         check_range("upload_expiry_ms", self.upload_expiry_ms, 1..=u64::MAX)?;
         check_range("repair_streams_per_server", self.repair_streams_per_server, 1..=u64::from(u32::MAX))?;
         check_range("repair_timeout_ms", self.repair_timeout_ms, 1..=DAY_MS)?;
+        check_range(
+            "disk_timeout_ms",
+            self.disk_timeout_ms,
+            crate::disk_watch::TICK_INTERVAL.as_ms()..=DAY_MS,
+        )?;
         check_range("cold_least_bytes", self.cold_least_bytes, CHUNK_UNIT..=MAX_CHUNK_BYTES)?;
         check_range("cold_repair_delay_ms", self.cold_repair_delay_ms, 0..=DAY_MS)?;
         check_range("log_segment_bytes", self.log_segment_bytes, MIN_LOG_BYTES..=u64::MAX)?;
@@ -154,6 +159,11 @@ impl ChunkserverConfig {
         check_relation(window, "at least twice", frame, window.value / 2 >= frame.value)?;
         check_range("reconnect_ms", self.reconnect_ms, 1..=DAY_MS)?;
         check_range("copy_read_bytes", self.copy_read_bytes, 1..=u64::from(MAX_PAYLOAD))?;
+        check_range(
+            "disk_timeout_ms",
+            self.disk_timeout_ms,
+            crate::disk_watch::TICK_INTERVAL.as_ms()..=DAY_MS,
+        )?;
         check_range("copy_reads", self.copy_reads, 1..=u64::from(u32::MAX))?;
         check_range("copy_timeout_ms", self.copy_timeout_ms, 1..=DAY_MS)
     }

@@ -252,6 +252,8 @@ pub struct MasterStatus {
     pub log_index: u64,
     /// Whether its disk has no space for the log.
     pub full: bool,
+    /// Whether its disk does not complete operations.
+    pub hung: bool,
     /// The highest feature level that it supports, if the leader knows and reports it.
     pub feature_level: Option<u32>,
 }
@@ -396,6 +398,8 @@ pub enum VolumeCondition {
     Missing,
     /// Out of use after an error.
     Failed,
+    /// Out of service because its disk does not complete operations. It returns when the disk responds.
+    Hung,
 }
 
 /// A problem that `fsck` found with a chunk.

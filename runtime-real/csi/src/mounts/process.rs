@@ -107,6 +107,7 @@ async fn serve_volume(
     // If the supervisor has gone, `stop` says so.
     let _ = supervisor.send(&serde_json::to_vec(&report)?, &[]).await;
     let Some(mounted) = mounted else { return Ok(()) };
+    cairn_node::panics::before_exit(mounted.emergency_save());
     let stop = match early_stop {
         Some(stop) => stop,
         None => tokio::select! {

@@ -9,6 +9,7 @@ pub mod end_marker;
 pub mod excess_damage;
 pub mod full;
 pub mod halts;
+pub mod hung_disks;
 pub mod journals;
 pub mod known_damage;
 pub mod purges;

@@ -58,7 +58,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 server.record_removals(&cluster_handle, node, process);
                 let reports = |machine: &Chunkserver| {
                     let views = server.removed.iter().filter_map(|removed| machine.replica(removed.chunk));
-                    views.filter(|view| !view.is_moving).map(report_of).collect::<Vec<_>>()
+                    views
+                        .filter(|view| !view.is_moving && !machine.is_volume_hung(view.volume_index))
+                        .map(report_of)
+                        .collect::<Vec<_>>()
                 };
                 held = cluster_handle.world.inspect(node, reports).unwrap_or_default();
                 (&held[..], true)
@@ -87,7 +90,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             let mut faults = (0..cluster_handle.volumes(node))
                 .map(|volume| cluster_handle.world.disk_faults(node, volume));
             let report_increment = u32::from(
-                !faults.any(|f| f.stuck_syncs || f.stuck_dir_syncs || f.read_errors_per_million > 0),
+                !faults
+                    .any(|f| f.stuck_syncs || f.stuck_dir_syncs || f.hung || f.read_errors_per_million > 0),
             );
             for removed in &mut server.removed {
                 removed.is_listed = false;

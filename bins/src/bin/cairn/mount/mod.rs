@@ -22,7 +22,7 @@ use rustix::io::Errno;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::log::LogFile;
+use self::log::BackgroundLog;
 use crate::args::{MountArgs, UmountArgs};
 use crate::waiting::report_unresponsive_master;
 
@@ -109,9 +109,10 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         return Ok(());
     }
     let log = std::env::var_os(BACKGROUND_VAR)
-        .map(|_| LogFile::open(args.log.as_deref(), options.rescue_dir.as_deref(), &mount_point))
+        .map(|_| BackgroundLog::open(args.log.as_deref(), options.rescue_dir.as_deref(), &mount_point))
         .transpose()?;
     log::init()?;
+    cairn_node::panics::exit_on_panic();
     // Install the handlers before mounting, so that a signal cannot leave a dead mount behind.
     let mut signals =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
@@ -169,7 +170,7 @@ fn is_already_mounted(mount_point: &Path, source: &str) -> Result<bool> {
 }
 
 /// Detaches from the terminal, and tells the waiting parent that the mount is ready.
-fn detach_and_report_ready(log: LogFile) -> Result<()> {
+fn detach_and_report_ready(log: BackgroundLog) -> Result<()> {
     // This fails for a process group leader, which is harmless.
     let _ = rustix::process::setsid();
     std::env::set_current_dir("/")?;

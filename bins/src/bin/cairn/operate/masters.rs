@@ -93,6 +93,7 @@ pub(crate) fn table(status: &ClusterStatus) -> String {
     let rows = status.masters.iter().map(|master| {
         let state = match master {
             MasterStatus { live: false, .. } => "SILENT",
+            MasterStatus { hung: true, .. } => "HUNG",
             MasterStatus { leads: false, full: true, .. } => "FULL",
             MasterStatus { leads: true, .. } => "leader",
             MasterStatus { votes: true, .. } => "follower",
@@ -121,6 +122,7 @@ mod tests {
                 live: true,
                 log_index: 0,
                 full: false,
+                hung: false,
                 feature_level,
             }
         });

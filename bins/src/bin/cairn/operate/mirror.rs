@@ -26,6 +26,12 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 pub(crate) async fn mirror(cluster: &Cluster, out: Output, command: MirrorCommand) -> Result<()> {
     match command {
         MirrorCommand::Run(args) => {
+            cairn_node::panics::exit_on_panic();
+            if !args.once {
+                cairn_node::console::start(|text| {
+                    cairn_node::console::print_error(format!("cairn: {text}\n"))
+                });
+            }
             let source = connect_source(cluster, &args)?;
             tokio::select! {
                 result = Box::pin(run(&source, cluster, out, &args)) => result,

@@ -254,7 +254,8 @@ fn scrubber_reinstates_a_sealed_replica_after_a_transient_read_error() {
 fn scrubber_does_not_reinstate_a_replica_on_a_failed_volume() {
     let mut world = World::with_sealed(b"sound");
     world.nodes[0].delayed_ops = &["Read { path: DiskPath { volume: 0, name: \"chunks/05/"];
-    world.pass(30_000);
+    // Less than the disk timeout, so that the volume still takes the write.
+    world.pass(19_000);
     world.nodes[0].disk.failing = Some(("journal-", io_error()));
     world.write(6, b"fails");
     assert_eq!(world.state(0, 5), Some(ReplicaState::Damaged));

@@ -1,6 +1,7 @@
 //! Tests of volumes.
 
 mod faults;
+mod hangs;
 mod space;
 
 use super::*;

@@ -26,7 +26,8 @@ plain_enum!(Durability = proto::Durability { Sync, Async });
 plain_enum!(Problem = proto::Problem { Missing, UnderReplicated, OverReplicated, Unsettled });
 plain_enum!(ReplicaState = proto::ReplicaState { Open, Fenced, Sealed, Damaged, Gone });
 plain_enum!(
-    VolumeCondition = proto::VolumeCondition { Good, Starting, Full, NoInodes, ReadOnly, Missing, Failed }
+    VolumeCondition =
+        proto::VolumeCondition { Good, Starting, Full, NoInodes, ReadOnly, Missing, Failed, Hung }
 );
 plain_enum!(Chore = proto::Chore { Repairs, Drops, Cleaning, Balance });
 record!(Backlog = proto::Backlog { chore, left, per_minute });
@@ -273,7 +274,9 @@ record!(ServerStatus = proto::ServerStatus {
     server, address, rack, live, last_heartbeat_ms, replicas, total_bytes, free_bytes, volumes, connected,
     draining, needed_for, traffic, paths, pace, slow, reported
 } max 10_000);
-record!(MasterStatus = proto::MasterStatus { address, leads, votes, live, log_index, full, feature_level });
+record!(
+    MasterStatus = proto::MasterStatus { address, leads, votes, live, log_index, full, hung, feature_level }
+);
 record!(AccessStatus = proto::AccessStatus { closed, strangers });
 record!(UnauthenticatedPeer = proto::Stranger { role, name, at });
 record!(Proof = proto::Proof { role, name, joined });
@@ -281,17 +284,26 @@ record!(MemberStatus = proto::MemberStatus { name, role, groups, joined, since }
 record!(Invitation = proto::Invitation { role, name, groups, by, until });
 record!(Pace = proto::Pace { answer_us, sync_us });
 record!(Traffic = proto::Traffic { read_bytes, written_bytes, copied_bytes });
-record!(
-    VolumeStatus = proto::VolumeStatus {
-        volume,
-        total_bytes,
-        free_bytes,
-        writable,
-        condition,
-        quarantine_bytes,
-        medium
+record!(VolumeStatus = proto::VolumeStatus {
+    volume, total_bytes, free_bytes, writable, condition, quarantine_bytes, medium
+} and hung as encode_volume, decode_volume);
+
+/// Earlier releases reject an unknown condition, so a hung volume is sent as failed, with a flag.
+fn encode_volume(mut status: proto::VolumeStatus) -> proto::VolumeStatus {
+    if status.condition == Some(proto::VolumeCondition::Hung as i32) {
+        status.condition = Some(proto::VolumeCondition::Failed as i32);
+        status.hung = true;
     }
-);
+    status
+}
+
+fn decode_volume(mut status: proto::VolumeStatus) -> proto::VolumeStatus {
+    if status.hung {
+        status.condition = Some(proto::VolumeCondition::Hung as i32);
+    }
+    status
+}
+
 record!(Finding = proto::Finding { chunk, path, problem, good, goal, class, lacks_racks, in_group, corrupt, tolerance } max 10_000);
 record!(LogPosition = proto::LogPosition { run, began, index });
 record!(Lineage = proto::Lineage { accepted, changed });
