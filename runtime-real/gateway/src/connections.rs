@@ -33,7 +33,7 @@ const READ_BYTES: usize = 128 * 1024;
 /// Each metadata entry is a header, and `hyper` allows only 100 by default. With this limit, the size limit of the metadata applies first.
 const MAX_HEADERS: usize = 2048;
 /// How long shutdown waits for responses in flight.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the server discards input after its last response, in total and without any arriving.
 const LINGER_TIME: Duration = Duration::from_secs(30);
 const LINGER_IDLE_TIME: Duration = Duration::from_secs(3);

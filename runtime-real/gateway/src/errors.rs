@@ -90,6 +90,14 @@ pub(crate) fn broken_body(error: StdError) -> S3Error {
     }
 }
 
+/// Whether a second attempt would only wait again, or could make a change twice.
+pub(crate) fn is_outage(error: &MasterError) -> bool {
+    matches!(
+        error,
+        MasterError::Unavailable(_) | MasterError::NotEnoughServers { .. } | MasterError::QuorumLost { .. }
+    )
+}
+
 /// Whether the error is `NotFound`.
 pub(crate) fn is_missing(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::NotFound(_)))

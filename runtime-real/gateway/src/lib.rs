@@ -13,6 +13,7 @@ mod checks;
 mod checksums;
 mod conditions;
 mod connections;
+mod disconnects;
 mod errors;
 mod expires;
 mod http;

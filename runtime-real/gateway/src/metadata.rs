@@ -62,6 +62,9 @@ pub(crate) struct ObjectMetadata {
     /// For the directory of a multipart upload: the object that it will create.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) upload: Option<Upload>,
+    /// Replaces `upload` in the record of a completed upload, whose name earlier releases would fail on.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) completed: Option<Upload>,
 }
 
 /// Headers that are stored with an object and returned unchanged.

@@ -16,7 +16,7 @@ use crate::permissions::{READ, SEARCH, is_public_bucket};
 use crate::ttl_cache::TtlCache;
 
 /// The number of directory entries to read per request to the master.
-const PAGE: u32 = 1_000;
+pub(crate) const PAGE: u32 = 1_000;
 
 pub(crate) type ApiResult<T> = S3Result<S3Response<T>>;
 

@@ -11,7 +11,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::network::Network;
-use crate::connections::Server;
+use crate::connections::{SHUTDOWN_TIMEOUT, Server};
+use crate::disconnects::Abandoned;
 use crate::http::hosts::Hosts;
 use crate::http::{Counts, Frontend};
 use crate::keys::Keys;
@@ -107,6 +108,7 @@ pub struct Gateway {
     ended: CancellationToken,
     serving: JoinHandle<()>,
     counts: Arc<Counts>,
+    abandoned: Abandoned,
     lifecycle_metrics: Arc<lifecycle::Metrics>,
     certificate: Option<Arc<TlsCertificate>>,
 }
@@ -169,6 +171,7 @@ impl Gateway {
         let address = listener.local_addr()?;
         let stop = CancellationToken::new();
         let keys = store.keys.clone();
+        let abandoned = store.abandoned.clone();
         let counts = Arc::new(Counts::default());
         tokio::spawn(sweep(store.clone(), stop.clone()));
         let lifecycle_metrics = Arc::new(lifecycle::Metrics::default());
@@ -205,7 +208,7 @@ impl Gateway {
             let _guard = guard;
             server.run(listener).await;
         });
-        Ok(Gateway { address, keys, stop, ended, serving, counts, lifecycle_metrics, certificate })
+        Ok(Gateway { address, keys, stop, ended, serving, counts, abandoned, lifecycle_metrics, certificate })
     }
 
     /// Returns the address that the gateway listens on.
@@ -242,6 +245,12 @@ impl Gateway {
                 "S3 requests that failed with a server error (5xx).",
                 failed,
             ),
+            metric(
+                "gauge",
+                "cairn_gateway_abandoned_requests",
+                "Changes that are being finished or undone after their client has disconnected.",
+                self.abandoned.count() as u64,
+            ),
             counter(
                 "cairn_gateway_lifecycle_expired_total",
                 "Objects that lifecycle rules moved to the trash.",
@@ -274,10 +283,11 @@ impl Gateway {
         .concat()
     }
 
-    /// Stops the gateway after the responses in flight have been sent.
+    /// Stops the gateway after the responses in flight have been sent, and abandoned changes have ended.
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.ended.cancelled().await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.abandoned.ended()).await;
     }
 }
 

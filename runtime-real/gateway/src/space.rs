@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_client::{ClientError, MasterError, MasterReply, MasterRequest};
-use cairn_core_types::message::QuotaStatus;
+use cairn_core_types::message::{QuotaStatus, Usage};
 use s3s::S3Result;
 
 use crate::access::User;
@@ -106,10 +106,11 @@ impl User {
         })
     }
 
-    async fn usage(&self, path: String) -> cairn_client::Result<u64> {
+    /// Returns the totals of a tree, or zeros if the master has none.
+    pub(crate) async fn usage(&self, path: String) -> cairn_client::Result<Usage> {
         Ok(match if_supported(self.gateway.master(MasterRequest::Usage { path }).await)? {
-            Some(MasterReply::Usage(usage)) => usage.bytes,
-            _ => 0,
+            Some(MasterReply::Usage(usage)) => usage,
+            _ => Usage::default(),
         })
     }
 
@@ -145,7 +146,7 @@ impl User {
         let old_part = async { Ok(if let Some(part) = part { self.length_at(part).await } else { 0 }) };
         let (staged, quotas, old_part) =
             tokio::try_join!(self.usage(home.clone()), self.quotas(&object.path), old_part)?;
-        reservation.staged = staged.saturating_sub(old_part);
+        reservation.staged = staged.bytes.saturating_sub(old_part);
         // Publishing adds nothing to a quota that also covers the staged data.
         let free = |quota: &QuotaStatus| {
             let limit = quota.limits.bytes.filter(|_| quota.path.len() >= object.bucket.len())?;
@@ -153,7 +154,9 @@ impl User {
         };
         let Some((free, limit)) = quotas.iter().filter_map(free).min() else { return Ok(()) };
         let other_parts = match part {
-            Some(part) => self.usage(crate::store::parent(part).to_owned()).await?.saturating_sub(old_part),
+            Some(part) => {
+                self.usage(crate::store::parent(part).to_owned()).await?.bytes.saturating_sub(old_part)
+            }
             None => 0,
         };
         let free = free.saturating_add(self.length_at(&object.path).await).saturating_sub(other_parts);

@@ -18,6 +18,7 @@ use crate::body::{Blocks, Content, Verified};
 use crate::buckets::Buckets;
 use crate::checksums::StoredChecksum;
 use crate::conditions::Conditions;
+use crate::disconnects::{Abandoned, Change};
 use crate::errors::{if_exists, is_denied, is_missing, s3_error_for};
 use crate::ids;
 use crate::keys::Keys;
@@ -25,7 +26,7 @@ use crate::metadata::ObjectMetadata;
 use crate::names::{ObjectPath, Root};
 use crate::objects::delete_batches::DeleteBatches;
 use crate::objects::small::RecentDirectories;
-use crate::permissions::{NewMode, READ, SEARCH, WRITE};
+use crate::permissions::{READ, SEARCH, WRITE};
 use crate::server::Controls;
 use crate::space::Staging;
 
@@ -35,6 +36,8 @@ const BULK_UPLOADS: usize = 8;
 const BULK_BYTES: i64 = 2 * 1024 * 1024;
 /// The maximum number of attempts when concurrent requests change an object or remove its directory.
 pub(crate) const ATTEMPTS: usize = 8;
+/// The mode of the directory that holds the users' private directories.
+pub(crate) const USERS_MODE: u16 = 0o711;
 
 /// The context that all requests share. The gateway has no persistent state of its own.
 #[derive(Clone, Debug)]
@@ -48,6 +51,9 @@ pub(crate) struct Store {
     pub(crate) bulk: Option<Arc<BulkClient>>,
     pub(crate) directories: Arc<RecentDirectories>,
     pub(crate) deletes: Arc<DeleteBatches>,
+    pub(crate) abandoned: Abandoned,
+    /// The request that this copy serves.
+    pub(crate) change: Change,
     /// The permission bits of new buckets.
     pub(crate) bucket_mode: u16,
     /// Whether requests without an access key may be served.
@@ -88,6 +94,8 @@ impl Store {
                 .map(|cluster| Arc::new(BulkClient { cluster, slots: Semaphore::new(BULK_UPLOADS) })),
             directories: Arc::default(),
             deletes: Arc::default(),
+            abandoned: Abandoned::default(),
+            change: Change::default(),
             cluster,
             root: Root::new(root),
             bucket_mode,
@@ -98,6 +106,14 @@ impl Store {
 
 fn not_readable() -> S3Error {
     s3_error!(AccessDenied, "you do not have permission to read this object")
+}
+
+/// Converts an error in a user's private directory, where a missing path does not mean a missing object.
+pub(crate) fn staging_error(error: ClientError) -> S3Error {
+    match is_missing(&error) {
+        true => s3_error!(ServiceUnavailable, "the gateway's state directory was removed; retry later"),
+        false => s3_error_for(error, ""),
+    }
 }
 
 impl User {
@@ -222,7 +238,7 @@ impl User {
     /// Streams a body into a temporary file in the user's private directory, with backpressure on the client.
     /// `pack_key` is that of the final location.
     pub(crate) async fn store(&self, content: Content, mode: u16, pack_key: PackKey) -> S3Result<Stored> {
-        let to_s3_error = |error| s3_error_for(error, "");
+        let to_s3_error = staging_error;
         let bulk = self.bulk.as_ref().filter(|_| content.length.is_some_and(|length| length >= BULK_BYTES));
         let bulk = bulk.and_then(|bulk| {
             Some((bulk.slots.try_acquire().ok()?, bulk.cluster.with_identity(self.cluster.identity())))
@@ -231,14 +247,17 @@ impl User {
         let mut blocks = Blocks::new(content)?;
         let (path, mut file) = self.create_temporary(cluster, mode, pack_key).await?;
         // On an error, dropping the writer abandons the file.
-        while let Some(block) = blocks.next().await? {
-            file.write_bytes(block).await.map_err(to_s3_error)?;
-            if bulk.is_none() {
-                // Hold no blocks besides the write window. The next call on the writer reports an error.
-                let _ = file.flush().await;
+        let written = async {
+            while let Some(block) = blocks.next().await? {
+                file.write_bytes(block).await.map_err(to_s3_error)?;
+                if bulk.is_none() {
+                    // Hold no blocks besides the write window. The next call on the writer reports an error.
+                    let _ = file.flush().await;
+                }
             }
-        }
-        let Verified { length, etag, checksum } = blocks.verify().await?;
+            blocks.verify().await
+        };
+        let Verified { length, etag, checksum } = self.change.unless_abandoned(written).await?;
         file.close().await.map_err(to_s3_error)?;
         Ok(Stored { path, length, etag, checksum })
     }
@@ -251,7 +270,7 @@ impl User {
         pack_key: PackKey,
     ) -> S3Result<(String, FileWriter)> {
         let path = self.temporary_path()?;
-        let to_s3_error = |error| s3_error_for(error, "");
+        let to_s3_error = staging_error;
         let create = || cluster.create(&path).mode(mode).into_future();
         let mut file = self.in_private_dir(create).await.map_err(to_s3_error)?;
         file.set_pack_key(pack_key).await.map_err(to_s3_error)?;
@@ -272,74 +291,6 @@ impl User {
             }
             Err(error) => Err(error),
         }
-    }
-
-    /// Publishes a temporary file under the object's key, with its metadata. Deletes the file on failure.
-    pub(crate) async fn publish(
-        &self,
-        from: &str,
-        object: &ObjectPath,
-        conditions: &Conditions,
-        metadata: &ObjectMetadata,
-        mode: NewMode,
-    ) -> S3Result<FileStatus> {
-        let published = self.try_publish(from, object, conditions, metadata, mode).await;
-        if published.is_err() {
-            self.discard(from, false).await;
-        }
-        published
-    }
-
-    /// Like `publish`, but keeps the temporary file on failure.
-    pub(crate) async fn try_publish(
-        &self,
-        from: &str,
-        object: &ObjectPath,
-        conditions: &Conditions,
-        metadata: &ObjectMetadata,
-        mode: NewMode,
-    ) -> S3Result<FileStatus> {
-        let text = metadata.checked_text()?;
-        let to_s3_error = |error| s3_error_for(error, &object.bucket);
-        for attempt in 0..ATTEMPTS {
-            let replaces = self.replaces(object, conditions).await?;
-            let published =
-                match self.cluster.publish_new(from, &*object.path, replaces, &*text, mode.bits()).await {
-                    // A master of an earlier release has neither ACLs nor this request.
-                    Err(ClientError::Master(MasterError::Protocol(_))) => {
-                        self.cluster.publish(from, &object.path, replaces, &text).await
-                    }
-                    published => published,
-                };
-            match published {
-                Ok(status) => return self.correct_mode(status, mode, object).await,
-                // Directories are created on demand, and removed when they become empty.
-                Err(error) if is_missing(&error) => self.make_parents(object).await?,
-                // Retry: the new object may also satisfy the preconditions.
-                Err(ClientError::Master(MasterError::Changed(_))) => {}
-                Err(error) => {
-                    if attempt > 0 {
-                        self.prune(&object.bucket, parent(&object.path)).await;
-                    }
-                    return Err(to_s3_error(error));
-                }
-            }
-        }
-        Err(s3_error!(
-            SlowDown,
-            "other clients keep changing this object or removing its directories; retry later"
-        ))
-    }
-
-    /// Gives a new object the access that was requested, if a default ACL has withheld it.
-    pub(crate) async fn correct_mode(
-        &self,
-        status: FileStatus,
-        mode: NewMode,
-        object: &ObjectPath,
-    ) -> S3Result<FileStatus> {
-        let Some(mode) = mode.correction(&status) else { return Ok(status) };
-        set_mode(&self.cluster, &status, mode).await.map_err(|error| s3_error_for(error, &object.bucket))
     }
 
     /// Permanently deletes one of the gateway's temporary files. If that fails, a later sweep removes it.

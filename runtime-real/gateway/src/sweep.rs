@@ -12,7 +12,7 @@ use crate::lifecycle::DAY_MS;
 use crate::metadata::{ObjectMetadata, Upload};
 use crate::names::is_bucket;
 use crate::permissions::migrate_public_buckets;
-use crate::store::{Store, entries, make_internal_directory, purge};
+use crate::store::{Store, USERS_MODE, entries, make_internal_directory, purge};
 use crate::uploads::parts::{PARTS, now_ms};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
@@ -29,12 +29,13 @@ impl Store {
     /// Creates the directories that every gateway needs.
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
         self.keys.prepare().await?;
+        self.buckets.remember_directory().await?;
         let users = self.root.internal("users");
         if if_exists(self.cluster.stat(&users).await)?.is_some() {
             return Ok(());
         }
         migrate_public_buckets(&self.cluster, &self.root).await?;
-        make_internal_directory(&self.cluster, &users, 0o711).await.map(drop)
+        make_internal_directory(&self.cluster, &users, USERS_MODE).await.map(drop)
     }
 
     /// Removes unfinished uploads left by clients or by crashed gateways.
@@ -50,7 +51,8 @@ impl Store {
             let home = format!("{users}/{}", home.path);
             for status in entries(&self.cluster, &home).await? {
                 let path = format!("{home}/{}", status.path);
-                let upload = ObjectMetadata::of(&status).upload;
+                let metadata = ObjectMetadata::of(&status);
+                let upload = metadata.upload.or(metadata.completed);
                 if is_old(&status)
                     && let Some(upload) = &upload
                     && self.has_rule_for(upload).await

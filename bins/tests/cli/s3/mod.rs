@@ -5,6 +5,9 @@ mod authorization;
 mod bodies;
 mod checksums;
 mod copy_sources;
+mod costs;
+mod disconnects;
+mod folders;
 mod forms;
 mod framings;
 mod http;
@@ -22,6 +25,8 @@ mod settings;
 mod shared_directories;
 mod small_objects;
 mod standbys;
+mod state_directory;
+mod stepping;
 
 use rusty_s3::actions::{CreateMultipartUpload, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};

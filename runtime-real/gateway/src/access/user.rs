@@ -11,11 +11,13 @@ use super::actions::{Action, Effect, GET_OBJECT, LIST_OBJECTS, PUT_OBJECT_ACL};
 use super::decision::{Refusal, Requester, Target, Verdict, decide};
 use super::network::Source;
 use crate::buckets::Bucket;
+use crate::disconnects::Change;
+use crate::errors::if_exists;
 use crate::names::Root;
 use crate::objects::delete_batches::DeleteBatches;
 use crate::objects::small::RecentDirectories;
 use crate::space::Staging;
-use crate::store::{BulkClient, Store};
+use crate::store::{BulkClient, Store, USERS_MODE, make_internal_directory, parent};
 
 /// What a request was permitted to do. It is kept to decide on what the request reaches indirectly.
 #[derive(Debug)]
@@ -59,6 +61,7 @@ pub(crate) struct User {
     pub(crate) bulk: Option<Arc<BulkClient>>,
     pub(crate) directories: Arc<RecentDirectories>,
     pub(crate) deletes: Arc<DeleteBatches>,
+    pub(crate) change: Change,
     pub(crate) name: String,
     pub(crate) groups: Vec<String>,
     /// `None` if there is no bucket yet, or no request.
@@ -81,6 +84,7 @@ impl User {
             bulk: store.bulk.clone(),
             directories: store.directories.clone(),
             deletes: store.deletes.clone(),
+            change: store.change.clone(),
             name,
             groups,
             grant: grant.map(Arc::new),
@@ -168,6 +172,9 @@ impl User {
     /// Creates the directory for this user's unfinished uploads, unless it exists.
     pub(crate) async fn create_staging_directory(&self) -> cairn_client::Result<()> {
         let home = self.root.home(&self.name);
+        if if_exists(self.gateway.stat(parent(&home)).await)?.is_none() {
+            make_internal_directory(&self.gateway, parent(&home), USERS_MODE).await?;
+        }
         match self.gateway.mkdir(&home, false, 0o700).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_))) => {}
             result => result?,

@@ -50,6 +50,8 @@ pub(crate) struct Buckets {
     root: Root,
     /// Counts this gateway's changes. A cache entry is valid only if none happened after its lookup began.
     generation: Arc<AtomicU64>,
+    /// The number of the settings directory when it was last seen, or 0.
+    directory: Arc<AtomicU64>,
     statuses: TtlCache<(u64, Option<FileStatus>)>,
     settings: TtlCache<(u64, Arc<Settings>)>,
 }
@@ -61,6 +63,7 @@ impl Buckets {
             cluster,
             root,
             generation: Arc::default(),
+            directory: Arc::default(),
             statuses: TtlCache::default(),
             settings: TtlCache::default(),
         }
@@ -68,7 +71,11 @@ impl Buckets {
 
     /// Returns a separate cache that reads through `cluster`, and that the same changes invalidate.
     pub(crate) fn through(&self, cluster: Cluster) -> Buckets {
-        Buckets { generation: self.generation.clone(), ..Buckets::new(cluster, self.root.clone()) }
+        Buckets {
+            generation: self.generation.clone(),
+            directory: self.directory.clone(),
+            ..Buckets::new(cluster, self.root.clone())
+        }
     }
 
     /// Makes a change by this gateway visible at once.

@@ -3,6 +3,8 @@
 //!
 //! Settings that fit are the file's object metadata, so that reading and changing them needs no chunkserver.
 
+use std::sync::atomic::Ordering;
+
 use cairn_client::{ClientError, FileId, FileStatus, Identity, MasterError, MasterRequest, Replaces};
 use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
 use s3s::xml::{Deserializer, Serializer};
@@ -17,11 +19,12 @@ use crate::ids;
 use crate::keys::check_root_only;
 use crate::lifecycle::rules::Rules;
 use crate::metadata::is_default;
-use crate::store::{ATTEMPTS, entries, purge};
+use crate::store::{ATTEMPTS, entries, make_internal_directory, purge};
 use crate::uploads::parts::now_ms;
 
 /// The name of the settings directory in the gateway's internal directory.
 pub(crate) const DIRECTORY: &str = "buckets";
+pub(crate) const DIRECTORY_MODE: u16 = 0o700;
 /// The maximum size of a bucket's settings, which every gateway holds in memory.
 const MAX_BYTES: usize = 1024 * 1024;
 pub(crate) const FILE_MODE: u16 = 0o600;
@@ -124,8 +127,11 @@ impl Buckets {
                 Err(ClientError::Master(MasterError::NotFound(missing))) if missing == path => {
                     return Ok((Documents::default(), Replaces::Nothing));
                 }
-                // Without the directory, it is unknown whether a policy denies the request.
-                Err(error) if is_missing(&error) => return Err(unreadable(&path, error)),
+                Err(error) if is_missing(&error) => match Box::pin(self.recreate_directory()).await? {
+                    true => continue,
+                    // Without the directory, it is unknown whether a policy denies the request.
+                    false => return Err(unreadable(&path, error)),
+                },
                 status => status?,
             };
             check_root_only(&path, &status).map_err(|error| unreadable(&path, error))?;
@@ -140,6 +146,32 @@ impl Buckets {
             return Ok((documents, Replaces::File(status.id)));
         }
         Err(MasterError::Busy("the bucket's settings keep changing".into()).into())
+    }
+
+    /// Notes which directory holds the settings, to tell later whether it was deleted or only moved.
+    pub(crate) async fn remember_directory(&self) -> cairn_client::Result<()> {
+        if let Some(status) = if_exists(self.cluster.stat(self.root.internal(DIRECTORY)).await)? {
+            self.directory.store(status.node.0, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Creates the settings directory again if it was deleted, and returns whether it exists. One that was moved
+    /// still holds the policies. A missing parent is not created, so that it can be restored with the access keys.
+    async fn recreate_directory(&self) -> cairn_client::Result<bool> {
+        let file = FileId(self.directory.load(Ordering::Relaxed));
+        let path = self.root.internal(DIRECTORY);
+        if file == FileId::default() {
+            return Ok(false);
+        }
+        let old = if_exists(self.cluster.file_status(MasterRequest::StatFile { file }).await)?;
+        if old.is_none_or(|old| old.names == 0)
+            && if_exists(make_internal_directory(&self.cluster, &path, DIRECTORY_MODE).await)? == Some(true)
+        {
+            tracing::warn!("S3: {path} was deleted, so no bucket has a policy or other settings any more");
+            self.remember_directory().await?;
+        }
+        Ok(if_exists(self.cluster.stat(path).await)?.is_some())
     }
 
     /// Changes a bucket's settings atomically, if the result is valid.
@@ -209,6 +241,7 @@ impl Buckets {
 
     /// Lists the files in the settings directory, except those of missing buckets.
     pub(crate) async fn files(&self) -> cairn_client::Result<Vec<FileStatus>> {
+        self.remember_directory().await?;
         let mut files = entries(&self.cluster, &self.root.internal(DIRECTORY)).await?;
         files.retain(|file| file.mode != ORPHAN_MODE);
         Ok(files)

@@ -17,6 +17,7 @@ use crate::access::operations::{Feature, Handling, Operation};
 use crate::access::{Caller, User};
 use crate::checks::pairs;
 use crate::conditions::Conditions;
+use crate::disconnects::Change;
 use crate::errors::{bucket_exists, custom};
 use crate::store::Store;
 
@@ -46,7 +47,9 @@ impl S3Access for Admission {
         let [prefix, delimiter, upload, version] =
             authorization_params(request.uri().query().unwrap_or_default())?;
         let operation = Operation::named(request.s3_op().name());
-        let caller = Caller::new(self.store.clone(), self.requester(request).await?, operation, upload);
+        let change: Change = request.extensions_mut().get().cloned().unwrap_or_default();
+        let store = Store { change: change.clone(), ..self.store.clone() };
+        let caller = Caller::new(store, self.requester(request).await?, operation, upload);
         let conditions = Conditions::of(request.extensions_mut());
         let acl = request.headers().get("x-amz-acl").and_then(|acl| acl.to_str().ok());
         let has_tags = request.headers().get_all("x-amz-tagging").iter().any(|tags| !tags.is_empty());
@@ -85,6 +88,13 @@ impl S3Access for Admission {
             Handling::Reject => return Err(s3_error!(NotImplemented, "{call} is not supported")),
         }
         if let Some(user) = user {
+            // A request with its keys in the body has no user yet, and its handler does this.
+            if let Some(bucket) = path.get_bucket_name() {
+                let key = path.get_object_key().unwrap_or_default();
+                change
+                    .proceed(format!("{}/{key}", self.store.root.bucket(bucket)).trim_end_matches('/'))
+                    .await?;
+            }
             request.extensions_mut().insert(user);
         }
         request.extensions_mut().insert(caller);

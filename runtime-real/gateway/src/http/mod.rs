@@ -189,7 +189,7 @@ impl Frontend {
             }
             let service = if forms::is_form(&head) { &frontend.calls } else { &frontend.signatures };
             match self.validate(&mut head, peer, body).await {
-                Ok(body) => service.call(HttpRequest::from_parts(head, body)).await,
+                Ok(body) => self.call(service, HttpRequest::from_parts(head, body)).await,
                 Err(error) => error_response(error),
             }
         };
@@ -198,6 +198,19 @@ impl Frontend {
             response = response => response,
             error = frontend.wait_for_outage(logged) => error_response(error),
         }
+    }
+
+    /// Passes a request to `s3s`. One that may change something is not interrupted if this future is dropped.
+    async fn call(&self, service: &S3Service, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if request.method().is_safe() {
+            return service.call(request).await;
+        }
+        let service = service.clone();
+        let supervised = self.store.abandoned.supervise(|change| {
+            request.extensions_mut().insert(change);
+            Box::pin(async move { service.call(request).await })
+        });
+        supervised.await
     }
 
     async fn add_cors_headers(&self, head: &Parts, headers: &mut HeaderMap) -> S3Result<()> {

@@ -116,7 +116,11 @@ impl Keys {
                 (self.internal_directory(), 0o755, check_root_only as Check),
                 (self.directory(), 0o700, check_root_only),
                 (self.scoped_directory(), 0o700, check_root_only),
-                (self.root.internal(buckets::storage::DIRECTORY), 0o700, check_root_only),
+                (
+                    self.root.internal(buckets::storage::DIRECTORY),
+                    buckets::storage::DIRECTORY_MODE,
+                    check_root_only,
+                ),
             ])
             .collect()
     }

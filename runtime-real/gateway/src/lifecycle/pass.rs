@@ -117,7 +117,7 @@ impl<'a> Scan<'a> {
         for found in markers {
             let Ok(object) = self.owner.root.object_path(self.bucket, &found.key) else { continue };
             match self.owner.unmark(&object, &found.status).await {
-                Ok(()) => pass.expired += 1,
+                Ok(_) => pass.expired += 1,
                 Err(error) => pass.fail(&found.key, error.message().unwrap_or("")),
             }
         }

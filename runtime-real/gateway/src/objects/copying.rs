@@ -37,7 +37,11 @@ impl User {
                 .chown(&*destination_path, Some(recipient.name.clone()), recipient.groups.first().cloned())
                 .await
         };
-        transfer.await.map_err(to_s3_error)?;
+        if let Err(error) = transfer.await {
+            let root = self.to_root();
+            tokio::join!(root.discard(&path, false), root.discard(&destination_path, false));
+            return Err(to_s3_error(error));
+        }
         Ok((destination_path, copied))
     }
 

@@ -9,6 +9,7 @@ use cairn_client::{ClientError, MasterError};
 use tokio::sync::oneshot;
 
 use crate::access::User;
+use crate::disconnects::Change;
 use crate::names::ObjectPath;
 use crate::store::parent;
 
@@ -21,6 +22,7 @@ type Key = (String, String, Vec<String>);
 #[derive(Debug)]
 struct Waiting {
     path: String,
+    change: Change,
     reply: oneshot::Sender<Deleted>,
 }
 
@@ -46,7 +48,7 @@ impl DeleteBatches {
     fn take(&self, key: &Key) -> Option<Vec<Waiting>> {
         let mut entries = self.lock();
         let mut batch = std::mem::take(entries.get_mut(key)?);
-        batch.retain(|waiting| !waiting.reply.is_closed());
+        batch.retain(|waiting| !waiting.reply.is_closed() && !waiting.change.is_abandoned());
         if batch.is_empty() {
             entries.remove(key);
             return None;
@@ -60,7 +62,8 @@ impl User {
     pub(super) async fn delete_in_batch(&self, object: &ObjectPath) -> Deleted {
         let key = (parent(&object.path).to_owned(), self.name.clone(), self.groups.clone());
         let (reply, deleted) = oneshot::channel();
-        if self.deletes.push(key.clone(), Waiting { path: object.path.clone(), reply }) {
+        let waiting = Waiting { path: object.path.clone(), change: self.change.clone(), reply };
+        if self.deletes.push(key.clone(), waiting) {
             // Its own task, because the other calls must not depend on this client's connection.
             tokio::spawn(self.clone().send_batches(object.bucket.clone(), key));
         }
@@ -118,7 +121,10 @@ mod tests {
         let key = |user: &str| ("/b".into(), user.into(), Vec::new());
         let push = |user, path: &str| {
             let (reply, deleted) = oneshot::channel();
-            (batches.push(key(user), Waiting { path: path.into(), reply }), deleted)
+            (
+                batches.push(key(user), Waiting { path: path.into(), change: Change::default(), reply }),
+                deleted,
+            )
         };
         let take =
             |user| Some(Vec::from_iter(batches.take(&key(user))?.into_iter().map(|waiting| waiting.path)));

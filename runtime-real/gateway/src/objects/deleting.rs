@@ -3,27 +3,26 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::{ClientError, FileId, FileStatus, MasterError};
-use futures_util::{StreamExt as _, stream};
+use cairn_client::{ClientError, FileId, MasterError};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 
+use super::folders::Folder;
 use crate::access::actions::DELETE_OBJECT;
 use crate::access::decision::Target;
 use crate::access::operations::Feature;
 use crate::access::{Caller, User};
 use crate::checks::{MAX_KEYS, check_version};
 use crate::conditions::Conditions;
-use crate::errors::{is_denied, is_missing, s3_error_for};
-use crate::metadata::ObjectMetadata;
+use crate::disconnects::Change;
+use crate::errors::{is_denied, s3_error_for};
 use crate::names::ObjectPath;
 use crate::responses::{ApiResult, respond};
 use crate::store::{ATTEMPTS, Store, parent};
 
 /// The number of concurrent requests to the master for one `DeleteObjects` call.
 pub(super) const DELETE_CONCURRENCY: usize = 16;
-/// The maximum number of empty directories that `DeleteBucket` removes with the bucket.
-const MAX_DIRECTORIES: usize = 1_000;
 
 /// The remaining work for one object in a `DeleteObjects` call.
 enum Remaining {
@@ -31,6 +30,8 @@ enum Remaining {
     Nothing(S3Result<()>),
     /// Delete this path as this user. With an id, only if it is still that file.
     File(Box<User>, String, Option<FileId>),
+    /// Remove this folder as this user, if the other deletions leave it empty.
+    Folder(Box<User>, ObjectPath),
 }
 
 /// Returns the code and message of an error, for a `DeleteObjects` response.
@@ -46,6 +47,11 @@ pub(crate) async fn delete_object(
     let user = User::of(&req.extensions)?;
     let object = store.root.object_path(&req.input.bucket, &req.input.key)?;
     match Conditions::of(&req.extensions) {
+        conditions if object.is_directory => {
+            if user.delete_marker(&object, &conditions).await? {
+                user.delete_folder(&object).await?;
+            }
+        }
         conditions if conditions.is_empty() => user.delete(&object).await?,
         conditions => user.delete_if(&object, &conditions).await?,
     }
@@ -64,6 +70,10 @@ pub(crate) async fn delete_objects(
     let bucket = store.root.bucket(&req.input.bucket);
     let name = &*req.input.bucket;
     let found = caller.bucket_for(DELETE_OBJECT, name, Target::UnknownObjects).await?;
+    let change: Change = req.extensions.get().cloned().unwrap_or_default();
+    for object in objects.iter().flat_map(|object| store.root.object_path(name, &object.key)) {
+        change.proceed(&object.path).await?;
+    }
     let (caller, found) = (&caller, &found);
     let preparations = objects.clone().into_iter().map(|object| async move {
         let version = object.version_id.as_ref().map(|_| Feature::Version);
@@ -85,6 +95,7 @@ pub(crate) async fn delete_objects(
     for acts_as_owner in [false, true] {
         delete_remaining(&bucket, &mut prepared, acts_as_owner).await?;
     }
+    delete_folders(&mut prepared).await;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (object, outcome) in objects.into_iter().zip(prepared) {
         let key = Some(object.key);
@@ -136,6 +147,15 @@ async fn delete_remaining(bucket: &str, outcomes: &mut [Remaining], acts_as_owne
     Ok(())
 }
 
+async fn delete_folders(outcomes: &mut [Remaining]) {
+    let deletions = stream::iter(outcomes).for_each_concurrent(DELETE_CONCURRENCY, |outcome| async move {
+        if let Remaining::Folder(user, folder) = outcome {
+            *outcome = Remaining::Nothing(user.delete_folder(folder).await);
+        }
+    });
+    deletions.boxed().await;
+}
+
 impl User {
     /// Checks the conditions on one entry of `DeleteObjects`, and returns the remaining work. Directory
     /// markers are deleted here.
@@ -154,9 +174,12 @@ impl User {
             };
             match (&identifier.e_tag, object.is_directory) {
                 (None, false) => Ok(Remaining::File(Box::new(self.clone()), object.path.clone(), None)),
-                (None, true) => self.delete(object).await.map(|()| Remaining::Nothing(Ok(()))),
-                (Some(etag), true) => {
-                    self.delete_if(object, &if_match(etag)).await.map(|()| Remaining::Nothing(Ok(())))
+                (etag, true) => {
+                    let conditions = etag.as_ref().map(if_match).unwrap_or_default();
+                    Ok(match self.delete_marker(object, &conditions).await? {
+                        true => Remaining::Folder(Box::new(self.clone()), object.clone()),
+                        false => Remaining::Nothing(Ok(())),
+                    })
                 }
                 (Some(etag), false) => {
                     let (status, metadata) = self.find(object).await?;
@@ -169,15 +192,29 @@ impl User {
         prepared.unwrap_or_else(|error| Remaining::Nothing(Err(error)))
     }
 
-    /// Deletes an object. Succeeds if it does not exist.
-    pub(crate) async fn delete(&self, object: &ObjectPath) -> S3Result<()> {
-        if object.is_directory {
-            return match self.find(object).await {
-                Ok((status, _)) => self.unmark(object, &status).await,
-                Err(error) if *error.code() == S3ErrorCode::NoSuchKey => Ok(()),
-                Err(error) => Err(error),
-            };
+    /// Deletes a directory marker, if there is one. Returns whether its folder is to go too. A directory that was
+    /// made or changed through another interface outlasts a marker, because clients add and delete markers unasked.
+    async fn delete_marker(&self, object: &ObjectPath, conditions: &Conditions) -> S3Result<bool> {
+        let (status, metadata) = match self.find(object).await {
+            Err(error) if *error.code() == S3ErrorCode::NoSuchKey && conditions.if_match.is_empty() => {
+                return Ok(conditions.is_empty());
+            }
+            found => found?,
+        };
+        conditions.check_changing(&status, &metadata)?;
+        self.unmark(object, &status).await
+    }
+
+    /// Removes a folder if it holds no object, and then the directories that this leaves empty.
+    async fn delete_folder(&self, folder: &ObjectPath) -> S3Result<()> {
+        if self.remove_empty_folder(folder).await? == Folder::Removed {
+            self.prune(&folder.bucket, parent(&folder.path)).await;
         }
+        Ok(())
+    }
+
+    /// Deletes a file. Succeeds if it does not exist.
+    async fn delete(&self, object: &ObjectPath) -> S3Result<()> {
         match self.delete_in_batch(object).await.map_err(|error| s3_error_for(error, &object.bucket))? {
             Ok(()) | Err(MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {}
             Err(MasterError::NotFound(_)) => {
@@ -189,7 +226,7 @@ impl User {
         Ok(())
     }
 
-    /// Deletes an object if it satisfies the preconditions.
+    /// Deletes a file if it satisfies the preconditions.
     async fn delete_if(&self, object: &ObjectPath, conditions: &Conditions) -> S3Result<()> {
         for _ in 0..ATTEMPTS {
             let (status, metadata) = match self.find(object).await {
@@ -199,9 +236,6 @@ impl User {
                 found => found?,
             };
             conditions.check_changing(&status, &metadata)?;
-            if status.directory {
-                return self.unmark(object, &status).await;
-            }
             let mut deleted = self.cluster.delete_if(&object.path, status.id).await;
             if deleted.as_ref().is_err_and(is_denied)
                 && let Some(root) = self.overriding(parent(&object.path)).await
@@ -223,44 +257,9 @@ impl User {
 
     /// Deletes a bucket that contains no objects.
     pub(crate) async fn delete_bucket(&self, bucket: &str) -> S3Result<()> {
-        let to_s3_error = |error| s3_error_for(error, bucket);
-        let not_empty = || s3_error!(BucketNotEmpty, "the bucket is not empty");
-        match self.cluster.delete(bucket, false).await {
-            Err(ClientError::Master(MasterError::NotEmpty(_))) => {}
-            deleted => return deleted.map(drop).map_err(to_s3_error),
+        match self.remove_empty_bucket(bucket).await.map_err(|error| s3_error_for(error, bucket))? {
+            true => Ok(()),
+            false => Err(s3_error!(BucketNotEmpty, "the bucket is not empty")),
         }
-        // The bucket may contain only empty directories.
-        let mut directories = vec![bucket.to_owned()];
-        let mut at = 0;
-        while let Some(directory) = directories.get(at).cloned() {
-            let mut listing = self.cluster.list(&*directory);
-            // A directory that the user cannot list must be assumed to contain objects.
-            let listing_error = |error| if is_denied(&error) { not_empty() } else { to_s3_error(error) };
-            while let Some(page) = listing.next_page().await.map_err(listing_error)? {
-                let has_no_object =
-                    |status: &FileStatus| status.directory && !ObjectMetadata::of(status).marker;
-                if !page.iter().all(has_no_object) || directories.len() + page.len() > MAX_DIRECTORIES {
-                    return Err(not_empty());
-                }
-                directories.extend(page.iter().map(|status| format!("{directory}/{}", status.path)));
-            }
-            at += 1;
-        }
-        for directory in directories.iter().rev() {
-            let mut deleted = self.cluster.delete(&**directory, false).await;
-            if directory != bucket
-                && deleted.as_ref().is_err_and(is_denied)
-                && let Some(root) = self.overriding(parent(directory)).await
-            {
-                deleted = root.cluster.delete(&**directory, false).await;
-            }
-            match deleted {
-                // Another client stored an object there in the meantime.
-                Err(ClientError::Master(MasterError::NotEmpty(_))) => return Err(not_empty()),
-                Err(error) if is_missing(&error) => {}
-                deleted => drop(deleted.map_err(to_s3_error)?),
-            }
-        }
-        Ok(())
     }
 }

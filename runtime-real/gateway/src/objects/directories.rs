@@ -163,11 +163,13 @@ impl User {
         Err(s3_error!(SlowDown, "other clients keep removing this directory; retry later"))
     }
 
-    /// Deletes a directory marker. The directory stays if it contains other objects.
-    pub(crate) async fn unmark(&self, object: &ObjectPath, directory: &FileStatus) -> S3Result<()> {
+    /// Deletes a directory marker. The directory stays if it has entries. Returns whether it is the gateway's and
+    /// unchanged, and so is to go with its last object.
+    pub(crate) async fn unmark(&self, object: &ObjectPath, directory: &FileStatus) -> S3Result<bool> {
         let path = &*object.path;
         let old = ObjectMetadata::of(directory);
-        let fingerprint = fingerprint_if_removable(path, directory, is_as_created(path, directory, &old));
+        let is_removable = is_as_created(path, directory, &old);
+        let fingerprint = fingerprint_if_removable(path, directory, is_removable);
         let unmarked_metadata =
             ObjectMetadata { requested_mode: old.requested_mode, fingerprint, ..ObjectMetadata::default() }
                 .text();
@@ -176,7 +178,7 @@ impl User {
         let result = user.cluster.publish(path, path, Replaces::File(directory.id), unmarked_metadata).await;
         if_exists(result).map_err(|error| s3_error_for(error, &object.bucket))?;
         user.prune(&object.bucket, path).await;
-        Ok(())
+        Ok(is_removable)
     }
 
     /// Removes a directory and then its ancestors within the bucket, as long as they are empty, were created
@@ -193,22 +195,27 @@ impl User {
                 break;
             }
             // This fails, as it should, if another client has just stored an object there.
-            if self.remove_directory(path).await.is_err() {
+            if self.remove_directory(path, false).await.is_err() {
                 break;
             }
-            self.directories.forget(path);
             path = parent(path);
         }
     }
 
-    /// Removes an empty directory without putting it in the trash.
-    async fn remove_directory(&self, path: &str) -> cairn_client::Result<()> {
+    /// Removes an empty directory, and puts it into the trash if it is to be restorable.
+    pub(super) async fn remove_directory(&self, path: &str, is_restorable: bool) -> cairn_client::Result<()> {
         if self.cluster.feature_level().await? >= levels::POSIX_FILES {
-            let request = MasterRequest::Unlink { path: path.to_owned(), directory: true, keep_ms: Some(0) };
-            return self.cluster.master(request).await.map(drop);
+            let keep_ms = if is_restorable { None } else { Some(0) };
+            self.cluster
+                .master(MasterRequest::Unlink { path: path.to_owned(), directory: true, keep_ms })
+                .await?;
+        } else {
+            let entry = self.cluster.delete(path, false).await?;
+            if !is_restorable {
+                let _ = self.cluster.purge_trash(&[entry]).await;
+            }
         }
-        let entry = self.cluster.delete(path, false).await?;
-        let _ = self.cluster.purge_trash(&[entry]).await;
+        self.directories.forget(path);
         Ok(())
     }
 
@@ -218,7 +225,11 @@ impl User {
     }
 
     /// Whether a directory has a storage class, a quota, snapshots or extended attributes of its own.
-    async fn is_configured(&self, path: &str, directory: &FileStatus) -> cairn_client::Result<bool> {
+    pub(super) async fn is_configured(
+        &self,
+        path: &str,
+        directory: &FileStatus,
+    ) -> cairn_client::Result<bool> {
         let (class, quotas, (snapshots, schedules), attributes) = tokio::try_join!(
             self.gateway.class_of(path),
             self.quotas(path),

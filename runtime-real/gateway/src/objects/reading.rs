@@ -73,10 +73,13 @@ impl User {
         let to_s3_error = |error| s3_error_for(error, "");
         let mut hashing = Hashing::new(DeclaredChecksums::default().or(Some(algorithm)))?;
         let mut body = Body::new(self.cluster.open(path).await.map_err(to_s3_error)?, 0, u64::MAX);
-        while let Some(bytes) = body.next().await {
-            hashing.update(&bytes.map_err(to_s3_error)?);
-        }
-        hashing.finish(None).map(|(_, checksum)| checksum)
+        let hashed = async {
+            while let Some(bytes) = body.next().await {
+                hashing.update(&bytes.map_err(to_s3_error)?);
+            }
+            hashing.finish(None).map(|(_, checksum)| checksum)
+        };
+        self.change.unless_abandoned(hashed).await
     }
 }
 

@@ -5,24 +5,26 @@
 //! one, so that the response is the same.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_client::{ClientError, FileStatus, Identity, MasterError, MasterReply, MasterRequest};
+use cairn_client::{ClientError, FileStatus, Identity, MasterReply, MasterRequest, Replaces};
 use cairn_core_client::SmallFile;
 use cairn_core_types::message::PackKey;
 use s3s::{S3Error, S3Result};
 use tokio::sync::OnceCell;
 
+use super::publishing::{Expect, is_conflict};
 use crate::access::User;
 use crate::body::{BLOCK_BYTES, Blocks, Content};
 use crate::conditions::Conditions;
-use crate::errors::s3_error_for;
+use crate::errors::{is_outage, s3_error_for};
 use crate::metadata::ObjectMetadata;
 use crate::names::ObjectPath;
 use crate::permissions::NewMode;
-use crate::store::{Destination, parent};
+use crate::store::{Destination, parent, staging_error};
 
 /// How long a check is reused. A new storage class affects the choice of a pack after this time.
 const CHECK_TTL: Duration = Duration::from_secs(1);
@@ -41,6 +43,8 @@ struct Directory {
     /// The result of the check, and whether the storage class allows packs.
     checked: OnceCell<(Destination, bool)>,
     created: OnceCell<()>,
+    /// Whether the last object had a new key, so that the next one probably has too.
+    gets_new_keys: AtomicBool,
 }
 
 /// The directories that recently received small objects, by path.
@@ -63,27 +67,14 @@ impl RecentDirectories {
             entries.clear();
         }
         let (checked, created) = (OnceCell::new(), OnceCell::new());
-        let new = Arc::new(Directory { identity, since: Instant::now(), checked, created });
+        let gets_new_keys = AtomicBool::new(false);
+        let new = Arc::new(Directory { identity, since: Instant::now(), checked, created, gets_new_keys });
         entries.insert(path.to_owned(), new.clone());
         new
     }
 
     pub(crate) fn forget(&self, path: &str) {
         self.lock().remove(path);
-    }
-}
-
-/// Removes the directories that were created for an object, if its request is cancelled before it ends.
-struct PruneOnCancel<'a>(Option<(&'a User, &'a ObjectPath)>);
-
-impl Drop for PruneOnCancel<'_> {
-    fn drop(&mut self) {
-        if let Some(((user, object), runtime)) = self.0.zip(tokio::runtime::Handle::try_current().ok()) {
-            let user = user.clone();
-            let bucket = object.bucket.clone();
-            let path = parent(&object.path).to_owned();
-            runtime.spawn(async move { user.prune(&bucket, &path).await });
-        }
     }
 }
 
@@ -141,13 +132,13 @@ impl User {
         metadata.etag = verified.etag;
         metadata.checksum = verified.checksum;
 
-        let mut guard = PruneOnCancel((!destination.exists).then_some((self, object)));
         let stored = async {
             let is_ready = allows_packs
                 && (destination.exists
                     || directory.created.get_or_try_init(|| self.make_parents(object)).await.is_ok());
             if is_ready
-                && let Some(status) = self.pack(&put, metadata, data.clone(), destination.pack_key).await?
+                && let Some(status) =
+                    self.pack(&put, metadata, &data, destination.pack_key, &directory).await?
             {
                 return Ok(status);
             }
@@ -158,7 +149,6 @@ impl User {
         if stored.is_err() && !destination.exists {
             Box::pin(self.prune(&object.bucket, path)).await;
         }
-        guard.0 = None;
         stored
     }
 
@@ -176,22 +166,35 @@ impl User {
         &self,
         SmallPut { object, conditions, mode, .. }: &SmallPut<'_>,
         metadata: &ObjectMetadata,
-        data: Bytes,
+        data: &Bytes,
         pack_key: PackKey,
+        directory: &Directory,
     ) -> S3Result<Option<FileStatus>> {
         let metadata = metadata.checked_text()?;
-        let replaces = self.replaces(object, conditions).await?;
-        let file =
-            SmallFile { path: object.path.clone(), replaces, mode: mode.bits(), notes: metadata, data };
-        match self.cluster.publish_small(file, pack_key).await {
-            Ok(Some(status)) => self.correct_mode(status, *mode, object).await.map(Some),
-            Ok(None) => Ok(None),
-            Err(ClientError::Master(error)) if !is_outage(&error) => {
-                self.directories.forget(parent(&object.path));
-                Ok(None)
+        let is_likely_new = directory.gets_new_keys.load(Ordering::Relaxed);
+        let attempts = [Expect::Nothing, Expect::Current, Expect::Anything];
+        for expect in attempts.into_iter().skip(usize::from(!is_likely_new)) {
+            let replaces = self.proceed_to_publish(object, conditions, expect).await?;
+            directory.gets_new_keys.store(replaces == Replaces::Nothing, Ordering::Relaxed);
+            let file = SmallFile {
+                path: object.path.clone(),
+                replaces,
+                mode: mode.bits(),
+                notes: metadata.clone(),
+                data: data.clone(),
+            };
+            match self.cluster.publish_small(file, pack_key).await {
+                Ok(Some(status)) => return self.correct_mode(status, *mode, object).await.map(Some),
+                Ok(None) => break,
+                Err(ClientError::Master(error)) if is_conflict(&error, conditions) => {}
+                Err(ClientError::Master(error)) if !is_outage(&error) => {
+                    self.directories.forget(parent(&object.path));
+                    break;
+                }
+                Err(error) => return Err(s3_error_for(error, &object.bucket)),
             }
-            Err(error) => Err(s3_error_for(error, &object.bucket)),
         }
+        Ok(None)
     }
 
     async fn put_unpacked(
@@ -203,17 +206,9 @@ impl User {
         let pack_key = self.check_destination(put.object, put.conditions).await?.pack_key;
         let (path, mut file) = self.create_temporary(&self.cluster, put.mode.bits(), pack_key).await?;
         if !data.is_empty() {
-            file.write_bytes(data).await.map_err(|error| s3_error_for(error, ""))?;
+            file.write_bytes(data).await.map_err(staging_error)?;
         }
-        file.close().await.map_err(|error| s3_error_for(error, ""))?;
+        file.close().await.map_err(staging_error)?;
         self.publish(&path, put.object, put.conditions, metadata, put.mode).await
     }
-}
-
-/// Whether a second attempt would only wait again, or could store the object twice.
-fn is_outage(error: &MasterError) -> bool {
-    matches!(
-        error,
-        MasterError::Unavailable(_) | MasterError::NotEnoughServers { .. } | MasterError::QuorumLost { .. }
-    )
 }

@@ -64,6 +64,7 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
         None => User::of(&req.extensions)?,
     };
     let object = store.root.object_path(&input.bucket, &input.key)?;
+    user.change.proceed(&object.path).await?;
     if object.is_directory && !conditions.is_empty() {
         return Err(s3_error!(
             NotImplemented,

@@ -1,6 +1,7 @@
 //! The S3 operations for multipart uploads.
 
 mod claims;
+mod completing;
 pub(crate) mod parts;
 
 use axum::http::{Extensions, HeaderMap, Uri};
@@ -67,7 +68,7 @@ pub(crate) async fn create(
         }),
         ..ObjectMetadata::default()
     };
-    let id = user.begin_upload(metadata).await?;
+    let id = user.begin_upload(&object.path, metadata).await?;
     let (abort_date, abort_rule_id) = user.abort_headers(&input.key, parts::now_ms()).unzip();
     respond(CreateMultipartUploadOutput {
         abort_date,
