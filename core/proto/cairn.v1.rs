@@ -1577,6 +1577,32 @@ pub struct LocateChunksRequest {
     #[prost(uint64, repeated, tag = "2")]
     pub chunks: ::prost::alloc::vec::Vec<u64>,
 }
+/// Lists extents as they are stored: a hole is one extent, which can be longer than its chunk.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListExtentsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+}
+/// Merges the holes that an earlier release stored as many extents. The range of the chunk holds only zeros.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MergeHolesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub chunk: u64,
+    #[prost(uint32, tag = "5")]
+    pub at: u32,
+    #[prost(uint32, tag = "6")]
+    pub length: u32,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FreeRetainedRequest {
     #[prost(message, optional, tag = "1")]
@@ -4981,7 +5007,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -5191,6 +5217,10 @@ pub mod master_request {
         AcquireLock(super::AcquireLockRequest),
         #[prost(message, tag = "259")]
         AwaitLock(super::AwaitLockRequest),
+        #[prost(message, tag = "280")]
+        ListExtents(super::ListExtentsRequest),
+        #[prost(message, tag = "281")]
+        MergeHoles(super::MergeHolesRequest),
     }
 }
 /// Any successful reply.

@@ -67,13 +67,22 @@ impl Output {
         self.check_write(std::io::stdout().lock().write_all(bytes))
     }
 
+    /// Prints the next part of a result that is too long to hold in memory. The caller ends the line.
+    pub fn print_part(self, text: &str) -> Result<()> {
+        self.print(text, "")
+    }
+
     fn print_line(self, text: &str) -> Result<()> {
+        self.print(text, "\n")
+    }
+
+    fn print(self, text: &str, end: &str) -> Result<()> {
         let text = match (std::io::stdout().is_terminal(), self.json) {
             (true, true) => escaped_json(text),
             (true, false) => escaped_output(text),
             (false, _) => text.into(),
         };
-        self.check_write(cairn_node::console::print(&format!("{text}\n")))
+        self.check_write(cairn_node::console::print(&format!("{text}{end}")))
     }
 
     /// Decides whether the result of a write to standard output ends the command.
@@ -210,7 +219,8 @@ fn format_time(instant: UnixNs, format: &str) -> String {
     time.map_or_else(|| format!("@{}", instant.seconds), |time| time.format(format).to_string())
 }
 
-fn type_name(status: &FileStatus) -> &'static str {
+/// Names the type of an entry, as in JSON output.
+pub fn type_name(status: &FileStatus) -> &'static str {
     match status.kind {
         _ if status.directory => "directory",
         FileKind::Regular => "file",

@@ -1,7 +1,7 @@
 //! Metadata queries whose results arrive in several responses.
 
 use anyhow::Result;
-use cairn_client::Cluster;
+use cairn_client::{ClientError, Cluster, MasterError};
 use cairn_core::message::{ExtentPlan, FilePlan, FileStatus, MasterReply, MasterRequest};
 
 /// Asks the master where a byte range of a file is stored. The response may cover only the start of the range.
@@ -12,7 +12,7 @@ pub async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> 
     }
 }
 
-/// Returns all extents of a file, fetching as many plans as needed.
+/// Returns the read plan of a whole file, fetching as many plans as needed.
 pub async fn extents(cluster: &Cluster, path: &str, length: u64) -> Result<Vec<ExtentPlan>> {
     let mut extents = Vec::new();
     let mut offset = 0;
@@ -23,6 +23,34 @@ pub async fn extents(cluster: &Cluster, path: &str, length: u64) -> Result<Vec<E
         extents.extend(plan.extents);
     }
     Ok(extents)
+}
+
+/// Calls `on_page` with every page of the extents of a regular file, as they are stored: a hole is one extent.
+pub async fn for_each_extent_page<F>(
+    cluster: &Cluster,
+    path: &str,
+    status: &FileStatus,
+    mut on_page: F,
+) -> Result<()>
+where
+    F: FnMut(&[ExtentPlan]) -> Result<()>,
+{
+    let mut offset = 0;
+    while offset < status.length {
+        let plan = match cluster.master(MasterRequest::ListExtents { file: status.node, offset }).await {
+            Ok(MasterReply::Located(plan)) => plan,
+            Ok(other) => anyhow::bail!("unexpected answer {other:?}"),
+            // Masters of earlier releases do not know the request.
+            Err(ClientError::Master(MasterError::Protocol(_))) => {
+                locate(cluster, path, offset, status.length - offset).await?
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let Some(last) = plan.extents.last() else { break };
+        offset = last.file_offset + last.length;
+        on_page(&plan.extents)?;
+    }
+    Ok(())
 }
 
 /// Calls `on_page` with every page of a directory, in name order.

@@ -274,6 +274,7 @@ impl Catalog {
             }
             Plan::RevokeDelegations(holder) => self.commit_revoke_delegations(holder, at, events),
             Plan::Edit(plan) => return self.commit_edit(&plan, at, events),
+            Plan::MergeHoles(plan) => self.commit_merge_holes(plan, events),
             Plan::MakeNode(plan) => return self.commit_make_node(plan, at),
             Plan::MakeUnnamed(identity, make) => {
                 return self.commit_make_unnamed(identity, &make, at, events);

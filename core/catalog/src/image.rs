@@ -165,6 +165,7 @@ impl Catalog {
     /// The format version of [`Catalog::image`].
     pub fn image_version(&self) -> u32 {
         match self.has_members() {
+            _ if self.rules.level >= levels::WHOLE_HOLES => 12,
             _ if !self.feeds.is_empty() || !self.standbys.is_empty() => 11,
             _ if self.rules.level >= levels::DURABILITY => 10,
             _ if self.rules.level >= levels::QUOTAS => 9,
@@ -272,7 +273,7 @@ impl Catalog {
                 let base: Version9;
                 if version == 9 {
                     base = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                } else if version == 11 {
+                } else if version >= 11 {
                     (base, unconfirmed, evicted, early_deletions, feeds, standbys) =
                         codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else {

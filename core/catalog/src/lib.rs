@@ -36,6 +36,7 @@ mod posix_rules;
 mod principals;
 mod quotas;
 mod read;
+mod read_plan;
 mod reclaim;
 mod record;
 mod servers;
@@ -60,7 +61,7 @@ pub use garbage::EarlyDeletions;
 pub use masters::MasterEntry;
 pub use names::permission::{ROOT_USER, as_root};
 pub use principals::{Account, JoinArgs, MAX_INVITATIONS, MAX_PRINCIPALS, MAX_VALID_MS};
-pub use read::ReadRange;
+pub use read_plan::ReadRange;
 pub use servers::ServerLocation;
 pub use snapshots::{Diff, Finder, GcPass, GcResults, Holders, Restorable, RestorableScan, Uses};
 

@@ -1,11 +1,10 @@
-//! Read-only queries of the catalog: file status, listings, read plans, the trash and the chunk table.
+//! Read-only queries of the catalog: file status, listings, the trash and the chunk table.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::files::chunks::{Chunk, OpenChunk, Owner};
-use super::files::file::{Extent, File};
 use super::names::namespace::{NOWHERE, ROOT};
 use super::names::node::{Kind, Node};
 use super::names::path::Path;
@@ -16,23 +15,14 @@ use super::{Catalog, ShardRole};
 use cairn_core_types::access::Tokens;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId, TrashId};
-use cairn_core_types::message::{ExtentPlan, FilePlan, FileStatus, Grant, Identity, SealedChunk, TrashEntry};
-use cairn_core_types::path::MAX_LINKS;
+use cairn_core_types::message::{FileStatus, Grant, Identity, SealedChunk, TrashEntry};
 use cairn_core_types::time::UnixMs;
 
 /// The maximum number of entries in one page.
-const PAGE: u32 = 1_000;
+pub(super) const PAGE: u32 = 1_000;
 
 /// How long a file that a mount unlinked is retained, in case programs on other hosts have it open.
 pub(super) const REMOTE_OPEN_TTL_MS: u64 = 60_000;
-
-/// The bytes of a file that a read plan is to cover.
-#[derive(Clone, Copy, Debug)]
-pub struct ReadRange {
-    pub offset: u64,
-    pub length: u64,
-    pub max_extents: usize,
-}
 
 /// The entries of a directory that one page of its listing is to contain.
 #[derive(Clone, Copy)]
@@ -207,122 +197,6 @@ impl Catalog {
     /// Returns when the next trash entry expires.
     pub fn next_trash_expiry(&self) -> Option<UnixMs> {
         self.trash.by_expiry().next().map(|(expires, _)| self.trash.to_wall_time(expires))
-    }
-
-    /// Returns up to `max` extents that cover a byte range of a file. `replicas` are left empty for the
-    /// caller to fill in.
-    pub fn plan(
-        &self,
-        identity: &Identity,
-        path: &str,
-        offset: u64,
-        length: u64,
-        max: usize,
-    ) -> Result<FilePlan, MasterError> {
-        let range = ReadRange { offset, length, max_extents: max };
-        let mut path = String::from(path);
-        for _ in 0..=MAX_LINKS {
-            let parsed = Path::parse(&path)?;
-            let located = self.locate(identity, &parsed)?;
-            let Some(next) = located.node.symlink_target(&path) else {
-                let file = located.node.regular_file(|| parsed.text().into())?;
-                located.namespace.require(identity, &located.node, READ, parsed.text())?;
-                return Ok(self.build_read_plan(&located, file, range));
-            };
-            path = next;
-        }
-        Err(MasterError::InvalidArgument(format!(
-            "{path}: too many links to follow; the symbolic links may form a loop"
-        )))
-    }
-
-    /// Like `plan`, for a file that is named by its content id. The file may have been moved since, or be in
-    /// the trash.
-    pub fn plan_by_content_id(
-        &self,
-        identity: &Identity,
-        id: FileId,
-        offset: u64,
-        length: u64,
-        max: usize,
-    ) -> Result<FilePlan, MasterError> {
-        let range = ReadRange { offset, length, max_extents: max };
-        let missing = || MasterError::NotFound(id.to_string());
-        if let Some(located) = self.snapshot_node(identity, id)? {
-            let file = located.node.regular_file(|| id.to_string())?;
-            located.namespace.require(identity, &located.node, READ, &id.to_string())?;
-            return Ok(self.build_read_plan(&located, file, range));
-        }
-        let id = self.namespace.file_of_content(id).ok_or_else(missing)?;
-        let node = self.namespace.node(id).ok_or_else(missing)?;
-        if self.check_ancestors(identity, id)? {
-            cairn_core_types::reached!("catalog.located_in_trash");
-        }
-        let located = Located { namespace: &self.namespace, id, node, snapshot: 0 };
-        let file = located.node.regular_file(|| self.visible_name_of(identity, id))?;
-        self.require_access_by_id(identity, id, &located.node, READ)?;
-        Ok(self.build_read_plan(&located, file, range))
-    }
-
-    /// Returns a plan that belongs to no file, with one extent for each of the `chunks` that is sealed.
-    pub fn plan_of_chunks(&self, chunks: &[ChunkId]) -> FilePlan {
-        let sealed = chunks.iter().take(PAGE as usize).filter_map(|chunk| self.sealed(*chunk));
-        let extents = sealed.map(|chunk| ExtentPlan {
-            index: 0,
-            file_offset: 0,
-            chunk_offset: 0,
-            length: chunk.length,
-            chunk,
-            replicas: Vec::new(),
-            group: None,
-            corrupt: 0,
-            is_hole: false,
-            decode: None,
-        });
-        FilePlan { file: FileId(0), length: 0, extents: extents.collect(), tail: None }
-    }
-
-    fn build_read_plan(&self, located: &Located<'_>, file: &File, range: ReadRange) -> FilePlan {
-        let Located { namespace, id, snapshot, .. } = *located;
-        let ReadRange { offset, length, max_extents } = range;
-        let end = offset.saturating_add(length).min(file.length);
-        let covering = namespace
-            .extents
-            .from(id, file, offset)
-            .take_while(|(_, start, _)| *start < end)
-            .take(max_extents);
-        let extents = covering.filter_map(|(index, file_offset, extent)| {
-            Some(ExtentPlan {
-                index,
-                file_offset,
-                chunk_offset: u64::from(extent.offset),
-                length: u64::from(extent.length),
-                chunk: self.covering_seal(&extent).or_else(|| self.provisional_seal(&extent))?,
-                replicas: Vec::new(),
-                group: None,
-                corrupt: 0,
-                is_hole: extent.is_hole,
-                decode: None,
-            })
-        });
-        let content_id = self.id_in_snapshot(snapshot, file.content.unwrap_or(id));
-        FilePlan { file: content_id, length: file.length, extents: extents.collect(), tail: None }
-    }
-
-    /// Returns an extent's chunk, if it is sealed and contains the whole extent.
-    fn covering_seal(&self, extent: &Extent) -> Option<SealedChunk> {
-        let end = u64::from(extent.offset) + u64::from(extent.length);
-        self.sealed(extent.chunk).filter(|chunk| chunk.length >= end)
-    }
-
-    /// Describes the chunk of an extent that no seal covers. There are two cases. A pack may still be
-    /// appending to the chunk, and then the extent's data is committed. Or the chunk was sealed too short,
-    /// because disks were lost or an older backup was accepted, and then the reader finds that no replica has
-    /// the data.
-    fn provisional_seal(&self, extent: &Extent) -> Option<SealedChunk> {
-        let version = self.chunk(extent.chunk).filter(|chunk| chunk.is_partially_referenced)?.version;
-        let length = u64::from(extent.offset) + u64::from(extent.length);
-        Some(SealedChunk { chunk: extent.chunk, version, length, crc: 0 })
     }
 
     /// Returns the status of a file by its id, or by its content id.

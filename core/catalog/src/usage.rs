@@ -127,7 +127,17 @@ impl Catalog {
 
     /// Returns all entries of a directory, with their logged lengths. A hard link appears as its file.
     pub fn children(&self, directory: FileId) -> Vec<FileStatus> {
-        self.namespace.page(directory, None, usize::MAX).0
+        self.children_after(directory, None, usize::MAX).0
+    }
+
+    /// Returns one page of [`Catalog::children`], and whether there are more.
+    pub fn children_after(
+        &self,
+        directory: FileId,
+        after: Option<&str>,
+        limit: usize,
+    ) -> (Vec<FileStatus>, bool) {
+        self.namespace.page(directory, after, limit)
     }
 
     /// Returns the top nodes of the trash entries that can be restored.

@@ -7,6 +7,7 @@
 //! normal path with the normal checks.
 
 mod background;
+mod holes;
 mod moves;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -232,6 +233,9 @@ async fn defragment_range<C: Caller>(
     keep: bool,
 ) -> Result<Cleaned, ClientError> {
     let mut extents = locate_range(caller, range).await?.extents;
+    if let [extent] = &extents[..] {
+        return holes::merge(caller, range, extent).await.map(|()| Cleaned::default());
+    }
     // Writes since the listing may have split extents, and those at either end may have become large ones.
     extents.truncate(PAGE_EXTENTS as usize);
     if extents.len() < 2 || extents.iter().map(|extent| extent.length).sum::<u64>() > MAX_BATCH_BYTES {

@@ -14,6 +14,7 @@ pub mod compaction;
 pub mod delegation;
 mod delegation_routing;
 mod edits;
+pub mod extents;
 mod follower;
 mod join;
 mod machine;

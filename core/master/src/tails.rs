@@ -402,7 +402,8 @@ pub(super) fn tails_in(cx: &Context, body: &MasterRequest, reply: &MasterReply) 
 /// Returns whether `body` requests bytes of an already opened file that lie before its tail.
 fn is_sealed_at(cx: &Context, body: &MasterRequest, file: FileId) -> bool {
     let start = cx.catalog.tail(file).map(|(.., start)| start);
-    matches!(body, MasterRequest::LocateFile { offset, .. } if start.is_some_and(|start| *offset < start))
+    matches!(body, MasterRequest::LocateFile { offset, .. } | MasterRequest::ListExtents { offset, .. }
+        if start.is_some_and(|start| *offset < start))
 }
 
 /// Returns the part of a reply that holds although the length of a tail is unknown, if there is one.

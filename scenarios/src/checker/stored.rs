@@ -32,12 +32,11 @@ pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileSt
                 pending.push(path);
                 continue;
             }
-            // `plan` follows a symbolic link, which would count its target's extents twice.
             if status.kind != FileKind::Regular {
                 continue;
             }
-            let plan = catalog.plan(&root, &path, 0, u64::MAX, usize::MAX);
-            files.push((path, status, plan.map_or(Vec::new(), |plan| plan.extents)));
+            let extents = catalog.referenced_ranges(status.id);
+            files.push((path, status, extents));
         }
     }
     files

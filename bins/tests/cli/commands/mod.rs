@@ -7,6 +7,7 @@ mod edits;
 mod encodings;
 mod errors;
 mod files;
+mod holes;
 mod interrupted;
 mod links;
 mod logs;

@@ -13,6 +13,7 @@ use crate::files::chunks::OpenChunk;
 use crate::files::concat::Concat;
 use crate::files::deletes::DeleteFiles;
 use crate::files::edits::EditFiles;
+use crate::files::holes::MergeHoles;
 use crate::files::publish::Publish;
 use crate::files::stripes::Stripe;
 use crate::files::tails;
@@ -82,6 +83,7 @@ pub(crate) enum Plan<'a> {
     EndPack(FileId),
     RevokeDelegations(FileId),
     Edit(EditFiles<'a>),
+    MergeHoles(MergeHoles),
     MakeNode(MakeNode<'a>),
     Unlink(changes::Discard<'a>),
     Move(changes::Rename<'a>),

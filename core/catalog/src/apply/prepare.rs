@@ -10,6 +10,8 @@ use crate::delegations::Steps;
 use crate::files::ages::ColdAge;
 use crate::files::chunks::OpenChunk;
 use crate::files::deletes::DeleteFiles;
+use crate::files::file::Extent;
+use crate::files::holes::MergeHoles;
 use crate::files::overwrite::Destination;
 use crate::files::publish::PublishArgs;
 use crate::files::tails;
@@ -179,6 +181,10 @@ impl Catalog {
             Change::BeginPack { identity, options } => self.prepare_begin_pack(identity, *options),
             Change::EndPack { identity, pack } => self.prepare_end_pack(identity, *pack),
             Change::RevokeDelegations { holder } => Ok(Plan::RevokeDelegations(*holder)),
+            &Change::MergeHoles { ref identity, file, offset, chunk, at, length } => {
+                let zeros = Extent::new(chunk, at, length);
+                self.prepare_merge_holes(identity, MergeHoles { file, offset, zeros })
+            }
             Change::Edit { identity, pack, edits, undelete_ms } => {
                 self.prepare_edit(identity, *pack, edits, *undelete_ms)
             }

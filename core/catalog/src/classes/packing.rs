@@ -123,7 +123,7 @@ impl Catalog {
         let (node, mut bytes) = (self.namespace.node(id), BTreeMap::new());
         if let Some(file) = node.as_ref().and_then(Node::file) {
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
-                *bytes.entry(extent.chunk).or_default() += u64::from(extent.length);
+                *bytes.entry(extent.chunk).or_default() += extent.span;
             }
         }
         bytes

@@ -1035,4 +1035,13 @@ changes! {
         }.map(Limit::Text),
         touches: [Touch::TreeAt(path)],
     }
+    /// See [`cairn_core_types::message::MasterRequest::MergeHoles`].
+    112 = MergeHoles {
+        identity: Identity,
+        file: FileId,
+        offset: u64,
+        chunk: ChunkId,
+        at: u32,
+        length: u32,
+    } => { level: WHOLE_HOLES, user: Some(identity), paths: ["", ""], limits: [], touches: [] }
 }

@@ -4,9 +4,8 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use super::chunks::Owner;
 use super::edits::EditFiles;
-use super::file::{Extent, File, Replacement};
+use super::file::{Extent, File, Merging, Replacement};
 use crate::names::node::Node;
 use crate::names::permission;
 use crate::{Catalog, Event};
@@ -34,7 +33,6 @@ impl Catalog {
         self.check_ancestors(plan.identity, *id).map_err(|_| changed())?;
         let node = self.namespace.node(*id).filter(|_| !self.packs.contains(id)).ok_or_else(changed)?;
         let file = node.file().ok_or_else(changed)?.clone();
-        let old = Extent::new(*chunk, *from, piece.length);
         let to = offset.checked_add(piece.length.into()).ok_or_else(changed)?;
         let (_, start, current) =
             self.namespace.extents.from(*id, &file, *offset).next().ok_or_else(changed)?;
@@ -45,20 +43,29 @@ impl Catalog {
             return Err(changed());
         }
         self.check_moved_piece(plan, &file, piece)?;
-        let new = Extent { is_hole: current.is_hole, ..self.extent_of(plan.pack, piece)? };
+        let copy = self.extent_of(plan.pack, piece)?;
+        let merging = self.merging();
+        let (range, old, new) = match current.is_hole && merging == Merging::Holes {
+            // A copy of any of its zeros serves the whole hole.
+            true => (start..start + current.span, current.as_data(), copy.as_hole(current.span)),
+            false => (
+                *offset..to,
+                Extent::new(*chunk, *from, piece.length),
+                Extent { is_hole: current.is_hole, ..copy },
+            ),
+        };
         let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
-        let merges = self.has_level(levels::EXTENT_MERGING);
-        let change_time = if merges { node.changed } else { None };
+        let change_time = if merging == Merging::Never { None } else { node.changed };
+        let mut changes = Default::default();
         self.namespace.change(*id, node, at, |extents, file| {
-            extents.replace(*id, file, Replacement { range: *offset..to, extents: &[new], merges });
+            changes = extents.replace(*id, file, Replacement { range, extents: &[new], merging });
         });
         if change_time.is_some() {
             let mut node = self.namespace.existing_node(*id);
             node.changed = change_time;
             self.namespace.put(*id, &node);
         }
-        self.chunks.make_partially_referenced(old.chunk);
-        self.chunks.share(new.chunk, *id, new.length);
+        self.count_replacement(*id, &[new], &changes);
         self.raise_targets(*id, &[new], events);
         // No class applies to a deleted file, but it must keep its redundancy while it can be restored.
         if self.rules.level >= levels::CLASS_INHERITANCE
@@ -68,10 +75,12 @@ impl Catalog {
         {
             events.push(Event::TargetsChanged(Vec::from([new.chunk])));
         }
-        match keep {
-            true => moved.push(old),
-            false => self.release(Vec::from([(old.chunk, Owner::File(*id), old.length)]), false, events),
+        if *keep {
+            // The retained extent takes over the file's reference, which is the first that was removed.
+            changes.removed.remove(0);
+            moved.push(old);
         }
+        self.release_replaced(*id, changes, events);
         Ok(Edited::Done { offset: *offset, length, content })
     }
 

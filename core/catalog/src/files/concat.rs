@@ -5,7 +5,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::file::{Contents, File};
+use super::file::File;
+use super::holes::check_file_length;
 use super::overwrite::{Destination, NewFile};
 use crate::apply::Plan;
 use crate::changes::Discard;
@@ -17,11 +18,12 @@ use crate::snapshots::lookup::Located;
 use crate::{Catalog, Event};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply, StorageOptions};
 use cairn_core_types::time::UnixMs;
 
 /// The maximum number of extents in such a file, since one command references them all: 12.8 TB in chunks of
-/// 64 MiB.
+/// 64 MiB. From [`levels::WHOLE_HOLES`], a copy of one file is exempt: it costs no more than restoring that file.
 const MAX_EXTENTS: usize = 200_000;
 
 /// A file to create from other files.
@@ -71,7 +73,11 @@ impl Catalog {
         }
         let options =
             options.ok_or_else(|| MasterError::InvalidArgument("no source file was given".into()))?;
-        if extents > MAX_EXTENTS {
+        let has_whole_holes = self.has_level(levels::WHOLE_HOLES);
+        if has_whole_holes && sources.len() > 1 {
+            check_file_length(length, || to.into())?;
+        }
+        if extents > MAX_EXTENTS && (sources.len() > 1 || !has_whole_holes) {
             return Err(MasterError::InvalidArgument(format!(
                 "{to} would have {extents} chunks; at most {MAX_EXTENTS} can be shared with other files"
             )));
@@ -97,25 +103,25 @@ impl Catalog {
         at: UnixMs,
         events: &mut Vec<Event>,
     ) -> MasterReply {
-        let (mut extents, mut new) = (Vec::new(), File::new(plan.options));
+        let mut sources = Vec::new();
+        let mut new = File::new(plan.options);
         for id in &plan.sources {
             let Some((namespace, id, _)) = self.namespace_of(*id) else { continue };
             let node = namespace.node(id);
             let Some(file) = node.as_ref().and_then(Node::file) else { continue };
-            extents.extend(namespace.extents.from(id, file, 0).map(|(_, _, extent)| extent));
+            // A clone of the table shares its pages.
+            sources.push((namespace.extents.clone(), id, file.clone()));
             let crc = if file.is_crc_unknown { None } else { Some(file.crc) };
             new.extend_crc(crc, file.length);
         }
         if let Some(replaced) = &plan.replaced {
             self.commit_discard(replaced, at);
         }
-        let shared = extents.clone();
-        let file =
-            NewFile { creator: plan.identity, mode: plan.mode, contents: Contents { file: new, extents } };
+        let extents = sources.iter().flat_map(|(extents, id, file)| extents.from(*id, file, 0));
+        let contents = self.copy_extents(new, extents.map(|(.., extent)| extent));
+        let file = NewFile { creator: plan.identity, mode: plan.mode, contents };
         let id = self.create_whole_file(&plan.to, file, at);
-        for extent in &shared {
-            self.chunks.share(extent.chunk, id, extent.length);
-        }
+        let shared = self.count_copy(id);
         if let Some(replaced) = &plan.replaced {
             self.inherit_class(replaced.node, id);
         }

@@ -7,8 +7,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use super::chunks::Owner;
-use super::file::{Contents, Extent, File, Replacement};
+use super::file::{Contents, Extent, File, Merging, ReferenceChanges, Replacement};
+use super::holes::check_file_length;
 use super::overwrite::NewFile;
 use super::packs::PACK_MODE;
 use crate::apply::Plan;
@@ -45,7 +45,8 @@ pub(crate) struct EditFiles<'a> {
     edits: &'a [Edit],
     undelete_ms: u64,
     pub(crate) links: LinkBudget,
-    /// The number of extents that the holes of this batch may still add, which limits the work of one record.
+    /// Below [`levels::WHOLE_HOLES`], the number of extents that the holes of this batch may still add. It limits the
+    /// work of one record.
     hole_budget: Cell<u64>,
 }
 
@@ -61,7 +62,8 @@ impl EditFiles<'_> {
         self.hole_budget.set(budget);
         let mut extents = alloc::vec![zeros; count as usize];
         if let Some(last) = extents.last_mut() {
-            last.length = (length - (count - 1) * u64::from(zeros.length)) as u32;
+            last.span = length - (count - 1) * zeros.span;
+            last.length = last.span as u32;
         }
         Ok(extents)
     }
@@ -240,7 +242,7 @@ impl Catalog {
         if !new.is_empty() {
             self.check_extent_limit(plan.identity, id, &file, new.len() as u64 + 1)?;
         }
-        let added: u64 = new.iter().map(|extent| u64::from(extent.length)).sum();
+        let added: u64 = new.iter().map(|extent| extent.span).sum();
         if to == length && from + added != length {
             self.admit_length(plan.identity, &plan.links, Resize { id, node: &node, length: from + added })?;
         }
@@ -252,30 +254,24 @@ impl Catalog {
             self.namespace.assign_content_id(id, &mut file);
             node.kind = Kind::File(file);
         }
-        let mut removed = Vec::new();
+        let mut changes = ReferenceChanges::default();
         let mut new_length = 0;
         let mut content = id;
-        let merges = self.has_level(levels::EXTENT_MERGING);
+        let merging = self.merging();
         self.namespace.change(id, node, self.namespace.clock.time(at), |extents, file| {
             let replaces_all = from == 0 && to == length;
             if replaces_all {
                 (file.crc, file.is_crc_unknown) = (0, false);
             }
             file.extend_crc(if replaces_all || from == length { crc } else { None }, added);
-            removed = extents.replace(id, file, Replacement { range: from..to, extents: &new, merges });
+            changes = extents.replace(id, file, Replacement { range: from..to, extents: &new, merging });
             new_length = file.length;
             content = file.content.unwrap_or(id);
         });
-        for extent in &removed {
-            self.chunks.make_partially_referenced(extent.chunk);
-        }
-        for extent in &new {
-            self.chunks.share(extent.chunk, id, extent.length);
-        }
+        self.count_replacement(id, &new, &changes);
         self.namespace.journal.note(id, NodeChange::Written);
         self.raise_targets(id, &new, events);
-        let removed = removed.into_iter().map(|extent| (extent.chunk, Owner::File(id), extent.length));
-        self.release(removed.collect(), false, events);
+        self.release_replaced(id, changes, events);
         Ok(Edited::Done { offset: from, length: new_length, content })
     }
 
@@ -287,11 +283,18 @@ impl Catalog {
         file: &File,
     ) -> Result<Splice, MasterError> {
         let length = file.length;
-        let hole = |piece: &Piece, size: u64| {
+        let hole = |piece: &Piece, start: u64, size: u64| {
             let zeros = Extent {
                 is_hole: self.rules.level >= levels::POSIX_FILES,
                 ..self.extent_of(plan.pack, piece)?
             };
+            if self.merging() == Merging::Holes {
+                let end = start.saturating_add(size);
+                if end > length {
+                    check_file_length(end, || self.visible_name_of(plan.identity, id))?;
+                }
+                return Ok(Vec::from_iter((size > 0).then(|| zeros.as_hole(size))));
+            }
             self.check_extent_limit(plan.identity, id, file, size.div_ceil(zeros.length.into()))?;
             plan.repeat_zeros(zeros, size)
         };
@@ -312,11 +315,11 @@ impl Catalog {
                 Splice { from: length, to: length, new, crc: Some(piece.crc) }
             }
             Edit::Fill { length: new_length, piece, .. } => {
-                let new = hole(piece, new_length.saturating_sub(length))?;
+                let new = hole(piece, length, new_length.saturating_sub(length))?;
                 Splice { from: length, to: length, new, crc: None }
             }
             Edit::Hole { offset, length: size, piece, .. } => {
-                let new = hole(piece, *size)?;
+                let new = hole(piece, *offset, *size)?;
                 Splice { from: *offset, to: offset.saturating_add(*size).min(length), new, crc: None }
             }
             Edit::Cut { length: new_length, .. } => {

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use super::holes;
 use crate::tree::Tree;
 use crate::tree::number::{self, put_each, put_key, take, take_key};
 use cairn_core_types::id::{ChunkId, FileId};
@@ -17,21 +18,34 @@ pub(crate) struct Extent {
     pub(crate) length: u32,
     /// The bytes are zeros that stand for a hole in a sparse file.
     pub(crate) is_hole: bool,
+    /// The number of bytes of the file that the extent covers. It exceeds `length` only in a hole, which then repeats
+    /// the range.
+    pub(crate) span: u64,
 }
 
 impl Extent {
     /// Returns an extent that holds data.
     pub(crate) fn new(chunk: ChunkId, offset: u32, length: u32) -> Extent {
-        Extent { chunk, offset, length, is_hole: false }
+        Extent { chunk, offset, length, is_hole: false, span: length.into() }
     }
 
-    /// Returns the same range of the chunk, without the hole flag.
+    /// Returns a hole of `span` bytes that repeats this range, which holds zeros.
+    pub(crate) fn as_hole(self, span: u64) -> Extent {
+        Extent { length: span.min(self.length.into()) as u32, is_hole: true, span, ..self }
+    }
+
+    /// Whether the extent is a hole that is longer than its range.
+    pub(crate) fn repeats(self) -> bool {
+        self.span > self.length.into()
+    }
+
+    /// Returns the same range of the chunk as data.
     pub(crate) fn as_data(self) -> Extent {
-        Extent { is_hole: false, ..self }
+        Extent::new(self.chunk, self.offset, self.length)
     }
 
     fn hole_bytes(self) -> u64 {
-        if self.is_hole { self.length.into() } else { 0 }
+        if self.is_hole { self.span } else { 0 }
     }
 }
 
@@ -45,8 +59,8 @@ pub(crate) struct File {
     /// node so that snapshots keep them.
     pub(crate) original: Option<[u8; 2]>,
     pub(crate) extents: u32,
-    /// The chunk and offset of a file with a single extent, which is the common case. Other files have one
-    /// row per extent in [`Extents`].
+    /// The chunk and offset of a file with a single extent, which is the common case. Other files, and one
+    /// whose extent repeats, have one row per extent in [`Extents`].
     pub(crate) inline: Option<(ChunkId, u32)>,
     /// The content id, if the file was overwritten. Otherwise the file's own id serves as its content id.
     pub(crate) content: Option<FileId>,
@@ -79,6 +93,7 @@ impl File {
             offset,
             length: self.length as u32,
             is_hole: self.holes > 0,
+            span: self.length,
         })
     }
 
@@ -100,8 +115,26 @@ pub(crate) struct Replacement<'a> {
     /// Starts within the file or at its end.
     pub(crate) range: Range<u64>,
     pub(crate) extents: &'a [Extent],
-    /// Whether adjacent extents that are contiguous in their chunk are merged.
-    pub(crate) merges: bool,
+    pub(crate) merging: Merging,
+}
+
+/// Which adjacent extents become one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Merging {
+    Never,
+    /// Those that are contiguous in their chunk.
+    Contiguous,
+    /// Also any holes.
+    Holes,
+}
+
+/// The references to chunks that a [`Replacement`] changes, apart from those of its new extents.
+#[derive(Debug, Default)]
+pub(crate) struct ReferenceChanges {
+    /// Holes that were split or merged. They must be counted before the others are released.
+    pub(crate) added: Vec<Extent>,
+    /// Their chunks become partially referenced.
+    pub(crate) removed: Vec<Extent>,
 }
 
 /// The extents of files that have more than one, keyed by file and offset.
@@ -121,17 +154,13 @@ pub(crate) fn key(file: FileId, offset: u64) -> Vec<u8> {
 fn read(mut key: &[u8], mut row: &[u8]) -> Option<(FileId, u64, u32, Extent)> {
     let (file, start) = (FileId(take_key(&mut key)?), take_key(&mut key)?);
     let (index, chunk) = (take(&mut row)? as u32, ChunkId(take(&mut row)?));
-    Some((
-        file,
-        start,
-        index,
-        Extent {
-            chunk,
-            offset: take(&mut row)? as u32,
-            length: take(&mut row)? as u32,
-            is_hole: !row.is_empty(),
-        },
-    ))
+    let range = Extent::new(chunk, take(&mut row)? as u32, take(&mut row)? as u32);
+    let extent = match row.split_first() {
+        None => range,
+        Some((_, [])) => range.as_hole(range.span),
+        Some((_, mut span)) => range.as_hole(take(&mut span)?),
+    };
+    Some((file, start, index, extent))
 }
 
 /// Decodes a row of [`Extents`] into file, file offset and extent.
@@ -142,13 +171,15 @@ pub(crate) fn extent_of_row(key: &[u8], row: &[u8]) -> Option<(FileId, u64, Exte
 /// Returns a row of [`Extents`] with `old` replaced by `new`, or `None` if it does not hold `old`.
 pub(crate) fn row_after_move(key: &[u8], row: &[u8], old: Extent, new: Extent) -> Option<Vec<u8>> {
     let (_, _, index, extent) = read(key, row)?;
-    (extent.as_data() == old).then(|| write(index, Extent { is_hole: extent.is_hole, ..new }))
+    (extent.as_data() == old).then(|| write(index, Extent { chunk: new.chunk, offset: new.offset, ..extent }))
 }
 
-fn write(index: u32, Extent { chunk, offset, length, is_hole }: Extent) -> Vec<u8> {
+fn write(index: u32, extent: Extent) -> Vec<u8> {
+    let Extent { chunk, offset, length, is_hole, span } = extent;
     let mut row = Vec::with_capacity(24);
     put_each(&mut row, [index.into(), chunk.0, offset.into(), length.into()]);
     row.extend(is_hole.then_some(1));
+    put_each(&mut row, extent.repeats().then_some(span));
     row
 }
 
@@ -185,8 +216,7 @@ impl Extents {
                 core::cmp::Ordering::Greater => return None,
             }
         };
-        core::iter::from_fn(next)
-            .skip_while(move |(_, start, extent)| start + u64::from(extent.length) <= offset)
+        core::iter::from_fn(next).skip_while(move |(_, start, extent)| start + extent.span <= offset)
     }
 
     /// Iterates over the rows of all files, starting at `file` and `offset`: `(file, file offset, extent)`.
@@ -202,13 +232,13 @@ impl Extents {
     /// Adds an extent at the end of a file.
     pub(crate) fn push(&mut self, id: FileId, file: &mut File, extent: Extent) {
         self.move_inline_to_row(id, file);
-        if file.extents == 0 && file.length == 0 {
+        if file.extents == 0 && file.length == 0 && !extent.repeats() {
             file.inline = Some((extent.chunk, extent.offset));
         } else {
             self.insert(id, file.length, file.extents, extent);
         }
         file.extents += 1;
-        file.length += u64::from(extent.length);
+        file.length += extent.span;
         file.holes += extent.hole_bytes();
     }
 
@@ -220,27 +250,32 @@ impl Extents {
         }
     }
 
-    /// Returns the removed ranges, whose chunks become partially referenced.
     pub(crate) fn replace(
         &mut self,
         id: FileId,
         file: &mut File,
         replacement: Replacement<'_>,
-    ) -> Vec<Extent> {
-        let Replacement { range: Range { start: from, end: to }, extents: new, merges } = replacement;
+    ) -> ReferenceChanges {
+        let Replacement { range: Range { start: from, end: to }, extents: new, merging } = replacement;
         self.move_inline_to_row(id, file);
         let mut covered = Vec::new();
         if from < to && file.extents > 0 {
             let rows = self.rows_from(id, from).take_while(|(_, start, _)| *start < to);
             covered.extend(rows.map(|(_, start, extent)| (start, extent)));
         }
-        let mut removed = Vec::with_capacity(covered.len());
+        let mut changes = ReferenceChanges { added: Vec::new(), removed: Vec::with_capacity(covered.len()) };
         for (start, extent) in covered {
-            let end = start + u64::from(extent.length);
-            let slice = |a: u64, b: u64| Extent {
-                offset: extent.offset + (a - start) as u32,
-                length: (b - a) as u32,
-                ..extent
+            let end = start + extent.span;
+            // Each remainder of such a hole repeats the same zeros, and so needs a reference of its own.
+            let is_whole_hole = extent.is_hole && merging == Merging::Holes;
+            let slice = |a: u64, b: u64| match is_whole_hole {
+                true => extent.as_hole(b - a),
+                false => Extent {
+                    offset: extent.offset + (a - start) as u32,
+                    length: (b - a) as u32,
+                    span: b - a,
+                    ..extent
+                },
             };
             self.rows.remove(&key(id, start));
             file.extents -= 1;
@@ -248,51 +283,68 @@ impl Extents {
                 if a < b {
                     self.insert(id, a, 0, slice(a, b));
                     file.extents += 1;
+                    changes.added.extend(is_whole_hole.then(|| slice(a, b)));
                 }
             }
-            removed.push(slice(start.max(from), end.min(to)));
+            let replaced = slice(start.max(from), end.min(to));
+            file.holes -= replaced.hole_bytes();
+            changes.removed.push(if is_whole_hole { extent } else { replaced });
         }
-        file.holes -= removed.iter().map(|extent| extent.hole_bytes()).sum::<u64>();
         let mut at = from;
         for extent in new {
             self.insert(id, at, 0, *extent);
             file.extents += 1;
             file.holes += extent.hole_bytes();
-            at += u64::from(extent.length);
+            at += extent.span;
         }
         file.length = if to >= file.length { at } else { file.length };
-        if merges {
-            self.merge_contiguous(id, file, from, at);
+        if merging != Merging::Never {
+            file.extents -= self.merge(id, from..at, merging, &mut changes);
         }
         self.inline_single_extent(id, file);
-        removed
+        changes
     }
 
-    /// Merges contiguous extents, from the one that ends at `from` to the one that starts at `to`.
-    fn merge_contiguous(&mut self, id: FileId, file: &mut File, from: u64, to: u64) {
+    /// Merges the extents of a range with each other and with their two neighbours. Returns how many fewer there are.
+    fn merge(
+        &mut self,
+        id: FileId,
+        range: Range<u64>,
+        merging: Merging,
+        changes: &mut ReferenceChanges,
+    ) -> u32 {
+        let Range { start: from, end: to } = range;
         let rows = self.rows_from(id, from.saturating_sub(1)).take_while(|(_, start, _)| *start <= to);
         let mut merged: Vec<(u64, Extent, u32)> = Vec::new();
         let mut removed = Vec::new();
         for (_, start, extent) in rows {
             match merged.last_mut() {
+                Some((_, last, count)) if merging == Merging::Holes && last.is_hole && extent.is_hole => {
+                    changes.removed.extend([*last, extent]);
+                    *last = holes::joined(*last, extent);
+                    changes.added.push(*last);
+                    *count += 1;
+                    removed.push(start);
+                }
                 Some((_, last, count))
                     if (last.chunk, last.is_hole) == (extent.chunk, extent.is_hole)
                         && last.offset + last.length == extent.offset =>
                 {
                     last.length += extent.length;
+                    last.span += extent.span;
                     *count += 1;
                     removed.push(start);
                 }
                 _ => merged.push((start, extent, 1)),
             }
         }
-        file.extents -= removed.len() as u32;
-        for start in removed {
-            self.rows.remove(&key(id, start));
+        for start in &removed {
+            self.rows.remove(&key(id, *start));
         }
         for (start, extent, _) in merged.into_iter().filter(|(.., count)| *count > 1) {
             self.insert(id, start, 0, extent);
         }
+        removed.len() as u32
     }
 
     /// Stores the extent inline again if the file has only one.
@@ -385,7 +437,8 @@ mod tests {
                 let new = if length > 0 { Vec::from([new]) } else { Vec::new() };
                 let to = if new.is_empty() { file.length } else { to.max(from) };
                 next += length;
-                let removed = extents.replace(id, &mut file, Replacement { range: from..to, extents: &new, merges });
+                let merging = if merges { Merging::Contiguous } else { Merging::Never };
+                let removed = extents.replace(id, &mut file, Replacement { range: from..to, extents: &new, merging }).removed;
                 let replaced: Vec<_> = model.splice(from as usize..to as usize, new.iter().flat_map(positions)).collect();
                 prop_assert_eq!(removed.iter().flat_map(positions).collect::<Vec<_>>(), replaced);
                 prop_assert_eq!(file.length, model.len() as u64);

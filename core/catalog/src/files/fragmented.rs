@@ -4,7 +4,8 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::file::Extent;
+use super::file::{Extent, Merging};
+use super::holes::{MERGE_BUDGET, may_be_one_hole};
 use crate::Catalog;
 use crate::command::MAX_EDITS;
 use crate::names::namespace::ROOT;
@@ -28,7 +29,7 @@ const MAX_SMALL_EXTENT_BYTES: u64 = 64 << 10;
 const MAX_TINY_EXTENT_BYTES: u64 = 8 << 10;
 /// The maximum number of runs returned, and of extents examined, per response. This takes a few milliseconds.
 const MAX_RUNS: usize = 4;
-const SCAN_BUDGET: usize = 20_000;
+const SCAN_BUDGET: usize = MERGE_BUDGET;
 
 /// A run of consecutive extents of one file.
 struct ExtentRun {
@@ -40,6 +41,8 @@ struct ExtentRun {
 impl Catalog {
     /// Returns the next runs to defragment, starting at `from`, and the position at which to continue. Files
     /// that were modified within `idle_ms` count as still in use. No extent can exceed `chunk_bytes`.
+    ///
+    /// A run of a single extent is the start of a hole that may consist of several.
     pub fn fragmented_runs(
         &self,
         from: Option<PartPlace>,
@@ -53,22 +56,33 @@ impl Catalog {
         }
         let from = from.unwrap_or(PartPlace { file: FileId(0), offset: 0 });
         let max_small_bytes = MAX_SMALL_EXTENT_BYTES.min(chunk_bytes / 8);
+        let has_whole_holes = self.merging() == Merging::Holes;
         let mut previous = None;
+        let mut is_in_split_hole = false;
         let mut run = ExtentRun { place: from, extents: Vec::new(), bytes: 0 };
         for (examined, (file, offset, extent)) in
             self.namespace.extents.all_from(from.file, from.offset).enumerate()
         {
             let (place, length) = (PartPlace { file, offset }, u64::from(extent.length));
+            let before = match previous.replace((place, extent)) {
+                None if has_whole_holes => self.extent_before(place),
+                before => before.filter(|(before, _)| before.file == file),
+            };
+            let split_hole = before.filter(|(_, before)| has_whole_holes && may_be_one_hole(*before, extent));
+            if let Some((start, zeros)) = split_hole.filter(|_| !is_in_split_hole) {
+                candidates.extend(self.split_hole_candidate(start, zeros));
+            }
+            is_in_split_hole = split_hole.is_some();
             // A hole repeats the same extent of zeros, and takes no space as long as it is not rewritten.
-            let is_repeated = previous.replace((file, extent)) == Some((file, extent));
+            let is_repeated = before.is_some_and(|(_, before)| before == extent);
             if is_repeated && run.extents.pop_if(|previous| *previous == extent).is_some() {
                 run.bytes -= length;
             }
-            let is_skipped = is_repeated || length > max_small_bytes * 4;
+            let is_skipped = is_repeated || has_whole_holes && extent.is_hole || length > max_small_bytes * 4;
             let is_full = run.extents.len() == MAX_EDITS || run.bytes + length > MAX_RUN_BYTES;
             if file != run.place.file || is_skipped || is_full || run.extents.is_empty() {
                 candidates.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
-                if candidates.len() == MAX_RUNS || examined >= SCAN_BUDGET {
+                if candidates.len() >= MAX_RUNS || examined >= SCAN_BUDGET {
                     return (candidates, Some(place));
                 }
                 run.extents.clear();
@@ -81,6 +95,29 @@ impl Catalog {
         }
         candidates.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
         (candidates, None)
+    }
+
+    fn extent_before(&self, PartPlace { file, offset }: PartPlace) -> Option<(PartPlace, Extent)> {
+        let node = self.namespace.node(file)?;
+        let (_, offset, extent) =
+            self.namespace.extents.from(file, node.file()?, offset.checked_sub(1)?).next()?;
+        Some((PartPlace { file, offset }, extent))
+    }
+
+    fn split_hole_candidate(&self, place: PartPlace, zeros: Extent) -> Option<LivePart> {
+        // A nameless file is a pack, or holds the old extents of moved data.
+        let node = self.namespace.node(place.file).filter(|node| !node.name.is_empty())?;
+        let file = node.file()?;
+        Some(LivePart {
+            place,
+            content: file.content.unwrap_or(place.file),
+            chunk: zeros.chunk,
+            at: zeros.offset,
+            length: zeros.length,
+            replication: file.options.replication,
+            pack_key: PackKey::default(),
+            is_continued: false,
+        })
     }
 
     fn defragmentation_candidate(

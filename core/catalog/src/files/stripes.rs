@@ -223,7 +223,7 @@ impl Catalog {
         let extents = self.namespace.extents.from(id, file, 0).map(|(.., extent)| extent);
         let encoded =
             extents.filter(|extent| self.chunk(extent.chunk).is_some_and(|chunk| chunk.is_encoded()));
-        (file.length, encoded.map(|extent| u64::from(extent.length)).sum())
+        (file.length, encoded.map(|extent| extent.span).sum())
     }
 
     /// Returns a sealed chunk that files or snapshots may refer to.

@@ -3,6 +3,8 @@
 
 use alloc::vec::Vec;
 
+use crate::files::file::{Extent, File};
+use crate::files::holes::with_holes_joined;
 use crate::names::namespace::Namespace;
 use crate::names::node::{Kind, Node};
 use crate::tree::number::{key, take_key};
@@ -102,21 +104,35 @@ impl<'a> ResolvedNode<'a> {
         self.compare(other, true)
     }
 
+    fn extents(&self, file: &File) -> impl Iterator<Item = Extent> + use<'a> {
+        self.namespace.extents.from(self.id, file, 0).map(|(.., extent)| extent)
+    }
+
+    /// Whether two files consist of the same extents, or did before the holes of one were merged.
+    fn has_extents_of(&self, file: &File, other: &ResolvedNode<'_>, other_file: &File) -> bool {
+        let without_zeros = |extent: Extent| (extent.span, (!extent.is_hole).then_some(extent));
+        let ours = self.extents(file);
+        let theirs = other.extents(other_file);
+        match self.extents(file).chain(other.extents(other_file)).any(Extent::repeats) {
+            true => {
+                with_holes_joined(ours).map(without_zeros).eq(with_holes_joined(theirs).map(without_zeros))
+            }
+            false => ours.eq(theirs),
+        }
+    }
+
     fn compare(&self, other: &ResolvedNode<'_>, trusts_checksums: bool) -> bool {
         let (a, b) = (&self.node, &other.node);
         let is_same = || match (&a.kind, &b.kind) {
             (Kind::Directory(_), Kind::Directory(_)) => true,
             _ if a.modified != b.modified => false,
             (Kind::File(x), Kind::File(y)) => {
-                let extents = |resolved: &ResolvedNode<'_>, file| -> Vec<_> {
-                    resolved.namespace.extents.from(resolved.id, file, 0).map(|(.., extent)| extent).collect()
-                };
                 // Compacted data has other extents but the same content id. A restored file has the same
                 // extents but another id.
                 x.length == y.length
                     && (x.content.unwrap_or(self.id) == y.content.unwrap_or(other.id)
                         || trusts_checksums && !x.is_crc_unknown && !y.is_crc_unknown && x.crc == y.crc
-                        || extents(self, x) == extents(other, y))
+                        || self.has_extents_of(x, other, y))
             }
             (x, y) => x == y,
         };

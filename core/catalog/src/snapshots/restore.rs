@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::compare::{ChangedNodeScan, ResolvedNode};
 use crate::apply::Plan;
 use crate::changes::{Discard, MAX_PATH_SCAN_NODES};
-use crate::files::file::{Contents, Extent, File};
+use crate::files::file::File;
 use crate::names::namespace::{Attributes, EntrySlot, NOWHERE, Namespace};
 use crate::names::node::{Directory, Kind, Node};
 use crate::names::permission::{self, EXECUTE};
@@ -372,13 +372,13 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> FileId {
         let Node { modified, owner, group, mode, acls, ref kind, .. } = old.node;
-        let (attributes, mut extents) = (Attributes { owner, group, mode, acls }, Vec::<Extent>::new());
+        let attributes = Attributes { owner, group, mode, acls };
         let id = match kind {
             Kind::File(file) => {
-                extents.extend(frozen.extents.from(old.id, file, 0).map(|(.., extent)| extent));
+                let extents = frozen.extents.from(old.id, file, 0).map(|(.., extent)| extent);
                 let File { crc, is_crc_unknown, original, options, .. } = *file;
                 let empty = File { crc, is_crc_unknown, original, ..File::new(options) };
-                let contents = Contents { file: empty, extents: extents.clone() };
+                let contents = self.copy_extents(empty, extents);
                 self.namespace.create_file(slot, attributes, contents, modified.to_ms())
             }
             kind => {
@@ -388,9 +388,7 @@ impl Catalog {
             }
         };
         self.namespace.put(id, &Node { modified, ..self.namespace.existing_node(id) });
-        for extent in &extents {
-            self.chunks.share(extent.chunk, id, extent.length);
-        }
+        let extents = self.count_copy(id);
         self.copy_metadata(old, id);
         // A class belongs to the location, not to the snapshot.
         if let Some(entry) = slot.existing {

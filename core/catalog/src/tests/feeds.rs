@@ -153,7 +153,7 @@ fn cursor_expires_rather_than_skip_an_event() {
     assert!(fast.is_expired(&fixture));
     let mut earlier = Consumer::start(&mut fixture, "/d", 100);
     fixture.ok(set_feed("/d", None));
-    assert_eq!(fixture.catalog.image_version(), 10);
+    assert!(fixture.catalog.list_feeds(&caller("root")).is_empty());
     fixture.ok(set_feed("/d", Some(100)));
     assert!(earlier.is_expired(&fixture));
 }

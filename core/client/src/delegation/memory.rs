@@ -113,6 +113,7 @@ pub(super) fn file_read_by(request: &ClientRequest) -> Option<FileId> {
             MasterRequest::StatFile { file }
             | MasterRequest::StatFileSystem { file }
             | MasterRequest::Xattrs { file }
+            | MasterRequest::ListExtents { file, .. }
             | MasterRequest::LocateFile { file, .. },
         ) => Some(*file),
         _ => None,

@@ -12,14 +12,14 @@ use crate::{Caller, ClientRequest, ClientResponse, FileEdit, concatenate};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{ChunkId, HandleId};
 use cairn_core_types::limits::SIMULATED;
-use cairn_core_types::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
+use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, StorageOptions};
 use cairn_core_types::reached;
 
 /// The most data in one read, write or call of edits.
 const PIECE_BYTES: u64 = 4 << 20;
 /// The most edits in one call.
 const MAX_EDITS: usize = 32;
-/// The longest hole in one edit, which keeps the master's record small.
+/// The longest hole in one edit, which bounds the work of a master that stores a hole as many extents.
 const MAX_HOLE_BYTES: u64 = 16 << 30;
 /// A file of at least this size gets chunks of its own, instead of a place in a pack.
 const MIN_UPLOAD_BYTES: u64 = if SIMULATED { 16 << 10 } else { 1 << 20 };
@@ -144,12 +144,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         let source = &self.mirror.source;
         let mut extents = Vec::new();
         while offset < file.length {
-            let request = MasterRequest::LocateFile { file: file.id, offset, length: file.length - offset };
-            let plan = match source.master(request).await? {
-                MasterReply::Located(plan) if !plan.extents.is_empty() => plan,
-                other => return Err(source.unexpected(&other)),
-            };
-            for extent in &plan.extents {
+            let page = source.extents(file.id, offset).await?;
+            for extent in page.iter().take_while(|extent| extent.file_offset < file.length) {
                 // Compaction may have merged extents since the previous page.
                 let end = extent.file_offset + extent.length;
                 if !(extent.file_offset..end).contains(&offset) {
@@ -171,7 +167,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         copy: &FileStatus,
         mut ranges: Vec<Range>,
     ) -> Result<u64> {
-        // Each hole that is sent separately takes thousands of extents, so one extension makes all those beyond the end.
+        // Each hole that is sent separately brings its own zeros, so one extension makes all those beyond the end.
         if ranges.iter().any(|range| range.is_hole && range.end > copy.length) {
             self.edit(copy, Vec::from([FileEdit::Grow { from: copy.length, length: source.length }])).await?;
             ranges

@@ -6,11 +6,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::{Endpoint, MirrorError, MirrorSnapshot, Result, Side};
-use crate::{Caller, ClientRequest, ClientResponse};
+use crate::{Caller, ClientRequest, ClientResponse, extents};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{ClusterId, FileId};
 use cairn_core_types::message::{
-    FileStatus, Identity, MasterReply, MasterRequest, StandbyAction, StandbyStatus, Usage, Xattr,
+    ExtentPlan, FileStatus, Identity, MasterReply, MasterRequest, StandbyAction, StandbyStatus, Usage, Xattr,
 };
 
 pub(super) struct Site<'a, C> {
@@ -49,6 +49,14 @@ impl<C: Caller> Site<'_, C> {
         match self.call(ClientRequest::Master(request)).await? {
             ClientResponse::Master(reply) => Ok(reply),
             other => Err(self.unexpected(&other)),
+        }
+    }
+
+    pub(super) async fn extents(&self, content: FileId, offset: u64) -> Result<Vec<ExtentPlan>> {
+        match extents::list(self.caller, content, offset).await {
+            Ok(plan) if plan.extents.is_empty() => Err(self.unexpected(&plan)),
+            Ok(plan) => Ok(plan.extents),
+            Err(error) => Err(MirrorError::Request { side: self.side, error }),
         }
     }
 

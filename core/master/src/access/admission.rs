@@ -52,6 +52,7 @@ fn is_compactor_request(body: &MasterRequest) -> bool {
         | ListScattered { .. }
         | NextCompaction { .. }
         | LocateChunks { .. }
+        | MergeHoles { .. }
         | StatFile { .. }
         | LocateFile { .. }
         | ReportBadReplica { .. } => true,

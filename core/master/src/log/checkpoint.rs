@@ -29,7 +29,7 @@ use cairn_core_types::{invariant_violated, reached};
 
 const MAGIC: &[u8; 8] = b"CAIRNCKP";
 /// The newest supported format version. New checkpoints use [`Catalog::image_version`].
-const VERSION: u32 = 11;
+const VERSION: u32 = 12;
 /// Magic, version, cluster id, last log index, checksum.
 pub(crate) const HEADER_BYTES: usize = 32;
 /// Temporary name of the checkpoint being written.

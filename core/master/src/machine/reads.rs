@@ -85,6 +85,11 @@ impl Master {
                 let plan = self.cx.catalog.plan_by_content_id(identity, file, offset, length, MAX_EXTENTS)?;
                 self.add_locations(identity, plan, offset).map(MasterReply::Located)
             }
+            MasterRequest::ListExtents { file, offset } => {
+                let plan = self.cx.catalog.list_extents(identity, file, offset, MAX_EXTENTS)?;
+                let plan = reads::add_replicas(self.locate_env(&plan), identity, plan, offset)?;
+                Ok(MasterReply::Located(reads::unsigned(&self.cx, plan)))
+            }
             MasterRequest::LocateChunks { mut chunks } => {
                 self.cx.catalog.require_root(identity)?;
 
@@ -214,14 +219,17 @@ impl Master {
         plan: FilePlan,
         offset: u64,
     ) -> Result<FilePlan, MasterError> {
-        self.leader.lookups.want(&self.cx, &self.cluster, &plan);
-        let env = LocateEnv {
+        reads::add_locations(self.locate_env(&plan), identity, plan, offset)
+    }
+
+    fn locate_env(&mut self, plan: &FilePlan) -> LocateEnv<'_> {
+        self.leader.lookups.want(&self.cx, &self.cluster, plan);
+        LocateEnv {
             cx: &self.cx,
             cluster: &mut self.cluster,
             stripes: &mut self.leader.stripes,
             tails: &self.leader.tails,
-        };
-        reads::add_locations(env, identity, plan, offset)
+        }
     }
 
     /// Serves a stale read, or fails if this master's metadata is older than `stale_ms`.
@@ -253,6 +261,10 @@ impl Master {
                 &self.raft,
                 self.cx.catalog.plan_by_content_id(identity, *file, *offset, *length, extents)?,
             )?,
+            MasterRequest::ListExtents { file, offset } => {
+                let plan = self.cx.catalog.list_extents(identity, *file, *offset, MAX_EXTENTS)?;
+                MasterReply::Located(reads::unsigned(&self.cx, plan))
+            }
             _ => self.read_catalog(identity, body.clone())?,
         };
         if tails_in(&self.cx, &body, &reply).is_empty() {

@@ -25,6 +25,32 @@ pub(super) struct LocateEnv<'a> {
 pub(super) fn add_locations(
     env: LocateEnv<'_>,
     identity: &Identity,
+    plan: FilePlan,
+    offset: u64,
+) -> Result<FilePlan, MasterError> {
+    let cx = env.cx;
+    let mut plan = add_replicas(env, identity, plan, offset)?;
+    cx.access.sign_plan(&mut plan, cx.catalog.has_range_tokens());
+    Ok(plan)
+}
+
+/// Prepares a list of extents for a caller that reads no data. It gets no tokens, because a hole's length is not that
+/// of its range in the chunk.
+pub(super) fn unsigned(cx: &Context, mut plan: FilePlan) -> FilePlan {
+    for extent in &mut plan.extents {
+        extent.decode = None;
+        // As in a signed plan, a checksum must not reveal anything about a neighbouring extent.
+        if cx.access.has_members() && (extent.is_hole || extent.length < extent.chunk.length) {
+            extent.chunk.crc = 0;
+        }
+    }
+    plan
+}
+
+/// Like [`add_locations`], without the tokens.
+pub(super) fn add_replicas(
+    env: LocateEnv<'_>,
+    identity: &Identity,
     mut plan: FilePlan,
     offset: u64,
 ) -> Result<FilePlan, MasterError> {
@@ -67,6 +93,5 @@ pub(super) fn add_locations(
         return Err(cx.awaiting_reports());
     }
     tails.fill_plan(cx, cluster, &mut plan, offset);
-    cx.access.sign_plan(&mut plan, cx.catalog.has_range_tokens());
     Ok(plan)
 }

@@ -173,6 +173,9 @@ pub(crate) fn to_change(
         MasterRequest::DeleteWithSnapshots { path, recursive, .. } => {
             Change::DeleteWithSnapshots { identity, path, recursive, undelete_ms }
         }
+        MasterRequest::MergeHoles { file, offset, chunk, at, length } => {
+            Change::MergeHoles { identity, file, offset, chunk, at, length }
+        }
         MasterRequest::Link { file, to } => Change::Link { identity, file, to },
         MasterRequest::SetLock { holder, file, lock } => Change::SetLock { identity, holder, file, lock },
         MasterRequest::SetFeed { path, settings } => Change::SetFeed { identity, path, settings },
@@ -184,6 +187,7 @@ pub(crate) fn to_change(
         | MasterRequest::Xattrs { .. }
         | MasterRequest::Locate { .. }
         | MasterRequest::LocateFile { .. }
+        | MasterRequest::ListExtents { .. }
         | MasterRequest::LocateSmallFiles { .. }
         | MasterRequest::CheckCreate { .. }
         | MasterRequest::TestLock { .. }

@@ -30,7 +30,7 @@ pub enum Reason {
     HasSnapshots,
     /// The file has the maximum number of hard links.
     TooManyLinks,
-    /// The file would have too many extents.
+    /// The file would have too many extents, or be too long.
     TooManyExtents,
     /// The trash has no such entry.
     NotInTrash,
@@ -55,7 +55,7 @@ pub enum Reason {
 }
 
 /// For each reason of an invalid argument: its released ending, and the ending that is displayed instead.
-const ENDINGS: [(Reason, &str, &str); 13] = [
+const ENDINGS: [(Reason, &str, &str); 14] = [
     (Reason::CursorExpired, RESCAN_ADVICE, RESCAN_ADVICE),
     (Reason::StandbyDiverged, REWIND_ADVICE, REWIND_ADVICE),
     (Reason::MirrorFenced, FENCED, FENCED),
@@ -88,6 +88,7 @@ const ENDINGS: [(Reason, &str, &str); 13] = [
         " are possible: store it anew, and change that",
         " are possible: rewrite the file",
     ),
+    (Reason::TooManyExtents, TOO_LONG, TOO_LONG),
     (
         Reason::ScratchDataLost,
         " was in memory alone (class `scratch`), and is gone: the machines that had it were restarted",
@@ -99,6 +100,7 @@ const RESCAN_ADVICE: &str = "; take a new cursor, and then scan the directory ag
 const REWIND_ADVICE: &str = "; `--rewind` keeps them in a snapshot, and continues";
 const FENCED: &str = ": another mirror has taken over the standby, or it was promoted or moved";
 const OUTCOME_UNKNOWN: &str = "the request is too old to tell whether it was executed";
+const TOO_LONG: &str = " would be longer than 1 PiB, which is the maximum";
 const IN_TRASH: &str = " in the trash";
 const LEADER: (&str, &str) = ("the master at ", " leads");
 /// How [`MasterError::NotEnoughServers`] is displayed when a client error quotes it as its cause.
@@ -109,6 +111,12 @@ impl MasterError {
     #[doc(hidden)]
     pub fn invalid(reason: Reason, detail: impl Display) -> MasterError {
         MasterError::InvalidArgument(format!("{detail}{}", ending(reason)))
+    }
+
+    /// Returns the error for a change that would make a file too long.
+    #[doc(hidden)]
+    pub fn too_long(path: impl Display) -> MasterError {
+        MasterError::InvalidArgument(format!("{path}{TOO_LONG}"))
     }
 
     /// Returns the error for a path that has no entry in the trash.

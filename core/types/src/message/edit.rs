@@ -77,13 +77,13 @@ pub enum Edit {
         /// The data in the pack.
         piece: Piece,
     },
-    /// Extends the file to at least `length` by repeating the piece.
+    /// Extends the file to at least `length` with a hole.
     Fill {
         /// The file to change.
         file: FileId,
         /// The minimum length in bytes.
         length: u64,
-        /// The data to repeat.
+        /// The zeros to repeat.
         piece: Piece,
     },
     /// Truncates the file to at most `length`.

@@ -1399,6 +1399,39 @@ requests! { $
         rules: Rules { pack: Some(*holder), ..READ },
         paths: [],
     }
+    /// Lists the next extents of a file as they are stored. Unlike in `LocateFile`, a hole is one extent, which can be
+    /// longer than its chunk, and the replicas have no tokens. → [`MasterReply::Located`]
+    ListExtents {
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id or its content id. The response has the
+        /// current content id.
+        file: FileId,
+        /// First byte of interest.
+        offset: u64,
+    } => {
+        rpc: ListExtents(ListExtentsRequest) -> LocateFileReply, locate_file_reply { Located },
+        line: ("ListExtents id={} at={offset}", file.0),
+        rules: Rules { stale: Stale::WithoutLeader, read_subject: Subject::File(*file), ..READ },
+        paths: [],
+    }
+    /// Merges the next holes of a file that an earlier release stored as many extents (root only). →
+    /// [`MasterReply::Done`]
+    MergeHoles {
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
+        file: FileId,
+        /// The file offset at which to start.
+        offset: u64,
+        /// A chunk in which the caller has verified a range of zeros. Extents within that range count as holes.
+        chunk: ChunkId,
+        /// The offset of the zeros in the chunk.
+        at: u32,
+        /// The number of zeros.
+        length: u32,
+    } => {
+        rpc: MergeHoles(MergeHolesRequest) -> EndPackReply, end_pack_reply { Done },
+        line: ("MergeHoles id={} at={offset} chunk={}", file.0, chunk.0),
+        rules: Rules { caller: AllowedCallers::Root, ..CHANGE },
+        paths: [],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

@@ -14,10 +14,13 @@ pub(super) fn is_valid_grant(grant: &Grant) -> bool {
         && (1..=replicas).contains(&usize::from(grant.quorum))
 }
 
-/// Checks that an extent's end does not overflow and lies within its chunk.
+/// Checks that an extent's end does not overflow and, unless it is a hole, lies within its chunk.
 pub(super) fn is_valid_extent(extent: &ExtentPlan) -> bool {
     extent.file_offset.checked_add(extent.length).is_some()
-        && extent.chunk_offset.checked_add(extent.length).is_some_and(|end| end <= extent.chunk.length)
+        && extent
+            .chunk_offset
+            .checked_add(extent.length)
+            .is_some_and(|end| extent.is_hole || end <= extent.chunk.length)
 }
 
 /// Checks that the shard index is within the stripe, and that either all shards or none are listed.

@@ -1,15 +1,14 @@
-//! Creates and finds the holes of a file. A hole is stored as one block of zeros that is referenced repeatedly.
-//! Below feature level 7 nothing marked such blocks. Unmarked extents that repeat are therefore read, and only
-//! verified zeros are reported as a hole.
+//! Creates and finds the holes of a file. Below feature level 7, a hole was a block of zeros that unmarked extents
+//! referred to repeatedly. Such extents are therefore read, and only verified zeros are reported as a hole.
 
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::PoisonError;
 
-use cairn_core_client::FileEdit;
+use cairn_core_client::{FileEdit, extents};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::ChunkId;
-use cairn_core_types::message::{ExtentPlan, MasterReply, MasterRequest};
+use cairn_core_types::message::ExtentPlan;
 
 use super::{File, MAX_RETRIES, PIECE_BYTES};
 use crate::{FileReader, Result};
@@ -64,7 +63,7 @@ impl File {
 
 impl FileReader {
     /// Returns the ranges that are holes, in order. They read as zeros, so a copy can skip them. Holes that were
-    /// made below feature level 7 are not included.
+    /// made below feature level 7 are included only after compaction.
     pub async fn holes(&self) -> Result<Vec<Range<u64>>> {
         let mut holes = Vec::<Range<u64>>::new();
         let mut at = 0;
@@ -89,11 +88,10 @@ impl FileReader {
 
     /// Returns one page of the extents from `offset` on.
     async fn extents_from(&self, offset: u64) -> Result<Vec<ExtentPlan>> {
-        let request = MasterRequest::LocateFile { file: self.id(), offset, length: self.len() - offset };
-        match self.cluster.master(request).await? {
-            MasterReply::Located(plan) => Ok(plan.extents),
-            other => unreachable!("unexpected response to LocateFile: {other:?}"),
-        }
+        let mut extents = extents::list(&self.cluster, self.id(), offset).await?.extents;
+        // The file may have grown since it was opened.
+        extents.retain(|extent| extent.file_offset < self.len());
+        Ok(extents)
     }
 }
 
@@ -120,7 +118,7 @@ impl File {
         while at < reader.len() {
             let extents = reader.extents_from(at).await?;
             let mut uses: HashMap<(ChunkId, u64), u32> = HashMap::new();
-            for (chunk, from, _) in extents.iter().map(chunk_range) {
+            for (chunk, from, _) in extents.iter().filter(|extent| !extent.is_hole).map(chunk_range) {
                 *uses.entry((chunk, from)).or_default() += 1;
             }
             let before = at;

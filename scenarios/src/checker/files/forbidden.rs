@@ -237,6 +237,7 @@ fn root_only_requests(cluster: &Cluster) -> Vec<MasterRequest> {
         },
         R::FinishRestore,
         R::FreeRetained,
+        R::MergeHoles { file: FileId(1), offset: 0, chunk: ChunkId(1), at: 0, length: 1 },
         R::SetFeed { path: DIRECTORY.into(), settings: None },
         R::Standby { path: DIRECTORY.into(), action: StandbyAction::Demote },
         R::ListStandbys,
@@ -330,6 +331,7 @@ fn ungranted_requests(
         }
         requests.extend([
             R::LocateFile { file: status.id, offset: 0, length: 1 },
+            R::ListExtents { file: status.node, offset: 0 },
             R::LocateSmallFiles { path: DIRECTORY.into(), after: None },
             R::Link { file, to: OUTSIDE.into() },
         ]);

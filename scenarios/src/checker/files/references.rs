@@ -1,6 +1,6 @@
 //! Checks that the catalog keeps every chunk that a file needs, in the live tree, the trash and the snapshots, and every
 //! file that is held open (invariant 89). A user would notice a missing chunk only by reading that file after its
-//! replicas are gone.
+//! replicas are gone. Also checks that each hole is one extent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -91,6 +91,18 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// A run goes from a level without marked holes straight to the latest, so it has no split ones.
+    fn check_holes(&self, content: FileId) -> Result<(), String> {
+        let listed = self.catalog.list_extents(&root(), content, 0, usize::MAX);
+        let extents = listed.map_or(Vec::new(), |plan| plan.extents);
+        match extents.windows(2).find(|pair| pair[0].is_hole && pair[1].is_hole) {
+            Some(pair) => {
+                Err(format!("the hole at {} of {content} consists of several extents", pair[0].file_offset))
+            }
+            None => Ok(()),
+        }
+    }
+
     fn check_file(&mut self, content: FileId, is_in_snapshot: bool) -> Result<(), String> {
         let catalog = self.catalog;
         // Symbolic links and special files have no plan.
@@ -102,6 +114,7 @@ impl Walk<'_> {
         if covered != plan.length {
             return Err(format!("{content} has {} bytes, but chunks for only {covered}", plan.length));
         }
+        self.check_holes(content)?;
         for extent in plan.extents.iter().filter(|extent| !extent.is_hole) {
             let chunk = extent.chunk.chunk;
             let end = extent.chunk_offset + extent.length;

@@ -433,6 +433,8 @@ fn differs_only_by_background_work(before: &FileStatus, after: &FileStatus) -> b
     after.replication = before.replication;
     after.pack_key = before.pack_key;
     after.extents = before.extents;
+    // Compaction recognizes the holes of earlier feature levels.
+    after.holes = after.holes.min(before.holes);
     if before.growing {
         // Until its tail is sealed, the file has no checksum, and its times are the primary's estimates.
         after.growing = true;

@@ -204,7 +204,7 @@ impl Generator<'_> {
         match self.rng.below(45) {
             39..44 => {
                 let at = self.rng.below(1 << 20) as u32;
-                let length = 1 + self.rng.below(6_000) as u32;
+                let length = self.hole_length();
                 EditStep::Hole { at, length, extends: self.rng.chance(1, 3) }
             }
             0..19 => {
@@ -213,12 +213,18 @@ impl Generator<'_> {
                 EditStep::Write { at, content: self.content(2_500) }
             }
             19..27 => EditStep::Append { content: self.content(2_500) },
-            27..32 => EditStep::Grow { by: 1 + self.rng.below(6_000) as u32 },
+            27..32 => EditStep::Grow { by: self.hole_length() },
             32..39 => {
                 EditStep::Cut { to: if self.rng.chance(1, 6) { 0 } else { self.rng.below(1 << 20) as u32 } }
             }
             _ => EditStep::Beyond { content: self.content(100) },
         }
+    }
+
+    /// Some holes repeat their zeros many times.
+    fn hole_length(&mut self) -> u32 {
+        let length = 1 + self.rng.below(6_000) as u32;
+        if length.is_multiple_of(5) { length * 13 } else { length }
     }
 
     fn store(&mut self) -> PosixOp {

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
 use cairn_common::output::{self, Output, status_json};
-use cairn_common::query::extents;
+use cairn_common::query::for_each_extent_page;
 use cairn_common::text::escaped;
 use cairn_core::id::{ChunkUuid, ClusterId};
 use cairn_core::message::{ExtentPlan, FileKind, FileStatus, Medium, ReplicaPlace};
@@ -19,25 +19,47 @@ use crate::names::class;
 use crate::operate::cold;
 use crate::tally::for_each_operand;
 
+const CHUNKS_START: &str = r#""chunks":["#;
+
 pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<()> {
     // Only the leader knows where chunks are.
     let is_stale = cluster.tuning().stale_ms > 0;
     let cluster_id = if is_stale { ClusterId(0) } else { ClusterSummary::of(cluster).await?.id };
     let print_status = async |path: &String| {
         let status = cluster.stat(path).await?;
-        let extents = if is_stale || status.directory || status.kind != FileKind::Regular {
-            Vec::new()
-        } else {
-            extents(cluster, path, status.length).await?
-        };
         // Masters of earlier releases do not support storage classes.
         let class = cluster.class_of(path).await.ok().filter(|class| !class.from.is_empty());
         let mut value = status_json(&status);
         value["class"] = class.as_ref().map(|class| class::class_json(path, class)).into();
-        value["chunks"] = extents.iter().map(|extent| extent_json(cluster_id, extent)).collect();
-        out.print_result(&stat_text(cluster_id, &status, class.as_ref(), &extents), &value)
+        value["chunks"] = json!([]);
+        let text = if out.json { value.to_string() } else { stat_text(&status, class.as_ref()) };
+        // A file can have millions of extents, so each page is printed as it arrives.
+        let list = text.find(CHUNKS_START).filter(|_| out.json);
+        let (head, tail) = text.split_at(list.map_or(text.len(), |start| start + CHUNKS_START.len()));
+        let mut head = Some(head);
+        let print_page = |extents: &[ExtentPlan]| {
+            let head = head.take();
+            let page = match out.json {
+                true => extents_json(cluster_id, extents, head.is_some()),
+                false => extents_text(cluster_id, extents, head.is_some()),
+            };
+            out.print_part(&format!("{}{page}", head.unwrap_or_default()))
+        };
+        if !is_stale && !status.directory && status.kind == FileKind::Regular {
+            let listed = for_each_extent_page(cluster, path, &status, print_page).await;
+            if listed.is_err() && head.is_none() {
+                out.print_part("\n")?;
+            }
+            listed?;
+        }
+        out.print_part(&format!("{}{tail}\n", head.unwrap_or_default()))
     };
     for_each_operand(out, &args.all, "shown", print_status).await
+}
+
+fn extents_json(cluster: ClusterId, extents: &[ExtentPlan], is_first_page: bool) -> String {
+    let items: Vec<String> = extents.iter().map(|extent| extent_json(cluster, extent).to_string()).collect();
+    format!("{}{}", if is_first_page { "" } else { "," }, items.join(","))
 }
 
 fn extent_json(cluster: ClusterId, extent: &ExtentPlan) -> Value {
@@ -52,19 +74,14 @@ fn extent_json(cluster: ClusterId, extent: &ExtentPlan) -> Value {
         })
         .collect();
     json!({
-        "index": extent.index, "file_offset": extent.file_offset, "length": extent.length,
+        "index": extent.index, "file_offset": extent.file_offset, "length": extent.length, "hole": extent.is_hole,
         "chunk": extent.chunk.chunk.0, "uuid": ChunkUuid::new(cluster, extent.chunk.chunk).to_string(),
         "version": extent.chunk.version.0, "crc32": format!("{:08x}", extent.chunk.crc),
         "replicas": replicas, "group": extent.group.as_deref().map(cold::stripe_json),
     })
 }
 
-fn stat_text(
-    cluster: ClusterId,
-    status: &FileStatus,
-    class: Option<&ClassStatus>,
-    extents: &[ExtentPlan],
-) -> String {
+fn stat_text(status: &FileStatus, class: Option<&ClassStatus>) -> String {
     let content = if status.directory {
         format!("{} entries", status.length)
     } else if status.kind == FileKind::Link {
@@ -103,33 +120,37 @@ fn stat_text(
     if let Some(class) = class {
         text.push_str(&format!("\n  class {}, set on {}", class::class_text(class), escaped(&class.from)));
     }
-    if !extents.is_empty() {
-        let rows = extents.iter().map(|extent| {
-            let location = |replica: &ReplicaPlace| match replica.medium {
-                Some(Medium::Ram) => format!("{} (memory)", replica.address),
-                _ => replica.address.to_string(),
-            };
-            let locations: Vec<String> = extent.replicas.iter().map(location).collect();
-            vec![
-                extent.index.to_string(),
-                extent.file_offset.to_string(),
-                extent.length.to_string(),
-                ChunkUuid::new(cluster, extent.chunk.chunk).to_string(),
-                extent.chunk.version.to_string(),
-                match &extent.group {
-                    _ if !locations.is_empty() => locations.join(" "),
-                    Some(group) if group.there >= group.code.data => "none; readable from its stripe".into(),
-                    _ => "NONE LIVE".into(),
-                },
-                extent.group.as_deref().map(cold::stripe_text).unwrap_or_default(),
-            ]
-        });
-        let stripe_header = if extents.iter().any(|extent| extent.group.is_some()) { "STRIPE" } else { "" };
-        let header = ["  #", "OFFSET", "LENGTH", "CHUNK", "VERSION", "REPLICAS", stripe_header];
-        text.push('\n');
-        text.push_str(&output::table(&header, rows.collect(), &[0, 1, 2]));
-    }
     text
+}
+
+fn extents_text(cluster: ClusterId, extents: &[ExtentPlan], is_first_page: bool) -> String {
+    let rows = extents.iter().map(|extent| {
+        let location = |replica: &ReplicaPlace| match replica.medium {
+            Some(Medium::Ram) => format!("{} (memory)", replica.address),
+            _ => replica.address.to_string(),
+        };
+        let locations: Vec<String> = extent.replicas.iter().map(location).collect();
+        vec![
+            extent.index.to_string(),
+            extent.file_offset.to_string(),
+            extent.length.to_string(),
+            ChunkUuid::new(cluster, extent.chunk.chunk).to_string(),
+            extent.chunk.version.to_string(),
+            match &extent.group {
+                _ if !locations.is_empty() => locations.join(" "),
+                Some(group) if group.there >= group.code.data => "none; readable from its stripe".into(),
+                _ => "NONE LIVE".into(),
+            },
+            extent.group.as_deref().map(cold::stripe_text).unwrap_or_default(),
+            if extent.is_hole { "hole" } else { "" }.to_owned(),
+        ]
+    });
+    let stripe_header = if extents.iter().any(|extent| extent.group.is_some()) { "STRIPE" } else { "" };
+    let header = ["  #", "OFFSET", "LENGTH", "CHUNK", "VERSION", "REPLICAS", stripe_header, ""];
+    let table = output::table(&header, rows.collect(), &[0, 1, 2]);
+    // Every page is laid out with the header, so that the columns stay in place.
+    let rows = table.split_once('\n').filter(|_| !is_first_page).map_or(&*table, |(_, rows)| rows);
+    format!("\n{rows}")
 }
 
 pub(crate) async fn checksum(cluster: &Cluster, out: Output, args: ChecksumArgs) -> Result<()> {

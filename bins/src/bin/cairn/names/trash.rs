@@ -37,7 +37,7 @@ async fn empty(cluster: &Cluster, out: Output, arguments: &[String]) -> Result<(
             if is_selected {
                 to_purge.push(entry.id);
                 count += 1;
-                bytes += entry.bytes;
+                bytes = entry.bytes.saturating_add(bytes);
             }
         }
         // The listing resumes after the last entry that it returned, even if that entry is purged.

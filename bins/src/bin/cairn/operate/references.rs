@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::output::{self, Output};
-use cairn_common::query::extents;
+use cairn_common::query::for_each_extent_page;
 use cairn_common::text::escaped;
 use runtime_real::client::{ChunkId, ChunkUser, ChunkUsers, Cluster, UserKind};
 use serde_json::json;
@@ -45,14 +45,15 @@ async fn resolve_chunks(cluster: &Cluster, argument: &str) -> Result<Vec<ChunkId
             .map_err(|_| usage(format!("{} is not a chunk ID such as chunk-7", escaped(argument))))?;
         return Ok(vec![ChunkId(number)]);
     }
-    let status = cluster.stat(argument).await?;
+    let status = cluster.stat_target(argument).await?;
     let mut seen = BTreeSet::new();
-    let file_extents = extents(cluster, argument, status.length).await?;
-    Ok(file_extents
-        .into_iter()
-        .map(|extent| extent.chunk.chunk)
-        .filter(|chunk| seen.insert(*chunk))
-        .collect())
+    let mut chunks = Vec::new();
+    for_each_extent_page(cluster, argument, &status, |extents| {
+        chunks.extend(extents.iter().map(|extent| extent.chunk.chunk).filter(|chunk| seen.insert(*chunk)));
+        Ok(())
+    })
+    .await?;
+    Ok(chunks)
 }
 
 fn describe_references(chunk: ChunkId, users: &ChunkUsers, in_bytes: bool) -> String {

@@ -112,8 +112,13 @@ impl Namespace {
         at: UnixMs,
     ) -> FileId {
         let Contents { mut file, extents } = contents;
-        extents.into_iter().for_each(|extent| self.extents.push(self.next, &mut file, extent));
+        self.prefill(&mut file, extents.into_iter());
         self.create(slot.clone(), attributes, Kind::File(file), at)
+    }
+
+    /// Adds extents to the file that is created next.
+    pub(crate) fn prefill(&mut self, file: &mut File, extents: impl Iterator<Item = Extent>) {
+        extents.for_each(|extent| self.extents.push(self.next, file, extent));
     }
 
     /// Attaches a detached node under a free name.
@@ -138,7 +143,8 @@ impl Namespace {
         self.update_ancestors(parent, parent_node, |name, directory| {
             directory.below.files += weight.files;
             directory.below.directories += weight.directories;
-            directory.below.bytes += weight.bytes;
+            // Holes count, so the total is not bounded by any disk.
+            directory.below.bytes = directory.below.bytes.wrapping_add(weight.bytes);
             directory.below.length = directory.below.length.wrapping_add(weight.length);
             directory.path_bytes = directory.path_bytes.max(path_bytes);
             path_bytes += name.len() as u32 + 1;
@@ -160,7 +166,7 @@ impl Namespace {
         self.update_ancestors(parent, parent_node, |_, directory| {
             directory.below.files -= weight.files;
             directory.below.directories -= weight.directories;
-            directory.below.bytes -= weight.bytes;
+            directory.below.bytes = directory.below.bytes.wrapping_sub(weight.bytes);
             directory.below.length = directory.below.length.wrapping_sub(weight.length);
         });
         self.detach_marks(id, parent);
@@ -214,7 +220,7 @@ impl Namespace {
         let growth = length.wrapping_sub(before.length);
         if let Some(parent_node) = self.node(node.parent) {
             self.update_ancestors(node.parent, parent_node, |_, directory| {
-                directory.below.bytes = directory.below.bytes - before.bytes + bytes;
+                directory.below.bytes = directory.below.bytes.wrapping_sub(before.bytes).wrapping_add(bytes);
                 directory.below.length = directory.below.length.wrapping_add(growth);
             });
         } else if growth != 0 {

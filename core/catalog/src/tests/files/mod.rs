@@ -5,6 +5,7 @@ mod copies;
 mod defragmentation;
 mod deletes;
 mod edits;
+mod holes;
 mod packs;
 mod publish;
 mod reads;

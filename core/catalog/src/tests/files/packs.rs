@@ -168,9 +168,10 @@ fn data_with_too_few_replicas_is_rejected_unless_the_class_scan_can_raise_it() {
 fn oversized_holes_are_rejected_before_their_extents_are_built() {
     for (level, length, reason) in [
         (levels::MOUNTS, 200_000, "200001 parts; at most 200000"),
-        (levels::LATEST, 200_001, "too much to fill"),
-        (levels::LATEST, 1_000_000, "too much to fill"),
-        (levels::LATEST, 1_000_001, "1000002 parts; at most 1000001"),
+        (levels::MIRRORING, 200_001, "too much to fill"),
+        (levels::MIRRORING, 1_000_000, "too much to fill"),
+        (levels::MIRRORING, 1_000_001, "1000002 parts; at most 1000001"),
+        (levels::LATEST, u64::MAX, "longer than 1 PiB"),
     ] {
         let mut fixture = Fixture::at_level(level);
         let file = fixture.empty_file("/f");
