@@ -1,20 +1,21 @@
 //! Offline tools for a master's directory: print and verify its checkpoint and log, and dispatch the other
 //! subcommands of `cairn-master`. Only `secure` modifies the directory.
 
+mod image;
+
 use std::fs::File;
 use std::io::{BufWriter, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
 use cairn_common::exit::usage;
-use cairn_common::text::escaped;
 use cairn_core::id::ClusterId;
 use cairn_core::log::{HEADER_BYTES, Scan};
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::checkpoint::{self, CheckpointReader};
 use cairn_core::master::command::{Change, Command};
 use cairn_core::master::{check_segment, identity, segment_index};
-use cairn_core::message::{CreationMode, FileStatus, Identity};
+use cairn_core::message::CreationMode;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -166,30 +167,7 @@ fn print_checkpoint(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
     };
     let loaded = File::open(&path).and_then(|mut file| load_checkpoint(&mut file, cluster, index));
     let catalog = loaded.with_context(|| path.display().to_string())?.map_err(damage_error)?;
-    let root = Identity { user: "root".into(), groups: Vec::new() };
-    let mut pending = vec![String::new()];
-    while let Some(directory) = pending.pop() {
-        let listed_path = if directory.is_empty() { "/" } else { &directory };
-        let mut after = None;
-        loop {
-            let (page, has_more) = catalog.list(&root, listed_path, after.as_deref(), 1_000)?;
-            for status in &page {
-                let path = format!("{directory}/{}", status.path);
-                if args.json {
-                    writeln!(out, "{}", entry_json(&catalog, &root, &path, status)?)?;
-                } else {
-                    writeln!(out, "{}", entry_text(&path, status))?;
-                }
-                if status.directory {
-                    pending.push(path);
-                }
-            }
-            after = page.last().map(|status| status.path.clone());
-            if !has_more {
-                break;
-            }
-        }
-    }
+    image::print_entries(out, &catalog, args.json)?;
     let counts = catalog.counts();
     print_notice(&format!(
         "{}: verified; {} files, {} directories and {} chunks of {cluster} after record {index}",
@@ -199,29 +177,6 @@ fn print_checkpoint(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
         counts.chunks
     ));
     Ok(())
-}
-
-fn entry_json(catalog: &Catalog, root: &Identity, path: &str, status: &FileStatus) -> Result<Value> {
-    let plan =
-        if status.directory { None } else { Some(catalog.plan(root, path, 0, u64::MAX, usize::MAX)?) };
-    let extent_json = |extent: &cairn_core::message::ExtentPlan| {
-        json!({
-            "chunk": extent.chunk.chunk.0, "offset": extent.chunk_offset, "length": extent.length,
-            "crc": extent.chunk.crc,
-        })
-    };
-    let extents = plan.map(|plan| plan.extents.iter().map(extent_json).collect::<Vec<_>>());
-    Ok(json!({
-        "path": path, "directory": status.directory, "length": status.length, "mode": status.mode,
-        "owner": status.owner, "group": status.group, "modified": status.modified.0,
-        "replication": status.replication, "extents": extents,
-    }))
-}
-
-fn entry_text(path: &str, status: &FileStatus) -> String {
-    let kind = if status.directory { 'd' } else { '-' };
-    let (owner, group) = (escaped(&status.owner), escaped(&status.group));
-    format!("{kind} {:04o} {owner}:{group} {:>12} {}", status.mode, status.length, escaped(path))
 }
 
 /// Converts a change to JSON. A creation mode that encodes a umask becomes the keys `mode` and `umask`.
