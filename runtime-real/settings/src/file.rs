@@ -28,7 +28,11 @@ pub(super) fn load<T: Settings>(file: &Path) -> Result<T, ConfigError> {
 pub(super) fn parse<T: Settings>(file: &Path, bytes: &[u8]) -> Result<T, ConfigError> {
     let parse_error = |what: String| ConfigError::Parse { file: file.to_owned(), what };
     let text = text::decode(bytes).map_err(|what| parse_error(format!("the file {what}")))?;
-    tree::parse(&text).and_then(|root| settings(&root)).map_err(|problem| parse_error(problem.to_string()))
+    let read = |text: &text::Text| tree::parse(text).and_then(|root| settings::<T>(&root));
+    read(&text).map_err(|error| {
+        let cause = super::invisible::blame(&text, &error, |text| read(text).err());
+        parse_error(cause.unwrap_or(error).to_string())
+    })
 }
 
 fn settings<T: Settings>(root: &Node) -> Result<T, LineError> {

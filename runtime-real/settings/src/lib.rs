@@ -6,6 +6,7 @@
 
 mod address;
 mod file;
+mod invisible;
 mod keys;
 mod reader;
 mod search;

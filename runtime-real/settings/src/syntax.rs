@@ -46,11 +46,6 @@ fn remedy_for_line(line: &str) -> Option<String> {
     if content.starts_with("```") {
         return Some("this is a Markdown code fence; remove the line".into());
     }
-    if content.contains('\u{a0}') {
-        return Some(
-            "the line has a no-break space, as copied from a web page; replace it with a space".into(),
-        );
-    }
     let item = content.strip_prefix("- ").unwrap_or(content);
     let (key, value) = match item.split_once(": ") {
         Some((key, value)) if is_key(key) => (Some(key), value.trim()),

@@ -295,6 +295,39 @@ fn refusals() {
 }
 
 #[test]
+fn an_invisible_character_is_reported_on_its_own_line() {
+    // Each `_` stands for the character, where it does harm in only one line.
+    for (template, line) in [
+        ("# a_comment\nrack:_r1\n\n\n# another\nlisten: 127.0.0.1:1\n", 2),
+        ("rack: 'r_1'\ntuning:\n  quarantine-ms: 1s\n\n__heartbeat-ms: 1s\n", 5),
+        ("rack: r1\n_\n\n\nlisten: 127.0.0.1:1\n", 2),
+        ("rack: r1\n_# a comment\n\n\nlisten: 127.0.0.1:1\n", 2),
+        ("masters:\n  - a:1\n  -_b:1\n\n  - c:1\n", 3),
+    ] {
+        for (character, name) in
+            [("\u{a0}", "no-break space"), ("\u{202f}", "U+202F"), ("\u{3000}", "U+3000")]
+        {
+            for end in ["\n", "\r\n", "\r"] {
+                let text = template.replace('_', character).replace("-ms", "_ms").replace('\n', end);
+                let message = read::<ChunkserverOptions>(&text).expect_err(&text);
+                assert!(
+                    message.contains(&format!("line {line}: ")) && message.contains(name),
+                    "{text:?}: {message}"
+                );
+            }
+        }
+    }
+    let message = |text| read::<ChunkserverOptions>(text).expect_err(text);
+    assert!(
+        message("rack: r1\n\u{200b}listen: a:1\n")
+            .contains("line 2: the line has the invisible character U+200B")
+    );
+    assert!(message("\nrack: r1\u{a0}# the first\n").contains("line 2: the line has a no-break space"));
+    assert!(message("rack: r\u{a0}1\nlisten: [\n").contains("line 2: "), "another mistake keeps its line");
+    assert_eq!(chunkserver("# a\u{a0}comment\nrack: r\u{a0}1\n").rack, "r\u{a0}1");
+}
+
+#[test]
 fn load_errors_name_the_file_and_the_cause() {
     let home = tempfile::tempdir().unwrap();
     let message = |file: &Path| MasterOptions::load(file).unwrap_err().to_string();

@@ -67,7 +67,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Text, &'static str> {
         return Err("is not a text file; settings are lines such as `log_filter: info`");
     }
     // Treat form feeds, which some editors leave between sections, as spaces.
-    Ok(Text { text: text.text.replace('\u{c}', " "), ..text })
+    let spaced = text.text.replace('\u{c}', " ");
+    // The parser also ends a line at a lone carriage return, and error messages must count lines as it does.
+    Ok(Text { text: spaced.replace("\r\n", "\n").replace('\r', "\n"), ..text })
 }
 
 #[cfg(test)]
@@ -84,7 +86,7 @@ mod tests {
     #[test]
     fn utf8_and_utf16_decode_to_the_same_text() {
         let text = "rack: Größe\r\n";
-        let expected = Ok(Text { text: text.into(), is_lossy: false });
+        let expected = Ok(Text { text: "rack: Größe\n".into(), is_lossy: false });
         assert_eq!(decode(text.as_bytes()), expected);
         assert_eq!(decode(format!("\u{feff}{text}").as_bytes()), expected);
         for unit in [u16::to_le_bytes, u16::to_be_bytes] {

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use granit_parser::{Event, Parser, ScalarStyle, Tag};
 
+use super::invisible::is_odd_space;
 use super::text::Text;
 
 /// Maximum nesting depth. A valid configuration has two levels.
@@ -133,6 +134,9 @@ impl Builder {
                 self.check(&text, line)?;
                 let is_tagged_as_text = has_string_tag(tag.as_deref(), line)?;
                 let plain = style == ScalarStyle::Plain && !is_tagged_as_text;
+                if plain && text.split(is_odd_space).skip(1).any(|rest| rest.starts_with('#')) {
+                    return Err(problem(line, "a comment needs an ordinary space before its `#`"));
+                }
                 let empty = plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let content = if empty { Content::Empty } else { Content::Text(text.into_owned()) };
                 self.value(Node::new(line, content)?, anchor)?;
