@@ -28,6 +28,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.ForgetServer", "a server must be offline for days; covered by `master::tests::service`"),
     ("record.Invite", ALREADY_JOINED),
     ("record.Join", ALREADY_JOINED),
+    ("record.MergeHoles", ONLY_OLD_HOLES),
     ("record.Revoke", ALREADY_JOINED),
     ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
     ("record.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
@@ -48,6 +49,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("request.Join", ALREADY_JOINED),
     ("request.ListClasses", "the storage class checker reads the catalog directly"),
     ("request.ListMembers", ALREADY_JOINED),
+    ("request.MergeHoles", ONLY_OLD_HOLES),
     (
         "request.RecoverLog",
         "few runs lose two replicas of one open chunk; covered by `directed::lost_quorum`",
@@ -57,6 +59,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("request.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
 ];
 const ONLY_ATOMIC_COPY: &str = "only `cairn cp --at-once` sends it; covered by `catalog::tests::snapshots::restores` and `cli::snapshots`";
+const ONLY_OLD_HOLES: &str = "few runs make a long hole before their upgrade; covered by `directed::holes`";
 const ALREADY_JOINED: &str = "simulated principals have already joined; covered by `cli::invitations`";
 
 static USE_COUNTS: Mutex<BTreeMap<(&str, &str), u64>> = Mutex::new(BTreeMap::new());

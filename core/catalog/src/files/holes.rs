@@ -100,7 +100,6 @@ impl Catalog {
     pub(crate) fn commit_merge_holes(&mut self, plan: MergeHoles, events: &mut Vec<Event>) {
         let id = plan.file;
         for (range, hole) in self.split_holes(&plan) {
-            cairn_core_types::reached!("catalog.holes_merged");
             let node = self.namespace.existing_node(id);
             let Node { modified, changed, .. } = node;
             let mut changes = Default::default();
