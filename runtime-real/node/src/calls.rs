@@ -1,9 +1,12 @@
 //! A client's calls to one master. They share a bidirectional gRPC stream, which needs no task or timer per call.
 //!
-//! Unary RPCs remain for large requests, for `Join`, and for masters that do not offer the stream to this client.
+//! Unary RPCs remain for large requests, for `Join`, for masters that do not offer the stream to this client,
+//! and for proxies that do not pass it.
 //! Every request gets one reply or error for all its attempts in flight, and the state machine decides about retries.
 
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -34,6 +37,11 @@ const MAX_STREAMED_BYTES: usize = 64 * 1024;
 const MAX_QUEUED: usize = 16_384;
 /// How long unary RPCs are used after the master has refused the stream. It may have been upgraded by then.
 const FALLBACK_PERIOD: Duration = Duration::from_secs(60);
+/// A stream that has not answered its probe after this long is held up, usually by a proxy that buffers bodies.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The first request on a stream. Every master rejects its empty method at once, however slow the real requests are.
+const PROBE: proto::StreamedRequest =
+    proto::StreamedRequest { request_id: u64::MAX, method: String::new(), request: Vec::new() };
 /// The timeout of a unary RPC. It exceeds `DEADLINE`, so that the server times out first and reports the reason.
 const CALL_TIMEOUT: Duration = DEADLINE.saturating_add(Duration::from_secs(3));
 /// Part of tonic's error for a plain HTTP response.
@@ -48,7 +56,7 @@ type Call = (&'static str, Bytes, ReplyDecoder);
 /// The calls to one master. After it is dropped, the requests that were sent still complete.
 pub(super) struct MasterCalls {
     master: Arc<Master>,
-    stream: Option<(mpsc::Sender<Bytes>, Arc<Mutex<StreamState>>)>,
+    stream: Option<(mpsc::Sender<Bytes>, SharedState)>,
 }
 
 /// The channel to a master, and the recipients of its replies.
@@ -63,9 +71,17 @@ enum StreamState {
     /// The stream is open or being opened, and has these unanswered requests.
     Open(BTreeMap<RequestId, Call>),
     Ended,
+    /// The stream has failed or stayed silent before its first reply.
     Refused {
         at: Instant,
     },
+}
+
+type SharedState = Arc<Mutex<StreamState>>;
+
+/// Returns whether a call failed below HTTP, so that any other call would have failed too.
+fn is_connection_failure(status: &Status) -> bool {
+    std::iter::successors(status.source(), |&error| error.source()).any(<dyn Error>::is::<std::io::Error>)
 }
 
 fn lock(state: &Mutex<StreamState>) -> MutexGuard<'_, StreamState> {
@@ -89,7 +105,7 @@ impl MasterCalls {
         self.master.silence.on_request(&self.master.address);
         match encode_call(request) {
             Ok(call) if call.1.len() > MAX_STREAMED_BYTES || !is_streamed(call.0) => {
-                self.master.send_unary(id, call);
+                self.master.send_unary(id, call, None);
             }
             Ok(call) => self.send_on_stream(id, call),
             Err(error) => self.master.deliver(id, Err(error)),
@@ -113,12 +129,13 @@ impl MasterCalls {
                     return drop(pending.insert(id, call));
                 }
                 StreamState::Refused { at } if at.elapsed() < FALLBACK_PERIOD => {
-                    return self.master.send_unary(id, call);
+                    return self.master.send_unary(id, call, Some(state.clone()));
                 }
                 StreamState::Refused { .. } | StreamState::Ended => {}
             }
         }
         let (queue, requests) = mpsc::channel(MAX_QUEUED);
+        let _ = queue.try_send(PROBE.encode_to_vec().into());
         let _ = queue.try_send(streamed);
         let state = Arc::new(Mutex::new(StreamState::Open(BTreeMap::from([(id, call)]))));
         tokio::spawn(self.master.clone().run_stream(requests, state.clone()));
@@ -143,14 +160,18 @@ impl Master {
         Ok(grpc)
     }
 
-    fn send_unary(self: &Arc<Self>, id: RequestId, (path, request, decode_reply): Call) {
+    /// Sends a unary RPC. `refused` is the stream that it replaces.
+    fn send_unary(self: &Arc<Self>, id: RequestId, call: Call, refused: Option<SharedState>) {
+        let (path, request, decode_reply) = call;
         let master = self.clone();
         tokio::spawn(async move {
             let call = async {
                 let path = PathAndQuery::from_static(path);
                 master.connect().await?.unary(Request::new(request), path, Encoded).await
             };
-            let result = match tokio::time::timeout(CALL_TIMEOUT, call).await {
+            let outcome = tokio::time::timeout(CALL_TIMEOUT, call).await;
+            let is_unreachable = matches!(&outcome, Ok(Err(status)) if status.code() == Code::Unavailable || is_connection_failure(status));
+            let result = match outcome {
                 Ok(Ok(reply)) => decode_reply(reply.into_inner()),
                 Ok(Err(status)) => Err(match to_master_error(&status) {
                     MasterError::Protocol(text) if text.contains(NO_GRPC) => {
@@ -162,41 +183,58 @@ impl Master {
                     Err(MasterError::Unavailable(format!("no response within {} s", CALL_TIMEOUT.as_secs())))
                 }
             };
+            if let (Some(state), true) = (refused, is_unreachable) {
+                // The master was the problem, not the stream.
+                *lock(&state) = StreamState::Ended;
+            }
             master.deliver(id, result);
         });
     }
 
     /// Runs a stream until it ends, and then fails or resends its unanswered requests.
-    async fn run_stream(self: Arc<Self>, requests: mpsc::Receiver<Bytes>, state: Arc<Mutex<StreamState>>) {
-        let opening = async {
-            let requests = Request::new(ReceiverStream::new(requests));
-            self.connect()
-                .await?
-                .streaming(requests, PathAndQuery::from_static(CALL_STREAM_PATH), Encoded)
-                .await
-        };
-        let error = match opening.await {
-            Ok(replies) => match self.receive(replies.into_inner(), &state).await {
+    async fn run_stream(self: Arc<Self>, requests: mpsc::Receiver<Bytes>, state: SharedState) {
+        let mut opening = pin!(self.open_stream(requests));
+        let error = match tokio::time::timeout(PROBE_TIMEOUT, &mut opening).await {
+            Ok(Ok(replies)) => match self.receive(replies, &state).await {
                 Ok(()) => MasterError::Unavailable("it ended the connection".into()),
-                // An HTTP status, such as a proxy's 404, is reported only when the body is read.
-                Err(status) if status.code() == Code::Unimplemented => to_master_error(&status),
-                // Any other failure of a stream says nothing about the validity of its requests.
+                // The failure of a stream says nothing about the validity of its requests.
                 Err(status) => match to_master_error(&status) {
                     MasterError::Protocol(text) => MasterError::Unavailable(text),
                     error => error,
                 },
             },
-            Err(status) => to_master_error(&status),
-        };
-        let is_refused = matches!(error, MasterError::Protocol(_));
-        let next = if is_refused { StreamState::Refused { at: Instant::now() } } else { StreamState::Ended };
-        let StreamState::Open(pending) = std::mem::replace(&mut *lock(&state), next) else { return };
-        for (id, call) in pending {
-            match is_refused {
-                true => self.send_unary(id, call),
-                false => self.deliver(id, Err(error.clone())),
+            Ok(Err(status)) if is_connection_failure(&status) => to_master_error(&status),
+            // A proxy's error page can appear as any status, because tonic decodes it as a message.
+            Ok(Err(_)) => return self.fall_back(&state),
+            Err(_) => {
+                self.fall_back(&state);
+                if let Ok(Ok(_)) = tokio::time::timeout(FALLBACK_PERIOD, opening).await {
+                    // The master was only slow.
+                    *lock(&state) = StreamState::Ended;
+                }
+                return;
             }
-        }
+        };
+        let StreamState::Open(pending) = std::mem::replace(&mut *lock(&state), StreamState::Ended) else {
+            return;
+        };
+        pending.into_keys().for_each(|id| self.deliver(id, Err(error.clone())));
+    }
+
+    /// Opens a stream, and waits for the reply to [`PROBE`].
+    async fn open_stream(&self, requests: mpsc::Receiver<Bytes>) -> Result<Streaming<Bytes>, Status> {
+        let requests = Request::new(ReceiverStream::new(requests));
+        let path = PathAndQuery::from_static(CALL_STREAM_PATH);
+        let mut replies = self.connect().await?.streaming(requests, path, Encoded).await?.into_inner();
+        replies.message().await?.ok_or_else(|| Status::unimplemented("the stream is empty"))?;
+        Ok(replies)
+    }
+
+    /// Sends the requests of a stream as unary RPCs, and later ones too.
+    fn fall_back(self: &Arc<Self>, state: &SharedState) {
+        let refused = StreamState::Refused { at: Instant::now() };
+        let StreamState::Open(pending) = std::mem::replace(&mut *lock(state), refused) else { return };
+        pending.into_iter().for_each(|(id, call)| self.send_unary(id, call, Some(state.clone())));
     }
 
     async fn receive(&self, mut replies: Streaming<Bytes>, state: &Mutex<StreamState>) -> Result<(), Status> {

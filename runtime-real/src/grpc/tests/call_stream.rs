@@ -84,13 +84,36 @@ async fn request_that_precedes_the_end_of_a_client_is_still_executed() {
 
 #[tokio::test]
 async fn master_without_the_stream_gets_unary_calls() {
+    assert_unary_calls_work(axum::Router::new()).await;
+}
+
+#[tokio::test]
+async fn proxy_that_does_not_pass_the_stream_gets_unary_calls() {
+    use axum::body::Body;
+    use axum::http::StatusCode;
+    use axum::routing::post;
+
+    let page = |status| post(async move || (status, "<html><body>This is a proxy</body></html>"));
+    let buffers_the_request = post(async |_: Bytes| ());
+    let buffers_the_response =
+        post(async || Body::from_stream(tokio_stream::pending::<std::io::Result<Bytes>>()));
+    let pages =
+        [StatusCode::NOT_FOUND, StatusCode::FORBIDDEN, StatusCode::BAD_GATEWAY, StatusCode::OK].map(page);
+    for route in pages.into_iter().chain([buffers_the_request, buffers_the_response]) {
+        assert_unary_calls_work(axum::Router::new().route(CALL_STREAM_PATH, route)).await;
+    }
+}
+
+/// Makes two calls to a server that has only unary RPCs and `other_routes`.
+async fn assert_unary_calls_work(other_routes: axum::Router) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::new(&listener.local_addr().unwrap().to_string());
     let (recorder, mut events) = Recorder::new();
     let inbox: Arc<dyn Inbox> = Arc::new(recorder.clone());
     let (calls, gate) = (Calls::new(inbox.clone()), SessionGate::new(inbox));
     let services = Services { calls, gate, stop: CancellationToken::new(), max_message_bytes: 1024 };
-    let server = tonic::transport::Server::builder().add_routes(services.add_to(<_>::default(), &SERVICES));
+    let routes = tonic::service::Routes::default().into_axum_router().merge(other_routes);
+    let server = tonic::transport::Server::builder().add_routes(services.add_to(routes.into(), &SERVICES));
     let server =
         tokio::spawn(server.serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener)));
     let (mut outgoing, mut responses) = client();
