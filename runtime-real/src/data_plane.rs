@@ -1,7 +1,9 @@
 //! Accepts a chunkserver's data-plane connections, and passes their messages to the state machine.
 
+mod idle;
+
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::id::Peer;
@@ -16,9 +18,13 @@ use cairn_node::mailbox::Mailbox;
 use cairn_node::outgoing::Inbox as _;
 use cairn_node::thread::MachineThread;
 
+use self::idle::{Activity, Connections};
 use crate::entrance::{self, PortAuth};
 
-/// Accepts connections until aborted. At most `max` are served at once; further ones wait.
+/// How often an idle connection is looked for while a new one waits.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Accepts connections until aborted. At most `max` are served at once; a further one replaces an idle one, or waits.
 pub(crate) async fn accept(
     listener: TcpListener,
     auth: Option<PortAuth>,
@@ -42,16 +48,21 @@ async fn serve(
     max: u32,
 ) {
     let slots = Arc::new(Semaphore::new(max.max(1) as usize));
-    let mut connections = tokio::task::JoinSet::new();
+    let mut connections = Connections::default();
     let limit_log = FailureThrottle::default();
     let protocol_error_log = Arc::new(FailureThrottle::default());
-    loop {
-        if slots.available_permits() == 0 && limit_log.should_log() {
-            tracing::warn!("{max} connections are open, the limit set by `connections`; new ones must wait");
-        }
-        let Ok(slot) = slots.clone().acquire_owned().await else { return };
-        while connections.try_join_next().is_some() {}
-        let Some(connection) = arrivals.served.recv().await else { return };
+    while let Some(connection) = arrivals.served.recv().await {
+        let slot = loop {
+            if slots.available_permits() == 0 && !connections.evict_idle() && limit_log.should_log() {
+                tracing::warn!(
+                    "{max} connections are in use, the limit set by `connections`; new ones must wait"
+                );
+            }
+            if let Ok(Ok(slot)) = tokio::time::timeout(EVICTION_INTERVAL, slots.clone().acquire_owned()).await
+            {
+                break slot;
+            }
+        };
         let (mailbox, budget, protocol_error_log) =
             (mailbox.clone(), budget.clone(), protocol_error_log.clone());
         let caller = connection.caller().clone();
@@ -61,27 +72,33 @@ async fn serve(
             Some(_) => (thread.runtime().clone(), budget.with_workers(Handle::current())),
             None => (Handle::current(), budget),
         };
-        let served = async move {
+        let served = |activity: Arc<Activity>| async move {
             let _thread_permit = thread_permit;
             // An authenticated peer holds no limiter slot, so it cannot be evicted.
             let evicted = unauthenticated_slot.as_ref().map(|slot| slot.evicted.clone()).unwrap_or_default();
             let budget =
                 if unauthenticated_slot.is_some() { budget.for_unauthenticated_peer() } else { budget };
             let (queue, receiver) = mpsc::unbounded_channel();
-            let peer = Peer::Conn(mailbox.new_conn(&caller, sink(queue)));
+            let mut send = sink(queue);
+            let outgoing = activity.clone();
+            let send = Box::new(move |message| {
+                outgoing.on_sent();
+                send(message);
+            });
+            let peer = Peer::Conn(mailbox.new_conn(&caller, send));
             let (inbox, sender) = (mailbox.clone(), peer.clone());
-            let has_sent_message = Arc::new(AtomicBool::new(false));
-            let has_sent = has_sent_message.clone();
+            let incoming = activity.clone();
             let deliver = Box::new(move |message| {
                 // After the first message, the state machine decides whether to keep the peer.
                 drop(unauthenticated_slot.take());
-                has_sent.store(true, Ordering::Relaxed);
+                incoming.on_received();
                 inbox.message(sender.clone(), message);
             });
             let served = connection::serve(stream, receiver, budget, deliver);
             let result = tokio::select! {
                 result = served => result,
                 () = evicted.cancelled() => Err(ConnectionError::Closed),
+                () = activity.evicted.cancelled() => Err(ConnectionError::Closed),
             };
             let from = caller.from.map_or_else(String::new, |from| from.to_string());
             match result {
@@ -91,9 +108,7 @@ async fn serve(
                     tracing::debug!("{peer} from {from} ended without a TLS shutdown");
                 }
                 // Rate-limit the warning: any peer can send garbage at will.
-                Err(error)
-                    if !has_sent_message.load(Ordering::Relaxed) && !protocol_error_log.should_log() =>
-                {
+                Err(error) if !activity.has_received() && !protocol_error_log.should_log() => {
                     tracing::debug!("{peer} from {from}: {error}");
                 }
                 Err(error) => tracing::warn!("{peer} from {from}: {error}"),
@@ -101,6 +116,6 @@ async fn serve(
             mailbox.lost(peer);
             drop(slot);
         };
-        connections.spawn_on(served, &runtime);
+        connections.spawn(&runtime, served);
     }
 }

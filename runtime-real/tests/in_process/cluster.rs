@@ -258,6 +258,22 @@ async fn http_any_interface_allows_only_the_http_port() {
     assert!(error.unwrap_err().to_string().starts_with("listen: "));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_connections_give_way_to_new_ones_at_the_limit() {
+    let mut fixture = Fixture::start(0).await;
+    let options = ChunkserverOptions { connections: 2, ..fixture.server_options(0) };
+    fixture.servers.push(ChunkserverDaemon::start(options).await.unwrap());
+    await_ready(&fixture.servers[0]).await;
+    let bytes = pattern(1_000);
+    let clients = [(); 3].map(|()| fixture.client());
+    store(clients[0].create("/f").replication(1), &bytes).await;
+    store(clients[1].create("/g").replication(1), &bytes).await;
+    // Each client keeps its connection. The first has lost it when its turn comes again.
+    for client in [&clients[2], &clients[0]] {
+        assert!(client.open("/g").await.unwrap().read_at(0, 1_000).await.unwrap() == bytes);
+    }
+}
+
 /// Simulates an unmount: moves the contents of `path` away and leaves an empty directory. Returns their new
 /// location.
 fn unmount(path: &Path) -> PathBuf {
