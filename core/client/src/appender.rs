@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::action::{Context, Origin};
 use super::retry::backoff_delay;
-use super::suspects::{Suspects, suspects_after_timeout};
+use super::suspects::Suspects;
 use super::{ClientResponse, ClientResult, concatenate};
 use cairn_core_types::config::{ClientConfig, ms};
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
@@ -389,7 +389,7 @@ impl Appender {
         {
             reached!("client.batch_timed_out");
             let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
-            self.suspects.add(cx, suspects_after_timeout(grant));
+            self.suspects.on_timeout(cx, grant);
             self.end_tail(cx, None, text);
         }
         self.pump(cx);

@@ -19,7 +19,7 @@ use self::buffer::SendBuffer;
 use self::chunk_stream::{ChunkStream, Phase};
 use super::action::{Context, Origin};
 use super::retry::backoff_delay;
-use super::suspects::{Suspects, suspects_after_timeout};
+use super::suspects::Suspects;
 use super::{ClientResponse, ClientResult};
 use cairn_core_types::config::{ClientConfig, ms};
 use cairn_core_types::error::{ChunkError, ClientError, MasterError};
@@ -321,11 +321,18 @@ impl Writer {
             return self.pump(cx);
         }
         reached!("client.append_failed");
-        let suspect = match error {
-            ChunkError::ReplicaLost { server, .. } => *server,
-            _ => server,
-        };
-        self.seal_early(cx, index, [suspect], error.to_string());
+        let stream = &self.streams[index];
+        match (error, &stream.grant) {
+            (ChunkError::ReplicaLost { server, .. }, Some(grant)) => {
+                self.suspects.on_replica_lost(cx, grant, *server);
+                if stream.expendable_replicas().any(|expendable| expendable == *server) {
+                    // The next chunk would get the same servers, and fail before it stores anything.
+                    return;
+                }
+            }
+            _ => self.suspects.add(cx, [server]),
+        }
+        self.seal_early(cx, index, error.to_string());
         self.pump(cx);
     }
 
@@ -343,7 +350,8 @@ impl Writer {
             } else if stream.phase == Phase::Writing && stream.is_primary(peer) {
                 reached!("client.primary_lost");
                 let primary = stream.grant.as_ref().and_then(|grant| Some(grant.members.first()?.server));
-                self.seal_early(cx, index, primary, format!("connection to {peer} was lost"));
+                self.suspects.add(cx, primary);
+                self.seal_early(cx, index, format!("connection to {peer} was lost"));
                 is_affected = true;
             }
         }
@@ -362,8 +370,13 @@ impl Writer {
             if is_stuck {
                 reached!("client.append_timed_out");
                 let text = format!("no append was acknowledged for {} ms", cx.config.append_timeout_ms);
-                let suspects = stream.grant.as_ref().map(suspects_after_timeout).unwrap_or_default();
-                self.seal_early(cx, index, suspects, text);
+                // The primary commits only a part of its window ahead of the slowest replica.
+                let is_paced = stream.committed > 0 && stream.fully_replicated == 0;
+                match (stream.expendable_replicas().next().filter(|_| is_paced), &stream.grant) {
+                    (None, Some(grant)) => self.suspects.on_timeout(cx, grant),
+                    (silent, _) => self.suspects.add(cx, silent),
+                }
+                self.seal_early(cx, index, text);
             }
         }
         self.pump(cx);
@@ -407,20 +420,13 @@ impl Writer {
         self.last_failure = None;
     }
 
-    /// Seals a chunk before it is full. The next chunks avoid the `suspects` for a while.
-    fn seal_early(
-        &mut self,
-        cx: &mut Context<'_>,
-        index: usize,
-        suspects: impl IntoIterator<Item = ServerId>,
-        reason: String,
-    ) {
+    /// Seals a chunk before it is full.
+    fn seal_early(&mut self, cx: &mut Context<'_>, index: usize, reason: String) {
         let stream = &mut self.streams[index];
         let Some(grant) = &stream.grant else {
             return self.abandon(cx, violation!("{} is writing a chunk without a grant", self.upload));
         };
         cx.note(Level::Warn, format!("sealing {} early: {reason}", grant.chunk));
-        self.suspects.add(cx, suspects);
         stream.seal(cx.now);
         self.consecutive_failures += 1;
         self.early_seals += 1;

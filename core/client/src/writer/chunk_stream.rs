@@ -1,6 +1,8 @@
 //! The state of one chunk of an upload, from the request for its grant to its seal.
 
-use cairn_core_types::id::{Address, Peer};
+use alloc::vec::Vec;
+
+use cairn_core_types::id::{Address, Peer, ServerId};
 use cairn_core_types::message::Grant;
 use cairn_core_types::time::Time;
 
@@ -22,6 +24,8 @@ pub(super) struct ChunkStream {
     pub(super) ordinal: u32,
     pub(super) phase: Phase,
     pub(super) grant: Option<Grant>,
+    /// The servers that the master was asked to avoid for the grant.
+    pub(super) avoided: Vec<ServerId>,
     /// The file offset of its first byte. Set when the lengths of all earlier chunks are known, just before
     /// its first record.
     pub(super) base: Option<u64>,
@@ -50,6 +54,13 @@ impl ChunkStream {
 
     pub(super) fn is_primary(&self, peer: &Peer) -> bool {
         matches!(peer, Peer::Dial(address) if self.primary() == Some(address))
+    }
+
+    /// Returns the replicas behind the quorum that the master granted only for lack of other servers.
+    pub(super) fn expendable_replicas(&self) -> impl Iterator<Item = ServerId> {
+        let behind_quorum =
+            self.grant.iter().flat_map(|grant| grant.members.iter().skip(grant.quorum.into()));
+        behind_quorum.map(|member| member.server).filter(|server| self.avoided.contains(server))
     }
 
     /// Returns the number of bytes that the chunk can still accept.

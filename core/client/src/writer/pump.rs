@@ -140,6 +140,7 @@ impl Writer {
             let body = match (stream.phase, &stream.grant) {
                 (Phase::Opening, _) => {
                     let avoid = self.suspects.active(cx.now);
+                    stream.avoided.clone_from(&avoid);
                     MasterRequest::OpenChunk { upload: self.upload, ordinal: stream.ordinal, avoid }
                 }
                 (Phase::Sealing, Some(grant)) => MasterRequest::SealChunk {

@@ -4,15 +4,16 @@ use alloc::vec::Vec;
 
 use super::backup::may_have_moved;
 use super::ballot::{ABSENT, Ballot, Decision, Timeouts, decide};
-use super::task::{RESEND_INTERVAL, SealTask, loss_timeout};
+use super::task::{Continuation, RESEND_INTERVAL, SealTask, loss_timeout};
 use super::{SealEnv, Seals};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::servers::Server;
+use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Incarnation, ServerId};
 use cairn_core_types::message::{Member, StorageClass, ToServer, Vote, WriterMark};
 use cairn_core_types::reached;
-use cairn_core_types::time::Time;
+use cairn_core_types::time::{Span, Time};
 
 /// See [`cairn_core_types::message::FromServer::Vote`].
 pub(crate) struct VoteReport {
@@ -301,7 +302,25 @@ pub(super) fn decision(
         reached!("seal.prefix_unreadable");
         return shorter;
     }
+    // The holder may be cut off from the other replicas. An upload's writer still has the uncommitted bytes, and
+    // checks that the seal retains the committed ones.
+    if let Decision::Complete { length, short, .. } = &first
+        && task.waiters.iter().any(|waiter| matches!(waiter.continuation, Continuation::ReplyWithLength))
+    {
+        let period = cx.now.since(task.started).0 / upload_completion_timeout(cx).0;
+        let is_given_up = period > 0 || is_completion_failing(cluster, task, ballots, short);
+        match decide_among_live(cluster, task, &without_prefix(ballots, *length), stage) {
+            shorter @ Decision::Seal { .. } if is_given_up => return shorter,
+            shorter @ Decision::Complete { .. } if !period.is_multiple_of(2) => return shorter,
+            _ => {}
+        }
+    }
     first
+}
+
+/// Returns how long the seal of an upload's chunk waits for a copy of the longest prefix before it tries a shorter one.
+fn upload_completion_timeout(cx: &Context) -> Span {
+    RESEND_INTERVAL.min(ms((cx.config.seal_timeout_ms / 2).max(1)))
 }
 
 /// Decides, taking dead servers into account. If all short voters are dead, a stand-in is needed. If all

@@ -292,3 +292,26 @@ fn upload_is_not_aborted_if_the_outcome_of_its_completion_is_unknown() {
     assert_eq!(fixture.after(60_000), [error(2, no_response(60_000))]);
     fixture.assert_released();
 }
+
+#[test]
+fn server_that_is_cut_off_is_avoided_in_place_of_its_neighbors_and_then_tolerated() {
+    let lose = |fixture: &mut Fixture, chunk: u64, server: u64| {
+        fixture.failed(chunk, ChunkError::ReplicaLost { chunk: ChunkId(chunk), server: ServerId(server) })
+    };
+    let granted_on = |chunk: u64, servers: [u64; 3]| {
+        let mut grant = grant(chunk, 100);
+        grant.members.iter_mut().zip(servers).for_each(|(member, server)| member.server = ServerId(server));
+        MasterReply::Grant(grant)
+    };
+    let mut fixture = writing(10);
+    lose(&mut fixture, 1, 2);
+    assert_eq!(fixture.respond(sealed(1, 0)), [open_chunk(1, &[2])]);
+    fixture.respond(granted_on(2, [1, 3, 2]));
+    lose(&mut fixture, 2, 3);
+    fixture.respond(sealed(2, 0));
+    assert_eq!(fixture.after_pause(100), [open_chunk(2, &[1])]);
+    fixture.respond(granted_on(3, [2, 3, 1]));
+    assert_eq!(lose(&mut fixture, 3, 1), []);
+    fixture.call(2, CLOSE);
+    assert_eq!(commit(&mut fixture, 3, 10), [complete(10)]);
+}

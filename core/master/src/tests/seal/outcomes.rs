@@ -64,7 +64,7 @@ fn seal_that_times_out_reports_the_needed_and_the_valid_votes() {
         (&[], (2, 0)),
         (&[long_prefix], (2, 1)),
         (&[long_prefix, Vote::Damaged, Vote::OtherIncarnation], (2, 1)),
-        (&[long_prefix, prefix(5), prefix(5)], (2, 1)),
+        (&[long_prefix, prefix(5), Vote::Damaged], (2, 1)),
         (&[long_prefix, conflicting_prefix, long_prefix], (3, 0)),
     ];
     assert_table(rows, |votes| {

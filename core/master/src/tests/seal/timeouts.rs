@@ -114,8 +114,10 @@ fn longest_vote_is_disregarded_once_its_only_holder_is_corrupt_or_dead() {
         ),
     ];
     assert_events(rows, |event| {
-        let (mut f, upload, grant) = open_chunk();
-        f.rig.send_request(seal(upload, &grant));
+        let mut f = Fixture::new("aaa", config());
+        f.held.extend([Kind::Fence, Kind::Complete]);
+        let (file, grant) = f.rig.open_log("/log", 2);
+        f.rig.send_request(seal_tail(file, &grant));
         (1..).zip([9, 5, 5]).for_each(|(server, length)| f.rig.vote(&grant, server, prefix(length)));
         let completions = f.take(Kind::Complete);
         assert_eq!((servers_of(&completions), completions[0].sources()), ([2, 3].into(), [1].into()));
@@ -139,6 +141,19 @@ fn prefix_that_no_replica_can_copy_is_given_up_only_if_the_other_votes_suffice()
             assert!(step >= 2 * timeout / STEP || sealed_length(&f, &grant).is_none(), "sealed too early");
             f.run(STEP);
         }
+        sealed_length(&f, &grant)
+    });
+}
+
+#[test]
+fn upload_does_not_wait_long_for_a_prefix_that_the_other_votes_do_not_need() {
+    // The third replica's vote. If it is void, the first two may have committed all nine bytes.
+    assert_table(&[(prefix(5), Some(5)), (Vote::Damaged, None)], |third| {
+        let (mut f, upload, grant) = open_chunk();
+        f.rig.send_request(seal(upload, &grant));
+        (1..).zip([prefix(9), prefix(5), third]).for_each(|(at, vote)| f.rig.vote(&grant, at, vote));
+        assert_eq!(sealed_length(&f, &grant), None);
+        f.run(SEAL_TIMEOUT / 2 + STEP);
         sealed_length(&f, &grant)
     });
 }
