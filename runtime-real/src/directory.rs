@@ -15,6 +15,7 @@ use cairn_core::master::checkpoint;
 use cairn_core::message::Medium;
 
 use crate::daemon::StartError;
+use crate::held::HeldFiles;
 
 /// The kind of daemon that a directory belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,17 +104,46 @@ pub(crate) struct DataDir {
     opened: File,
     /// Whether its disk does not complete operations, so that a shutdown must not wait for it.
     pub(crate) is_hung: AtomicBool,
+    held: Arc<HeldFiles>,
 }
 
 impl DataDir {
     #[cfg(test)]
     pub(crate) fn unlocked(path: &Path) -> Arc<DataDir> {
-        Arc::new(DataDir {
+        Arc::new(DataDir::open(path, Kind::Volume).unwrap())
+    }
+
+    /// Opens a directory without locking it.
+    pub(crate) fn open(path: &Path, kind: Kind) -> io::Result<DataDir> {
+        Ok(DataDir {
             path: path.to_owned(),
-            kind: Kind::Volume,
-            opened: File::open(path).unwrap(),
+            kind,
+            opened: File::open(path)?,
             is_hung: false.into(),
+            held: Arc::default(),
         })
+    }
+
+    /// Opens this directory again, for a thread that may outlive the lock.
+    pub(crate) fn without_lock(&self) -> io::Result<DataDir> {
+        let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::CLOEXEC;
+        let opened = rustix::fs::openat(self.fd(), ".", flags, rustix::fs::Mode::empty())?.into();
+        Ok(DataDir {
+            path: self.path.clone(),
+            kind: self.kind,
+            opened,
+            is_hung: false.into(),
+            held: self.held.clone(),
+        })
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// Returns the files that are put back if they are removed.
+    pub(crate) fn held(&self) -> &HeldFiles {
+        &self.held
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -227,9 +257,9 @@ pub(crate) fn lock(path: &Path, kind: Kind) -> Result<Arc<DataDir>, StartError> 
         Ok(()) => {}
     }
     check_kind(path, kind).map_err(unusable)?;
-    let opened = File::open(path).map_err(|error| unusable(error.to_string()))?;
-    match opened.try_lock() {
-        Ok(()) => Ok(Arc::new(DataDir { path: path.to_owned(), kind, opened, is_hung: false.into() })),
+    let directory = DataDir::open(path, kind).map_err(|error| unusable(error.to_string()))?;
+    match directory.opened.try_lock() {
+        Ok(()) => Ok(Arc::new(directory)),
         Err(TryLockError::WouldBlock) => Err(StartError::Locked { path: path.to_owned() }),
         Err(TryLockError::Error(error)) => Err(unusable(format!("can't be locked: {error}"))),
     }

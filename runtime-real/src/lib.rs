@@ -20,6 +20,7 @@ mod disk;
 mod entrance;
 mod exposition;
 mod grpc;
+mod held;
 mod http;
 mod page_cache;
 

@@ -40,7 +40,7 @@ use cairn_node::environment::End;
 
 /// The prefix of a marker file's name, followed by the cache id in hexadecimal. Such files are allowed in an
 /// unformatted directory.
-const PREFIX: &str = "cairn-volume-cache-";
+pub(crate) const PREFIX: &str = "cairn-volume-cache-";
 /// The file that marks a directory as a formatted volume.
 const IDENTITY: &str = cairn_core::chunkserver::VOLUME_IDENTITY;
 /// The prefix of journal file names.
@@ -173,10 +173,16 @@ impl PageCache {
 
 /// Syncs a whole file system and records the clean shutdown. On failure it clears the hint, because a later
 /// successful sync does not bring the data back.
-fn flush_volume(directory: BorrowedFd<'_>, file: &File) -> io::Result<()> {
+fn flush_volume(directory: BorrowedFd<'_>, original: &File) -> io::Result<()> {
+    // The marker may have been removed and put back since the start.
+    let open = |name: String| {
+        openat(directory, name, OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()
+    };
+    let current = markers(directory).ok().and_then(|mut names| open(names.pop()?)).map(File::from);
+    let file = current.as_ref().unwrap_or(original);
     let write = || -> io::Result<()> {
         // Reports every writeback error since the file was opened at startup.
-        syncfs(file)?;
+        syncfs(original)?;
         file.set_len(0)?;
         file.write_all_at(journal_summary(directory)?.as_bytes(), 0)?;
         file.sync_all()
@@ -286,7 +292,7 @@ fn mark(directory: BorrowedFd<'_>, id: u64) -> io::Result<File> {
 }
 
 /// Access to the write-life hint of a file's inode.
-mod hint {
+pub(crate) mod hint {
     use super::{AsRawFd, BorrowedFd, io};
 
     // linux/fcntl.h; the libc crate lacks them.
@@ -296,11 +302,11 @@ mod hint {
     const NONE: u64 = 1;
     const NOT_SET: u64 = 0;
 
-    pub(super) fn is_set(file: BorrowedFd<'_>) -> io::Result<bool> {
+    pub(crate) fn is_set(file: BorrowedFd<'_>) -> io::Result<bool> {
         Ok(call(file, F_GET_RW_HINT, 0)? == NONE)
     }
 
-    pub(super) fn set(file: BorrowedFd<'_>) -> io::Result<()> {
+    pub(crate) fn set(file: BorrowedFd<'_>) -> io::Result<()> {
         call(file, F_SET_RW_HINT, NONE)?;
         if is_set(file)? {
             Ok(())

@@ -274,6 +274,12 @@ impl Daemons {
         masters
     }
 
+    /// Configures clients and chunkservers with only the first master again, from their next start.
+    pub(crate) fn forget_other_masters(&mut self) {
+        self.master = self.master_daemon.address().to_owned();
+        self.servers.iter_mut().for_each(|server| server.set_option("--master", &self.master));
+    }
+
     /// Starts two more masters and adds them to the Raft group.
     pub(crate) fn add_masters(&mut self) -> [Daemon; 2] {
         let masters = self.start_more_masters();

@@ -111,6 +111,11 @@ pub enum ChunkserverCall {
     Metrics,
     /// Syncs the journals and halts cleanly, without fencing any replica. Has no reply.
     Shutdown,
+    /// Writes a volume's journal again from memory, because its file was overwritten. No reply.
+    RewriteJournal {
+        /// The index of the data directory.
+        volume: u16,
+    },
 }
 
 /// The reply to a [`ChunkserverCall`].

@@ -116,6 +116,7 @@ impl Chunkserver {
             self.with_jobs(|jobs, env| jobs.expire_pulls(env));
             self.with_decodes(|decodes, env| decodes.expire_decodes(env));
             self.quarantine.purge(&mut self.cx, &mut self.store);
+            self.quarantine.probe_files(&mut self.cx);
             self.quarantine.release_fallbacks(&mut self.cx, &mut self.store);
             self.quarantine.queue_deferred_duplicates(&self.cx, &mut self.store);
             self.quarantine.start_duplicates(&mut self.cx, &mut self.store);
@@ -248,8 +249,12 @@ impl Chunkserver {
     }
 
     fn on_disk_done(&mut self, op: OpId, result: DiskResult) {
+        let Some(continuation) = self.cx.out.take_continuation(op) else { return };
+        let name_change = self.cx.out.take_name_change(op);
+        let resumed = self.store.volumes.on_disk_result(&mut self.cx, continuation, name_change, result);
+        self.route_events();
+        let Some((continuation, result)) = resumed else { return };
         let Chunkserver { cx, store, reads, quarantine, .. } = self;
-        let Some(continuation) = cx.out.take_continuation(op) else { return };
         if let Some((volume, duration)) = cx.out.take_sync_duration(op, cx.now) {
             self.session.record_sync(volume, duration);
         }
@@ -267,7 +272,7 @@ impl Chunkserver {
             Continuation::JournalSwitch { volume } => {
                 store.journals.on_journal_switch(cx, &store.volumes, volume, result)
             }
-            Continuation::Ignore => {}
+            Continuation::Ignore | Continuation::Retry(_) => {}
             Continuation::Created { stream, step } => pipeline::on_created(cx, store, stream, step, result),
             Continuation::Appended { stream, record } => {
                 pipeline::on_appended(cx, store, stream, record, result)
@@ -280,6 +285,7 @@ impl Chunkserver {
             }
             Continuation::DuplicateMoved => quarantine.on_duplicate_moved(cx, store, &result),
             Continuation::Purged(file) => quarantine.on_purged(cx, store, file, &result),
+            Continuation::QuarantineProbed(path) => quarantine.on_probed(cx, store, &path, &result),
             Continuation::ReadSidecar { key } => reads.on_sidecar_read(cx, store, key, result),
             Continuation::ReadPart(part) => reads.on_read_part(cx, store, part, result),
             Continuation::ScrubSidecar { chunk } => self.scrubs.on_scrub_sidecar(cx, store, chunk, result),
@@ -322,6 +328,10 @@ impl Chunkserver {
                 self.cx.out.push(Effect::Reply { call, response });
             }
             ChunkserverCall::Shutdown => self.on_shutdown(),
+            ChunkserverCall::RewriteJournal { volume } => {
+                self.store.journals[volume].request_rewrite();
+                self.store.pump_journal(&mut self.cx, volume);
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Collects the effects of one input, and tracks the continuation of each in-flight disk operation.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -64,6 +65,10 @@ pub(super) enum Continuation {
     DuplicateMoved,
     /// A file in the quarantine was removed.
     Purged(PurgedFile),
+    /// A file in the quarantine was read, to find out whether it still exists.
+    QuarantineProbed(DiskPath),
+    /// A step of restoring the directory that an operation has missed.
+    Retry(Box<Retry>),
     ReadSidecar {
         key: u64,
     },
@@ -112,6 +117,24 @@ pub(super) struct PurgedFile {
     pub(super) bytes: u64,
 }
 
+/// An operation that is repeated once its directory exists.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Retry {
+    pub(super) continuation: Continuation,
+    pub(super) request: DiskRequest,
+    pub(super) step: RetryStep,
+}
+
+/// The steps of a [`Retry`], in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum RetryStep {
+    Probe,
+    MakeDir,
+    SyncParent,
+    SyncRoot,
+    Repeat,
+}
+
 /// Identifies one of the disk reads that serve the read request `key`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PartId {
@@ -134,6 +157,8 @@ pub(super) struct Outbox {
     last_op: u64,
     in_flight: BTreeMap<OpId, Continuation>,
     pub(super) watch: DiskWatch,
+    /// The requests of the in-flight operations that create, move or remove a name.
+    name_changes: BTreeMap<OpId, DiskRequest>,
     /// The volume and start time of each in-flight journal sync.
     syncs: BTreeMap<OpId, (u16, Time)>,
     /// When the last write to each volume's journal started.
@@ -169,7 +194,19 @@ impl Outbox {
         let op = OpId(self.last_op);
         self.in_flight.insert(op, continuation);
         self.watch.begin(op, &request);
+        if let DiskRequest::MakeDir(_)
+        | DiskRequest::Write { create: true, .. }
+        | DiskRequest::Rename { .. }
+        | DiskRequest::Remove(_) = request
+        {
+            self.name_changes.insert(op, request.clone());
+        }
         self.effects.push(Effect::Disk { op, request });
+    }
+
+    /// Removes and returns the request of a completed operation, if it creates, moves or removes a name.
+    pub(super) fn take_name_change(&mut self, op: OpId) -> Option<DiskRequest> {
+        self.name_changes.remove(&op)
     }
 
     pub(super) fn note(&mut self, level: Level, text: impl Into<String>) {
@@ -202,8 +239,14 @@ impl Outbox {
 
     /// Ignores the results of the in-flight operations whose continuations match.
     pub(super) fn ignore(&mut self, matches: impl Fn(&Continuation) -> bool) {
-        for continuation in self.in_flight.values_mut().filter(|continuation| matches(continuation)) {
-            *continuation = Continuation::Ignore;
+        for continuation in self.in_flight.values_mut() {
+            let continuation = match continuation {
+                Continuation::Retry(retry) => &mut retry.continuation,
+                other => other,
+            };
+            if matches(continuation) {
+                *continuation = Continuation::Ignore;
+            }
         }
     }
 

@@ -123,6 +123,8 @@ pub enum MasterCall {
         /// was used.
         until: UnixMs,
     },
+    /// The named file no longer holds what the master wrote to it. The master saves its catalog and halts. No reply.
+    FileOverwritten(String),
 }
 
 /// The reply to a [`MasterCall`].
@@ -145,6 +147,7 @@ type MasterEffects = Effects<MasterCallReply>;
 pub struct Master {
     cx: Context,
     checkpoints: Checkpoints,
+    salvage: Option<log::salvage::Salvage>,
     raft: RaftNode,
     cluster: Cluster,
     /// Registrations that arrived before the log was recovered.
@@ -171,6 +174,7 @@ impl Master {
         let log = Oplog::new(cluster, format.encode(), config.log_segment_bytes, joins);
         Master {
             checkpoints: Checkpoints::default(),
+            salvage: None,
             raft: RaftNode::new(seed, group, Membership::new(seed, address, masters, joins), adopt),
             cluster: Cluster::new(Rng::stream(seed, "master")),
             early_registrations: Vec::new(),
@@ -339,6 +343,7 @@ impl Hash for Master {
         let Master {
             cx,
             checkpoints,
+            salvage: _,
             raft,
             cluster,
             early_registrations,

@@ -15,11 +15,12 @@ use cairn_core::message::Medium;
 use super::listen::{bind, bind_optional, check_listen, check_optional};
 use super::{
     Boxed, DiskUse, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread,
-    with_disks,
+    start_watcher, with_disks,
 };
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
+use crate::held::Watcher;
 use crate::http::{Readiness, Subject};
 use crate::page_cache::PageCache;
 use crate::{data_plane, directory, disk, http};
@@ -149,6 +150,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         budget.clone().with_workers(tokio::runtime::Handle::current()),
         server_auth.membership,
     );
+    let watchers = watch_volumes(&directories, &environment.mailbox)?;
     let disk_use = DiskUse {
         threads: options.disk_threads,
         timeout: disk_timeout,
@@ -179,9 +181,27 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     super::warn_of_build(&node);
     tracing::info!(node, "data is served on {address}, {http}; volumes: {volumes}");
     let is_writing = Arc::<AtomicBool>::default();
-    let machine = cache.hold_until(ended(machine), is_writing.clone(), locked.clone());
+    let machine = cache.hold_until(
+        Watcher::keep_until(watchers.clone(), ended(machine)),
+        is_writing.clone(),
+        locked.clone(),
+    );
     Ok(Handle::new(address, http_address, machine_handle, machine, tasks, locked, is_writing)
-        .with_disk_timeout(disk_timeout))
+        .with_disk_timeout(disk_timeout)
+        .watched_by(&watchers))
+}
+
+/// Starts a watcher for each volume. Only a journal is too large for it to restore after it was overwritten.
+fn watch_volumes(
+    directories: &[Result<Arc<DataDir>, DiskError>],
+    mailbox: &Mailbox<Chunkserver>,
+) -> Result<Vec<Arc<Watcher>>, StartError> {
+    let watch = |(volume, directory): (u16, &Result<Arc<DataDir>, DiskError>)| {
+        let mailbox = mailbox.clone();
+        let rewrite_journal = move |_: &str| drop(mailbox.call(ChunkserverCall::RewriteJournal { volume }));
+        Some(start_watcher(directory.as_ref().ok()?, rewrite_journal))
+    };
+    (0..).zip(directories).filter_map(watch).collect()
 }
 
 /// Locks the data directories. A missing or hung disk does not prevent serving the others, provided that one of them

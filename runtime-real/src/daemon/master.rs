@@ -17,11 +17,12 @@ use super::credentials::ROOT_INVITATION;
 use super::listen::{bind, bind_optional, check_listen, check_optional};
 use super::{
     Boxed, DiskUse, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread,
-    with_disks,
+    start_watcher, with_disks,
 };
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
 use crate::grpc::{Port, Registrar};
+use crate::held::Watcher;
 use crate::http::{Readiness, Subject};
 use crate::status::{Observer, observe};
 use crate::{audit, directory, grpc, http, status};
@@ -116,6 +117,9 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         access: master_auth.access,
     };
+    let machine = mailbox.clone();
+    let on_overwritten = move |name: &str| drop(machine.call(MasterCall::FileOverwritten(name.into())));
+    let watchers = vec![start_watcher(&directory, on_overwritten)?];
     let disk_use = DiskUse {
         threads: options.disk_threads,
         timeout: Duration::from_millis(options.tuning.disk_timeout_ms),
@@ -165,7 +169,9 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     super::warn_of_build("master");
     tracing::info!(node = "master", "gRPC is served on {address}, {}", serving(http_address));
     let machine = watch_directory(machine, directory.clone(), machine_handle.clone());
-    Ok(Handle::new(address, http_address, machine_handle, machine, tasks, vec![directory], Arc::default()))
+    let machine = Watcher::keep_until(watchers.clone(), machine);
+    Ok(Handle::new(address, http_address, machine_handle, machine, tasks, vec![directory], Arc::default())
+        .watched_by(&watchers))
 }
 
 /// Refuses to start a master of a secure cluster on a replaced disk. It lacks the certificate authority,

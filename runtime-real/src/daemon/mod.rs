@@ -10,8 +10,8 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_core::disk::{DiskError, DiskHint, DiskRequest};
@@ -25,6 +25,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use crate::config::ConfigError;
 use crate::directory::DataDir;
 use crate::disk::Disks;
+use crate::held::{Watcher, inspect_all};
 use cairn_node::environment::{End, Node};
 use cairn_node::thread::MachineThread;
 
@@ -134,6 +135,14 @@ fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
     })))
 }
 
+fn start_watcher(
+    directory: &DataDir,
+    on_overwritten: impl Fn(&str) + Send + 'static,
+) -> Result<Arc<Watcher>, StartError> {
+    Watcher::start(directory, on_overwritten)
+        .map_err(|error| StartError::System { what: "watching a data directory", error })
+}
+
 fn start_thread(name: &str) -> Result<MachineThread, StartError> {
     MachineThread::start(name)
         .map_err(|error| StartError::System { what: "starting the state machine's thread", error })
@@ -165,6 +174,7 @@ pub struct Handle {
     is_writing: Arc<AtomicBool>,
     /// How long the state machine may need to halt.
     shutdown_timeout: Duration,
+    watchers: Vec<Weak<Watcher>>,
     /// Holds the locks on the data directories. Dropped last.
     _directories: Vec<Arc<DataDir>>,
 }
@@ -202,6 +212,7 @@ impl Handle {
             tasks,
             is_writing,
             shutdown_timeout: SHUTDOWN_TIMEOUT,
+            watchers: Vec::new(),
             _directories: directories,
         }
     }
@@ -209,6 +220,12 @@ impl Handle {
     /// Extends a shutdown by the time that the state machine needs to give up a disk that hangs.
     pub(crate) fn with_disk_timeout(mut self, timeout: Duration) -> Handle {
         self.shutdown_timeout += timeout;
+        self
+    }
+
+    /// Sets the watchers that inspect the data directories before a shutdown.
+    fn watched_by(mut self, watchers: &[Arc<Watcher>]) -> Handle {
+        self.watchers = watchers.iter().map(Arc::downgrade).collect();
         self
     }
 
@@ -260,6 +277,8 @@ impl Handle {
     /// unlocks the directories. Returns whether it halted within ten seconds, plus a chunkserver's `disk_timeout_ms`,
     /// plus up to five minutes for flushing the page cache.
     pub async fn shutdown(self) -> bool {
+        // Only a running state machine can make up for a file that was overwritten.
+        inspect_all(&self.watchers).await;
         self.machine_handle.shutdown();
         let mut halted = self.wait_end(self.shutdown_timeout).await;
         if !halted && self.is_writing.load(Ordering::Relaxed) {

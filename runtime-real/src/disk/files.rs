@@ -1,5 +1,7 @@
 //! Opens files by name, confined to the data directory, and caches the most recently used descriptors.
 
+mod stale;
+
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
@@ -32,9 +34,14 @@ struct Cache {
     changes: u64,
 }
 
+#[derive(Clone)]
 struct OpenFile {
     file: Arc<File>,
     last_used: u64,
+    /// The end of the bytes that were written through this descriptor.
+    written_end: u64,
+    /// Whether its name leads to fewer bytes than that.
+    is_truncated: bool,
 }
 
 impl Files {
@@ -70,7 +77,7 @@ impl Files {
 
     /// Opens `name` for reading and writing. Creates a missing file if `create` is set.
     pub(crate) fn open(&self, name: &Arc<str>, create: bool) -> io::Result<Arc<File>> {
-        if let Some(file) = self.cached(name) {
+        if let Some(file) = self.directory.held().descriptor(name).or_else(|| self.cached(name)) {
             return Ok(file);
         }
         let changes_before = self.lock().changes;
@@ -91,15 +98,30 @@ impl Files {
             opened => opened?,
         };
         let file = Arc::new(File::from(file));
+        if create && self.directory.held().adopt(name, &file)? {
+            return Ok(file);
+        }
         let mut cache = self.lock();
         if cache.changes == changes_before {
             if cache.open.len() >= self.share.size().min(MAX_CACHED) {
                 cache.evict_oldest();
             }
             let last_used = cache.clock;
-            cache.open.insert(name.clone(), OpenFile { file: file.clone(), last_used });
+            let opened = OpenFile { file: file.clone(), last_used, written_end: 0, is_truncated: false };
+            return Ok(cache.open.entry(name.clone()).or_insert(opened).file.clone());
         }
         Ok(file)
+    }
+
+    /// Opens `name` for an operation that does not change it, even if it is write-protected.
+    pub(crate) fn open_existing(&self, name: &Arc<str>) -> io::Result<Arc<File>> {
+        match self.open(name, false) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+                Ok(Arc::new(openat(self.directory.fd(), checked_path(name)?, flags, Mode::empty())?.into()))
+            }
+            opened => opened,
+        }
     }
 
     /// Closes all cached descriptors.

@@ -32,7 +32,7 @@ pub(crate) fn execute(
 ) -> DiskResult {
     let mut pause = *PAUSES.start();
     loop {
-        match attempt(files, pool, request, hint) {
+        match attempt_and_record(files, pool, request, hint) {
             Err(error) if is_shortage(&error) && !is_closed() => {
                 files.close_cached();
                 if pause == *PAUSES.end() {
@@ -67,6 +67,31 @@ fn non_retryable(error: io::Error) -> io::Error {
     if is_shortage(&error) { io::Error::other(error.to_string()) } else { error }
 }
 
+/// Runs an operation once, and records what a later comparison with the directory must find.
+fn attempt_and_record(
+    files: &Files,
+    pool: &Arc<Pool>,
+    request: &DiskRequest,
+    hint: DiskHint,
+) -> io::Result<DiskOk> {
+    let held = files.directory().held();
+    let _permit = held.admit(request)?;
+    if let DiskRequest::Write { path, .. } | DiskRequest::Truncate { path, .. } = request {
+        files.check_not_truncated(&path.name)?;
+    }
+    let outcome = attempt(files, pool, request, hint);
+    held.record(request, &outcome);
+    match (request, &outcome) {
+        (DiskRequest::Write { path, offset, data, .. }, Ok(_)) => {
+            let length: usize = data.iter().map(|bytes| bytes.len()).sum();
+            files.on_written(&path.name, offset + length as u64, false);
+        }
+        (DiskRequest::Truncate { path, length }, Ok(_)) => files.on_written(&path.name, *length, true),
+        _ => {}
+    }
+    outcome
+}
+
 fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest, hint: DiskHint) -> io::Result<DiskOk> {
     match request {
         DiskRequest::MakeDir(path) => make_dir(files, &path.name).map(done),
@@ -85,7 +110,7 @@ fn attempt(files: &Files, pool: &Arc<Pool>, request: &DiskRequest, hint: DiskHin
             }
         }
         DiskRequest::Sync(path) => {
-            let file = files.open(&path.name, false)?;
+            let file = files.open_existing(&path.name)?;
             file.sync_data().map_err(non_retryable).map(done)
         }
         DiskRequest::Truncate { path, length } => {
@@ -173,7 +198,7 @@ fn read(
     length: u32,
     hint: DiskHint,
 ) -> io::Result<DiskOk> {
-    let file = files.open(&path.name, false)?;
+    let file = files.open_existing(&path.name)?;
     let mut buffer = pool.take(length as usize);
     let direct = files.direct().read(&path.name, &file, offset, buffer.space(), hint)?;
     let buffered_bytes = buffered::read(&file, offset + direct as u64, &mut buffer.space()[direct..])?;
@@ -183,6 +208,7 @@ fn read(
 
 fn space(files: &Files) -> io::Result<DiskOk> {
     files.directory().check()?;
+    files.close_stale();
     let stat = retry_on_intr(|| fstatvfs(files.directory().fd()))?;
     if stat.f_flag.contains(StatVfsMountFlags::RDONLY) {
         return Err(Errno::ROFS.into());

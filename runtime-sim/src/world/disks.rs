@@ -224,6 +224,16 @@ impl World {
         self.inject_damage(location, DamageKind::HandEdit, |disk| disk.remove_externally(path))
     }
 
+    /// Removes a directory externally, with everything below it. Returns false if it does not exist.
+    pub fn remove_directory(&self, name: &str, volume: u16, path: &str) -> bool {
+        let prefix = format!("{path}/");
+        for (file, _) in self.files_where(name, volume, |file| file.starts_with(&prefix)) {
+            self.remove_file(name, volume, &file);
+        }
+        let mut state = self.lock_and_trace(format_args!("{prefix} of {name} {volume} is removed"));
+        state.volume(name, volume).remove_directory_externally(path)
+    }
+
     /// Truncates or extends a file externally. Returns false if it does not exist.
     pub fn truncate_file(&self, name: &str, volume: u16, path: &str, length: u64) -> bool {
         let location = Location { node: name, volume, path, offset: length };

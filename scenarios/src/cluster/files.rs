@@ -61,7 +61,7 @@ pub(crate) fn scan(file: &[u8]) -> Option<Scan> {
 }
 
 /// Paths and lengths of the segments of a master's operation log, the oldest first: their names sort by their first index.
-pub(crate) fn log_segments(world: &World, master: &str) -> Vec<(String, u64)> {
+pub fn log_segments(world: &World, master: &str) -> Vec<(String, u64)> {
     let mut segments = world.files(master, 0);
     segments.retain(|(path, _)| is_log_segment(path));
     segments.sort();

@@ -156,7 +156,12 @@ pub enum Fault {
         journals: bool,
     },
     /// An operator removes a chunk file or its sidecar while the server is running. Instantaneous.
-    Remove { target: Target },
+    Remove {
+        target: Target,
+        /// The operator also removes `quarantine/` or `staging/` of one volume.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        directory: bool,
+    },
     /// A sector of a chunk file or sidecar becomes unreadable.
     BadSector { target: Target },
     /// The process crashes and a volume is erased. The process restarts at the end.
@@ -375,7 +380,7 @@ macro_rules! targets_of {
             | Fault::Jump { target, .. }
             | Fault::SlowNode { target, .. }
             | Fault::Misdirect { target }
-            | Fault::Remove { target }
+            | Fault::Remove { target, .. }
             | Fault::StuckSync { target, .. }
             | Fault::HungDisk { target }
             | Fault::StuckList { target }

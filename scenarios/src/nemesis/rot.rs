@@ -47,7 +47,7 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
                 }
             }
         }
-        Fault::Remove { .. } => {
+        Fault::Remove { directory, .. } => {
             let is_sealed =
                 |volume: u16, path: &str| world.with_file(&node, volume, &sidecar(path), |_| ()).is_some();
             let files = cluster.chunk_files(&node).into_iter();
@@ -61,6 +61,14 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
             } else if let Some((volume, path, ..)) = last.or_else(|| rng.pick(&sealed)) {
                 let path = if rng.chance(1, 3) { sidecar(path) } else { path.clone() };
                 world.remove_file(&node, *volume, &path);
+            }
+            if *directory {
+                let volume = rng.below(cluster.volumes(&node).max(1).into()) as u16;
+                world.remove_directory(
+                    &node,
+                    volume,
+                    if rng.chance(1, 2) { "quarantine" } else { "staging" },
+                );
             }
         }
         Fault::Misdirect { .. } => {

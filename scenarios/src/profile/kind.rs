@@ -249,7 +249,7 @@ impl Draw<'_> {
             return None;
         }
         let moment = self.moment(&[Cue::Fence, Cue::Seal])?;
-        Some((Moment { at: Some(at), ..moment }, Fault::Remove { target }))
+        Some((Moment { at: Some(at), ..moment }, Fault::Remove { target, directory: false }))
     }
 
     /// Returns a crash within the next `max` disk operations or, less often, at one of the next operations
@@ -398,7 +398,7 @@ impl Draw<'_> {
             }
             Kind::StuckList => Fault::StuckList { target: self.master_or_holder() },
             Kind::Misdirect => Fault::Misdirect { target: self.victim?.clone() },
-            Kind::Remove => Fault::Remove { target: self.victim?.clone() },
+            Kind::Remove => Fault::Remove { target: self.victim?.clone(), directory: true },
             Kind::MasterDisk => Fault::DiskErrors {
                 target: Target::Master,
                 read_per_million: 0,

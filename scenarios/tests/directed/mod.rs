@@ -1,6 +1,7 @@
 //! Directed tests, each of which scripts one failure scenario from start to end.
 
 mod counterexamples;
+mod cut_off;
 mod damage;
 mod degraded;
 mod failover;
@@ -16,6 +17,7 @@ mod marks;
 mod masters;
 mod memory;
 mod moved_masters;
+mod removed;
 mod restart;
 mod restore;
 mod scripted_peer;

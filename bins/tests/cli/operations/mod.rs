@@ -1,6 +1,7 @@
 //! Operator tasks, and daemon starts, stops and failures.
 
 mod backups;
+mod changed_files;
 mod crashes;
 mod doctor;
 mod drain;

@@ -7,12 +7,14 @@
 //! purged.
 
 mod duplicates;
+mod missing;
 
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 
 use self::duplicates::Duplicates;
+use self::missing::MissingFiles;
 use super::context::Context;
 use super::out::{Continuation, PurgedFile};
 use super::store::Store;
@@ -45,6 +47,7 @@ pub(super) struct Quarantine {
     /// Files in quarantine, oldest first.
     purges: VecDeque<Purge>,
     duplicates: Duplicates,
+    missing: MissingFiles,
 }
 
 impl Quarantine {

@@ -222,6 +222,9 @@ impl Recovery {
                 start_disk_op(env.cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "chunks")));
             }
             Phase::Chunks => {
+                if result == Err(DiskError::NotFound) {
+                    self.script.step(DiskRequest::MakeDir(DiskPath::new(volume, "chunks")));
+                }
                 for entry in entries_or_none(result)? {
                     if let (true, Ok(dir)) = (entry.directory, u8::from_str_radix(&entry.name, 16)) {
                         self.dirs.insert(dir);

@@ -1,5 +1,6 @@
 //! A volume (one data directory): its identity, its state and the accounting of its free space.
 
+mod directories;
 pub(super) mod identity;
 pub(super) mod names;
 pub(super) mod script;
@@ -99,6 +100,8 @@ pub(super) struct Volume {
     written_at_poll: u64,
     /// Chunk directories that exist durably.
     dirs: BTreeSet<u8>,
+    /// Whether a subdirectory was found missing since the start.
+    has_lost_directory: bool,
     /// Quarantined bytes that await purging.
     quarantined: u64,
     /// The number for the next quarantined file name.
@@ -121,6 +124,7 @@ impl Volume {
             written: 0,
             written_at_poll: 0,
             dirs: BTreeSet::new(),
+            has_lost_directory: false,
             quarantined: 0,
             quarantine_number: 1,
         }

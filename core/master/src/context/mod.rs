@@ -40,7 +40,7 @@ pub(super) enum Phase {
     },
     /// Making the log durable before halting.
     Closing,
-    /// Halted: every input is ignored.
+    /// Halted, or saving the catalog before that: no other input is handled.
     Halted,
 }
 

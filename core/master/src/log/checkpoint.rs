@@ -33,7 +33,7 @@ const VERSION: u32 = 12;
 /// Magic, version, cluster id, last log index, checksum.
 pub(crate) const HEADER_BYTES: usize = 32;
 /// Temporary name of the checkpoint being written.
-const NEW_FILE_NAME: &str = "checkpoint.new";
+pub(super) const NEW_FILE_NAME: &str = "checkpoint.new";
 /// Temporary name of the checkpoint being received from another master.
 pub const COPY: &str = "checkpoint.copy";
 /// Bytes serialized and written per step. This bounds how long requests are delayed.

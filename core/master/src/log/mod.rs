@@ -5,3 +5,4 @@ pub mod checkpoint;
 pub mod identity;
 pub(super) mod oplog;
 pub(super) mod recovery;
+pub(super) mod salvage;

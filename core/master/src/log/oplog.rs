@@ -73,6 +73,8 @@ pub(crate) struct Outcome {
     pub(crate) has_copy: bool,
     /// Why the log has failed permanently.
     pub(crate) failed: Option<String>,
+    /// The name of the active segment, if that has disappeared. Nothing is written any more.
+    pub(crate) lost_segment: Option<String>,
     /// After [`Oplog::close`]: the last batch is durable and followed by the end marker.
     pub(crate) closed: bool,
 }
@@ -377,6 +379,11 @@ impl Oplog {
         if let State::Recovering(recovery) = &mut self.state {
             let step = recovery.on_disk(result);
             self.take_recovery_step(now, step, &mut outcome);
+            return outcome;
+        }
+        if result == Err(DiskError::NotFound) {
+            self.state = State::Ended;
+            outcome.lost_segment = Some(String::from(&*self.segment.path.name));
             return outcome;
         }
         if let Err(error) = result {

@@ -40,10 +40,13 @@ impl Master {
         if let Some(reason) = outcome.failed {
             return self.halt(reason, true, effects);
         }
+        if let Some(segment) = outcome.lost_segment {
+            return self.salvage_and_halt(format!("{segment} was removed while the master ran"), effects);
+        }
         if let Some(reason) = outcome.unreadable {
             if outcome.has_copy {
                 // A crash during the installation of a checkpoint also leads here.
-                let action = "installing a checkpoint from another master, so no action is needed";
+                let action = "installing a checkpoint that was received or saved, so no action is needed";
                 effects.note(
                     Level::Warn,
                     format!("{action}. It replaces a log that could not be opened ({reason})"),

@@ -24,6 +24,7 @@ use crate::delegations::end_abandoned_delegations;
 use crate::deletion::DeletionEnv;
 use crate::gc::GcEnv;
 use crate::log::checkpoint::CheckpointSource;
+use crate::log::salvage::Salvage;
 use crate::raft::RaftNode;
 use crate::{Master, MasterCall, MasterCallReply, MasterEffects};
 use cairn_core_catalog::command::Change;
@@ -43,7 +44,7 @@ impl Machine for Master {
 
     fn handle(&mut self, now: Time, input: Input<MasterCall>, effects: &mut MasterEffects) {
         if self.cx.phase == Phase::Halted {
-            return;
+            return self.continue_salvage(input, effects);
         }
         self.cx.now = now;
         self.cx.started.get_or_insert(now);
@@ -85,6 +86,9 @@ impl Machine for Master {
             Input::Call { request: MasterCall::Clock(clock), .. } => self.on_clock(clock),
             Input::Call { request: MasterCall::InviteRoot { hash, until }, .. } => {
                 self.cx.access.invite_root(hash, until);
+            }
+            Input::Call { request: MasterCall::FileOverwritten(name), .. } => {
+                self.salvage_and_halt(format!("{name} was overwritten while the master ran"), effects);
             }
             Input::PeerAuthenticated { peer, by } => self.cx.access.on_authenticated(peer, by),
             Input::PeerLost { peer } => self.on_peer_lost(&peer, effects),
@@ -311,6 +315,29 @@ impl Master {
     fn halt(&mut self, reason: String, failed: bool, effects: &mut MasterEffects) {
         self.cx.phase = Phase::Halted;
         effects.push(Effect::Halt { reason, failed });
+    }
+
+    /// Stops serving, and halts once the catalog, which the directory no longer holds, is saved.
+    fn salvage_and_halt(&mut self, reason: String, effects: &mut MasterEffects) {
+        if self.cx.log.is_recovering()
+            || self.raft.transfer.is_replacing_directory()
+            || self.raft.membership.awaited_checkpoint_reason().is_some()
+        {
+            return self.halt(reason, true, effects);
+        }
+        self.cx.phase = Phase::Halted;
+        let salvage = self.salvage.insert(Salvage::new(&self.cx.catalog, reason));
+        if self.checkpoints.is_idle() {
+            salvage.start(effects);
+        }
+    }
+
+    fn continue_salvage(&mut self, input: Input<MasterCall>, effects: &mut MasterEffects) {
+        let (Some(salvage), Input::DiskDone { op, result }) = (&mut self.salvage, input) else { return };
+        match self.checkpoints.owns(op) {
+            true => salvage.start(effects),
+            false => salvage.on_disk(op, result, effects),
+        }
     }
 
     fn is_trusted(&self) -> bool {

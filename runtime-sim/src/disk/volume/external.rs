@@ -130,6 +130,26 @@ impl Volume {
         true
     }
 
+    /// Removes a directory durably, with everything below it. Returns false if it does not exist.
+    pub(crate) fn remove_directory_externally(&mut self, name: &str) -> bool {
+        if self.names.get(name) != Some(Node::Directory) {
+            return false;
+        }
+        let is_inside =
+            |path: &str| path.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        for (path, _) in self.list_where(&is_inside) {
+            self.remove_externally(&path);
+        }
+        self.unsynced.retain(|change| !is_inside(change.op.name()));
+        for names in [&mut self.names, &mut self.durable].map(Arc::make_mut) {
+            names.remove(name);
+            names.drop_unreachable();
+        }
+        self.completed += 1;
+        self.update_stamp(parent(name));
+        true
+    }
+
     /// Truncates or extends a file durably.
     pub(crate) fn resize_externally(&mut self, name: &str, length: u64) -> bool {
         let Ok(file) = self.file(name) else { return false };

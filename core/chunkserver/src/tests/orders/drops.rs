@@ -42,7 +42,9 @@ fn drop_of_an_open_replica_waits_for_its_writes_and_then_for_the_journal() {
             .is_some_and(|view| view.is_moving && view.state == ReplicaState::Fenced)
     );
     s.release();
-    s.expect(&["log Forget; sync journal", QUARANTINE, "log Forget; dropped v2 true; sync journal"]);
+    // There is no sidecar to move, which a missing quarantine would also explain.
+    let quarantine = QUARANTINE.replacen("; ", "; stamp quarantine; ", 1);
+    s.expect(&["log Forget; sync journal", &quarantine, "log Forget; dropped v2 true; sync journal"]);
     assert_eq!(s.table_size("open replicas"), 0);
 }
 

@@ -3,6 +3,7 @@
 mod checkpoint;
 mod disk_steps;
 mod replaced;
+mod salvage;
 
 use proptest::prelude::{Just, Strategy, any, prop_assert, prop_oneof, proptest};
 

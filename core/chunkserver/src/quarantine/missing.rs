@@ -1,0 +1,86 @@
+//! Forgets quarantined files that were removed from outside, so that their bytes are not reported until they are due.
+//!
+//! Cleanups remove all files or the oldest. Each round therefore probes a few of the oldest, one at a time, and goes
+//! on for as long as it finds missing ones.
+
+use alloc::format;
+
+use super::{Quarantine, purge_due};
+use crate::context::Context;
+use crate::out::Continuation;
+use crate::store::Store;
+use crate::volume::names;
+use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
+use cairn_core_types::machine::Level;
+use cairn_core_types::time::{Span, Time};
+
+/// The pause between rounds, and the age at which a file is first probed.
+const PROBE_INTERVAL: Span = Span::from_ms(5_000);
+/// A round ends after this many files in a row that exist, for each volume.
+const MAX_FOUND_PER_VOLUME: usize = 4;
+
+/// The search for missing files.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct MissingFiles {
+    round: Option<Round>,
+    next_round: Time,
+}
+
+#[derive(Clone, Copy, Debug, Default, Hash)]
+struct Round {
+    /// The position in the queue of purges.
+    position: usize,
+    found_in_a_row: usize,
+    missing: u64,
+}
+
+impl Quarantine {
+    /// Starts a round if one is due.
+    pub(crate) fn probe_files(&mut self, cx: &mut Context) {
+        if self.missing.round.is_none() && self.missing.next_round <= cx.now {
+            self.probe_next(cx, Round::default());
+        }
+    }
+
+    fn probe_next(&mut self, cx: &mut Context, round: Round) {
+        let may_continue = round.found_in_a_row < MAX_FOUND_PER_VOLUME * usize::from(cx.setup.volumes);
+        let next = self.purges.get(round.position);
+        if let Some(purge) = next.filter(|purge| may_continue && purge.due + PROBE_INTERVAL <= purge_due(cx))
+        {
+            self.missing = MissingFiles { round: Some(round), next_round: cx.now + PROBE_INTERVAL };
+            let read = DiskRequest::Read { path: purge.path.clone(), offset: 0, length: 1 };
+            cx.out.disk(read, Continuation::QuarantineProbed(purge.path.clone()));
+        } else if round.missing > 0 {
+            let text = format!("{} files in the quarantine were removed from outside", round.missing);
+            cx.out.note(Level::Info, text);
+        }
+    }
+
+    pub(crate) fn on_probed(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        path: &DiskPath,
+        result: &DiskResult,
+    ) {
+        let Some(mut round) = self.missing.round.take() else { return };
+        let is_moving = names::quarantined_chunk(path)
+            .is_some_and(|(chunk, _)| store.locks.is_locked(chunk) || self.duplicates.is_moving(chunk));
+        let is_missing =
+            *result == Err(DiskError::NotFound) && !is_moving && store.volumes[path.volume].is_ready();
+        // A purge may have changed the queue meanwhile.
+        match self.purges.get(round.position).filter(|purge| is_missing && purge.path == *path) {
+            Some(purge) => {
+                store.volumes[path.volume].remove_quarantined(purge.bytes);
+                self.purges.remove(round.position);
+                round.missing += 1;
+                round.found_in_a_row = 0;
+            }
+            None => {
+                round.position += 1;
+                round.found_in_a_row += 1;
+            }
+        }
+        self.probe_next(cx, round);
+    }
+}
