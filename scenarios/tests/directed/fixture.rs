@@ -93,6 +93,12 @@ pub(crate) fn run_scenario_on(
         world_options.trace = runtime_sim::TraceMode::Full;
     }
     let outcome = runtime_sim::run(seed, world_options, move |world| async move {
+        // The limit moves to the world, where a scenario can lift it to upgrade the masters.
+        let mut shape = shape;
+        world.set_max_level(std::mem::replace(
+            &mut shape.master.max_level,
+            cairn_core::master::levels::LATEST,
+        ));
         let cluster = Cluster::start(&world, &shape).await;
         let fixture = Fixture { cluster: cluster.clone(), world, violations: Violations::default() };
         ack_durability::watch(&cluster, &fixture.violations);

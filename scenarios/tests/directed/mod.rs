@@ -7,6 +7,7 @@ mod degraded;
 mod failover;
 mod fixture;
 mod guarantees;
+mod holes;
 mod hung_disks;
 mod isolated;
 mod limits;
