@@ -11,6 +11,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use cairn_core::health::HEALTH_METRIC;
 use cairn_core::stats::Metrics;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -114,10 +115,19 @@ async fn query_health(machine_handle: &Arc<dyn MachineHandle>) -> Result<Health,
 }
 
 async fn health(State(machine_handle): State<Arc<dyn MachineHandle>>) -> (StatusCode, String) {
-    let result = query_health(&machine_handle)
-        .await
-        .and_then(|(metrics, ready)| ready.and_then(|()| has_space(&metrics)));
-    verdict(result)
+    let health = query_health(&machine_handle).await;
+    let warning = health.as_ref().ok().and_then(|(metrics, _)| data_warning(metrics));
+    let (code, text) = verdict(health.and_then(|(metrics, ready)| ready.and_then(|()| has_space(&metrics))));
+    (code, text + &warning.unwrap_or_default())
+}
+
+/// Returns a line about data that needs an operator. It does not change the status code: a probe would then stop the
+/// master that the repair depends on.
+fn data_warning(metrics: &Metrics) -> Option<String> {
+    use cairn_core::health::Health::{AtRisk, Degraded, Missing};
+    let (_, state) = metrics.iter().find(|metric| metric.name == HEALTH_METRIC)?.label.as_ref()?;
+    let needs_operator = [Missing, Degraded { goal: 0 }, AtRisk].iter().any(|health| health.word() == state);
+    needs_operator.then(|| format!("cluster: {state}; see `cairn status`\n"))
 }
 
 /// Succeeds while the event loop responds, whatever the state of the cluster: a restart would not improve that.
@@ -241,6 +251,20 @@ mod tests {
             let request = "GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
             let response = send_to(Ready(metrics), request, None).await;
             assert!(has_status_and_body(&response, status, body), "{response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn health_check_names_data_that_needs_an_operator_but_succeeds() {
+        for (state, body) in
+            [("missing", "ok\ncluster: missing; see `cairn status`\n"), ("repairing", "ok\n")]
+        {
+            let mut metrics = Metrics::new();
+            put(&mut metrics, MetricKind::Gauge, HEALTH_METRIC, "", 1);
+            metrics[0].label = Some(("state".into(), state.into()));
+            let request = "GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+            let response = send_to(Ready(metrics), request, None).await;
+            assert!(has_status_and_body(&response, "200", body), "{response}");
         }
     }
 

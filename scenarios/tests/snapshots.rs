@@ -34,7 +34,7 @@ fn errors_say_what_to_do() {
     ];
     insta::assert_snapshot!(errors.join("\n"), @r"
     not enough chunkservers: 2 needed, 1 can take the chunk; start more or free space, then retry
-    chunk-7 can't be sealed safely: 2 of its replicas must respond, but 1 did; start any chunkservers that are down, or see `cairn status` and `cairn admin recover-log`
+    chunk-7 can't be sealed safely: 2 of its replicas must respond, but 1 did; start any chunkservers that are down, or see `cairn status` and `cairn admin recover-log` (after a restore: `cairn admin finish-restore`)
     upload-3 is gone: it was completed, aborted or expired; start the upload again
     chunk-7 has no live replica; bring its chunkservers back (see `cairn fsck`)
     DataCorrupt: chunk-7 at offset 65536

@@ -5,7 +5,6 @@ mod stale;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
-use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -391,14 +390,13 @@ impl Requests {
         self.timers.remove(&(pending.timer, request));
         self.on_finished(cx, request);
         reached!("client.request_gave_up");
-        let last_error = match &pending.last_error {
-            Some(error) => error.to_string(),
-            None => String::from("no response"),
+        let deadline_ms = cx.config.operation_deadline_ms;
+        let text = match &pending.last_error {
+            // The master has responded, and said what the request waits for.
+            Some(MasterError::Busy(reason)) => format!("gave up after {deadline_ms} ms: {reason}"),
+            Some(error) => format!("master did not respond within {deadline_ms} ms, last error: {error}"),
+            None => format!("master did not respond within {deadline_ms} ms, last error: no response"),
         };
-        let text = format!(
-            "master did not respond within {} ms, last error: {last_error}",
-            cx.config.operation_deadline_ms
-        );
         Some((pending.origin, Err(ClientError::Timeout(text))))
     }
 

@@ -136,7 +136,7 @@ impl Writer {
             (Err(ClientError::Master(error)), _) => self.on_refusal(cx, index, error),
             (Err(error), _) => {
                 let error = match self.last_failure.take() {
-                    Some(last_failure) => ClientError::WriteRefused(last_failure),
+                    Some(last_failure) => ClientError::WriteRefused(format!("{last_failure}; {error}")),
                     None => error,
                 };
                 self.fail(cx, error);

@@ -33,3 +33,19 @@ pub(crate) struct Parked {
     pub(crate) caller: Caller,
     pub(crate) body: MasterRequest,
 }
+
+/// Why a request waits for an open chunk.
+///
+/// A client that gives up would otherwise blame the master. So the master responds with `Busy` and the reason, once
+/// for each kind of obstacle. The client retries, and reports that reason if it times out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Obstacle {
+    /// The primary has not reported the length.
+    Primary,
+    /// Too few replicas have voted, or hold the longest prefix.
+    Replicas,
+    /// The disks of the replicas that have not voted are full.
+    NoSpace,
+    /// The chunk was open in a restored backup, and may have moved since.
+    Restore,
+}

@@ -70,14 +70,26 @@ impl ProgressCheck<'_> {
         Ok(MasterReply::ClassProgress(progress))
     }
 
+    fn is_unreadable_tail(&self, tail: ChunkId) -> bool {
+        self.cx.catalog.chunk(tail).is_some_and(|entry| {
+            entry.open().is_some_and(|open| {
+                self.seals.availability(self.cx, self.cluster, tail, &entry, open).is_unreadable
+            })
+        })
+    }
+
     /// Adds a file to `progress`, and returns its number of chunks.
     fn count_file(&mut self, file: FileId, progress: &mut ClassProgress) -> usize {
         let mut is_due = false;
         if let Some((tail, ..)) = self.cx.catalog.tail(file) {
             is_due = self.cx.catalog.must_raise_tail(file);
             let in_memory = self.cluster.must_leave_memory(self.cx, file, tail);
-            progress.pending += u64::from(is_due || in_memory || self.cluster.could_widen(self.cx, tail));
-            progress.in_memory += u64::from(in_memory);
+            if self.is_unreadable_tail(tail) {
+                progress.missing += 1;
+            } else {
+                progress.pending += u64::from(is_due || in_memory || self.cluster.could_widen(self.cx, tail));
+                progress.in_memory += u64::from(in_memory);
+            }
         }
         let chunk_targets = self.cx.catalog.chunk_targets_of(file, self.cx.wall.at(self.cx.now));
         let (bytes, encoded) = self.cx.catalog.encoded_share(file);

@@ -331,6 +331,7 @@ impl Master {
             compaction: &self.leader.compaction,
             gc: &self.leader.gc,
             space: &self.leader.space,
+            short_chunks: &self.leader.short_chunks,
             meters: &self.leader.meters,
         }
     }

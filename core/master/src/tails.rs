@@ -6,13 +6,19 @@
 //! requests that need the length fail, because a length that is too short would pass for the whole file.
 //! Listings still succeed with the last known length, and the sealed part stays readable.
 
+mod uploads;
+mod waits;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use self::uploads::OpenUploadChunks;
+use self::waits::Explained;
 use crate::caller::Parked;
 use crate::cluster::Cluster;
+use crate::cluster::replicas::OpenReplica;
 use crate::context::Context;
-use crate::context::outbox::{ComponentEvent, Outbox};
+use crate::context::outbox::Outbox;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, Peer, ServerId};
@@ -38,9 +44,10 @@ struct ReportedLength {
 /// A client request that is waiting for primaries to report lengths.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct LengthQuery {
-    pub(crate) request: Parked,
-    pub(crate) arrived_at: Time,
-    pub(crate) pending_tails: BTreeSet<ChunkId>,
+    request: Parked,
+    arrived_at: Time,
+    pending_tails: BTreeSet<ChunkId>,
+    explained: Option<Explained>,
 }
 
 /// The known tail lengths, the waiting requests, and the state of the background scan over tails.
@@ -63,8 +70,7 @@ pub(crate) struct OpenTails {
     /// Tails below this chunk id are sealed if they are held up by a server that was found to be slow after
     /// they were opened.
     slow_below: ChunkId,
-    /// Whether the open chunks of uploads must be checked for such a server.
-    rechecks_uploads: bool,
+    uploads: OpenUploadChunks,
     /// The tails whose primaries have reported a length since the lengths were last compared with the quotas.
     newly_reported: BTreeSet<ChunkId>,
 }
@@ -113,7 +119,7 @@ impl OpenTails {
     /// Notes that a server has become slow, so that open chunks below `next` stop using it.
     pub(crate) fn on_server_slow(&mut self, next: ChunkId) {
         self.slow_below = next;
-        self.rechecks_uploads = true;
+        self.uploads.on_server_slow();
     }
 
     /// Returns the peers that are waiting for a length.
@@ -123,7 +129,7 @@ impl OpenTails {
 
     /// Discards the requests of a disconnected peer.
     pub(crate) fn on_peer_lost(&mut self, peer: &Peer) {
-        self.length_queries.retain(|_, query| query.request.caller.peer != *peer);
+        self.length_queries.retain(|_, query| query.request.caller.peer != *peer || query.awaits_retry());
     }
 
     /// Requests the lengths from the primaries, and parks the read until they are known.
@@ -141,6 +147,7 @@ impl OpenTails {
             self.length_queries.extract_if(.., |_, other| other.request.caller.key == key).next()
         {
             query.arrived_at = original.arrived_at;
+            query.explained = original.explained.map(Explained::after_retry);
         }
         self.last_query_id += 1;
         for chunk in &query.pending_tails {
@@ -199,14 +206,19 @@ impl OpenTails {
     pub(super) fn on_tail_sealed(&mut self, chunk: ChunkId, out: &mut Outbox) {
         self.reported.remove(&chunk);
         self.newly_reported.remove(&chunk);
-        self.stop_waiting_for_tail(chunk, out);
+        self.stop_waiting_for_tail(chunk, |_| true, out);
     }
 
-    /// Stops waiting for this tail, and responds to the requests that wait for nothing else.
-    fn stop_waiting_for_tail(&mut self, chunk: ChunkId, out: &mut Outbox) {
+    /// Stops the selected requests from waiting for this tail, and responds to those that wait for nothing else.
+    fn stop_waiting_for_tail(
+        &mut self,
+        chunk: ChunkId,
+        is_selected: fn(&LengthQuery) -> bool,
+        out: &mut Outbox,
+    ) {
         let mut ready = Vec::new();
         for (query_id, query) in &mut self.length_queries {
-            if query.pending_tails.remove(&chunk) && query.pending_tails.is_empty() {
+            if is_selected(query) && query.pending_tails.remove(&chunk) && query.pending_tails.is_empty() {
                 ready.push(*query_id);
             }
         }
@@ -218,17 +230,11 @@ impl OpenTails {
     /// Fails the requests that need a tail's length when it cannot be determined. Listings still succeed,
     /// and [`partial_reply`] may replace the error.
     pub(super) fn fail_length_queries(&mut self, error: &MasterError, chunk: ChunkId, out: &mut Outbox) {
-        let needs_length = |query: &LengthQuery| {
-            query.pending_tails.contains(&chunk)
-                && !matches!(
-                    query.request.body,
-                    MasterRequest::List { .. } | MasterRequest::OpenDirectory { .. }
-                )
-        };
+        let needs_length = |query: &LengthQuery| query.pending_tails.contains(&chunk) && !query.is_listing();
         for (_, query) in self.length_queries.extract_if(.., |_, query| needs_length(query)) {
-            out.push(ComponentEvent::RespondToRead(query.request, Some(error.clone())));
+            query.respond(Some(error.clone()), out);
         }
-        self.stop_waiting_for_tail(chunk, out);
+        self.stop_waiting_for_tail(chunk, |_| true, out);
     }
 
     fn finish_length_query(&mut self, query_id: u64, out: &mut Outbox) {
@@ -240,7 +246,7 @@ impl OpenTails {
             "a read is answered before the lengths of {:?} are known",
             query.pending_tails
         );
-        out.push(ComponentEvent::RespondToRead(query.request, None));
+        query.respond(None, out);
     }
 
     /// Adds the known tail lengths to a response. A tail that was opened while others were being queried
@@ -345,14 +351,7 @@ impl OpenTails {
                 query_length(cx, cluster, chunk, POLL_QUERY_ID, out);
             }
         }
-        if core::mem::take(&mut self.rechecks_uploads) {
-            // The uploads continue in new chunks, whose placement avoids the slow server.
-            let slowed =
-                cx.catalog.open_upload_chunks().filter(|chunk| is_slowed_by_a_server(cx, cluster, *chunk));
-            // After a restore, the granted servers may have passed the chunk on, and would seal it as empty.
-            let is_current = |chunk: &ChunkId| !cx.catalog.predates_accepted_backup(*chunk);
-            slowed.filter(is_current).for_each(|chunk| out.request_seal(chunk));
-        }
+        self.uploads.seal_impaired_chunks(cx, cluster, out);
         let reported = core::mem::take(&mut self.newly_reported);
         for chunk in cx.catalog.tails_over_quota(&reported, |chunk| self.committed(chunk)) {
             // The appenders then request a new tail, which a full quota denies.
@@ -455,17 +454,13 @@ fn is_slowed_by_a_server(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> boo
         || slow.contains(&true) && fast_servers.nth(slow.len() - 1).is_some()
 }
 
-/// Returns whether a server of an open chunk is dead, has restarted, has lost the volume, or is draining.
-/// Without writes, nothing else would detect this.
+/// Returns whether a replica of an open chunk is lost, or its server has restarted or is draining. Without writes,
+/// nothing else would detect this.
 fn has_lost_replica(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     open.members.iter().any(|member| {
-        let Some(server) = cluster.servers.by_id(member.server) else { return true };
-        let is_intact =
-            server.process == member.process && server.may_hold_acknowledged(member, open.durability);
-        !server.live
-            || !is_intact
-            || server.is_volume_unusable(member.volume)
+        cluster.open_replica(cx, chunk, open, member) != OpenReplica::Intact
+            || cluster.servers.by_id(member.server).is_some_and(|server| server.process != member.process)
             || !cluster.remains_in_cluster(member.server)
     })
 }

@@ -65,7 +65,8 @@ pub enum MasterError {
     /// Too few replicas are reachable to determine a chunk's final length.
     #[error(
         "{chunk} can't be sealed safely: {needed} of its replicas must respond, but {answered} did; \
-            start any chunkservers that are down, or see `cairn status` and `cairn admin recover-log`"
+            start any chunkservers that are down, or see `cairn status` and `cairn admin recover-log` \
+            (after a restore: `cairn admin finish-restore`)"
     )]
     QuorumLost {
         /// The affected chunk.

@@ -22,6 +22,7 @@ pub mod error;
 #[cfg(any(test, feature = "std"))]
 mod foreign;
 pub mod hash;
+pub mod health;
 pub mod id;
 pub mod invariant;
 pub mod levels;

@@ -1,118 +1,13 @@
-//! Classifies a cluster's health, and formats the headline and server states that operators read.
+//! Formats the headline and server states that operators read.
 
+pub use cairn_core::health::{Health, health, usable};
+use cairn_core::health::{
+    is_in_memory, is_repairing, masters_away, masters_full, masters_hung, risk, silent, slow,
+    writable_servers,
+};
 use cairn_core::message::{ClusterStatus, MasterStatus, Medium, ServerStatus, VolumeCondition, VolumeStatus};
 
-use super::risk::{missing, risk, with_outlook};
-
-/// A cluster's overall state. If several apply, the most urgent one is reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// The master's directory is an outdated copy.
-    Outdated,
-    /// The master is waiting for block reports.
-    Starting,
-    /// Chunks have no live replica.
-    Missing,
-    /// There is no space for the operation log.
-    LogFull,
-    /// The leader's disk does not complete operations.
-    LogHung,
-    /// Too few chunkservers can accept new files.
-    NoWrites,
-    /// Chunks are below their replication factor, and there are too few chunkservers to repair them.
-    Degraded {
-        /// The number of chunkservers needed.
-        goal: u8,
-    },
-    /// Chunks or stripes lack redundancy, and a repair is running.
-    Repairing,
-    /// Chunks or stripes lack redundancy, and no repair is running at the moment.
-    Waiting,
-    /// Stripes are below their guaranteed fault tolerance, and the master cannot restore it.
-    AtRisk,
-    /// The master is computing the fault tolerance of stripes after a change in the cluster.
-    Assessing,
-    /// A chunkserver is disconnected, but has not been declared dead yet.
-    Silent,
-    /// All volumes are in memory, so a power cut would lose all data.
-    InMemory,
-    /// All files are fully replicated, but a disk is out of use.
-    DiskOut,
-    /// All files are fully replicated, but a master is unreachable or has a full or hung disk.
-    MasterDegraded,
-    /// All files are fully replicated, but a chunkserver is much slower than the others.
-    Slow,
-    /// No problems.
-    Replicated,
-}
-
-impl Health {
-    /// Returns the machine-readable name of the state.
-    pub fn word(self) -> &'static str {
-        match self {
-            Health::Outdated => "outdated",
-            Health::Starting | Health::Assessing => "starting",
-            Health::Missing => "missing",
-            Health::LogFull => "log-full",
-            Health::LogHung => "log-hung",
-            Health::NoWrites => "no-writes",
-            Health::Degraded { .. } => "degraded",
-            Health::Repairing => "repairing",
-            Health::Waiting => "waiting",
-            Health::AtRisk => "at-risk",
-            Health::Silent => "silent",
-            Health::MasterDegraded => "master-away",
-            // Scripts wait for "replicated", and in these states there is nothing more to wait for.
-            Health::InMemory | Health::DiskOut | Health::Slow | Health::Replicated => "replicated",
-        }
-    }
-}
-
-/// Classifies a cluster's health.
-pub fn health(status: &ClusterStatus) -> Health {
-    if status.outdated.is_some() {
-        Health::Outdated
-    } else if status.starting {
-        Health::Starting
-    } else if status.missing > 0 {
-        Health::Missing
-    } else if status.log_full {
-        Health::LogFull
-    } else if masters_hung(status).any(|master| master.leads) {
-        Health::LogHung
-    } else if writable_servers(status) < usize::from(status.quorum) {
-        Health::NoWrites
-    } else if let Some(goal) = unreachable_target(status) {
-        Health::Degraded { goal }
-    } else if status.under_replicated > 0 || risk(status).is_some() {
-        let is_blocked = risk(status).is_some_and(|risk| risk.obstacle.is_some());
-        if is_repairing(status) {
-            Health::Repairing
-        } else if is_blocked && status.next_repair_ms.is_none() {
-            Health::AtRisk
-        } else {
-            Health::Waiting
-        }
-    } else if status.cold.as_ref().is_some_and(|cold| cold.assessing) {
-        Health::Assessing
-    } else if silent(status).next().is_some() {
-        Health::Silent
-    } else if is_in_memory(status) {
-        Health::InMemory
-    } else if masters_away(status).chain(masters_full(status)).chain(masters_hung(status)).next().is_some() {
-        Health::MasterDegraded
-    } else if disks_out(status).next().is_some() {
-        Health::DiskOut
-    } else if slow(status).next().is_some() {
-        Health::Slow
-    } else {
-        Health::Replicated
-    }
-}
-
-fn is_repairing(status: &ClusterStatus) -> bool {
-    status.repairs > 0 || risk(status).is_some_and(|risk| risk.is_moving)
-}
+use super::risk::{missing, with_outlook};
 
 /// Returns a hint about chunkservers that cannot store durable data because all their volumes are in memory.
 /// Releases without storage classes treated memory as a disk.
@@ -132,59 +27,12 @@ fn memory_warning(status: &ClusterStatus) -> String {
     }
 }
 
-/// Whether all volumes in the cluster are in memory.
-fn is_in_memory(status: &ClusterStatus) -> bool {
-    let mut volumes = status.servers.iter().flat_map(|server| &server.volumes).peekable();
-    volumes.peek().is_some() && volumes.all(|volume| volume.medium == Some(Medium::Ram))
-}
-
-/// Returns the number of chunkservers that the most endangered chunks need, if fewer than that can accept
-/// replicas.
-fn unreachable_target(status: &ClusterStatus) -> Option<u8> {
-    status.wanted.filter(|wanted| usize::from(*wanted) > writable_servers(status))
-}
-
-/// Counts the live, connected chunkservers.
-pub fn usable(status: &ClusterStatus) -> usize {
-    status.servers.iter().filter(|server| server.live && server.connected).count()
-}
-
-/// Counts the chunkservers that can accept new chunks and replicas.
-fn writable_servers(status: &ClusterStatus) -> usize {
-    let allows_memory = is_in_memory(status);
-    let accepts_writes = |server: &&ServerStatus| {
-        let is_writable =
-            |volume: &VolumeStatus| volume.writable && (allows_memory || volume.medium != Some(Medium::Ram));
-        let has_room = server.volumes.iter().any(is_writable);
-        server.live && server.connected && !server.draining && has_room
-    };
-    status.servers.iter().filter(accepts_writes).count()
-}
-
 /// Describes each unusable disk of a live chunkserver: the server's address, the path and the condition.
 pub(super) fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> {
-    use VolumeCondition::{Failed, Hung, Missing, ReadOnly};
-    let live = status.servers.iter().filter(|server| server.live && server.connected);
-    live.flat_map(|server| {
-        let out = server.volumes.iter().enumerate().filter_map(|(i, volume)| {
-            let condition = volume
-                .condition
-                .filter(|condition| matches!(condition, Failed | Hung | Missing | ReadOnly))?;
-            let path = server.paths.get(i).map(|path| format!(" {path}")).unwrap_or_default();
-            Some(format!("{}{path} ({})", server.address, condition_label(condition)))
-        });
-        out.collect::<Vec<_>>()
+    cairn_core::health::disks_out(status).map(|(server, index, condition)| {
+        let path = server.paths.get(index).map(|path| format!(" {path}")).unwrap_or_default();
+        format!("{}{path} ({})", server.address, condition_label(condition))
     })
-}
-
-/// Returns the chunkservers that are disconnected but not yet declared dead.
-fn silent(status: &ClusterStatus) -> impl Iterator<Item = &ServerStatus> {
-    status.servers.iter().filter(|server| server.live && !server.connected)
-}
-
-/// Returns the chunkservers that are much slower than the others.
-fn slow(status: &ClusterStatus) -> impl Iterator<Item = &ServerStatus> {
-    status.servers.iter().filter(|server| server.live && server.connected && server.slow)
 }
 
 /// Describes why a chunkserver is slow: its sync time or its response time, whichever is greater.
@@ -199,21 +47,6 @@ fn slowness(server: &ServerStatus) -> String {
         0..=9 => format!("{} was slow recently", server.address),
         ms => format!("{}, {subject} {ms} ms", server.address),
     }
-}
-
-/// Returns the masters that the leader does not hear from.
-fn masters_away(status: &ClusterStatus) -> impl Iterator<Item = &MasterStatus> {
-    status.masters.iter().filter(|master| !master.live)
-}
-
-/// Returns the followers that have no space for their log.
-fn masters_full(status: &ClusterStatus) -> impl Iterator<Item = &MasterStatus> {
-    status.masters.iter().filter(|master| master.live && master.full && !master.leads)
-}
-
-/// Returns the masters whose disks do not complete operations.
-fn masters_hung(status: &ClusterStatus) -> impl Iterator<Item = &MasterStatus> {
-    status.masters.iter().filter(|master| master.live && master.hung)
 }
 
 /// Returns the addresses of dead and disconnected chunkservers. Any missing data is on these, or on disks
@@ -511,6 +344,29 @@ pub(super) mod tests {
         assert!(
             matches!(describe_with(false), (text, "master-away") if text.starts_with("MASTER HUNG: the disk of m:1"))
         );
+    }
+
+    #[test]
+    fn dead_server_is_dispensable_only_while_nothing_may_depend_on_it() {
+        let at_risk = |status: &mut ClusterStatus| {
+            status.cold.get_or_insert_default().risk = Some(Default::default());
+        };
+        type Change = fn(&mut ClusterStatus);
+        let rows: [(Change, bool); 8] = [
+            (|_| {}, true),
+            (|status| status.missing = 1, false),
+            (|status| status.under_replicated = 1, false),
+            (|status| status.lost_scratch = 1, false),
+            (|status| status.starting = true, false),
+            (|status| status.servers[0].reported = false, false),
+            (|status| status.cold.get_or_insert_default().assessing = true, false),
+            (at_risk, false),
+        ];
+        for (row, (change, expected)) in rows.into_iter().enumerate() {
+            let mut status = cluster(vec![server(true, true, true), server(false, false, true)]);
+            change(&mut status);
+            assert_eq!(cairn_core::health::are_dead_servers_dispensable(&status), expected, "row {row}");
+        }
     }
 
     #[test]

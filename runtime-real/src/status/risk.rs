@@ -1,13 +1,9 @@
 //! The parts of the status headline that say what is lost, what is at risk, and what the master does about it.
 
-use cairn_core::message::{ClusterStatus, StripeRisk};
+use cairn_core::health::risk;
+use cairn_core::message::ClusterStatus;
 
 use super::health::{away, disks_out};
-
-/// The stripes that are below their guaranteed fault tolerance, if there are any.
-pub(super) fn risk(status: &ClusterStatus) -> Option<&StripeRisk> {
-    status.cold.as_ref()?.risk.as_ref()
-}
 
 /// Formats a count with its noun: `1 stripe`, `2 stripes`.
 pub fn counted(count: u64, noun: &str) -> String {
@@ -70,6 +66,10 @@ pub(super) fn missing(status: &ClusterStatus) -> String {
     let away = away(status).join(", ");
     let disks = disks_out(status).collect::<Vec<_>>().join(", ");
     let summary = match corrupt {
+        // The end of an append log is unreadable as soon as a write quorum of its replicas is gone.
+        0 if status.open_chunks > 0 => {
+            format!("{missing} chunks have no live replica, or too few to find the end of an append log")
+        }
         0 => format!("{missing} chunks have no live replica"),
         _ if corrupt == missing => {
             format!(
@@ -106,7 +106,7 @@ pub(super) fn missing(status: &ClusterStatus) -> String {
 #[cfg(test)]
 mod tests {
     use cairn_core::id::Address;
-    use cairn_core::message::{ColdStatus, FaultTolerance};
+    use cairn_core::message::{ColdStatus, FaultTolerance, StripeRisk};
 
     use super::super::health::tests::{cluster, server};
     use super::super::health::{headline, health};

@@ -5,6 +5,7 @@ pub mod bounds;
 mod chunks;
 pub mod convergence;
 mod files;
+pub mod live_status;
 pub mod liveness;
 mod masters;
 pub mod progress;
@@ -34,6 +35,7 @@ pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
     halts::watch(cluster, violations);
     hung_disks::watch(cluster, violations);
     journals::watch(cluster, violations);
+    live_status::watch(cluster, violations);
     liveness::watch(cluster, violations);
     log_agreement::watch(cluster, violations);
     stale_leader::watch(cluster, violations);

@@ -102,6 +102,7 @@ pub(crate) fn run_scenario_on(
         let cluster = Cluster::start(&world, &shape).await;
         let fixture = Fixture { cluster: cluster.clone(), world, violations: Violations::default() };
         ack_durability::watch(&cluster, &fixture.violations);
+        live_status::watch(&cluster, &fixture.violations);
         log_agreement::watch(&cluster, &fixture.violations);
         one_primary::watch(&cluster, &fixture.violations);
         claims::watch(&cluster, &fixture.violations);

@@ -141,6 +141,47 @@ fn pack_waits_for_its_servers_if_the_survivor_lacks_referenced_bytes() {
 }
 
 #[test]
+fn log_that_lost_two_servers_is_missing_and_an_impatient_reader_learns_their_names() {
+    run_on(6, async |fixture| {
+        append(&fixture, storage()).await;
+        let servers = open_tail(&fixture).1;
+        servers[..2].iter().for_each(|server| fixture.world.kill(server));
+        let config = ClientConfig { operation_deadline_ms: 500, ..fixture.cluster.shape.client.clone() };
+        let reader = fixture.world.start_client("impatient", config, root(), &fixture.cluster.masters());
+        let error =
+            master(&reader, MasterRequest::Stat { path: "/log".into() }).await.unwrap_err().to_string();
+        assert!(error.contains(&servers[0]) && !error.contains("master"), "{error}");
+        fixture.sleep_ms(600).await;
+        let status = fixture.status().await;
+        assert_eq!((status.missing, status.under_replicated, &status.stuck_tails[..]), (1, 0, &[][..]));
+        servers[..2].iter().for_each(|server| fixture.world.restart(server));
+        expect_records(&fixture, 1).await;
+    });
+}
+
+#[test]
+fn upload_that_was_granted_two_servers_continues_on_a_third_after_one_dies() {
+    run_on(2, async |fixture| {
+        let data = content(1, CHUNK / 2);
+        let handle = fixture.create("/f").await;
+        fixture.write(handle, data, 0, CHUNK / 4).await;
+        fixture.sleep_ms(100).await;
+        let granted = fixture.cluster.master(|leader| {
+            let catalog = leader.catalog();
+            let open = catalog.open_chunk(catalog.open_upload_chunks().next()?)?;
+            Some(catalog.place(open.members[1].server)?.address.to_string())
+        });
+        let second = granted.flatten().expect("an open chunk");
+        fixture.world.kill(&second);
+        fixture.cluster.add_server("r");
+        fixture.write(handle, data, CHUNK / 4, CHUNK / 2).await;
+        fixture.close(handle).await;
+        fixture.expect("/f", data).await;
+        fixture.world.restart(&second);
+    });
+}
+
+#[test]
 fn log_on_two_servers_is_sealed_after_one_has_a_corrupt_journal_or_replica() {
     for prefix in ["journal-", "chunks/"] {
         run_on(2, async move |fixture| {

@@ -201,7 +201,10 @@ fn inconsistent_votes_seal_nothing() {
         vote(&world, &grant, 2, Vote::Superseded { version: ChunkVersion(7) }).await;
         until(&world, "an answer", || response_to(&world, request_id).is_some()).await;
         let refused = response_to(&world, request_id);
-        assert!(matches!(refused, Some(Err(MasterError::QuorumLost { .. }))), "{refused:?}");
+        assert!(matches!(refused, Some(Err(MasterError::Busy(_)))), "{refused:?}");
+        sleep_ms(&world, shape().master.seal_timeout_ms).await;
+        let is_open = |leader: &Master| leader.catalog().open_chunk(grant.chunk).is_some();
+        assert_eq!(world.inspect(MASTER, is_open), Some(true));
     });
 }
 

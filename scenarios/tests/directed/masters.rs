@@ -132,6 +132,33 @@ fn leader_with_a_broken_disk_keeps_serving_reads_if_no_other_can_be_elected() {
 }
 
 #[test]
+fn leader_with_a_broken_disk_keeps_serving_reads_if_a_follower_has_just_died_or_its_disk_hangs() {
+    run_for_each_seed(0..4, async move |fixture, seed| {
+        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let (leader, follower) = break_leaders_disk(&fixture, seed, |_, _, _| {}).await;
+        let has_died = seed < 2;
+        if has_died {
+            world.kill(&follower);
+        } else {
+            world.set_disk_faults(&follower, 0, DiskFaults { stuck_syncs: true, ..Default::default() });
+        }
+        let writer = cluster.clients[1].clone();
+        world.spawn(async move { mkdir(&writer, "/new").await });
+        for _ in 0..50 {
+            let stat = master(&cluster.clients[0], MasterRequest::Stat { path: "/f".into() });
+            let result = world.within(Span::from_ms(1_000), stat).await;
+            assert!(matches!(result, Some(Ok(_))), "seed {seed}: {result:?}");
+            fixture.sleep_ms(100).await;
+        }
+        assert_eq!(cluster.leader(), leader, "seed {seed}");
+        world.clear_disk_faults();
+        if has_died {
+            world.restart(&follower);
+        }
+    });
+}
+
+#[test]
 fn leader_with_a_broken_disk_hands_over_to_a_follower_that_reaches_a_majority() {
     run_for_each_seed(64..68, async move |fixture, seed| {
         let cut_off = |world: &World, leader: &str, follower: &str| world.partition(&[leader], &[follower]);

@@ -55,7 +55,7 @@ use cairn_core::payload::Payload;
 use cairn_core::time::{Span, Time, UnixMs, WallClock};
 use runtime_sim::{ClientHandle, DiskFaults, Link, NodeState, Options, TraceMode, World};
 use scenarios::checker::{
-    ack_durability, claims, convergence, health, log_agreement, one_primary, tokens, versions,
+    ack_durability, claims, convergence, health, live_status, log_agreement, one_primary, tokens, versions,
 };
 use scenarios::cluster::{Cluster, MASTER, chunk_of, options, root};
 use scenarios::defects::{Defect, HAS_MUTANTS, switch};

@@ -36,6 +36,8 @@ pub(super) struct Copying {
     /// The block checksums of the received data.
     checksums: Vec<u32>,
     phase: Phase,
+    /// The first failed write of fetched data. The copy fails with it once the other writes have ended.
+    write_error: Option<String>,
     /// The order moves an existing replica to another volume of this server.
     moves: bool,
     /// The old replica is removed only after the new files are in place.
@@ -104,14 +106,16 @@ impl JobKind for Copying {
                         reached!("copy.write_failed");
                         pull.give_up();
                         self.job.log_job_error(env, "can't be copied", &error);
+                        self.write_error.get_or_insert_with(|| format!("its data can't be written: {error}"));
                     }
                 }
                 drive_pull(env, self.job.chunk, pull);
-                if pull.is_done() {
+                if pull.is_done() && self.write_error.is_none() {
                     self.checksums = pull.extend_checksums(Vec::new());
                     self.verify_and_sync(env)
                 } else if pull.has_ended_in_failure() {
-                    self.copy_failed(env, "no source could be read".into())
+                    let error = self.write_error.take().unwrap_or_else(|| "no source could be read".into());
+                    self.copy_failed(env, error)
                 } else {
                     Some(Suspended)
                 }
@@ -253,6 +257,7 @@ impl Copying {
             origin,
             checksums: Vec::new(),
             phase: Phase::Preparing,
+            write_error: None,
             moves,
             keeps_old: false,
             avoids_old,

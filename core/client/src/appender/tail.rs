@@ -36,7 +36,11 @@ impl Appender {
             }
             (Err(ClientError::Master(error)), _) => self.on_refusal(cx, error),
             (Err(error), _) => {
-                let error = self.last_failure.take().map_or(error, |reason| self.failure_error(reason));
+                // The first failure may be long past, so the error also says what the request waited for.
+                let error = match self.last_failure.take() {
+                    Some(reason) => self.failure_error(format!("{reason}; {error}")),
+                    None => error,
+                };
                 self.fail(cx, error);
             }
             (Ok(reply), phase) => {

@@ -5,12 +5,51 @@ use alloc::vec::Vec;
 use super::Cluster;
 use crate::context::Context;
 use crate::locations::{Quality, Replica};
-use cairn_core_catalog::Chunk;
+use cairn_core_catalog::{Chunk, OpenChunk};
 use cairn_core_types::error::{MasterError, Reason};
 use cairn_core_types::id::{ChunkId, FileId, ServerId};
 use cairn_core_types::message::{Medium, Member, ReplicaPlace, ReplicaState, StorageClass};
 
+/// What the master knows about a granted replica of an open chunk, without asking its server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OpenReplica {
+    /// Its server is live, and has what it acknowledged.
+    Intact,
+    /// Its server is dead, or it is damaged, or its disk or page cache is gone.
+    Lost,
+    /// The chunk was open in a restored backup, and the server has no data of it.
+    Absent,
+}
+
 impl Cluster {
+    pub(crate) fn open_replica(
+        &self,
+        cx: &Context,
+        chunk: ChunkId,
+        open: &OpenChunk,
+        member: &Member,
+    ) -> OpenReplica {
+        let has_volume = self.servers.by_id(member.server).is_some_and(|server| {
+            server.live
+                && server.may_hold_acknowledged(member, open.durability)
+                && !server.is_volume_unusable(member.volume)
+        });
+        if !has_volume {
+            return OpenReplica::Lost;
+        }
+        let replicas = self.locations.replicas(chunk, None);
+        match replicas.iter().find(|(_, replica)| replica.server == member.server) {
+            Some((_, replica)) if replica.report.state == ReplicaState::Damaged => OpenReplica::Lost,
+            // Any other chunk may have been opened after the block report.
+            None if cx.catalog.predates_accepted_backup(chunk)
+                && self.locations.has_reported_all(member.server) =>
+            {
+                OpenReplica::Absent
+            }
+            _ => OpenReplica::Intact,
+        }
+    }
+
     /// Returns the servers that can serve a chunk: good replicas in random order, to spread readers, and then
     /// those not yet sealed.
     pub(crate) fn readable_replicas(&mut self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {

@@ -9,6 +9,7 @@
 //! of chunks that need attention agrees with it except for the chunks in `reindex_queue`: a server can hold
 //! millions, so they are reindexed in steps. Code that acts on the index must check the rows first.
 
+mod classify;
 mod digests;
 mod holders;
 mod index;
@@ -354,30 +355,13 @@ impl Locations {
             "{chunk} got a replica of another chunk"
         );
         let rated = self.rate(&replicas, expected);
-        let (mut good, mut health) = (0, Health::Unindexed);
-        if let Some((_, target)) = expected {
-            let is_good = |(quality, r): &(Quality, Replica)| {
-                *quality == Quality::Good && self.is_durable_for(r, target)
-            };
-            good = count_servers(&rated, is_good);
-            let readable = count_servers(&rated, |(quality, _)| *quality != Quality::Bad);
-            let counted = count_servers(&rated, |found| is_good(found) && self.counts(&found.1));
-            health = match target.replicas {
-                _ if readable == 0 => Health::Missing,
-                wanted if good < wanted => Health::Under(good),
-                wanted if counted < wanted => Health::Moving,
-                wanted if counted > wanted => Health::Over,
-                _ => Health::Fine,
-            };
-        }
+        let (good, health) = self.classify(&rated, expected);
         let has_bad = rated.iter().any(|(quality, _)| *quality != Quality::Good);
         // This also catches a replica in memory of a chunk that belongs on disks, which is surplus.
         let has_duplicate =
             rated.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
         self.index.reclassify(chunk, old, health);
-        let is_short =
-            |(_, target): (_, StorageTarget)| self.count_writable(&rated, target) < target.replicas;
-        self.index.set_needs_read_only(chunk, health == Health::Moving && expected.is_some_and(is_short));
+        self.index.set_needs_read_only(chunk, self.needs_read_only(&rated, expected, health));
         if let Some(group) = expected.and_then(|(_, target)| target.group) {
             self.touch_stripe(group);
         }

@@ -12,7 +12,8 @@ use crate::stripes::select;
 use cairn_core_types::config::MasterConfig;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::{ChunkId, Peer, ServerId, VolumeId};
-use cairn_core_types::message::VolumeStatus;
+use cairn_core_types::message::{ClusterStatus, Finding, MasterReply, VolumeStatus};
+use cairn_core_types::stats::Metrics;
 use cairn_core_types::time::Time;
 
 /// A copy or reconstruction in flight.
@@ -72,6 +73,29 @@ impl<'a> Background<'a> {
     /// When the next background step is due. Every step changes this.
     pub fn next_step(self) -> Time {
         self.0.next_tick
+    }
+
+    /// What `cairn status` would be told now.
+    pub fn status(self) -> ClusterStatus {
+        self.0.report().cluster_status()
+    }
+
+    /// What `cairn fsck` would list now.
+    pub fn findings(self) -> Vec<Finding> {
+        let mut all = Vec::new();
+        let mut after = None;
+        while let MasterReply::Findings { findings, next } = self.0.report().fsck(after, u32::MAX) {
+            all.extend(findings);
+            after = next;
+            if after.is_none() {
+                break;
+            }
+        }
+        all
+    }
+
+    pub fn metrics(self) -> Metrics {
+        self.0.report().metrics()
     }
 
     pub fn config(self) -> &'a MasterConfig {

@@ -16,6 +16,7 @@ use crate::snapshots::SnapshotJobs;
 use crate::snapshots::diffs::Diffs;
 use crate::space::SpaceReclaimer;
 use crate::status::backlog::Meters;
+use crate::status::short_chunks::ShortChunks;
 use crate::stripes::Stripes;
 use crate::stripes::assessment::Assessment;
 use crate::tails::OpenTails;
@@ -42,6 +43,7 @@ pub(crate) struct LeaderState {
     pub(crate) awaited_tails: AwaitedTails,
     pub(crate) gc: GarbageCollector,
     pub(crate) space: SpaceReclaimer,
+    pub(crate) short_chunks: ShortChunks,
     pub(crate) meters: Meters,
 }
 

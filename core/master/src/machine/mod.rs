@@ -261,6 +261,7 @@ impl Master {
         self.step_length_queries(effects);
         self.step_compaction(effects);
         self.step_recount();
+        self.leader.short_chunks.step(&self.cx, &self.leader.seals);
         if is_trusted {
             self.run(effects, |master, out| master.leader.tails.scan_tails(&master.cx, &master.cluster, out));
         }
@@ -452,12 +453,20 @@ impl Master {
         for chunk in self.leader.tails.tails_with_silent_primary(&self.cx, &self.cluster) {
             reached!("growing.primary_silent");
             self.request_seal(chunk, effects);
+        }
+        for chunk in self.leader.tails.awaited() {
             if let Some((needed, answered)) = self.leader.seals.is_stuck(&self.cx, &self.cluster, chunk) {
                 reached!("growing.length_unknown");
                 let error = MasterError::QuorumLost { chunk, needed, answered };
                 self.run(effects, |master, out| master.leader.tails.fail_length_queries(&error, chunk, out));
+            } else if self.leader.seals.has_long_lacked_space(&self.cx, &self.cluster, chunk) {
+                self.run(effects, |master, out| master.leader.tails.release_listings(chunk, out));
             }
         }
+        self.run(effects, |Master { cx, cluster, leader, .. }, out| {
+            let explain = |chunk, waited| leader.seals.explain_unknown_length(cx, cluster, chunk, waited);
+            leader.tails.explain_waits(cx, explain, out)
+        });
     }
 
     fn with_balancer(

@@ -298,8 +298,7 @@ impl Master {
             self.leader.tails.fill_lengths(&self.cx, &mut result);
             return self.respond(&caller, result, effects);
         }
-        let query =
-            LengthQuery { request: Parked { caller, body }, arrived_at: self.cx.now, pending_tails: tails };
+        let query = LengthQuery::new(Parked { caller, body }, self.cx.now, tails);
         self.run(effects, |master, out| {
             master.leader.tails.await_lengths(&master.cx, &master.cluster, query, out)
         });

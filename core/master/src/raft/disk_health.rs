@@ -17,7 +17,7 @@ const SLOW_WRITE_THRESHOLD: Span = Span::from_ms(1_500);
 const HUNG_WRITE_TIMEOUT: Span = Span::from_ms(10_000);
 /// A disk stops counting as slow after this long without a slow write.
 const SLOW_DISK_TTL: Span = Span::from_ms(30_000);
-/// How long a [`PeerMessage::Electable`] stays valid. Its sender repeats it every second.
+/// How long a [`PeerMessage::Electable`] stays valid. Its sender repeats it at least every second.
 const ELECTABLE_TTL: Span = Span::from_ms(1_500);
 
 /// The speed of this master's disk, and whether the group can do without it.
@@ -45,6 +45,10 @@ impl DiskHealth {
     pub(super) fn on_electable(&mut self, now: Time) {
         self.electable_until = now + ELECTABLE_TTL;
     }
+
+    pub(super) fn is_other_electable(&self, now: Time) -> bool {
+        now < self.electable_until
+    }
 }
 
 impl RaftNode {
@@ -52,10 +56,10 @@ impl RaftNode {
     /// partition, the leader does not see all voters that this master reaches.
     pub(super) fn offer_to_lead(&mut self, view: View<'_>, out: &mut Actions) {
         let leader = self.consensus.raft_status().leader;
-        let is_slow = self.callers.has_fast_disk(view.now, leader) == Some(false);
-        let is_unfit = |(master, status): (u64, &PeerStatus)| master == leader && (status.full || is_slow);
-        let voters = 1 + self.voters_with_space(view).filter(|(master, _)| *master != leader).count();
-        if self.live_voters(view).any(is_unfit)
+        let is_able =
+            |master: &u64| *master != leader && self.callers.has_fast_disk(view.now, *master) != Some(false);
+        let voters = 1 + self.responsive_voters_with_space(view).filter(is_able).count();
+        if self.follows_unfit_leader(view)
             && voters * 2 > view.catalog.voters()
             && view.catalog.has_vote(self.membership.me)
             && !view.log.is_full()
@@ -63,6 +67,19 @@ impl RaftNode {
         {
             self.send_to(view, leader, PeerMessage::Electable, out);
         }
+    }
+
+    /// Returns whether the leader is another master, and its disk is full or slow.
+    pub(super) fn follows_unfit_leader(&self, view: View<'_>) -> bool {
+        let leader = self.consensus.raft_status().leader;
+        let is_slow = self.callers.has_fast_disk(view.now, leader) == Some(false);
+        self.live_voters(view).any(|(master, status)| master == leader && (status.full || is_slow))
+    }
+
+    /// Returns the other voters that have space, and have responded within the last moment.
+    pub(super) fn responsive_voters_with_space(&self, view: View<'_>) -> impl Iterator<Item = u64> {
+        let voters = self.voters_with_space(view).map(|(master, _)| master);
+        voters.filter(move |master| self.startup.peer_statuses.has_just_responded(view.now, *master))
     }
 
     /// Measures the oldest write in flight, because a hung write never completes.
@@ -90,12 +107,16 @@ impl RaftNode {
         move |master| progress.get(&master).cmp(&progress.get(&self.membership.me))
     }
 
-    /// Returns whether the other voters can elect a leader without a write to this master's disk. Otherwise a
-    /// transfer would stop reads too.
+    /// Returns whether the other voters seem able to elect a leader without a write to this master's disk. Otherwise a
+    /// transfer would stop reads too. [`RaftNode::check_voters`] verifies it.
     pub(super) fn others_can_elect(&self, view: View<'_>) -> bool {
+        self.sees_majority(view) || self.callers.disk.is_other_electable(view.now)
+    }
+
+    /// Returns whether this master reaches a majority of other voters that have space.
+    pub(super) fn sees_majority(&self, view: View<'_>) -> bool {
         let full = self.live_voters(view).filter(|(_, status)| status.full).count();
         self.live_voter_count(view).saturating_sub(1 + full) * 2 > view.catalog.voters()
-            || view.now < self.callers.disk.electable_until
     }
 
     /// Returns whether a transfer would leave the cluster without a leader: the election needs this master's

@@ -213,6 +213,11 @@ impl RaftNode {
         if view.now < since + SUSTAINED && !(is_first && self.callers.disk.is_slow(view.now)) {
             return;
         }
+        let has_unusable_disk = self.callers.disk.is_slow(view.now) || view.log.is_full();
+        if has_unusable_disk && self.others_can_elect(view) && !self.check_voters(view) {
+            self.callers.outperformed_since = (!is_first).then_some(since);
+            return;
+        }
         reached!("group.unable_leader_yields");
         out.note(Level::Warn, reason);
         self.callers.outperformed_since = Some(view.now);

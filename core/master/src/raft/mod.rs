@@ -26,6 +26,7 @@ mod split_brain;
 mod startup_quorum;
 mod transfer;
 mod vote_file;
+mod voter_check;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -46,6 +47,7 @@ use self::startup_quorum::StartupQuorum;
 pub(super) use self::startup_quorum::confirmation::RecordedLeader;
 use self::transfer::CheckpointTransfer;
 use self::vote_file::{Vote, VoteFile};
+use self::voter_check::VoterCheck;
 use super::log::oplog::Oplog;
 use crate::caller::RequestKey;
 use cairn_core_catalog::command::{Change, Command};
@@ -99,6 +101,7 @@ pub(super) struct RaftNode {
     /// the transfer fails, because no client retries them.
     pub(super) deferred: VecDeque<Command>,
     pending_writes: VecDeque<PendingWrite>,
+    voter_check: Option<VoterCheck>,
     /// Whether this process was started with `--accept-backup`, only to accept its log.
     pub(super) accepts_backup: bool,
 }
@@ -130,6 +133,7 @@ impl RaftNode {
             rejected_requests: Vec::new(),
             deferred: VecDeque::new(),
             pending_writes: VecDeque::new(),
+            voter_check: None,
             accepts_backup,
         }
     }
@@ -475,6 +479,7 @@ impl RaftNode {
         self.proposals.clear();
         self.rejected_requests.clear();
         self.deferred.clear();
+        self.voter_check = None;
         self.transfer.stop_sending();
         self.end_run();
         self.barrier.forget();

@@ -12,6 +12,8 @@ use cairn_core_types::time::{Span, Time, UnixMs};
 
 /// How long a status report stays valid.
 const STATUS_TTL: Span = Span::from_ms(2_500);
+/// A master that has responded to a request from within this time is taken to be running right now.
+const FRESH_RESPONSE_AGE: Span = Span::from_ms(400);
 /// A response is accepted for this long after its request.
 const REQUEST_TTL: Span = Span::from_ms(10_000);
 
@@ -104,6 +106,11 @@ impl PeerStatuses {
     pub(super) fn recent(&self, now: Time) -> impl Iterator<Item = (u64, &Address, &PeerStatus)> {
         let is_new = move |(_, received): &(&u64, &Received)| now < received.at + STATUS_TTL;
         self.0.iter().filter(is_new).map(|(master, received)| (*master, &received.address, &received.status))
+    }
+
+    pub(super) fn has_just_responded(&self, now: Time, master: u64) -> bool {
+        let response = self.0.get(&master).and_then(|received| received.last_response.as_ref());
+        response.is_some_and(|(requested_at, _)| now < *requested_at + FRESH_RESPONSE_AGE)
     }
 
     /// Returns the masters that are alive: those that responded to a recent request.

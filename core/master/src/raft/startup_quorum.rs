@@ -30,7 +30,7 @@ use cairn_core_types::rng::Rng;
 use cairn_core_types::time::{Span, Time, UnixMs};
 use cairn_core_types::{levels, reached};
 
-/// Interval between status reports during an election, and otherwise.
+/// Interval between status reports during or before an election, and otherwise.
 const ELECTION_STATUS_INTERVAL: Span = Span::from_ms(100);
 const STATUS_INTERVAL: Span = Span::from_ms(1_000);
 /// How long a chunkserver's report stays valid. Chunkservers repeat it while they look for the leader.
@@ -103,6 +103,10 @@ impl StartupQuorum {
     /// Returns when this master last became the leader.
     pub(super) fn leader_since(&self) -> Time {
         self.leader_since
+    }
+
+    pub(super) fn request_status_now(&mut self) {
+        self.next_status_at = Time::ZERO;
     }
 
     /// Records that `entry` is now the last record in the log.
@@ -294,7 +298,8 @@ impl RaftNode {
         let raft_status = self.consensus.raft_status();
         let is_leaderless = !raft_status.leads && !self.follows(view.now);
         if view.now >= self.startup.next_status_at {
-            let is_soon = is_leaderless || !raft_status.is_state_current;
+            let may_transfer = self.voter_check.is_some() || self.follows_unfit_leader(view);
+            let is_soon = is_leaderless || !raft_status.is_state_current || may_transfer;
             self.startup.next_status_at =
                 view.now + if is_soon { ELECTION_STATUS_INTERVAL } else { STATUS_INTERVAL };
             self.send_status(view, is_leaderless, out);
@@ -307,6 +312,9 @@ impl RaftNode {
         }
         if !raft_status.leads {
             self.startup.was_confirmed = raft_status.is_state_current;
+        }
+        if !view.log.is_full() && !self.callers.disk.is_slow(view.now) {
+            self.voter_check = None;
         }
         self.transfer_if_disk_full(view);
         self.transfer_if_unfit(view, out);
@@ -424,7 +432,7 @@ impl RaftNode {
             return;
         }
         let since = *self.startup.full_since.get_or_insert(view.now);
-        if view.now >= since + FULL_DISK_TIMEOUT && self.others_can_elect(view) {
+        if view.now >= since + FULL_DISK_TIMEOUT && self.others_can_elect(view) && self.check_voters(view) {
             reached!("group.full_leader_yields");
             self.startup.full_since = Some(view.now);
             self.consensus.hand_over(&self.unfit_masters(view));

@@ -7,7 +7,7 @@
 
 use alloc::format;
 
-use super::ballot::{ABSENT, Decision};
+use super::ballot::Decision;
 use super::task::SealTask;
 use super::{SealEnv, Seals};
 use crate::cluster::Cluster;
@@ -28,21 +28,6 @@ impl Seals {
             task.runs_without_waiters = true;
             self.advance(env, chunk);
         }
-    }
-
-    /// Returns whether such a chunk cannot be sealed with the chunkservers that are present.
-    pub(crate) fn awaits_replica_of_backup(&self, cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
-        predates_restore(cx, chunk) && self.is_stuck(cx, cluster, chunk).is_some()
-    }
-
-    /// Returns whether the tail of any append log or pack cannot be sealed until an operator finishes the restore.
-    pub(crate) fn awaits_finish_restore(&self, cx: &Context, cluster: &Cluster) -> bool {
-        let is_blocked = |(&chunk, task): (&ChunkId, &SealTask)| {
-            task.votes.contains(&Some(ABSENT))
-                && cx.catalog.chunk(chunk).is_some_and(|entry| may_have_data(cx, chunk, &entry))
-                && self.awaits_replica_of_backup(cx, cluster, chunk)
-        };
-        !cluster.is_restore_finished && self.tasks.iter().any(is_blocked)
     }
 }
 
@@ -104,7 +89,7 @@ pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) ->
 
 /// Returns whether the chunk table cannot tell if an open chunk has acknowledged data. It counts neither the
 /// records of an append log nor the extents of snapshots.
-fn may_have_data(cx: &Context, chunk: ChunkId, entry: &Chunk) -> bool {
+pub(super) fn may_have_data(cx: &Context, chunk: ChunkId, entry: &Chunk) -> bool {
     match entry.is_partially_referenced {
         true => entry.refs == 0 && cx.catalog.may_be_in_snapshot(chunk),
         false => matches!(entry.owner, Owner::File(_)),

@@ -24,7 +24,7 @@ impl SealTask {
 
 impl Seals {
     /// Starts to seal all `tails`, and returns one for which the edits should wait. Fails if they all belong to one file, whose
-    /// tail cannot be sealed until dead servers return.
+    /// tail cannot be sealed until dead servers return or space is freed.
     pub(crate) fn seal_tails_for_edits(
         &mut self,
         env: &mut SealEnv<'_>,
@@ -34,9 +34,16 @@ impl Seals {
         tails.iter().for_each(|tail| self.start_seal(env, *tail));
         if let [chunk] = *tails
             && edits.iter().all(|edit| edit.file() == edits[0].file())
-            && let Some((needed, answered)) = self.is_stuck(env.cx, env.cluster, chunk)
         {
-            return Err(MasterError::QuorumLost { chunk, needed, answered });
+            if let Some((needed, answered)) = self.is_stuck(env.cx, env.cluster, chunk) {
+                return Err(MasterError::QuorumLost { chunk, needed, answered });
+            }
+            if self.has_long_lacked_space(env.cx, env.cluster, chunk) {
+                return Err(MasterError::NotEnoughServers {
+                    needed: env.cx.catalog.open_chunk(chunk).map_or(0, |open| open.quorum),
+                    live: 0,
+                });
+            }
         }
         let is_prompt = |task: &SealTask| task.is_proposed() || env.cx.now < task.edit_deadline(env.cx);
         Ok(tails.iter().copied().find(|tail| self.tasks.get(tail).is_some_and(is_prompt)))

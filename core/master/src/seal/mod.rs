@@ -5,10 +5,12 @@
 //! wants the chunk sealed. A vote is durable on its chunkserver, so each replica needs to vote only once per
 //! task. This module never truncates or deletes data.
 
+pub(super) mod availability;
 pub(super) mod backup;
 mod ballot;
 mod edits;
 mod index;
+mod obstacles;
 mod outcome;
 mod packs;
 pub(super) mod recovery;
@@ -62,6 +64,8 @@ pub(crate) struct SealTailArgs {
 pub(crate) struct Seals {
     tasks: BTreeMap<ChunkId, SealTask>,
     index: TaskIndex,
+    /// The number of packs' chunks that may have been sealed without bytes that an extent refers to.
+    short_seals: u64,
 }
 
 impl Seals {
@@ -71,6 +75,10 @@ impl Seals {
 
     pub(crate) fn chunks(&self) -> impl Iterator<Item = ChunkId> {
         self.tasks.keys().copied()
+    }
+
+    pub(crate) fn short_seals(&self) -> u64 {
+        self.short_seals
     }
 
     pub(crate) fn is_sealing(&self, chunk: ChunkId) -> bool {
@@ -214,13 +222,17 @@ impl Seals {
         // A retry keeps its original deadline. Otherwise the client would never learn that the quorum is
         // lost.
         let earlier_attempts = task.waiters.iter().filter(|waiter| waiter.caller.key == caller.key);
-        let original_deadline = earlier_attempts.map(|waiter| waiter.deadline).min();
+        let answered_attempt = task.awaited_retries.remove(&caller.key);
+        let explained = (answered_attempt.map(|(_, obstacle)| obstacle))
+            .or_else(|| earlier_attempts.clone().find_map(|waiter| waiter.explained));
+        let deadlines = earlier_attempts.map(|waiter| waiter.deadline);
+        let original_deadline = deadlines.chain(answered_attempt.map(|(deadline, _)| deadline)).min();
         let deadline = match continuation {
             Continuation::Resume { body: MasterRequest::Edit { .. }, .. } => task.edit_deadline(env.cx),
             _ => original_deadline.unwrap_or(env.cx.now + ms(env.cx.config.seal_timeout_ms)),
         };
         task.waiters.retain(|waiter| waiter.caller.peer != caller.peer || waiter.caller.key != caller.key);
-        task.waiters.push(Waiter { caller, deadline, continuation });
+        task.waiters.push(Waiter { caller, deadline, continuation, explained });
         self.advance(env, chunk);
     }
 

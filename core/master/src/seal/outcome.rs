@@ -36,6 +36,9 @@ impl SealTask {
         }
         self.proposed_holders = Some(holders);
         self.wake_at = Time(u64::MAX);
+        self.may_be_short = env.cx.catalog.chunk(chunk).is_some_and(|entry| {
+            entry.is_partially_referenced && entry.referenced_end.is_none_or(|end| end > length)
+        });
         let is_tail = env.cx.catalog.chunk(chunk).is_some_and(|entry| matches!(entry.owner, Owner::File(_)));
         let change = if is_tail {
             let modified = env.tails.modified(chunk, length).unwrap_or(env.cx.wall.at(env.cx.now));
@@ -94,6 +97,7 @@ impl SealTask {
     }
 
     pub(super) fn fail_expired_waiters(&mut self, env: &mut SealEnv<'_>, needed: u8, answered: u8) {
+        let failure = self.failure(env.cx, env.cluster, needed, answered);
         for waiter in self.waiters.extract_if(.., |waiter| env.cx.now >= waiter.deadline) {
             if let Continuation::Resume { body: body @ MasterRequest::Edit { .. }, first_ignored_tail } =
                 waiter.continuation
@@ -103,7 +107,7 @@ impl SealTask {
                 continue;
             }
             reached!("seal.quorum_lost");
-            fail_waiter(waiter, MasterError::QuorumLost { chunk: self.chunk, needed, answered }, env.out);
+            fail_waiter(waiter, failure.clone(), env.out);
         }
     }
 }
@@ -117,6 +121,7 @@ impl Seals {
         let expected = cx.expected(chunk);
         cluster.locations.refresh(chunk, expected);
         let Some(task) = self.remove_task(chunk) else { return };
+        self.short_seals += u64::from(task.may_be_short);
         let holders = task.proposed_holders.unwrap_or_default();
         for (slot, member) in task.grant.members.iter().enumerate() {
             cluster.servers.deduct_sealed_bytes(member.server, member.volume, chunk, sealed.length);

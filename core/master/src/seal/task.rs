@@ -9,10 +9,10 @@ use super::backup::{
 };
 use super::ballot::{Ballot, Decision, Timeouts};
 use super::votes::{self, Prefix};
-use crate::caller::Caller;
+use crate::caller::{Caller, Obstacle, RequestKey};
 use crate::cluster::Cluster;
-use crate::context::Context;
-use cairn_core_catalog::OpenChunk;
+use crate::context::{Context, RECONNECT_TIMEOUT};
+use cairn_core_catalog::{OpenChunk, Owner};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ServerId, WriterId};
 use cairn_core_types::message::{MasterRequest, Member, WriterMark};
@@ -28,6 +28,8 @@ pub(super) struct Waiter {
     pub(super) caller: Caller,
     pub(super) deadline: Time,
     pub(super) continuation: Continuation,
+    /// The obstacle that the client was last told about.
+    pub(super) explained: Option<Obstacle>,
 }
 
 /// What happens to a waiting request once the chunk is sealed.
@@ -87,6 +89,10 @@ pub(super) struct SealTask {
     /// For a file's tail: the writer sequence numbers of each voted prefix.
     pub(super) sequences_by_length: BTreeMap<u64, Vec<WriterMark>>,
     pub(super) waiters: Vec<Waiter>,
+    /// The requests that were told about an obstacle, with their deadlines, until their retries arrive.
+    pub(super) awaited_retries: BTreeMap<RequestKey, (Time, Obstacle)>,
+    /// Whether the proposed length may cut off bytes that an extent refers to.
+    pub(super) may_be_short: bool,
     pub(super) wake_at: Time,
 }
 
@@ -132,11 +138,10 @@ impl SealTask {
         }
         let ballots = self.ballots(cx, env.cluster);
         let grace_end = grace_end(cx, env.cluster, self, &ballots);
+        let is_timed_out = self.runs_without_waiters && cx.now >= presumed_lost_at(cx, self);
         let stage = if cx.now < grace_end {
             Timeouts::Waiting
-        } else if self.runs_without_waiters && cx.now >= presumed_lost_at(cx, self) {
-            // Only such seals use stand-ins. An upload's writer still has the data and gets an error, but a
-            // tail may be the only copy.
+        } else if is_timed_out || self.is_upload_with_lost_replica(cx, env.cluster, &ballots) {
             Timeouts::Over
         } else {
             Timeouts::GraceOver
@@ -177,7 +182,7 @@ impl SealTask {
                 if uses_any_prefix {
                     self.add_new_incarnations(env);
                 }
-                if stage == Timeouts::Over && answered < needed {
+                if stage == Timeouts::Over && is_timed_out && answered < needed {
                     self.restore_damaged(env, 0);
                 }
                 (needed.max(answered + 1), answered)
@@ -185,18 +190,32 @@ impl SealTask {
         };
         self.abandon_blocked_pack(env, &ballots);
         self.fail_expired_waiters(env, needed, answered);
-        if self.waiters.is_empty() && !self.runs_without_waiters {
+        self.explain_wait(env, needed, answered);
+        if self.waiters.is_empty() && self.awaited_retries.is_empty() && !self.runs_without_waiters {
             return Progress::Abandoned;
         }
         self.schedule_wake(cx, grace_end);
         Progress::Running
     }
 
+    /// The seal of an upload ends with its writer's request, which is before any replica is presumed lost. So it may use
+    /// a stand-in as soon as a replica is known to be lost.
+    fn is_upload_with_lost_replica(&self, cx: &Context, cluster: &Cluster, ballots: &[Ballot]) -> bool {
+        let is_lost = |(member, ballot): (&Member, &Ballot)| {
+            *ballot == Ballot::Void || cluster.servers.is_dead(member.server)
+        };
+        cx.catalog.chunk(self.chunk).is_some_and(|entry| matches!(entry.owner, Owner::Upload(_)))
+            && !cx.has_led_for_less_than(RECONNECT_TIMEOUT)
+            && self.grant.members.iter().zip(ballots).any(is_lost)
+    }
+
     fn schedule_wake(&mut self, cx: &Context, grace_end: Time) {
         let is_grace_shortened = grace_end < self.started + ms(cx.config.seal_grace_ms);
         self.optional_votes_deadline = is_grace_shortened.then_some(grace_end);
         let deadlines = self.waiters.iter().map(|waiter| waiter.deadline);
-        let timeouts = [grace_end, presumed_lost_at(cx, self)].into_iter().filter(|at| *at > cx.now);
+        let explanation = (!self.waiters.is_empty()).then(|| self.edit_deadline(cx));
+        let timeouts = [grace_end, presumed_lost_at(cx, self)].into_iter().chain(explanation);
+        let timeouts = timeouts.filter(|at| *at > cx.now);
         self.wake_at = deadlines.chain(timeouts).fold(cx.now + RESEND_INTERVAL, Time::min);
     }
 

@@ -7,12 +7,8 @@ use super::Report;
 use crate::locations::Replica;
 use crate::stripes::env::ReplicaView;
 use crate::stripes::shards;
-use cairn_core_catalog::{Chunk, OpenChunk, Owner};
-use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, FileId};
-use cairn_core_types::message::{
-    Finding, GroupProblem, Keeping, MasterReply, Member, Problem, ReplicaReport, Stray,
-};
+use cairn_core_types::message::{Finding, GroupProblem, Keeping, MasterReply, Problem, ReplicaReport, Stray};
 
 /// The maximum number of chunks examined for one page of findings. Each may need a path lookup, and other
 /// requests wait meanwhile.
@@ -74,32 +70,6 @@ impl Report<'_> {
         MasterReply::Strays { strays: strays.collect(), next }
     }
 
-    /// Returns whether a quorum of an open chunk's replicas has lost acknowledged data, so that the committed
-    /// length cannot be determined. This happens after a power failure in `async` mode, or when their disks
-    /// are gone.
-    pub(super) fn is_lost(&self, open: &OpenChunk) -> bool {
-        let has_lost = |member: &&Member| {
-            let server = self.cluster.servers.by_id(member.server).filter(|server| server.is_usable());
-            server.is_some_and(|server| !server.may_hold_acknowledged(member, open.durability))
-        };
-        open.members.iter().filter(has_lost).count() >= usize::from(open.quorum)
-    }
-
-    /// Returns whether a chunk's data is available from the live servers.
-    fn is_available(&self, chunk: ChunkId, entry: &Chunk) -> bool {
-        match entry.open() {
-            Some(open) => {
-                !self.is_lost(open) && !self.seals.awaits_replica_of_backup(self.cx, self.cluster, chunk)
-            }
-            None => {
-                let expected = self.cx.expected(chunk);
-                self.cluster.locations.good(chunk, expected) > 0
-                    || self.cluster.locations.is_readable(chunk, expected)
-                    || entry.group.is_some() && shards::is_recoverable(self.cx, self.cluster, chunk)
-            }
-        }
-    }
-
     fn finding(&self, chunk: ChunkId) -> Option<Finding> {
         let entry = self.cx.catalog.chunk(chunk)?;
         let expected = self.cx.expected(chunk);
@@ -120,38 +90,20 @@ impl Report<'_> {
             None => (None, false),
         };
         let problem = match entry.open() {
-            Some(open) => match entry.owner {
-                Owner::Upload(upload) => {
-                    let silent = ms(self.cx.config.upload_expiry_ms / 2);
-                    let last_used = self.clients.uploads().get(&upload);
-                    last_used
-                        .is_none_or(|last_used| self.cx.now >= *last_used + silent)
-                        .then_some(Problem::Unsettled)?
-                }
-                Owner::File(_) if !self.is_available(chunk, &entry) => {
-                    good = 0;
-                    Problem::Missing
-                }
-                // Lost replicas are replaced after the next seal.
-                Owner::File(_) => {
-                    let live = |member: &&Member| {
-                        self.cluster.servers.by_id(member.server).is_some_and(|server| server.live)
-                    };
-                    good = match self.seals.is_stuck(self.cx, self.cluster, chunk) {
-                        // A live server does not count if its replica is damaged.
-                        Some((_, votes)) => votes,
-                        None => open.members.iter().filter(live).count() as u8,
-                    };
-                    (good < goal).then_some(Problem::UnderReplicated)?
+            Some(open) => {
+                let found = self.open_problem(chunk, &entry, open)?;
+                good = found.good;
+                found.problem
+            }
+            None => match self.sealed_problem(chunk) {
+                Some(Problem::Missing) => Problem::Missing,
+                _ if in_group.is_some() => Problem::UnderReplicated,
+                Some(problem) => problem,
+                None => {
+                    lacks_racks = self.cluster.lacks_racks(self.cx, chunk).max(crowds_rack.into());
+                    (lacks_racks > 0).then_some(Problem::UnderReplicated)?
                 }
             },
-            None if !self.is_available(chunk, &entry) => Problem::Missing,
-            None if good < goal || in_group.is_some() => Problem::UnderReplicated,
-            None if self.cluster.locations.index().is_over_replicated(chunk) => Problem::OverReplicated,
-            None => {
-                lacks_racks = self.cluster.lacks_racks(self.cx, chunk).max(crowds_rack.into());
-                (lacks_racks > 0).then_some(Problem::UnderReplicated)?
-            }
         };
         let path = self.cx.catalog.chunk_path(chunk);
         // Earlier releases do not know the class `cold`.

@@ -4,8 +4,9 @@ use super::Report;
 use super::mirrors::put_mirror_metrics;
 use super::quotas::put_quota_metrics;
 use super::risk::put_risk_metrics;
+use cairn_core_types::health::{HEALTH_METRIC, health};
 use cairn_core_types::message::Medium;
-use cairn_core_types::stats::{MetricKind, Metrics, put};
+use cairn_core_types::stats::{Metric, MetricKind, Metrics, put};
 
 /// The number of metrics at the start of the list that a follower can also report.
 const FOLLOWER_METRICS: usize = 17;
@@ -206,6 +207,13 @@ impl Report<'_> {
         if !self.raft.follows(self.cx.now) {
             put_mirror_metrics(&mut metrics, &self.cx.catalog.list_standbys(self.cx.wall.at(self.cx.now)));
             put_risk_metrics(&mut metrics, &status);
+            metrics.push(Metric {
+                name: HEALTH_METRIC.into(),
+                label: Some(("state".into(), health(&status).word().into())),
+                kind: Gauge,
+                help: "Always 1. The label is the `health` of `cairn status --json`.".into(),
+                value: 1.0,
+            });
             put_quota_metrics(&mut metrics, &self.cx.catalog);
         }
         metrics

@@ -1,17 +1,21 @@
 //! Reports for operators: cluster status, `fsck` findings and metrics.
 
 pub(super) mod backlog;
+mod chunks;
 mod fsck;
 mod metrics;
 mod mirrors;
 mod quotas;
 mod risk;
+pub(super) mod short_chunks;
 
 use alloc::format;
 use alloc::vec::Vec;
 
 use self::backlog::Meters;
+use self::chunks::ProblemCounts;
 use self::fsck::MAX_FSCK_PAGE;
+use self::short_chunks::ShortChunks;
 use crate::balance::Balancer;
 use crate::class_scan::ClassScan;
 use crate::cluster::Cluster;
@@ -34,7 +38,7 @@ use crate::space::SpaceReclaimer;
 use crate::stripes::Stripes;
 use cairn_core_catalog::resolve_options;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, FileId, ServerId};
+use cairn_core_types::id::{FileId, ServerId};
 use cairn_core_types::message::{
     ClusterStatus, MasterRequest, ServerStatus, StorageClass, StorageOptions, VolumeCondition, VolumeStatus,
 };
@@ -58,6 +62,7 @@ pub(crate) struct Report<'a> {
     pub(crate) compaction: &'a Compaction,
     pub(crate) gc: &'a GarbageCollector,
     pub(crate) space: &'a SpaceReclaimer,
+    pub(crate) short_chunks: &'a ShortChunks,
     pub(crate) meters: &'a Meters,
 }
 
@@ -73,36 +78,24 @@ impl Report<'_> {
             (self.cluster.locations.good_writable_count(chunk, expected) < goal.replicas)
                 .then_some(goal.replicas)
         });
-        let below = below.chain(self.under_replicated_tails().map(|(_, goal)| goal));
+        let below = below.chain(self.unmet_targets_of_tails());
         below.max().max(self.stripes.servers_needed_by_stripes(self.cx))
     }
 
-    /// Returns the open tails that have fewer members than their replication target, with that target.
-    fn under_replicated_tails(&self) -> impl Iterator<Item = (ChunkId, u8)> {
+    /// Returns the replication target of each open tail that was granted to fewer servers.
+    fn unmet_targets_of_tails(&self) -> impl Iterator<Item = u8> {
         self.cx.catalog.tails_after(FileId(0)).filter_map(|(_, tail)| {
             let entry = self.cx.catalog.chunk(tail).filter(|entry| entry.is_granted_below_target())?;
-            Some((tail, entry.replicas()))
+            Some(entry.replicas())
         })
     }
 
     pub(super) fn cluster_status(&self) -> ClusterStatus {
         let counts = self.cx.catalog.counts();
         let space = self.gc.space(self.cx);
-        let (under_replicated, missing, over_replicated, lost_scratch) =
-            self.stripes.class_counts(self.cx, self.cluster);
+        let ProblemCounts { under_replicated, missing, over_replicated, lost_scratch, awaits_finish_restore } =
+            self.problem_counts();
         let (moves, bytes_to_move) = self.balancer.to_move(self.cluster, self.repair);
-        let is_lost = |tail: ChunkId| {
-            let open = self.cx.catalog.open_chunk(tail);
-            open.is_some_and(|open| self.is_lost(open))
-                || self.seals.awaits_replica_of_backup(self.cx, self.cluster, tail)
-        };
-        let tails = self.cx.catalog.tails_after(FileId(0));
-        let missing = missing + tails.filter(|(_, tail)| is_lost(*tail)).count() as u64;
-        let is_stuck = |tail: &ChunkId| self.seals.is_stuck(self.cx, self.cluster, *tail).is_some();
-        let narrow = self.under_replicated_tails().map(|(tail, _)| tail).filter(|tail| !is_stuck(tail));
-        let degraded = self.seals.chunks().filter(is_stuck).chain(narrow).filter(|tail| !is_lost(*tail));
-        let under_replicated =
-            under_replicated + degraded.count() as u64 + self.cluster.locations.index().needing_read_only();
         let (snapshot_trouble, snapshot_trouble_since) = self.snapshots.overdue().unzip();
         ClusterStatus {
             cluster: self.cx.log.cluster(),
@@ -159,7 +152,7 @@ impl Report<'_> {
             usage: None,
             stuck_tails: Vec::new(),
             feature_level: Some(self.cx.catalog.rules().level),
-            awaits_finish_restore: self.seals.awaits_finish_restore(self.cx, self.cluster),
+            awaits_finish_restore,
         }
     }
 
@@ -207,7 +200,8 @@ impl Report<'_> {
                 .collect(),
             connected: server.peer.is_some(),
             draining: !self.cluster.remains_in_cluster(id),
-            needed_for: drain::needed_for(self.cx, self.cluster, self.stripes, id),
+            needed_for: drain::needed_for(self.cx, self.cluster, self.stripes, id)
+                .map(|chunks| chunks + self.seals.stand_ins_on(id)),
             traffic: server.traffic,
             paths: server.paths.clone(),
             pace: server.speed.reported_pace,

@@ -271,7 +271,10 @@ impl WritePath {
     pub(super) fn record_failure(&mut self, inode: &mut Inode, attempt: CallId, error: ClientError) {
         // The master says at once that a log cannot be sealed, and each attempt would leave its data in a pack.
         let needs_probe = self.level >= levels::DURABILITY
-            && matches!(error, ClientError::Master(MasterError::QuorumLost { .. }));
+            && matches!(
+                error,
+                ClientError::Master(MasterError::QuorumLost { .. } | MasterError::NotEnoughServers { .. })
+            );
         inode.failure =
             Some(Failure { needs_probe, ..self.next_failure(inode, attempt, error, MAX_RETRY_MS) });
     }

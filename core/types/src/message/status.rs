@@ -29,9 +29,10 @@ pub struct ClusterStatus {
     pub chunks: u64,
     /// The number of open chunks.
     pub open_chunks: u64,
-    /// Sealed chunks with fewer good replicas than their replication target.
+    /// Chunks with fewer good replicas than their replication target, including the sealed ones that are missing.
     pub under_replicated: u64,
-    /// Sealed chunks with no good replica.
+    /// Chunks whose data cannot be read: sealed ones with no good replica or without bytes that a file needs, and open
+    /// ones with too few replicas to determine their length.
     pub missing: u64,
     /// Sealed chunks with more good replicas than their replication target.
     pub over_replicated: u64,
@@ -433,7 +434,7 @@ pub struct Finding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Problem {
-    /// No good replica is live.
+    /// No good replica is live, or too few to determine the length of an open chunk.
     Missing,
     /// Fewer good replicas than the replication target.
     UnderReplicated,

@@ -124,9 +124,16 @@ pub(crate) async fn name_stuck_log(cluster: &Cluster, result: Result<()>) -> Res
     });
     if let Some(chunk) = chunk
         && let Ok(status) = cluster.status().await
-        && let Some(tail) = status.stuck_tails.iter().find(|tail| tail.chunk == chunk)
     {
-        return Err(Exit::Unavailable.because(advice(tail)));
+        if let Some(tail) = status.stuck_tails.iter().find(|tail| tail.chunk == chunk) {
+            return Err(Exit::Unavailable.because(advice(tail)));
+        }
+        if status.awaits_finish_restore {
+            return Err(Exit::Unavailable.because(format!(
+                "{chunk} can't be sealed safely, because it waits after a restore; run \
+                `cairn admin finish-restore` once every chunkserver has connected or is permanently lost"
+            )));
+        }
     }
     result
 }

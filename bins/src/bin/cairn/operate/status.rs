@@ -7,9 +7,10 @@ use anyhow::Result;
 use cairn_common::exit::Exit;
 use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
+use cairn_core::health::{are_dead_servers_dispensable, is_settled};
 use cairn_core::message::{ClusterStatus, Medium, ServerStatus};
 use runtime_real::client::{Backlog, Chore, Cluster, MasterReply, MasterRequest};
-use runtime_real::status::{Health, chunks, cluster_json, headline, health, server_state, usable};
+use runtime_real::status::{chunks, cluster_json, headline, health, server_state, usable};
 
 use super::df::Space;
 use super::poll::wait_until;
@@ -22,7 +23,7 @@ pub(crate) async fn status(
     args: StatusArgs,
     timeout: Option<Duration>,
 ) -> Result<()> {
-    let is_done = |status: &ClusterStatus| Ok(!args.wait || is_healthy(status));
+    let is_done = |status: &ClusterStatus| Ok(!args.wait || is_settled(status));
     let (mut status, is_in_time) = wait_until(cluster, timeout, is_done).await?;
     // Masters of 0.2.0 report the level only on request, and earlier ones not at all.
     if status.feature_level.is_none()
@@ -38,19 +39,11 @@ pub(crate) async fn status(
     Ok(())
 }
 
-/// Returns whether every chunk is known to be fully replicated, and no chunkserver is about to be declared
-/// dead.
-fn is_healthy(status: &ClusterStatus) -> bool {
-    // Ignore whether new writes can be placed.
-    let mut status = status.clone();
-    status.quorum = 0;
-    matches!(health(&status), Health::Replicated | Health::InMemory | Health::DiskOut | Health::Slow)
-}
-
 fn status_text(status: &ClusterStatus) -> String {
     let live = usable(status);
+    let lists_dead_servers = !are_dead_servers_dispensable(status);
     let (listed, retired): (Vec<_>, Vec<_>) =
-        status.servers.iter().partition(|server| needs_listing(status, server));
+        status.servers.iter().partition(|server| server.live || lists_dead_servers);
     let retired: Vec<String> = retired.iter().map(|server| server.address.to_string()).collect();
     let retired = match retired.is_empty() {
         true => String::new(),
@@ -207,13 +200,6 @@ fn format_duration(seconds: u64) -> String {
         120..7_200 => format!("{} min", seconds / 60),
         _ => format!("{} h", seconds / 3_600),
     }
-}
-
-/// Returns whether a chunkserver belongs in the table. A dead one does not, once all its chunks are known to
-/// be replicated elsewhere. A disconnected or restarting chunkserver may lack replicas that still count.
-fn needs_listing(status: &ClusterStatus, server: &ServerStatus) -> bool {
-    let is_unknown = status.servers.iter().any(|other| other.live && !(other.connected && other.reported));
-    server.live || status.starting || is_unknown || status.missing > 0 || status.under_replicated > 0
 }
 
 /// Formats the media types of a server's volumes.

@@ -4,6 +4,7 @@ use super::*;
 use cairn_core_types::access::{Right, Secret, Token};
 use cairn_core_types::disk::DiskOk;
 
+const WRITE_FAILED: &str = "copy failed: its data can't be written: I/O error: for a while";
 const NO_SOURCE: &str = "copy failed: no source could be read";
 
 fn unknown() -> Result<Payload, ChunkError> {
@@ -50,9 +51,19 @@ fn failed_copy_ends_only_after_its_last_write() {
     s.serve(&bytes);
     s.expect(&[]);
     s.release();
-    s.expect_only(&["copy", "fetch"], &[NO_SOURCE]);
+    s.expect_only(&["copy", "fetch"], &[WRITE_FAILED]);
     s.run_until(1_000);
     assert_eq!(s.table_size("reads of other servers"), 0);
+}
+
+#[test]
+fn copy_whose_last_write_fails_reports_the_disk_error() {
+    let (mut s, bytes) = copying(BLOCK, 3, &["a"]);
+    s.hold("write");
+    s.serve(&bytes);
+    s.clear();
+    s.complete_held(Err(io_error()));
+    s.expect_only(&["copy", "sync"], &[WRITE_FAILED]);
 }
 
 #[test]

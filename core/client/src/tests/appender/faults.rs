@@ -208,13 +208,15 @@ fn silent_master_fails_the_append_with_the_last_known_reason() {
         let mut fixture = in_flight();
         fixture.jump(start);
         fixture.failed(1, ChunkError::NoSpace);
-        assert_eq!(fixture.after(wait), [error(1, uncertain(ChunkError::NoSpace))]);
+        let reason = format!("{}; {}", ChunkError::NoSpace, no_response(60_000));
+        assert_eq!(fixture.after(wait), [error(1, uncertain(reason))]);
     }
 
     // The seal has shown that the batch was not stored.
     let mut fixture = in_flight();
     lose_tail(&mut fixture, 1);
-    assert_eq!(fixture.after(60_000), [error(1, ClientError::WriteRefused(ChunkError::NoSpace.to_string()))]);
+    let reason = format!("{}; {}", ChunkError::NoSpace, no_response(60_000));
+    assert_eq!(fixture.after(60_000), [error(1, ClientError::WriteRefused(reason))]);
 }
 
 #[test]

@@ -203,7 +203,8 @@ fn silent_master_fails_the_upload_with_the_last_known_reason() {
         fixture.call(2, CLOSE);
         fixture.jump(start);
         fixture.failed(1, ChunkError::NoSpace);
-        assert_eq!(fixture.after(wait), refused(2, ChunkError::NoSpace));
+        let reason = format!("{}; {}", ChunkError::NoSpace, no_response(60_000));
+        assert_eq!(fixture.after(wait), refused(2, reason));
     }
 }
 

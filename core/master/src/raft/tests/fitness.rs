@@ -17,6 +17,19 @@ fn next_transfer(f: &mut Fixture, refresh: impl Fn(&mut Fixture)) -> Option<(u64
         f.all_report();
         refresh(f);
         f.tick();
+        if f.raft.proposed() == [Change::RecordTime {}] {
+            // The followers store the record of the voter check at once.
+            let mut raft = f.raft.get();
+            let index = raft.raft_status.end.1;
+            let progress = raft.progress.clone();
+            raft.progress
+                .values_mut()
+                .filter(|stored| **stored >= APPLIED - 1)
+                .for_each(|stored| *stored += index);
+            drop(raft);
+            f.tick();
+            f.raft.get().progress = progress;
+        }
         let call = f.raft.calls().pop()?;
         Some((tick * 100, call.strip_prefix("hand over, not to ").unwrap().into()))
     })
@@ -150,19 +163,70 @@ fn leader_with_a_full_disk_yields_every_500_ms_if_the_others_can_elect() {
         ),
         ("one is slow", |f| fit(f, 3, false, 0, 0), Some((500, "[3]"))),
         ("both are slow", |f| [1, 3].into_iter().for_each(|m| fit(f, m, false, 0, 0)), Some((500, "[]"))),
-        (
-            "the fast one lags",
-            |f| {
-                fit(f, 3, false, 0, 0);
-                f.raft.get().progress.insert(1, 1);
-            },
-            Some((500, "[]")),
-        ),
+        ("one stores nothing", |f| _ = f.raft.get().progress.insert(1, 1), None),
     ];
     assert_transfers(Fixture::fill_disk, rows);
     let mut f = Fixture::leader();
     f.fill_disk();
     assert_eq!([(); 2].map(|()| next_transfer(&mut f, |_| {}).unwrap().0), [500, 500]);
+}
+
+#[test]
+fn leader_with_a_bad_disk_counts_only_voters_that_have_just_stored_a_record_and_responded() {
+    fn store(f: &mut Fixture, master: u64) {
+        let end = f.raft.raft_status().end.1;
+        f.raft.get().progress.insert(master, end);
+    }
+    fn store_both(f: &mut Fixture) {
+        [1, 3].into_iter().for_each(|master| store(f, master));
+    }
+    let rows: &[(&str, Setup, bool)] = &[
+        ("both store it", store_both, true),
+        ("one disk hangs", |f| store(f, 1), false),
+        (
+            "a follower does not know of the hung disk",
+            |f| {
+                store(f, 1);
+                f.receive(1, PeerMessage::Electable);
+            },
+            false,
+        ),
+        (
+            "one dies after storing it",
+            |f| {
+                store_both(f);
+                f.pass(400);
+                f.report(1, |_| {});
+            },
+            false,
+        ),
+        (
+            "it is too old",
+            |f| {
+                f.pass(5_000);
+                f.all_report();
+                fit(f, 1, true, 0, 0);
+                store_both(f);
+            },
+            false,
+        ),
+    ];
+    for break_disk in [Fixture::fill_disk as Setup, Fixture::slow_down_disk] {
+        for (name, event, expected) in rows {
+            let mut f = Fixture::leader();
+            break_disk(&mut f);
+            for _ in 0..10 {
+                f.pass(100);
+                f.all_report();
+                fit(&mut f, 1, true, 0, 0);
+                f.tick();
+            }
+            assert_eq!((f.raft.proposed().len(), f.raft.calls().len()), (1, 0), "{name}");
+            event(&mut f);
+            f.tick();
+            assert_eq!(!f.raft.calls().is_empty(), *expected, "{name}");
+        }
+    }
 }
 
 #[test]
@@ -208,6 +272,15 @@ fn follower_offers_to_lead_if_the_leader_is_unfit_and_it_has_a_majority_without_
             true,
         ),
         ("the third is full", |f| f.report(3, |status| status.full = true), false),
+        ("the third is slow", |f| fit(f, 3, false, 0, 0), false),
+        (
+            "the third has just died",
+            |f| {
+                f.pass(400);
+                f.report(1, |status| status.full = true);
+            },
+            false,
+        ),
         ("half of the voters", |f| f.apply(seat(4, 4, Role::Votes)), false),
         ("own disk full", Fixture::fill_disk, false),
         ("no vote", |f| f.apply(seat(ME, ME, Role::Learns)), false),

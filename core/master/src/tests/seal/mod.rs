@@ -1,6 +1,7 @@
 //! Sealing of open chunks.
 
 mod lost_quorum;
+mod obstacles;
 mod outcomes;
 mod stand_ins;
 mod timeouts;

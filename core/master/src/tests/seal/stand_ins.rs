@@ -60,10 +60,14 @@ fn stand_in_is_fenced_on_each_of_its_volumes() {
 }
 
 #[test]
-fn stand_in_is_recruited_for_a_tail_after_the_seal_timeout_but_never_for_an_upload() {
+fn stand_in_is_recruited_for_a_tail_after_the_seal_timeout_and_for_an_upload_once_its_server_is_dead() {
     // Whether the chunk is a tail, and whether the lost server voted for a shorter length first.
-    let rows =
-        [((true, false), Some(SEAL_TIMEOUT)), ((true, true), Some(SEAL_TIMEOUT)), ((false, false), None)];
+    let rows = [
+        ((true, false), Some(SEAL_TIMEOUT)),
+        ((true, true), Some(SEAL_TIMEOUT)),
+        ((false, false), Some(DEAD_AFTER)),
+        ((false, true), Some(DEAD_AFTER)),
+    ];
     assert_table(&rows, |(is_tail, has_voted)| {
         let mut f = Fixture::new("aa", config());
         f.held.extend([Kind::Fence, Kind::Complete]);

@@ -52,13 +52,20 @@ fn fsck_names_each_file_beyond_the_sealed_length_of_its_chunk() {
     for limit in [500, 2, 1] {
         assert_eq!(fsck(&mut rig, limit), lacking, "{limit} per page");
     }
+    rig.advance(1_000, &[1, 2, 3]);
+    assert_eq!(rig.status().missing, 1);
+    let mut next_leader = rig.fork(rig.now);
+    next_leader.restart_with(&[1, 2, 3]);
+    next_leader.block_report_on_three(&[sealed]);
+    next_leader.advance(1_000, &[1, 2, 3]);
+    assert_eq!(next_leader.status().missing, 1);
     for path in ["/c", "/d"] {
         let entry = rig.delete(path, false);
         assert_eq!(fsck(&mut rig, 500).len(), if path == "/c" { 2 } else { 1 }, "{path} can be restored");
         rig.call(MasterRequest::PurgeTrash { entries: [entry].to_vec() }).unwrap();
         rig.advance(10_000, &[1, 2, 3]);
     }
-    assert_eq!(fsck(&mut rig, 500), []);
+    assert_eq!((fsck(&mut rig, 500), rig.status().missing), (Vec::new(), 0));
 }
 
 #[test]
@@ -86,7 +93,7 @@ fn fsck_lists_a_tail_that_damaged_replicas_keep_from_being_sealed() {
     rig.advance(120_000, &[1, 2, 3]);
     let found: Vec<_> =
         rig.fsck(None, 10).0.iter().map(|finding| (finding.chunk, finding.problem, finding.good)).collect();
-    assert_eq!(found, [(grant.chunk, cairn_core_types::message::Problem::UnderReplicated, 1)]);
+    assert_eq!(found, [(grant.chunk, Problem::Missing, 0)]);
 }
 
 #[test]
@@ -98,4 +105,40 @@ fn fsck_reports_an_upload_that_has_been_silent_for_half_of_its_lifetime() {
         f.rig.fsck(None, 10).0.pop().map(|finding| finding.problem)
     });
     assert_eq!(problems, [None, Some(Problem::Unsettled)]);
+}
+
+/// The numbers of under-replicated and missing chunks, and the problems that `fsck` lists.
+fn problems(f: &mut Fixture) -> (u64, u64, Vec<Problem>) {
+    let status = f.rig.status();
+    let findings = f.rig.fsck(None, 10).0.into_iter().map(|finding| finding.problem);
+    (status.under_replicated, status.missing, findings.collect())
+}
+
+#[test]
+fn open_chunk_of_an_idle_upload_is_repaired_or_counts_as_under_replicated() {
+    let rows = [(1, (0, 0, Vec::new())), (2, (1, 0, Vec::from([Problem::UnderReplicated])))];
+    assert_table(&rows, |dead| {
+        let mut f = Fixture::new("aaa", config());
+        let (_, grant) = f.rig.open_chunk("/f", 2);
+        f.add_servers("aa");
+        (1..=dead).for_each(|server| f.stop(server));
+        f.run(3 * DEAD_AFTER);
+        assert_eq!(f.holders(grant.chunk).len() == 3, dead == 1);
+        problems(&mut f)
+    });
+}
+
+#[test]
+fn open_pack_with_one_survivor_is_missing_only_if_that_lacks_referenced_bytes() {
+    let rows = [(20, (1, 0, Problem::UnderReplicated)), (19, (0, 1, Problem::Missing))];
+    assert_table(&rows, |length| {
+        let mut f = Fixture::new("aaa", config());
+        let (pack, grant) = begin_pack(&mut f.rig);
+        make(&mut f.rig, pack, &["/a", "/b"]);
+        f.lengths.insert(grant.chunk, length);
+        (1..=2).for_each(|server| f.stop(server));
+        f.run(DEAD_AFTER + STEP);
+        let (under_replicated, missing, findings) = problems(&mut f);
+        (under_replicated, missing, findings[0])
+    });
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::{MasterCall, MasterCallReply};
 use cairn_core_testkit::effects_of;
+use cairn_core_types::health::HEALTH_METRIC;
 use cairn_core_types::machine::{Effect, Input};
 use cairn_core_types::stats::Metrics;
 
@@ -48,6 +49,8 @@ fn health(f: &mut Fixture, path: &str) -> Health {
     let counts = [status.under_replicated, status.missing, status.over_replicated, status.corrupt];
     let names = ["under_replicated_chunks", "missing_chunks", "over_replicated_chunks", "corrupt_chunks"];
     assert_metrics(&mut f.rig, &names.into_iter().zip(counts).collect::<Vec<_>>());
+    let state = metrics(&mut f.rig).0.into_iter().find(|metric| metric.name == HEALTH_METRIC).unwrap().label;
+    assert_eq!(state.unwrap().1, cairn_core_types::health::health(&status).word());
     (counts, status.wanted, finding)
 }
 
@@ -114,7 +117,32 @@ fn status_fsck_and_metrics_agree_on_the_health_of_an_open_tail() {
     use Problem::*;
     let rows: &[(&str, Event, Health)] = &[
         ("healthy", |_| {}, ([0; 4], None, None)),
-        ("one disk replaced", |f| replace_volumes(f, 1), ([0; 4], None, None)),
+        ("one disk replaced", |f| replace_volumes(f, 1), ([1, 0, 0, 0], None, Some((UnderReplicated, 2)))),
+        (
+            "one replica damaged",
+            |f| {
+                let replica = SealedChunk { chunk: FIRST, version: ChunkVersion(1), length: 9, crc: 0 };
+                f.rig.report_state(2, replica, ReplicaState::Damaged);
+            },
+            ([1, 0, 0, 0], None, Some((UnderReplicated, 2))),
+        ),
+        (
+            "two servers have just died",
+            |f| {
+                (1..=2).for_each(|server| f.stop(server));
+                f.run(DEAD_AFTER);
+            },
+            ([0, 1, 0, 0], None, Some((Missing, 0))),
+        ),
+        (
+            "no disk records a vote",
+            |f| {
+                f.held.push(Kind::Fence);
+                f.drain(1);
+                f.run(SEAL_TIMEOUT + STEP);
+            },
+            ([1, 0, 0, 0], None, Some((UnderReplicated, 0))),
+        ),
         ("a quorum of disks replaced", |f| replace_volumes(f, 2), ([0, 1, 0, 0], None, Some((Missing, 0)))),
         (
             "one of those servers is disconnected",
@@ -122,7 +150,7 @@ fn status_fsck_and_metrics_agree_on_the_health_of_an_open_tail() {
                 replace_volumes(f, 2);
                 f.stop(1);
             },
-            ([0; 4], None, None),
+            ([0, 1, 0, 0], None, Some((Missing, 0))),
         ),
         (
             "too few servers to seal it",
@@ -130,7 +158,7 @@ fn status_fsck_and_metrics_agree_on_the_health_of_an_open_tail() {
                 (1..=2).for_each(|server| f.stop(server));
                 f.run(DEAD_AFTER + SEAL_TIMEOUT);
             },
-            ([1, 0, 0, 0], None, Some((UnderReplicated, 1))),
+            ([0, 1, 0, 0], None, Some((Missing, 0))),
         ),
     ];
     assert_events(rows, |event| {
