@@ -30,7 +30,7 @@ const CALLS: &[(&str, usize)] = &[
     ("PutBucketCors", 6),
     ("PutBucketLifecycle", 6),
     ("PutBucketLifecycleConfiguration", 6),
-    ("PutBucketPolicy", 6),
+    ("PutBucketPolicy", 13),
     ("PutBucketTagging", 6),
     ("PutObject", 3),
     ("PutObjectAcl", 3),
