@@ -209,7 +209,8 @@ impl Rig {
         });
     }
 
-    pub(super) fn assert_nothing_is_lost(&self) {
+    pub(super) fn assert_nothing_is_lost(&mut self) {
+        assert!(self.change(PATIENT), "the cluster accepts changes");
         self.assert_has_files_from(0);
     }
 
