@@ -83,11 +83,12 @@ fn mount_saves_its_buffers_and_exits_after_a_panic() {
             .env("CAIRN_LOG", "warn,cairn_node::environment=trace");
         command.stderr(File::create(&log).unwrap());
         let mut process = spawn_mount(command);
-        // This connects to the chunkservers, and gets the directory delegated.
-        fs::write(mount.path("stored"), b"bytes")
-            .and_then(|()| File::open(mount.path("stored"))?.sync_all())
+        // A new directory is delegated, and a stored file connects the mount to the chunkservers.
+        fs::create_dir(mount.path("dir")).unwrap();
+        fs::write(mount.path("dir/stored"), b"bytes")
+            .and_then(|()| File::open(mount.path("dir/stored"))?.sync_all())
             .unwrap();
-        let mut file = File::create(mount.path(name)).unwrap();
+        let mut file = File::create(mount.path("dir/file")).unwrap();
         cluster.servers.iter().for_each(|server| server.signal(Signal::STOP));
         file.write_all(b"accepted").unwrap();
         if mode == "rw" {
@@ -100,6 +101,6 @@ fn mount_saves_its_buffers_and_exits_after_a_panic() {
         let log = fs::read_to_string(log).unwrap();
         let [saved] = &names(&rescue)[..] else { panic!("{:?}\n{log}", names(&rescue)) };
         assert_contains_all(&log, &["exiting after a panic", saved]);
-        assert_eq!(fs::read(rescue.join(saved).join("complete").join(name)).unwrap(), b"accepted");
+        assert_eq!(fs::read(rescue.join(saved).join("complete/dir/file")).unwrap(), b"accepted");
     }
 }
