@@ -213,9 +213,16 @@ impl SealTask {
         let is_grace_shortened = grace_end < self.started + ms(cx.config.seal_grace_ms);
         self.optional_votes_deadline = is_grace_shortened.then_some(grace_end);
         let deadlines = self.waiters.iter().map(|waiter| waiter.deadline);
-        let explanation = (!self.waiters.is_empty()).then(|| self.edit_deadline(cx));
-        let timeouts = [grace_end, presumed_lost_at(cx, self)].into_iter().chain(explanation);
-        let timeouts = timeouts.filter(|at| *at > cx.now);
+        let for_waiters = [self.edit_deadline(cx), self.started + votes::upload_completion_timeout(cx)];
+        let has_waiters = !self.waiters.is_empty() || !self.awaited_retries.is_empty();
+        let for_waiters = for_waiters.into_iter().filter(|_| has_waiters);
+        let timeouts = [grace_end, presumed_lost_at(cx, self)].into_iter().chain(for_waiters);
+        let resends = self
+            .fence_sent_at
+            .values()
+            .chain(self.completion_sent_at.values())
+            .map(|at| *at + RESEND_INTERVAL);
+        let timeouts = timeouts.chain(resends).filter(|at| *at > cx.now);
         self.wake_at = deadlines.chain(timeouts).fold(cx.now + RESEND_INTERVAL, Time::min);
     }
 

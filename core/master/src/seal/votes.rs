@@ -319,7 +319,7 @@ pub(super) fn decision(
 }
 
 /// Returns how long the seal of an upload's chunk waits for a copy of the longest prefix before it tries a shorter one.
-fn upload_completion_timeout(cx: &Context) -> Span {
+pub(super) fn upload_completion_timeout(cx: &Context) -> Span {
     RESEND_INTERVAL.min(ms((cx.config.seal_timeout_ms / 2).max(1)))
 }
 
