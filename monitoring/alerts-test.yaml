@@ -191,3 +191,15 @@ tests:
         eval_time: 9m
         exp_samples: []
       - {expr: *lagging, eval_time: 15m, exp_samples: [{labels: '{directory="1"}', value: 1}]}
+
+  - name: only a duty that stays stalled raises an alert
+    interval: 1m
+    input_series:
+      - {series: 'cairn_master_leads{job="cairn-master", instance="leader"}', values: '1x30'}
+      - {series: 'cairn_master_duty_stalled{job="cairn-master", instance="leader", duty="compaction"}', values: '1x30'}
+      - {series: 'cairn_master_duty_stalled{job="cairn-master", instance="leader", duty="repair"}', values: '1x5 0x25'}
+    promql_expr_test:
+      - expr: &stalled 'count by (duty) (ALERTS{alertname="CairnDutyStalled", alertstate="firing"})'
+        eval_time: 5m
+        exp_samples: []
+      - {expr: *stalled, eval_time: 15m, exp_samples: [{labels: '{duty="compaction"}', value: 1}]}

@@ -193,6 +193,14 @@ groups:
           summary: >-
             Directory {{ $labels.directory }} uses {{ $value | humanizePercentage }} of its quota. At the limit, its users cannot add data.
             `cairn status` shows its path. Delete files there, or raise the limit with `cairn quota set`.
+      - alert: CairnDutyStalled
+        expr: max by (duty) (cairn_master_duty_stalled unless on (job, instance) cairn_master_leads == 0) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The background duty {{ $labels.duty }} has work and makes no progress. The `stalled` lines of `cairn status` say where, and what
+            to check.
       - alert: CairnMirrorLagging
         expr: max by (directory) (cairn_master_mirror_lag_seconds unless on (job, instance) cairn_master_leads == 0) > 3600
         for: 5m

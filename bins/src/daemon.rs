@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
+use cairn_core::id::Address;
 use clap::{Args, Command, Subcommand, ValueEnum};
 use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, LogFormat, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, StartError};
@@ -219,9 +220,8 @@ pub fn commands() -> [Command; 3] {
 /// Starts a master and its background compactor in this process.
 pub async fn start_master(options: MasterOptions) -> Result<Handle, StartError> {
     let handle = MasterDaemon::start(options.clone()).await?;
-    let address =
-        if options.advertise.is_empty() { handle.address().to_string() } else { options.advertise.clone() };
-    tokio::spawn(compactor::run(address, MasterDaemon::membership(&options)?));
+    let master = Address::new(handle.advertised());
+    tokio::spawn(compactor::run(handle.address(), master, MasterDaemon::membership(&options)?));
     Ok(handle)
 }
 

@@ -705,6 +705,23 @@ pub struct AcquireLockRequest {
     #[prost(uint64, tag = "6")]
     pub waited_ms: u64,
 }
+/// An S3 gateway's report on its lifecycle passes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportLifecycleRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    /// The directory that holds the settings of the gateway's buckets.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// The time until the next pass is due. Absent if no bucket has rules.
+    #[prost(uint64, optional, tag = "3")]
+    pub due_in_ms: ::core::option::Option<u64>,
+    /// How long a due pass may have to wait for a gateway.
+    #[prost(uint64, tag = "4")]
+    pub pause_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub has_progressed: bool,
+}
 /// Waits briefly for a waiter's turn. A lock of the kind FREE leaves the queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitLockRequest {
@@ -4052,6 +4069,35 @@ pub struct ReplicaPlace {
     #[prost(bool, tag = "6")]
     pub slow: bool,
 }
+/// The state of one kind of background work, across all its performers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DutyStatus {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub has_work: bool,
+    /// The longest time for which a performer has had work and made no progress.
+    #[prost(uint64, tag = "3")]
+    pub waited_ms: u64,
+    /// When the current leader last saw progress, in milliseconds since the Unix epoch.
+    #[prost(uint64, optional, tag = "4")]
+    pub last_progress: ::core::option::Option<u64>,
+    /// A message for each of up to ten stalled performers.
+    #[prost(string, repeated, tag = "5")]
+    pub stalls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The progress of one volume's scrubber.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubProgress {
+    #[prost(fixed64, tag = "1")]
+    pub volume: u64,
+    /// The number of reads and passes that have ended since the process started.
+    #[prost(uint64, tag = "2")]
+    pub steps: u64,
+    /// The longest pause between two steps that the scrub rate requires.
+    #[prost(uint64, tag = "3")]
+    pub pause_ms: u64,
+}
 /// Pending background work.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Backlog {
@@ -4173,6 +4219,8 @@ pub struct ClusterStatus {
     /// Chunks that hold files of different storage classes and wait for compaction.
     #[prost(uint64, tag = "160")]
     pub mixed_chunks: u64,
+    #[prost(message, repeated, tag = "270")]
+    pub duties: ::prost::alloc::vec::Vec<DutyStatus>,
     #[prost(message, optional, tag = "180")]
     pub usage: ::core::option::Option<UsageSummary>,
     #[prost(message, optional, tag = "230")]
@@ -4615,6 +4663,8 @@ pub mod from_server {
         pub written: ::core::option::Option<u64>,
         #[prost(message, optional, tag = "7")]
         pub pace: ::core::option::Option<super::Pace>,
+        #[prost(message, repeated, tag = "20")]
+        pub scrubs: ::prost::alloc::vec::Vec<super::ScrubProgress>,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct BlockReport {
@@ -5007,7 +5057,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -5221,6 +5271,8 @@ pub mod master_request {
         ListExtents(super::ListExtentsRequest),
         #[prost(message, tag = "281")]
         MergeHoles(super::MergeHolesRequest),
+        #[prost(message, tag = "270")]
+        ReportLifecycle(super::ReportLifecycleRequest),
     }
 }
 /// Any successful reply.

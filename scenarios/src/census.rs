@@ -30,6 +30,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Join", ALREADY_JOINED),
     ("record.MergeHoles", ONLY_OLD_HOLES),
     ("record.Revoke", ALREADY_JOINED),
+    ("record.SetLifecycle", "no gateway is simulated; covered by `master::tests::status::duties`"),
     ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
     ("record.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
     ("record.SkipChunkIds", "needs `--accept-backup` during a partition; covered by `directed::split_brain`"),

@@ -134,6 +134,7 @@ async fn execute_plan(
     }
     if plan.profile == Profile::Space {
         violations.add_err(early_deletion::NAME, space::run(&cluster, plan.seed).await);
+        violations.add_err(checker::stalls::NAME, checker::stalls::check_compaction(&cluster).await);
         once::check(&cluster, &violations);
         return Figures { done: 1, ..Figures::default() };
     }

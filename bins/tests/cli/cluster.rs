@@ -208,7 +208,7 @@ impl DaemonControl for Daemon {
 pub(crate) struct Daemons {
     pub(crate) master_daemon: Daemon,
     pub(crate) servers: Vec<Daemon>,
-    master: String,
+    pub(crate) master: String,
     home: TempDir,
 }
 
@@ -401,4 +401,12 @@ pub(crate) fn servers(status: &Value, live: bool) -> usize {
 
 pub(crate) fn is_replicated(status: &Value) -> bool {
     status["under_replicated"] == 0 && status["missing"] == 0
+}
+
+/// Returns the entry of a background duty in the output of `cairn status --json`.
+pub(crate) fn duty<'a>(status: &'a Value, name: &str) -> &'a Value {
+    status["duties"]
+        .as_array()
+        .and_then(|duties| duties.iter().find(|duty| duty["name"] == name))
+        .expect("a duty")
 }

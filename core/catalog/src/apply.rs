@@ -181,6 +181,7 @@ impl Catalog {
             Plan::Recount(nodes) => self.namespace.recount(nodes),
             Plan::SetQuota(directory, limits) => self.quotas.set(directory, limits),
             Plan::SetFeed(directory, settings) => self.commit_set_feed(directory, settings, at),
+            Plan::SetLifecycle(directory, pause_ms) => self.commit_set_lifecycle(directory, pause_ms),
             Plan::Standby(plan) => return self.commit_standby(*plan, at, events),
             Plan::SetAcl(plan) => return self.commit_set_acl(&plan, at),
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),

@@ -18,6 +18,7 @@ use super::files::tails::Tails;
 use super::files::uploads::Uploads;
 use super::history::History;
 use super::holds::Holds;
+use super::lifecycles::Lifecycles;
 use super::locks::Locks;
 use super::masters::Masters;
 use super::names::namespace::Namespace;
@@ -49,6 +50,7 @@ use cairn_core_types::time::UnixMs;
 /// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
 /// - 10: [`UnconfirmedReleases`], the floors of evicted clients, and the count of early deletions. Written from level 8.
 /// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are any.
+/// - 12: [`Lifecycles`].
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -130,6 +132,9 @@ impl Catalog {
         }
         if self.image_version() >= 11 {
             rest.extend(codec::encode(&(&self.feeds, &self.standbys)));
+        }
+        if self.image_version() >= 12 {
+            rest.extend(codec::encode(&self.lifecycles));
         }
         let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
@@ -220,6 +225,7 @@ impl Catalog {
         let (mut unconfirmed, mut evicted) = (UnconfirmedReleases::default(), None);
         let mut early_deletions = EarlyDeletions::default();
         let (mut feeds, mut standbys) = <(Feeds, Standbys)>::default();
+        let mut lifecycles = Lifecycles::new();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -273,7 +279,10 @@ impl Catalog {
                 let base: Version9;
                 if version == 9 {
                     base = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
-                } else if version >= 11 {
+                } else if version == 12 {
+                    (base, unconfirmed, evicted, early_deletions, feeds, standbys, lifecycles) =
+                        codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                } else if version == 11 {
                     (base, unconfirmed, evicted, early_deletions, feeds, standbys) =
                         codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else {
@@ -358,6 +367,7 @@ impl Catalog {
             snapshots,
             feeds,
             standbys,
+            lifecycles,
             memory_only,
             range_tokens,
             newly_accepted: false,

@@ -28,6 +28,7 @@ mod holds;
 mod id_skip;
 mod image;
 mod invariants;
+mod lifecycles;
 mod locks;
 mod masters;
 mod mounts;
@@ -223,6 +224,7 @@ pub struct Catalog {
     snapshots: Snapshots,
     feeds: feeds::Feeds,
     standbys: standbys::Standbys,
+    lifecycles: lifecycles::Lifecycles,
     /// All chunkservers store data only in memory.
     memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not store it.
@@ -356,6 +358,9 @@ impl Catalog {
         }
         if !self.feeds.is_empty() || !self.standbys.is_empty() {
             (&self.feeds, &self.standbys).hash(&mut hasher);
+        }
+        if !self.lifecycles.is_empty() {
+            self.lifecycles.hash(&mut hasher);
         }
         hasher.finish()
     }

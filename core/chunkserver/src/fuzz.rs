@@ -45,6 +45,7 @@ pub fn volume_files(input: &[u8]) {
         1 if bytes.len() >= 16 => fix_header_and_crc(&mut bytes, b"CAIRNSUM", 1),
         2 if bytes.len() == 40 && mode >= 128 => fix_header_and_crc(&mut bytes, b"CAIRNPOS", 1),
         2 if bytes.len() == 56 && mode >= 128 => fix_header_and_crc(&mut bytes, b"CAIRNPOS", 2),
+        2 if bytes.len() == 32 && mode >= 128 => fix_header_and_crc(&mut bytes, b"CAIRNSCR", 1),
         2 if bytes.len() == 40 => fix_header_and_crc(&mut bytes, b"CAIRNVOL", 1),
         2 if bytes.len() >= 24 => fix_header_and_crc(&mut bytes, b"CAIRNMAS", 1),
         3 if bytes.len() >= 16 => {
@@ -64,6 +65,9 @@ pub fn volume_files(input: &[u8]) {
     }
     if let Ok(identity) = Identity::decode(&bytes) {
         assert_eq!(identity.encode(), bytes, "identity encoding is not canonical");
+    }
+    if let Some(position) = crate::maintenance::position::Position::decode(&bytes) {
+        assert_eq!(position.encode(), bytes, "scrub position encoding is not canonical");
     }
     if let Some((number, masters)) = addresses::decode(&bytes) {
         assert_eq!(addresses::encode(number, &masters), bytes, "master list encoding is not canonical");

@@ -223,6 +223,11 @@ impl Chunkserver {
         self.store.volumes.incarnation(&self.cx, index)
     }
 
+    /// Returns the position of each volume's scrubber, or `None` for one that has not started.
+    pub fn scrub_positions(&self) -> impl Iterator<Item = Option<crate::ScrubPosition>> {
+        (0..self.cx.setup.volumes).map(|volume| self.scrubs.position(volume))
+    }
+
     /// Returns the chunks that are being scrubbed.
     pub fn scrubbed(&self) -> impl Iterator<Item = ChunkId> {
         self.scrubs.scrubbed()

@@ -60,6 +60,7 @@ use alloc::vec::Vec;
 
 use self::context::Context;
 use self::decode::Decodes;
+pub use self::maintenance::position::Position as ScrubPosition;
 use self::maintenance::report::Reports;
 use self::maintenance::scrub::Scrubs;
 use self::master::guard::Guard;

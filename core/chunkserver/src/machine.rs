@@ -288,6 +288,10 @@ impl Chunkserver {
             Continuation::QuarantineProbed(path) => quarantine.on_probed(cx, store, &path, &result),
             Continuation::ReadSidecar { key } => reads.on_sidecar_read(cx, store, key, result),
             Continuation::ReadPart(part) => reads.on_read_part(cx, store, part, result),
+            Continuation::ScrubPositionRead { volume } => self.scrubs.on_position_read(cx, volume, result),
+            Continuation::ScrubPositionWritten { volume } => {
+                self.scrubs.on_position_written(cx, volume, result)
+            }
             Continuation::ScrubSidecar { chunk } => self.scrubs.on_scrub_sidecar(cx, store, chunk, result),
             Continuation::ScrubData { chunk } => self.scrubs.on_scrub_data(cx, store, chunk, result),
             Continuation::ReportStamp(target) => self.reports.on_report_stamp(cx, store, target, result),

@@ -73,6 +73,13 @@ pub(super) enum Continuation {
         key: u64,
     },
     ReadPart(PartId),
+    ScrubPositionRead {
+        volume: u16,
+    },
+    /// A step of writing the scrubber's position.
+    ScrubPositionWritten {
+        volume: u16,
+    },
     ScrubSidecar {
         chunk: ChunkId,
     },

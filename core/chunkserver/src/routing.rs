@@ -103,7 +103,8 @@ impl Chunkserver {
 
     fn heartbeat(&mut self) {
         let load = (self.store.replicas.open().len() + self.reads.len()) as u32;
-        self.session.send_heartbeat(&mut self.cx, &mut self.store, load);
+        let scrubs = self.scrubs.progress(&self.cx, &self.store);
+        self.session.send_heartbeat(&mut self.cx, &mut self.store, load, scrubs);
     }
 
     /// Takes a volume out of service in every component.

@@ -66,6 +66,7 @@ pub(crate) struct ReplicaDeletion {
     /// The number of `ReclaimTrash` records that are proposed but not yet applied.
     reclaims_in_flight: usize,
     dropped: u64,
+    examined: u64,
 }
 
 /// What dropping replicas borrows from the rest of the master.
@@ -87,12 +88,22 @@ impl ReplicaDeletion {
 
     /// Returns whether pending drops or trash reclamation will free space.
     pub(crate) fn is_freeing(&self) -> bool {
-        self.reclaims_in_flight > 0 || self.is_drop_in_flight || !self.queue.is_empty()
+        self.reclaims_in_flight > 0 || self.has_drops()
     }
 
     /// Returns the number of queued drops.
     pub(super) fn queued(&self) -> u64 {
         self.queue.len() as u64
+    }
+
+    /// Returns whether drops are queued, or wait for their record.
+    pub(super) fn has_drops(&self) -> bool {
+        self.is_drop_in_flight || !self.queue.is_empty()
+    }
+
+    /// Returns the number of drops that have left the queue.
+    pub(super) fn examined(&self) -> u64 {
+        self.examined
     }
 
     /// Records that these drops are logged.
@@ -144,6 +155,7 @@ impl ReplicaDeletion {
                 break;
             }
             let Some((_, drop)) = self.queue.pop_first() else { break };
+            self.examined += 1;
             if may_drop(cx, cluster, repair, stripes, &drop) && !is_held(cx, drop.chunk) {
                 drops.push(drop);
             }

@@ -134,6 +134,8 @@ pub(super) struct GarbageCollector {
     job: Option<Job>,
     queries: VecDeque<PendingQuery>,
     next_step: Time,
+    /// The number of steps that jobs have made.
+    steps: u64,
     /// The catalog state that the last pass saw.
     last_pass: Option<ChangeCounters>,
     pass_began: Time,
@@ -199,6 +201,23 @@ impl GarbageCollector {
     /// Returns whether a garbage collection pass is running, which may free snapshot-only chunks.
     pub(super) fn is_pass_running(&self) -> bool {
         matches!(self.job, Some(Job::GcPass(_)))
+    }
+
+    /// Returns whether a pass is running or due. A compactor's request for a list may have to wait, and has priority.
+    pub(super) fn has_work(&self, cx: &Context) -> bool {
+        let counters = ChangeCounters::of(cx);
+        let may_free = self.last_pass.is_none_or(|last| last.snapshot_only != counters.snapshot_only);
+        let is_due = self.last_pass != Some(counters) && self.is_pass_due(cx.now, may_free);
+        self.is_pass_running() || is_due && !self.has_list_request()
+    }
+
+    pub(super) fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    /// Returns whether a compactor waits for the leader's search, or for the encoding of what it has written.
+    pub(super) fn delays_compactor(&self) -> bool {
+        self.has_list_request() || self.waiting.is_some()
     }
 
     /// The results of the last pass.
@@ -286,6 +305,7 @@ impl GarbageCollector {
         else {
             return;
         };
+        self.steps += 1;
         let budget = scan_budget(cx);
         let is_finished = match &mut job {
             Job::GcPass(gc_pass) => {

@@ -20,6 +20,7 @@ mod context;
 mod delegations;
 mod deletion;
 mod drain;
+mod duties;
 mod gc;
 mod grants;
 mod history;
@@ -333,6 +334,7 @@ impl Master {
             space: &self.leader.space,
             short_chunks: &self.leader.short_chunks,
             meters: &self.leader.meters,
+            duties: &self.leader.duties,
         }
     }
 }

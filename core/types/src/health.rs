@@ -46,6 +46,8 @@ pub enum Health {
     MasterDegraded,
     /// All files are fully replicated, but a chunkserver is much slower than the others.
     Slow,
+    /// All files are fully replicated, but a background duty has work and makes no progress.
+    Stalled,
     /// No problems.
     Replicated,
 }
@@ -67,7 +69,9 @@ impl Health {
             Health::Silent => "silent",
             Health::MasterDegraded => "master-away",
             // Scripts wait for "replicated", and in these states there is nothing more to wait for.
-            Health::InMemory | Health::DiskOut | Health::Slow | Health::Replicated => "replicated",
+            Health::InMemory | Health::DiskOut | Health::Slow | Health::Stalled | Health::Replicated => {
+                "replicated"
+            }
         }
     }
 }
@@ -131,6 +135,8 @@ fn classify(status: &ClusterStatus, quorum: u8) -> Health {
         Health::DiskOut
     } else if slow(status).next().is_some() {
         Health::Slow
+    } else if status.duties.iter().any(|duty| duty.is_stalled()) {
+        Health::Stalled
     } else {
         Health::Replicated
     }

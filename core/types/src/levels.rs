@@ -125,6 +125,9 @@ pub const DURABILITY: u32 = 8;
 /// Adds change feeds and standbys. Only root changes the snapshots of mirrors.
 pub const MIRRORING: u32 = 8;
 
+/// The log records where lifecycle passes are expected, and followers report the progress of their checkpoints.
+pub const WATCHED_DUTIES: u32 = 9;
+
 /// File ids continue at a point that depends on the cluster and on the time of each start.
 pub const DISTINCT_FILE_IDS: u32 = 9;
 

@@ -125,12 +125,13 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     if media.contains(&Some(Medium::Ram)) {
         tracing::warn!("a data directory is in memory: its contents are lost on reboot");
     }
+    let advertised = advertised(&options, address)?;
     let setup = ChunkserverSetup {
         config: options.tuning.clone(),
         seed: random_u64(),
         boot: cache.boot(),
         process: process_id(),
-        address: Address::new(&advertised(&options, address)?),
+        address: Address::new(&advertised),
         rack: options.rack.clone(),
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         volumes,
@@ -186,7 +187,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         is_writing.clone(),
         locked.clone(),
     );
-    Ok(Handle::new(address, http_address, machine_handle, machine, tasks, locked, is_writing)
+    Ok(Handle::new((address, advertised), http_address, machine_handle, machine, tasks, locked, is_writing)
         .with_disk_timeout(disk_timeout)
         .watched_by(&watchers))
 }

@@ -170,8 +170,16 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     tracing::info!(node = "master", "gRPC is served on {address}, {}", serving(http_address));
     let machine = watch_directory(machine, directory.clone(), machine_handle.clone());
     let machine = Watcher::keep_until(watchers.clone(), machine);
-    Ok(Handle::new(address, http_address, machine_handle, machine, tasks, vec![directory], Arc::default())
-        .watched_by(&watchers))
+    Ok(Handle::new(
+        (address, advertised),
+        http_address,
+        machine_handle,
+        machine,
+        tasks,
+        vec![directory],
+        Arc::default(),
+    )
+    .watched_by(&watchers))
 }
 
 /// Refuses to start a master of a secure cluster on a replaced disk. It lacks the certificate authority,

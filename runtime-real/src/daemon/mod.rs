@@ -166,6 +166,7 @@ async fn ended(machine: JoinHandle<End>) -> End {
 /// A running daemon. Dropping it stops the daemon at once, as a crash would; [`Handle::shutdown`] is the graceful way.
 pub struct Handle {
     address: SocketAddr,
+    advertised: String,
     http: Option<SocketAddr>,
     machine_handle: Arc<dyn MachineHandle>,
     ended: watch::Receiver<Option<End>>,
@@ -187,7 +188,7 @@ impl std::fmt::Debug for Handle {
 
 impl Handle {
     pub(crate) fn new(
-        address: SocketAddr,
+        (address, advertised): (SocketAddr, String),
         http: Option<SocketAddr>,
         machine_handle: Arc<dyn MachineHandle>,
         machine: impl Future<Output = End> + Send + 'static,
@@ -206,6 +207,7 @@ impl Handle {
         });
         Handle {
             address,
+            advertised,
             http,
             machine_handle,
             ended,
@@ -232,6 +234,12 @@ impl Handle {
     /// Returns the bound address: a master's gRPC port, or a chunkserver's data plane.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns the address by which the cluster knows this daemon. It may have a host name, so comparisons must use
+    /// this one, and never [`Handle::address`].
+    pub fn advertised(&self) -> &str {
+        &self.advertised
     }
 
     /// Returns the bound address of `/health` and `/metrics`.

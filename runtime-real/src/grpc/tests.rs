@@ -260,6 +260,7 @@ async fn a_session_carries_both_directions_until_the_master_closes_it() {
             load: 0,
             traffic: None,
             pace: None,
+            scrubs: Vec::new(),
             written: None,
         })
     };

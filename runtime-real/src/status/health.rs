@@ -166,6 +166,11 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
                 }
             )
         }
+        Health::Stalled => {
+            let stalled = status.duties.iter().filter(|duty| duty.is_stalled());
+            let names: Vec<&str> = stalled.map(|duty| duty.name.as_str()).collect();
+            format!("STALLED: no progress in {}; all files are fully replicated", names.join(", "))
+        }
         Health::Replicated => "fully replicated".to_owned(),
     }
 }

@@ -60,7 +60,7 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
     let recalls = status.recalls.iter().map(|recall| {
         json!({ "host": recall.host, "user": recall.user, "waiter": recall.waiter, "waited_ms": recall.waited_ms })
     });
-    json!({
+    let mut cluster = json!({
         "access": access, "cluster": status.cluster.0.to_string(), "health": health.word(), "headline": headline(status, health),
         "masters": masters, "servers": servers, "files": status.files, "directories": status.directories,
         "trash": status.trash, "chunks": status.chunks, "open_chunks": status.open_chunks,
@@ -78,7 +78,10 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
         "backlog": status.backlog.iter().map(backlog_json).collect::<Vec<_>>(),
         "snapshot_trouble_since_ms": status.snapshot_trouble_since.map(|at| at.0), "few_racks": status.few_racks,
         "recalls": recalls.collect::<Value>(),
-    })
+    });
+    // One more key would exceed the macro's recursion limit.
+    cluster["duties"] = status.duties.iter().map(duty_json).collect();
+    cluster
 }
 
 /// Returns the largest directories and the fullest quotas as JSON, or null if the master does not report them.
@@ -141,4 +144,11 @@ pub fn master_json(status: &ClusterStatus, master: &MasterStatus) -> Value {
 fn backlog_json(backlog: &cairn_core::message::Backlog) -> Value {
     let (chore, unit) = backlog.chore.words();
     json!({ "chore": chore, "unit": unit, "left": backlog.left, "per_minute": backlog.per_minute, "seconds": backlog.seconds() })
+}
+
+fn duty_json(duty: &cairn_core::message::DutyStatus) -> Value {
+    json!({
+        "name": duty.name, "has_work": duty.has_work, "waited_ms": duty.waited_ms,
+        "last_progress_ms": duty.last_progress.map(|at| at.0), "stalled": duty.is_stalled(), "stalls": duty.stalls,
+    })
 }

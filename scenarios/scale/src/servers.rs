@@ -187,6 +187,7 @@ impl Server {
             traffic: Some(Traffic::default()),
             written: self.position.map(|position| position.run),
             pace: Some(Pace { answer_us: 300, sync_us: 2_000 }),
+            scrubs: Vec::new(),
         };
         self.send(heartbeat, network);
         let longest = MAX_HEARTBEAT_INTERVAL.0;

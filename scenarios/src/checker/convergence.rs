@@ -4,7 +4,7 @@ use cairn_core::message::{ClusterStatus, MasterRequest};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
-use super::{bounds, classes, health, leaks, progress, replication, status_accuracy, stripes};
+use super::{bounds, classes, health, leaks, progress, replication, stalls, status_accuracy, stripes};
 use crate::cluster::{Cluster, REQUEST_TIMEOUT};
 use crate::plan::Plan;
 use crate::violation::Violations;
@@ -118,6 +118,7 @@ async fn check_once(cluster: &Cluster, suspect: Option<&str>) -> Result<(), (&'s
     let status = health::status(client).await.map_err(blame(NAME))?;
     cancel_drains(cluster, client, &status).await.map_err(blame(NAME))?;
     health::check_healthy(&status, cluster.server_count()).map_err(blame(health::NAME))?;
+    stalls::check(&status).map_err(blame(stalls::NAME))?;
     match suspect {
         Some(replication::NAME) => replication::check(cluster).map_err(blame(replication::NAME))?,
         Some(classes::NAME) => classes::check(cluster, &status).map_err(blame(classes::NAME))?,

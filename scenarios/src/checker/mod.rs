@@ -10,6 +10,7 @@ pub mod liveness;
 mod masters;
 pub mod progress;
 mod servers;
+pub mod stalls;
 pub mod status_accuracy;
 mod stored;
 
@@ -49,6 +50,7 @@ pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
     purges::watch(cluster, violations);
     quarantine::watch(cluster, violations);
     removed::watch(cluster, violations);
+    scrubbing::watch(cluster, violations);
     leader_disk::watch(cluster, violations);
     seal_basis::watch(cluster, violations);
     serves_all::watch(cluster, violations);

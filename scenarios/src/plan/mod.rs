@@ -129,6 +129,8 @@ const MAX_CHUNKS_PER_FILE: u64 = 24;
 
 /// A scrub rate, in bytes per second, that is too low to complete a pass within a run.
 const IDLE_SCRUBBER: u64 = 64;
+/// A rate at which a pass lasts long enough for restarts to interrupt it.
+const SLOW_SCRUBBER: u64 = 2 << 20;
 
 pub(crate) fn keeps_trash(shape: &Shape) -> bool {
     shape.master.undelete_ms > CHAOS_MS * 10
@@ -152,8 +154,11 @@ fn insert(injections: &mut Vec<Injection>, injection: Injection) {
 fn idle_scrubber_sometimes(seed: u64, shape: &mut Shape, injections: &[Injection]) {
     let rots =
         shape.is_relaxed() || injections.iter().any(|injection| injection.fault.may_corrupt_silently());
-    if !rots && Rng::stream(seed, "scrubber").chance(1, 2) {
+    let mut rng = Rng::stream(seed, "scrubber");
+    if !rots && rng.chance(1, 2) {
         shape.chunkserver.scrub_bytes_per_second = IDLE_SCRUBBER;
+    } else if !rots && rng.chance(1, 2) {
+        shape.chunkserver.scrub_bytes_per_second = SLOW_SCRUBBER;
     }
 }
 

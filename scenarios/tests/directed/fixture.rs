@@ -130,6 +130,10 @@ pub(crate) fn content(number: u32, length: u64) -> Content {
 }
 
 impl Fixture {
+    pub(crate) fn violations(&self) -> &Violations {
+        &self.violations
+    }
+
     /// Performs an operation as client 0.
     pub(crate) async fn perform(&self, operation: &Operation) -> Outcome {
         perform(&self.cluster.clients[0], operation).await

@@ -231,6 +231,7 @@ fn impostors_are_refused_with_a_reason() {
                 traffic: None,
                 written: None,
                 pace: None,
+                scrubs: Vec::new(),
             };
             sleep_ms(&world, 50).await;
             ScriptedPeer::send(&world, "cs1", dial(MASTER), heartbeat).await;

@@ -4,6 +4,7 @@ mod counterexamples;
 mod cut_off;
 mod damage;
 mod degraded;
+mod duties;
 mod failover;
 mod fixture;
 mod guarantees;
@@ -22,6 +23,7 @@ mod removed;
 mod restart;
 mod restore;
 mod scripted_peer;
+mod scrubbing;
 mod slow;
 mod split_brain;
 

@@ -1,5 +1,7 @@
 //! Three masters as separate processes: adding, killing, wiping and removing them.
 
+use cairn_core::message::MasterRequest;
+
 use super::*;
 
 fn leader(masters: &[Value]) -> &str {
@@ -157,4 +159,21 @@ fn every_master_serves_the_status_with_the_feature_level() {
         let status: Value = serde_json::from_str(&body).unwrap();
         assert_eq!((&status["feature_level"], &status["history"]["minutes"]), (&level.into(), &180.into()));
     }
+}
+
+#[test]
+fn leader_with_a_host_name_in_listen_runs_its_compactor() {
+    let mut cluster = Daemons::start(1);
+    let [mut second, _] = cluster.start_more_masters();
+    for master in [&mut second, &mut cluster.master_daemon] {
+        cluster.master = master.address().replace("127.0.0.1", "localhost");
+        master.set_option("--listen", &cluster.master);
+        master.restart();
+    }
+    cluster.cairn(&["admin", "masters", "add", &second.address().replace("127.0.0.1", "localhost")]).ok();
+    assert!(leader(&cluster.await_voters(2)).starts_with("localhost:"));
+    with_client(&cluster, "root", async |client| client.master(MasterRequest::AskCleaning).await.unwrap());
+    cluster.wait_for("a compaction has ended", |status| {
+        !duty(status, "compaction")["last_progress_ms"].is_null()
+    });
 }

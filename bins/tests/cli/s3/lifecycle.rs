@@ -214,3 +214,22 @@ fn owner_and_rules_reach_other_writers_objects_only_inside_the_bucket() {
     assert_eq!(put_rules(&ann, "Enabled", &[("", LONG_AGO)]).status, 200);
     until("the objects and their directories are gone", || cluster.cairn(&["ls", "/logs"]).ok().is_empty());
 }
+
+#[test]
+#[ignore = "slow"]
+fn status_reports_rules_that_no_gateway_applies() {
+    let (cluster, mut gateway, ann) = start_with_bucket("logs");
+    gateway.restart_with(&SHORT_DAY);
+    let ann = Client::new(&gateway, "logs", ann.key.as_ref());
+    assert_eq!(put_rules(&ann, "Enabled", &[("", LONG_AGO)]).status, 200);
+    cluster
+        .wait_for("a pass has advanced", |status| !duty(status, "lifecycle")["last_progress_ms"].is_null());
+    gateway.kill();
+    cluster.wait_for("the passes are stalled", |status| duty(status, "lifecycle")["stalled"] == true);
+    let text = cluster.cairn(&["status"]).ok();
+    assert_contains(&text, "stalled       an S3 lifecycle pass has made no progress");
+    // A busy machine can make a chunkserver seem slow, which has priority.
+    assert!(text.contains("STALLED: no progress in lifecycle") || text.contains("SLOW: "), "{text}");
+    gateway.start();
+    cluster.wait_for("the passes continue", |status| duty(status, "lifecycle")["stalled"] == false);
+}

@@ -120,5 +120,6 @@ pub(crate) enum Plan<'a> {
     MakeUnnamed(&'a Identity, Box<Change>),
     Holds(&'a Identity, FileId, &'a [Hold], &'a [FileId]),
     SetFeed(FileId, Option<&'a cairn_core_types::message::FeedSettings>),
+    SetLifecycle(FileId, Option<u64>),
     Standby(Box<crate::standbys::StandbyPlan<'a>>),
 }

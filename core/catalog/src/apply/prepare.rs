@@ -41,6 +41,7 @@ impl Catalog {
             Change::SetFeed { identity, path, settings } => {
                 self.prepare_set_feed(identity, path, settings.as_ref())
             }
+            &Change::SetLifecycle { directory, pause_ms } => self.prepare_set_lifecycle(directory, pause_ms),
             Change::Standby { identity, path, action } => self.prepare_standby(identity, path, action),
             Change::Format { cluster } => self.prepare_format(*cluster),
             Change::Start {} => Ok(Plan::Start),

@@ -1044,4 +1044,10 @@ changes! {
         at: u32,
         length: u32,
     } => { level: WHOLE_HOLES, user: Some(identity), paths: ["", ""], limits: [], touches: [] }
+    /// See [`cairn_core_types::message::MasterRequest::ReportLifecycle`].
+    113 = SetLifecycle {
+        directory: FileId,
+        /// `None` if no passes are expected any more.
+        pause_ms: Option<u64>,
+    } => { level: WATCHED_DUTIES, user: None, paths: ["", ""], limits: [], touches: [] }
 }

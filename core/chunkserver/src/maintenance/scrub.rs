@@ -1,4 +1,4 @@
-//! Scrubbing: each volume continuously verifies its sealed replicas at a limited rate. Also runs the
+//! Scrubbing: each volume continuously verifies its replicas at a limited rate. Also runs the
 //! verifications that the master orders.
 
 use alloc::collections::BTreeMap;
@@ -8,6 +8,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
+use super::position::{Position, PositionFile};
+use super::scrubber::{PASS_PAUSE, Scrubber};
 use crate::context::Context;
 use crate::out::Continuation;
 use crate::replica::blocks::{first_bad_block, read_step};
@@ -17,26 +19,14 @@ use crate::store::Store;
 use crate::volume::{names, read_payload};
 use cairn_core_types::disk::{DiskError, DiskOk, DiskRequest, DiskResult};
 use cairn_core_types::id::{ChunkId, ChunkVersion};
-use cairn_core_types::message::ReplicaState;
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::{ReplicaState, ScrubProgress};
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 /// The minimum cost of a read against the rate limit, in bytes, so that tiny chunks cannot make the scrubber
 /// spin.
 const MIN_READ_COST: u64 = 512 * 1024;
-/// Pause between two passes over a volume.
-const PASS_PAUSE: Span = Span::from_ms(10_000);
-
-/// One volume's scrubber.
-#[derive(Clone, Debug, Default, Hash)]
-struct Scrubber {
-    /// The chunk that was visited last.
-    cursor: ChunkId,
-    /// When the next read may start. `None` while one is in flight.
-    next: Option<Time>,
-    /// The chunk that is being verified.
-    current: Option<ChunkId>,
-}
 
 /// A replica being checked.
 #[derive(Clone, Debug, Hash)]
@@ -44,6 +34,8 @@ struct Check {
     generation: u64,
     volume: u16,
     offset: u64,
+    /// The length that `checksums` cover. An open replica grows during the check.
+    length: u64,
     checksums: Option<Arc<Vec<u32>>>,
     /// The master is waiting for the result, so the check is not throttled.
     is_ordered: bool,
@@ -95,6 +87,8 @@ impl Scrubs {
                 scrubber.next = None;
                 if store.volumes[index].is_ready() {
                     self.scrub_step(cx, store, index);
+                } else {
+                    scrubber.next = Some(cx.now + PASS_PAUSE);
                 }
             }
         }
@@ -111,35 +105,53 @@ impl Scrubs {
         self.scrubbers.iter().filter_map(|scrubber| scrubber.current)
     }
 
+    /// Returns the position of a volume's scrubber, once it has been read from the volume.
+    pub(crate) fn position(&self, volume: u16) -> Option<Position> {
+        let scrubber = self.scrubbers.get(usize::from(volume))?;
+        scrubber.file.is_loaded().then_some(scrubber.position)
+    }
+
+    /// Returns the progress of each volume that must be scrubbed, whether or not its scrubber has started.
+    pub(crate) fn progress(&self, cx: &Context, store: &Store) -> Vec<ScrubProgress> {
+        let Some(pause) = read_pause(cx, read_step(cx.setup.config.copy_read_bytes)) else {
+            return Vec::new();
+        };
+        let pause_ms = (pause + PASS_PAUSE).as_ms();
+        let in_service =
+            store.volumes.iter().zip(&self.scrubbers).filter(|(volume, _)| volume.is_in_service());
+        in_service
+            .map(|(volume, scrubber)| ScrubProgress {
+                volume: volume.identity().volume,
+                steps: scrubber.steps,
+                pause_ms,
+            })
+            .collect()
+    }
+
+    pub(crate) fn on_position_read(&mut self, cx: &Context, volume: u16, result: DiskResult) {
+        let scrubber = &mut self.scrubbers[usize::from(volume)];
+        scrubber.position = scrubber.file.on_read(cx.now, result);
+        scrubber.next = Some(cx.now);
+    }
+
+    pub(crate) fn on_position_written(&mut self, cx: &mut Context, volume: u16, result: DiskResult) {
+        self.scrubbers[usize::from(volume)].file.write_step(cx, volume, Some(result));
+    }
+
     fn scrub_step(&mut self, cx: &mut Context, store: &mut Store, index: u16) {
-        let scrubber = &self.scrubbers[usize::from(index)];
+        let scrubber = &mut self.scrubbers[usize::from(index)];
+        if !scrubber.file.is_loaded() {
+            return PositionFile::load(cx, index);
+        }
         if let Some(chunk) = scrubber.current {
             return self.check_step(cx, store, chunk);
         }
-        let cursor = scrubber.cursor;
-        let next = store
-            .replicas
-            .range((core::ops::Bound::Excluded(cursor), core::ops::Bound::Unbounded))
-            .find(|(_, r)| r.volume == index)
-            .map(|(chunk, r)| (*chunk, r.unsealed.is_none()));
-        let now = cx.now;
-        let scrubber = &mut self.scrubbers[usize::from(index)];
-        match next {
-            None => {
-                scrubber.cursor = ChunkId(0);
-                scrubber.next = Some(now + PASS_PAUSE);
-            }
-            Some((chunk, sealed)) => {
-                scrubber.cursor = chunk;
-                // Damaged sealed replicas are scrubbed too: the error may have been transient, and this may
-                // be the last replica.
-                if !sealed || self.checks.contains_key(&chunk) || store.locks.is_locked(chunk) {
-                    scrubber.next = Some(now + Span::from_ms(1));
-                } else {
-                    scrubber.current = Some(chunk);
-                    self.start_check(cx, store, chunk, false);
-                }
-            }
+        let Some(chunk) = scrubber.next_chunk(cx, store, index) else { return };
+        if self.checks.contains_key(&chunk) || !can_scrub(store, chunk) {
+            scrubber.next = Some(cx.now + Span::from_ms(1));
+        } else {
+            scrubber.current = Some(chunk);
+            self.start_check(cx, store, chunk, false);
         }
     }
 
@@ -169,12 +181,12 @@ impl Scrubs {
 
     fn start_check(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId, is_ordered: bool) {
         let Some(replica) = store.replicas.require(cx, chunk) else { return };
-        let Replica { generation, volume, .. } = *replica;
+        let Replica { generation, volume, length, .. } = *replica;
         let unsealed = replica.unsealed.is_some();
         // Bypass the checksum cache for a sealed replica, so that the sidecar on disk is verified too.
         let checksums = if unsealed { store.checksums_of(chunk) } else { None };
         let has_checksums = checksums.is_some();
-        self.checks.insert(chunk, Check { generation, volume, offset: 0, checksums, is_ordered });
+        self.checks.insert(chunk, Check { generation, volume, offset: 0, length, checksums, is_ordered });
         if has_checksums {
             self.check_step(cx, store, chunk);
         } else {
@@ -187,16 +199,15 @@ impl Scrubs {
         let Some(check) = self.checks.get(&chunk) else { return };
         let offset = check.offset;
         let volume = check.volume;
-        let is_unchanged = |r: &&Replica| r.generation == check.generation;
-        let Some(replica) = store.replicas.get(&chunk).filter(is_unchanged) else {
+        if !store.replicas.has_generation(chunk, check.generation) {
             return self.end_check(cx, store, chunk, None);
-        };
+        }
         // An empty chunk is read once too, to check that its file exists.
-        if offset >= replica.length && offset > 0 {
+        if offset >= check.length && offset > 0 {
             return self.end_check(cx, store, chunk, Some(Ok(())));
         }
         let path = names::data(volume, cx.cluster, chunk);
-        let length = step.min(replica.length - offset) as u32;
+        let length = step.min(check.length - offset) as u32;
         cx.out.disk(DiskRequest::Read { path, offset, length }, Continuation::ScrubData { chunk });
     }
 
@@ -214,7 +225,8 @@ impl Scrubs {
         adopt_readable_sidecar(cx, store, chunk, &result);
         match store.cache_sidecar_checksums(chunk, result) {
             Ok(checksums) => {
-                if let Some(check) = self.checks.get_mut(&chunk) {
+                if let Some((check, replica)) = self.checks.get_mut(&chunk).zip(store.replicas.get(&chunk)) {
+                    check.length = replica.length;
                     check.checksums = Some(checksums);
                 }
                 self.check_step(cx, store, chunk);
@@ -232,10 +244,12 @@ impl Scrubs {
     ) {
         let step = read_step(cx.setup.config.copy_read_bytes);
         let Some(check) = self.checks.get_mut(&chunk) else { return };
-        let Some(replica) = store.replicas.get(&chunk).filter(|r| r.generation == check.generation) else {
+        let scrubber = &mut self.scrubbers[usize::from(check.volume)];
+        scrubber.steps += u64::from(scrubber.current == Some(chunk));
+        if !store.replicas.has_generation(chunk, check.generation) {
             return self.end_check(cx, store, chunk, None);
-        };
-        let expected = step.min(replica.length - check.offset);
+        }
+        let expected = step.min(check.length - check.offset);
         let payload = match read_payload(result) {
             Ok(payload) => payload,
             Err(error) => return self.end_check(cx, store, chunk, Some(Err(error))),
@@ -250,7 +264,7 @@ impl Scrubs {
         check.offset += expected;
         let is_ordered = check.is_ordered;
         let volume = check.volume;
-        let done = check.offset >= replica.length;
+        let done = check.offset >= check.length;
         if done {
             return self.end_check(cx, store, chunk, Some(Ok(())));
         }
@@ -261,11 +275,7 @@ impl Scrubs {
     }
 
     fn throttle_scrubber(&mut self, cx: &Context, volume: u16, bytes: u64) {
-        let rate = cx.setup.config.scrub_bytes_per_second;
-        let cost = bytes.max(MIN_READ_COST).saturating_mul(1_000_000_000);
-        if let Some(nanos) = cost.checked_div(rate) {
-            self.scrubbers[usize::from(volume)].next = Some(cx.now + Span(nanos));
-        }
+        self.scrubbers[usize::from(volume)].next = read_pause(cx, bytes).map(|pause| cx.now + pause);
     }
 
     /// Ends a check. A `verdict` of `None` means that the replica changed during the check, which is then
@@ -283,7 +293,15 @@ impl Scrubs {
             scrubber.current = None;
             self.throttle_scrubber(cx, check.volume, 0);
         }
+        let is_unsealed = store.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some());
         match verdict {
+            Some(Err(error)) if is_unsealed && !check.is_ordered && !store.locks.is_locked(chunk) => {
+                if self.scrubbers[usize::from(check.volume)].suspects.insert(chunk) {
+                    let volume = check.volume;
+                    let text = format!("{chunk} on volume {volume} is open and failed its scrub: {error}");
+                    cx.out.note(Level::Warn, format!("{text}; it is checked again after its seal"));
+                }
+            }
             Some(Err(error)) if !store.locks.is_locked(chunk) => {
                 store.mark_damaged(cx, chunk, &error.to_string())
             }
@@ -303,6 +321,23 @@ impl Hash for Scrubs {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.scrubbers, &self.checks).hash(state);
     }
+}
+
+/// Returns the pause after a read of `bytes`, or `None` if scrubbing is disabled.
+fn read_pause(cx: &Context, bytes: u64) -> Option<Span> {
+    let cost = bytes.max(MIN_READ_COST).saturating_mul(1_000_000_000);
+    cost.checked_div(cx.setup.config.scrub_bytes_per_second).map(Span)
+}
+
+/// Returns whether a replica has bytes that a check could confirm or refute now.
+fn can_scrub(store: &Store, chunk: ChunkId) -> bool {
+    store.replicas.get(&chunk).is_some_and(|replica| match replica.state() {
+        // The file of an empty replica may not exist yet.
+        ReplicaState::Open => replica.length > 0,
+        ReplicaState::Fenced => replica.length > 0 && !store.locks.is_locked(chunk),
+        // Damaged sealed replicas are scrubbed too: the error may have been transient, and this may be the last replica.
+        _ => replica.unsealed.is_none() && !store.locks.is_locked(chunk),
+    })
 }
 
 /// Fills in a replica's version, length and checksum from a sidecar that was unreadable at startup.

@@ -26,7 +26,7 @@ use cairn_core_types::machine::{Effect, Level};
 use cairn_core_types::masters::Masters;
 use cairn_core_types::message::{
     CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, FromServer, MAX_HEARTBEAT_INTERVAL, MIN_SLOW_SYNC_PERMILLE,
-    PAGED_REPORTS, PROBES, Pace, RECONSTRUCTS, ToServer,
+    PAGED_REPORTS, PROBES, Pace, RECONSTRUCTS, ScrubProgress, ToServer,
 };
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
@@ -518,7 +518,13 @@ impl Session {
     }
 
     /// Sends a heartbeat. `load` is the number of open replicas and reads in flight.
-    pub(crate) fn send_heartbeat(&mut self, cx: &mut Context, store: &mut Store, load: u32) {
+    pub(crate) fn send_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        store: &mut Store,
+        load: u32,
+        scrubs: Vec<ScrubProgress>,
+    ) {
         let now = cx.now;
         store.volumes.poll_space(cx);
         store.volumes.adopt_volumes(cx);
@@ -536,7 +542,16 @@ impl Session {
         let written = self.last_leader.written_run(&store.volumes);
         let oldest_unacknowledged = self.sent.front().map_or(Span::ZERO, |(_, sent)| now.since(*sent));
         let pace = Some(self.latencies.measure_for_heartbeat(heartbeat_lateness, oldest_unacknowledged));
-        cx.send_to_master(FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace });
+        cx.send_to_master(FromServer::Heartbeat {
+            sequence,
+            acked,
+            volumes,
+            load,
+            traffic,
+            written,
+            pace,
+            scrubs,
+        });
         let slow_sync_threshold = Span(self.heartbeat_interval.0 / 1_000 * MIN_SLOW_SYNC_PERMILLE);
         if let Some(volume) = self
             .latencies

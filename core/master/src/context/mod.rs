@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use self::clock::Wall;
 use crate::access::Access;
 use crate::locations::{Expected, StorageTarget};
+use crate::log::checkpoint::CheckpointSource;
 use crate::log::oplog::Oplog;
 use cairn_core_catalog::Catalog;
 use cairn_core_types::config::{MasterConfig, ms};
@@ -71,6 +72,10 @@ impl Context {
     pub(crate) fn expected(&self, chunk: ChunkId) -> Expected {
         let entry = self.catalog.chunk(chunk)?;
         Some((entry.sealed(chunk)?, StorageTarget::of(&entry)))
+    }
+
+    pub(crate) fn checkpoint_source(&self) -> CheckpointSource<'_> {
+        CheckpointSource { config: &self.config, catalog: &self.catalog, log: &self.log }
     }
 
     /// Returns the interval between background steps.

@@ -150,6 +150,11 @@ impl Index {
         self.draining.get(&server).map_or(0, ChunkSet::len)
     }
 
+    /// Returns whether a chunk needs a copy and has a readable source.
+    pub(crate) fn needs_copy(&self, chunk: ChunkId) -> bool {
+        self.under.values().chain([&self.moving]).any(|chunks| chunks.contains(chunk))
+    }
+
     /// Returns the number of chunks that need a copy and have a readable source.
     pub(crate) fn to_copy(&self) -> u64 {
         self.under.values().chain([&self.moving]).map(ChunkSet::len).sum()

@@ -39,7 +39,7 @@ pub const COPY: &str = "checkpoint.copy";
 /// Bytes serialized and written per step. This bounds how long requests are delayed.
 pub(crate) const PIECE: usize = 256 * 1024;
 /// Delay before the next attempt after an error.
-const RETRY_AFTER: Span = Span::from_ms(60_000);
+pub(crate) const RETRY_AFTER: Span = Span::from_ms(60_000);
 /// Disk operation ids below this belong to other components, such as the log.
 const FIRST_OP: u64 = 1 << 63;
 
@@ -193,6 +193,8 @@ pub(crate) struct Checkpoints {
     bytes: u64,
     retry_at: Option<Time>,
     operations: u64,
+    /// Counts complete checkpoints, and the steps of first attempts. An attempt that is repeated may fail again.
+    progress: u64,
 }
 
 /// What decides whether a checkpoint is due, and what it holds.
@@ -250,23 +252,36 @@ impl Checkpoints {
         self.newest = Some(index);
     }
 
-    /// Starts a checkpoint if startup would have to replay too much of the log.
+    /// Returns whether startup would have to replay too much of the log.
+    fn is_due(&self, source: &CheckpointSource<'_>) -> bool {
+        let CheckpointSource { config, catalog, log } = source;
+        // Checkpoint a large catalog less often, so that it does not keep the disk busy.
+        let threshold = config.checkpoint_bytes.max(self.bytes / 8);
+        // Records that are not applied yet also grow the log. A second checkpoint of the same record would count as
+        // its own predecessor, and leave no fallback.
+        let is_repeated = self.newest == Some(catalog.applied());
+        config.checkpoint_bytes > 0 && log.bytes_since_checkpoint() >= threshold && !is_repeated
+    }
+
+    /// Returns whether a checkpoint is due or being written.
+    pub(crate) fn has_work(&self, source: &CheckpointSource<'_>) -> bool {
+        !self.is_idle() || self.is_due(source)
+    }
+
+    /// Returns a number that grows whenever a checkpoint gets closer to completion.
+    pub(crate) fn progress(&self) -> u64 {
+        self.progress
+    }
+
     pub(crate) fn start_if_due(
         &mut self,
         now: Time,
         source: CheckpointSource<'_>,
         effects: &mut MasterEffects,
     ) {
-        let CheckpointSource { config, catalog, log } = source;
-        // Checkpoint a large catalog less often, so that it does not keep the disk busy.
-        let threshold = config.checkpoint_bytes.max(self.bytes / 8);
-        let is_due = log.bytes_since_checkpoint() >= threshold && self.retry_at.is_none_or(|at| now >= at);
-        if !matches!(self.state, State::Idle) || !is_due || config.checkpoint_bytes == 0 || log.is_full() {
-            return;
-        }
-        // Records that are not applied yet also grow the log. A second checkpoint of the same record would count as
-        // its own predecessor, and leave no fallback.
-        if self.newest == Some(catalog.applied()) {
+        let CheckpointSource { catalog, log, .. } = source;
+        let may_start = self.is_idle() && self.retry_at.is_none_or(|at| now >= at) && !log.is_full();
+        if !may_start || !self.is_due(&source) {
             return;
         }
         reached!("checkpoint.begun");
@@ -287,6 +302,7 @@ impl Checkpoints {
         log: &mut Oplog,
         effects: &mut MasterEffects,
     ) -> Option<u64> {
+        self.progress += u64::from(result.is_ok() && self.retry_at.is_none());
         match (core::mem::take(&mut self.state), result) {
             (State::RemovingPartial, _) | (State::Idle, _) => {}
             (State::RemovingObsolete(remaining), Ok(_) | Err(DiskError::NotFound)) => {
@@ -322,6 +338,7 @@ impl Checkpoints {
             (State::SyncingDirectory, Ok(_)) => {
                 reached!("checkpoint.made");
                 self.retry_at = None;
+                self.progress += 1;
                 log.on_checkpoint(self.covered_log_bytes);
                 if self.newest > Some(self.index) {
                     invariant_violated!(effects, "checkpoint {} is older than the one before it", self.index);

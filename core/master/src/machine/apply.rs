@@ -114,6 +114,7 @@ impl Master {
         let mut applied = self.cx.catalog.apply(&command);
         if applied.reply.is_ok() {
             self.leader.space.packs.on_applied(&self.cx, &command);
+            self.leader.duties.on_applied(&command.change);
         }
         if let Some(bulk_deletion) = split_deletion {
             applied.reply = deletes::outcome_of_last_record(&self.cx, waiter, &bulk_deletion);

@@ -6,6 +6,7 @@ use crate::class_scan::ClassScan;
 use crate::compaction::Compaction;
 use crate::delegations::Delegations;
 use crate::deletion::ReplicaDeletion;
+use crate::duties::Duties;
 use crate::gc::GarbageCollector;
 use crate::lock_queues::LockQueues;
 use crate::repair::Repair;
@@ -45,6 +46,7 @@ pub(crate) struct LeaderState {
     pub(crate) space: SpaceReclaimer,
     pub(crate) short_chunks: ShortChunks,
     pub(crate) meters: Meters,
+    pub(crate) duties: Duties,
 }
 
 impl LeaderState {

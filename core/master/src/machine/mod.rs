@@ -15,6 +15,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 
 use self::events::audit;
+use self::leader::LeaderState;
 use self::requests::RequestTiming;
 use crate::balance::{BalanceEnv, Balancer};
 use crate::caller::{Caller, RequestKey};
@@ -22,8 +23,8 @@ use crate::compaction::targets::TargetEnv;
 use crate::context::Phase;
 use crate::delegations::end_abandoned_delegations;
 use crate::deletion::DeletionEnv;
+use crate::duties::Performers;
 use crate::gc::GcEnv;
-use crate::log::checkpoint::CheckpointSource;
 use crate::log::salvage::Salvage;
 use crate::raft::RaftNode;
 use crate::{Master, MasterCall, MasterCallReply, MasterEffects};
@@ -296,6 +297,7 @@ impl Master {
                 self.propose(Change::RecordTime {});
             }
         }
+        self.watch_duties(effects);
     }
 
     fn on_shutdown(&mut self, effects: &mut MasterEffects) {
@@ -371,9 +373,25 @@ impl Master {
     }
 
     fn start_checkpoint(&mut self, effects: &mut MasterEffects) {
-        let source =
-            CheckpointSource { config: &self.cx.config, catalog: &self.cx.catalog, log: &self.cx.log };
-        self.checkpoints.start_if_due(self.cx.now, source, effects);
+        self.checkpoints.start_if_due(self.cx.now, self.cx.checkpoint_source(), effects);
+    }
+
+    fn watch_duties(&mut self, effects: &mut MasterEffects) {
+        self.run(effects, |master, out| {
+            let has_mixed_chunks = master.has_mixed_chunks();
+            let compaction =
+                master.with_storage(|space, storage| space.compaction_work(storage, has_mixed_chunks));
+            let Master { cx, raft, cluster, checkpoints, leader, .. } = master;
+            let LeaderState { repair, stripes, deletion, gc, duties, .. } = leader;
+            duties.step(
+                &Performers { cx, raft, cluster, checkpoints, repair, stripes, deletion, gc, compaction },
+                out,
+            );
+        });
+    }
+
+    fn has_mixed_chunks(&self) -> bool {
+        self.leader.compaction.mixed_chunks(&self.cx, &self.leader.class_scan) > 0
     }
 
     fn on_checkpoint_disk(&mut self, result: DiskResult, effects: &mut MasterEffects) {

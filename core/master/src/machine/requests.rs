@@ -8,6 +8,7 @@ use super::events::audit;
 use crate::access::JoinArgs;
 use crate::caller::{Caller, Parked};
 use crate::delegations::ChangesArgs;
+use crate::duties::LifecycleReport;
 use crate::gc::GcEnv;
 use crate::gc::ScanQuery;
 use crate::gc::pages::ListPartsArgs;
@@ -74,6 +75,7 @@ impl Master {
                     | MasterRequest::ListScattered { .. }
                     | MasterRequest::ListParts { .. }
                     | MasterRequest::NextCompaction { .. }
+                    | MasterRequest::ReportLifecycle { .. }
             );
             if !(is_daemon_request && self.is_ready()) {
                 self.raft.callers.on_client(now, caller.key.client);
@@ -133,12 +135,11 @@ impl Master {
         master: &Address,
         report: Option<CompactionReport>,
     ) -> CompactionTask {
-        let masters = self.raft.masters_status(self.log_authority.view(&self.cx));
-        if masters.len() > 1 && !masters.iter().any(|status| status.leads && status.address == *master) {
+        if self.cx.catalog.masters().len() > 1 && master != self.raft.membership.address() {
             return CompactionTask { pause_ms: self.cx.config.heartbeat_ms, ..CompactionTask::default() };
         }
         self.cluster.record_compactor(&self.cx, client);
-        let has_mixed_chunks = self.leader.compaction.mixed_chunks(&self.cx, &self.leader.class_scan) > 0;
+        let has_mixed_chunks = self.has_mixed_chunks();
         self.with_storage(|space, storage| space.next_compaction(storage, report, has_mixed_chunks))
     }
 
@@ -212,6 +213,15 @@ impl Master {
                 let permission = self.cx.catalog.require_root(identity);
                 let task = permission.map(|()| self.next_compaction(caller.key.client, &master, report));
                 self.respond(&caller, task.map(MasterReply::Compaction), effects);
+            }
+            MasterRequest::ReportLifecycle { path, due_in_ms, pause_ms, has_progressed } => {
+                let report = LifecycleReport { path, due_in_ms, pause_ms, has_progressed };
+                let result = self.cx.catalog.require_root(identity).and_then(|()| {
+                    self.run(effects, |master, out| {
+                        master.leader.duties.lifecycles.on_report(&master.cx, &master.raft, report, out)
+                    })
+                });
+                self.respond(&caller, result.map(|()| MasterReply::Done), effects);
             }
             MasterRequest::FreeRetained => {
                 let freed = self.cx.catalog.require_root(identity).and_then(|()| {

@@ -101,6 +101,10 @@ impl Master {
         self.cluster.servers.report_reachable_servers(&self.cx, &mut self.raft);
         if self.raft.runs_raft() && !self.is_ready() {
             self.start_checkpoint(effects);
+            if self.checkpoints.has_work(&self.cx.checkpoint_source()) {
+                let progress = self.checkpoints.progress();
+                self.drive_raft(effects, |raft, view, out| raft.report_checkpoint(view, progress, out));
+            }
         }
         self.drive_raft(effects, RaftNode::advance_startup_quorum);
         self.drive_raft(effects, RaftNode::accept_backup_if_alone);

@@ -7,7 +7,7 @@ use super::events::audit;
 use crate::access::tokens::HeartbeatNumbers;
 use crate::access::{Refusal, RegisteringServer};
 use crate::cluster::features;
-use crate::context::Phase;
+use crate::context::{Context, Phase};
 use crate::history::HistoryEnv;
 use crate::locations::{BlockReportPart, PageOutcome, is_base};
 use crate::raft::RecordedLeader;
@@ -20,7 +20,7 @@ use crate::stripes::ShardResponse;
 use crate::tails::LengthReport;
 use crate::{Master, MasterEffects, drain};
 use cairn_core_catalog::command::Change;
-use cairn_core_catalog::{Chunk, Owner, ServerLocation};
+use cairn_core_catalog::{Owner, ServerLocation};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId};
 use cairn_core_types::machine::Level;
@@ -81,7 +81,7 @@ impl Master {
         }
         match message {
             FromServer::Register { .. } => {}
-            FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace } => {
+            FromServer::Heartbeat { sequence, acked, volumes, load, traffic, written, pace, scrubs } => {
                 self.cluster.servers.record_traffic(server, traffic, pace);
                 self.cluster.locations.set_volumes(server, &volumes);
                 let next_chunk = self.cx.catalog.next_chunk();
@@ -91,6 +91,9 @@ impl Master {
                 }
                 self.cluster.update_roster(server);
                 self.acknowledge_heartbeat(server, from, HeartbeatNumbers { sequence, acked }, effects);
+                self.run(effects, |master, out| {
+                    master.leader.duties.on_heartbeat(&master.cx, &master.cluster, server, &scrubs, out)
+                });
                 if !self.log_authority.votes_against(server) {
                     let reports_persisted_leader = self
                         .cluster
@@ -143,9 +146,7 @@ impl Master {
                 });
             }
             FromServer::Retire { chunk, version } => {
-                let is_tail =
-                    |entry: &Chunk| entry.version == version && matches!(entry.owner, Owner::File(_));
-                if self.cx.catalog.chunk(chunk).is_some_and(|entry| is_tail(&entry)) {
+                if may_retire(&self.cx, chunk, version) {
                     reached!("seal.tail_retired");
                     self.request_seal(chunk, effects);
                 }
@@ -177,6 +178,7 @@ impl Master {
             }
             FromServer::DropDone { chunk, version, dropped } => {
                 self.cluster.locations.on_drop_acknowledged(server, chunk);
+                self.leader.duties.on_drop_done(now, server, dropped);
                 if dropped {
                     self.cluster.locations.dropped(server, chunk, version, self.cx.expected(chunk));
                 } else {
@@ -635,4 +637,13 @@ fn refuse_duplicate(server: ServerId, peer: Peer, effects: &mut MasterEffects) {
     );
     effects.note(Level::Alarm, reason.clone());
     effects.send(peer, ToServer::Refused { reason });
+}
+
+/// Returns whether a chunkserver can have this version of a chunk sealed. After a restore, the granted servers of an
+/// upload may have passed its chunk on, and would seal it as empty.
+fn may_retire(cx: &Context, chunk: ChunkId, version: ChunkVersion) -> bool {
+    cx.catalog.chunk(chunk).filter(|entry| entry.version == version).is_some_and(|entry| {
+        matches!(entry.owner, Owner::File(_))
+            || entry.open().is_some() && !cx.catalog.predates_accepted_backup(chunk)
+    })
 }

@@ -224,6 +224,9 @@ impl RaftNode {
                 self.callers.record_fitness(view.now, from, fitness);
                 self.split_brain_state.merge_served(view.now, fitness.served_ms);
             }
+            PeerMessage::CheckpointProgress(progress) => {
+                self.checkpoint_reports.record(view.now, from, progress)
+            }
             PeerMessage::Electable => self.callers.disk.on_electable(view.now),
             PeerMessage::DiskHung => self.hung_disks.on_report(view.now, from),
             PeerMessage::SigningKey(key) if from == self.consensus.raft_status().leader => {

@@ -84,6 +84,8 @@ pub(super) enum PeerMessage {
     Electable,
     /// The sender's disk does not complete operations. Requires level 9.
     DiskHung,
+    /// The sender has a checkpoint to write. The number grows with its progress. Requires level 9.
+    CheckpointProgress(u64),
 }
 
 impl Envelope {

@@ -10,6 +10,7 @@
 mod accept_backup;
 pub(super) mod actions;
 mod age;
+mod checkpoint_reports;
 mod diagnosis;
 mod disk_health;
 mod dispatch;
@@ -84,6 +85,7 @@ pub(super) struct RaftNode {
     startup: StartupQuorum,
     pub(super) callers: FitnessTracker,
     pub(super) hung_disks: HungDisks,
+    checkpoint_reports: checkpoint_reports::CheckpointReports,
     split_brain_state: SplitBrain,
     age: Age,
     /// The token signing key of the current or most recent leader.
@@ -123,6 +125,7 @@ impl RaftNode {
             startup: StartupQuorum::new(seed),
             callers: FitnessTracker::default(),
             hung_disks: HungDisks::default(),
+            checkpoint_reports: Default::default(),
             split_brain_state: SplitBrain::default(),
             age: Age::default(),
             leaders_key: None,
@@ -205,6 +208,11 @@ impl Membership {
             accept_deadline: None,
             next_raft_tick: Time::ZERO,
         }
+    }
+
+    /// Returns the address that this master advertises.
+    pub(super) fn address(&self) -> &Address {
+        &self.address
     }
 
     /// Returns why this master waits for the leader's checkpoint, if it does.

@@ -196,6 +196,7 @@ pub(crate) fn to_change(
         | MasterRequest::AskCleaning
         | MasterRequest::LocateChunks { .. }
         | MasterRequest::FreeRetained
+        | MasterRequest::ReportLifecycle { .. }
         | MasterRequest::NextCompaction { .. }
         | MasterRequest::ListTrash { .. }
         | MasterRequest::ListClasses { .. }

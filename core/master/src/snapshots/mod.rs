@@ -23,7 +23,7 @@ use cairn_core_types::time::{Span, Time, UnixMs};
 use cairn_core_types::{invariant, reached};
 
 /// The interval between checks of the schedules.
-const SCHEDULE_INTERVAL: Span = Span::from_ms(10_000);
+pub(super) const SCHEDULE_INTERVAL: Span = Span::from_ms(10_000);
 /// The maximum number of scheduled snapshots that are created or deleted at once.
 const MAX_DUE: usize = 100;
 /// Appenders are blocked until no tail has been sealed for this long.

@@ -21,7 +21,7 @@ use self::early_deletion::EarlyDeleter;
 pub use self::early_deletion::EarlyDeletion;
 use self::garbage::Garbage;
 use self::packs::LivePacks;
-pub(super) use self::schedule::compactor_chunk_bytes;
+pub(super) use self::schedule::{CompactionWork, compactor_chunk_bytes};
 use self::schedule::{MIN_DEAD_PERCENT, Scheduler};
 use crate::cluster::Cluster;
 use crate::cluster::space_demand::{Demand, Shortage};
@@ -217,6 +217,10 @@ impl SpaceReclaimer {
     ) -> CompactionTask {
         self.scheduler.finish_task(storage, report);
         self.scheduler.next_task(storage, self.garbage.excess, has_mixed_chunks)
+    }
+
+    pub(super) fn compaction_work(&self, storage: &Storage<'_>, has_mixed_chunks: bool) -> CompactionWork {
+        self.scheduler.work(storage, self.garbage.excess, has_mixed_chunks)
     }
 
     /// Handles [`cairn_core_types::message::MasterRequest::FreeRetained`].

@@ -37,6 +37,8 @@ const MIN_COMPACTOR_CHUNK_BYTES: u64 = 4 << 20;
 struct FutileAttempt {
     dead_bytes: u64,
     until: Time,
+    /// It found extents, but could not move them.
+    has_failed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -47,12 +49,24 @@ struct Running {
     dead_bytes: u64,
 }
 
+/// What the leader expects of its compactor.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CompactionWork {
+    /// Whether a compaction is running or due, whether or not a compactor asks for it.
+    pub(crate) is_due: bool,
+    pub(crate) completed: u64,
+    /// The pause before the leader retries a compaction that has failed.
+    pub(crate) pause: Span,
+}
+
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Scheduler {
     /// Writers lack space, and the steps before compaction have nothing left.
     pub(super) is_needed_by_writers: bool,
     running: Option<Running>,
     tasks: u32,
+    /// The number of compactions that have ended without skipping an extent.
+    completed: u64,
     /// For [`MIN_DEAD_PERCENT`] and [`HALF_DEAD`].
     futile: [FutileAttempt; 2],
     failures: u8,
@@ -122,6 +136,7 @@ impl Scheduler {
         };
         self.next_routine = bandwidth_free_at.max(cx.now + pause_between_tasks);
         self.next_urgent = cx.now + cx.tick();
+        self.completed += u64::from(report.is_complete);
         let has_failed = report.moved_bytes == 0 && !report.is_complete;
         self.failures = if has_failed { self.failures + 1 } else { 0 };
         if report.moved_bytes > 0 {
@@ -133,7 +148,7 @@ impl Scheduler {
             self.failures = 0;
             let dead_bytes = dead_bytes.min(storage.gc.uses().compactable(dead_percent));
             self.futile[usize::from(dead_percent >= HALF_DEAD)] =
-                FutileAttempt { dead_bytes, until: cx.now + FUTILE_TTL };
+                FutileAttempt { dead_bytes, until: cx.now + FUTILE_TTL, has_failed };
         }
     }
 
@@ -167,10 +182,8 @@ impl Scheduler {
         has_mixed_chunks: bool,
     ) -> Option<CompactionTask> {
         let cx = storage.cx;
-        let capacity = storage.cluster.capacity(storage.cx);
-        let headroom = capacity.available.saturating_sub(capacity.total / 10);
+        let (headroom, has_room) = room(storage);
         let is_repairing = storage.repair.in_flight() > 0;
-        let has_room = headroom > 0 && !storage.cluster.is_space_needed();
         let keep = has_room && excess == 0;
         if has_room && !is_repairing && cx.now >= self.next_defragmentation {
             let idle_ms = heartbeats(cx, IDLE_FILE_HEARTBEATS).as_ms();
@@ -178,15 +191,16 @@ impl Scheduler {
             self.next_defragmentation = cx.now + heartbeats(cx, TASK_PAUSE_HEARTBEATS);
             return Some(CompactionTask { idle_ms, keep, ..CompactionTask::default() });
         }
-        let urgent: &[u8] = match self.is_needed_by_writers || headroom == 0 && !is_repairing {
-            true => &[HALF_DEAD, MIN_DEAD_PERCENT],
-            false if excess > 0 => &[HALF_DEAD],
-            false => &[],
-        };
-        let dead_percent = match urgent.iter().find(|percent| self.has_work(storage, **percent)) {
-            Some(percent) => (cx.now >= self.next_urgent).then_some(*percent)?,
-            None if is_repairing => return None,
-            None => self.routine_threshold(storage, has_room, has_mixed_chunks)?,
+        let dead_percent = match self.urgent_threshold(storage, excess) {
+            Some(percent) => (cx.now >= self.next_urgent).then_some(percent)?,
+            None if cx.now < self.next_routine => return None,
+            None => {
+                let percent = self.routine_threshold(storage, has_mixed_chunks)?;
+                if percent == MIN_DEAD_PERCENT {
+                    self.served_requests = storage.gc.compaction_requests();
+                }
+                percent
+            }
         };
         // Retaining the old extents costs space, so such a task must end before the cluster is nearly full.
         let max_bytes =
@@ -199,30 +213,52 @@ impl Scheduler {
         })
     }
 
-    /// Returns the threshold of a compaction that no writer waits for, if one is due. Repairs go first.
-    fn routine_threshold(
-        &mut self,
-        storage: &Storage<'_>,
-        has_room: bool,
-        has_mixed_chunks: bool,
-    ) -> Option<u8> {
+    /// Returns the threshold of a compaction that writers or the bound on garbage need, if there is one.
+    fn urgent_threshold(&self, storage: &Storage<'_>, excess: u64) -> Option<u8> {
+        let (headroom, _) = room(storage);
+        let is_repairing = storage.repair.in_flight() > 0;
+        let urgent: &[u8] = match self.is_needed_by_writers || headroom == 0 && !is_repairing {
+            true => &[HALF_DEAD, MIN_DEAD_PERCENT],
+            false if excess > 0 => &[HALF_DEAD],
+            false => &[],
+        };
+        urgent.iter().copied().find(|percent| self.has_work(storage, *percent))
+    }
+
+    /// Returns the threshold of a compaction that no writer waits for, if there is one. Repairs go first.
+    fn routine_threshold(&self, storage: &Storage<'_>, has_mixed_chunks: bool) -> Option<u8> {
         let cx = storage.cx;
-        let requests = storage.gc.compaction_requests();
-        if cx.now < self.next_routine {
+        if storage.repair.in_flight() > 0 {
             return None;
         }
-        let (under_replicated, missing, ..) = storage.stripes.class_counts(cx, storage.cluster);
-        if has_room && under_replicated == 0 && missing == 0 {
-            if core::mem::replace(&mut self.served_requests, requests) < requests {
-                return Some(MIN_DEAD_PERCENT);
-            }
-            let space = storage.gc.space(cx);
-            let dead = space.dead.saturating_sub(cx.catalog.retained_bytes());
-            let is_worthwhile = dead >= cx.config.garbage_allowance_bytes / 2 && dead > space.files / 4;
-            if is_worthwhile && self.has_work(storage, HALF_DEAD) {
-                return Some(HALF_DEAD);
-            }
-        }
-        has_mixed_chunks.then_some(MIXED_ONLY)
+        let (_, has_room) = room(storage);
+        let is_replicated = || matches!(storage.stripes.class_counts(cx, storage.cluster), (0, 0, ..));
+        let space = storage.gc.space(cx);
+        let dead = space.dead.saturating_sub(cx.catalog.retained_bytes());
+        let is_worthwhile = dead >= cx.config.garbage_allowance_bytes / 2 && dead > space.files / 4;
+        let percent = match self.served_requests < storage.gc.compaction_requests() {
+            true => Some(MIN_DEAD_PERCENT),
+            false => (is_worthwhile && self.has_work(storage, HALF_DEAD)).then_some(HALF_DEAD),
+        };
+        percent.filter(|_| has_room && is_replicated()).or(has_mixed_chunks.then_some(MIXED_ONLY))
     }
+
+    pub(super) fn work(&self, storage: &Storage<'_>, excess: u64, has_mixed_chunks: bool) -> CompactionWork {
+        let now = storage.cx.now;
+        let has_failed = self.futile.iter().any(|futile| futile.has_failed && now < futile.until);
+        let may_run_routine = now >= self.next_routine || self.failures > 0;
+        let is_due = has_failed
+            || self.running.is_some_and(|running| running.task.dead_percent.is_some())
+            || self.urgent_threshold(storage, excess).is_some()
+            || may_run_routine && self.routine_threshold(storage, has_mixed_chunks).is_some();
+        let pause = if has_failed { FUTILE_TTL } else { Span::ZERO };
+        CompactionWork { is_due, completed: self.completed, pause }
+    }
+}
+
+/// Returns the space above the last tenth of the cluster, and whether work that is not urgent may use it.
+fn room(storage: &Storage<'_>) -> (u64, bool) {
+    let capacity = storage.cluster.capacity(storage.cx);
+    let headroom = capacity.available.saturating_sub(capacity.total / 10);
+    (headroom, headroom > 0 && !storage.cluster.is_space_needed())
 }

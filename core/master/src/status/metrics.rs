@@ -4,6 +4,7 @@ use super::Report;
 use super::mirrors::put_mirror_metrics;
 use super::quotas::put_quota_metrics;
 use super::risk::put_risk_metrics;
+use crate::duties::put_duty_metrics;
 use cairn_core_types::health::{HEALTH_METRIC, health};
 use cairn_core_types::message::Medium;
 use cairn_core_types::stats::{Metric, MetricKind, Metrics, put};
@@ -215,6 +216,7 @@ impl Report<'_> {
                 value: 1.0,
             });
             put_quota_metrics(&mut metrics, &self.cx.catalog);
+            put_duty_metrics(&mut metrics, &status.duties);
         }
         metrics
     }

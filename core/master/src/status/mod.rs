@@ -24,6 +24,7 @@ use crate::context::Context;
 use crate::delegations::Delegations;
 use crate::deletion::ReplicaDeletion;
 use crate::drain;
+use crate::duties::Duties;
 use crate::gc::GarbageCollector;
 use crate::history::LogAuthorityVotes;
 use crate::lock_queues::LockQueues;
@@ -64,6 +65,7 @@ pub(crate) struct Report<'a> {
     pub(crate) space: &'a SpaceReclaimer,
     pub(crate) short_chunks: &'a ShortChunks,
     pub(crate) meters: &'a Meters,
+    pub(crate) duties: &'a Duties,
 }
 
 impl Report<'_> {
@@ -129,6 +131,7 @@ impl Report<'_> {
             access: self.cx.access.status(),
             quorum: resolve_options(StorageOptions::default(), &self.cx.config).quorum,
             backlog: self.backlogs(),
+            duties: self.duties.status(self.cx, self.cluster),
             cleanings_asked: self.gc.compaction_requests(),
             mixed_chunks: self.compaction.mixed_chunks(self.cx, self.scan),
             moves,

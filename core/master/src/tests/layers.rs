@@ -18,6 +18,7 @@ const LAYERS: &[&[&str]] = &[
     &["balance", "compaction", "deletion", "drain", "reads", "snapshots"],
     &["class_progress", "gc", "grants"],
     &["space"],
+    &["duties"],
     &["status"],
     &["machine"],
 ];

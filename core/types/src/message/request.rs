@@ -1432,6 +1432,23 @@ requests! { $
         rules: Rules { caller: AllowedCallers::Root, ..CHANGE },
         paths: [],
     }
+    /// Reports on the lifecycle passes of an S3 gateway (root only). The leader remembers that passes are expected, so
+    /// that it notices when no gateway makes them. → [`MasterReply::Done`]
+    ReportLifecycle {
+        /// The directory that holds the settings of the gateway's buckets.
+        path: String,
+        /// The time until the next pass is due. `None` if no bucket has rules.
+        due_in_ms: Option<u64>,
+        /// How long a due pass may have to wait for a gateway.
+        pause_ms: u64,
+        /// Whether a pass has just advanced.
+        has_progressed: bool,
+    } => {
+        rpc: ReportLifecycle(ReportLifecycleRequest) -> DrainReply, drain_reply { Done },
+        line: ("ReportLifecycle path={path:?} due_in_ms={due_in_ms:?}"),
+        rules: Rules { caller: AllowedCallers::Root, ..READ },
+        paths: [path],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

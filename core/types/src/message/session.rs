@@ -102,6 +102,8 @@ pub enum FromServer {
         written: Option<u64>,
         /// The latencies that the chunkserver measured, or `None` if it does not report them.
         pace: Option<Pace>,
+        /// The progress of each volume that must be scrubbed. Earlier releases report none.
+        scrubs: Vec<super::ScrubProgress>,
     },
     /// One page of a block report, in a session without paged reports.
     BlockReport {
@@ -141,9 +143,9 @@ pub enum FromServer {
         idle_ms: u64,
     },
     /// The primary of a file's tail requests a seal, because a replica is lost or lagging, or the tail is
-    /// idle.
+    /// idle. So does any chunkserver whose open replica has failed its scrub.
     Retire {
-        /// The tail chunk.
+        /// The open chunk.
         chunk: ChunkId,
         /// The version under which the tail is open.
         version: ChunkVersion,

@@ -113,6 +113,8 @@ pub struct ClusterStatus {
     pub corrupt: u64,
     /// Milliseconds until the master can start the next repair. `None` if there is nothing that it can repair, and from older masters.
     pub next_repair_ms: Option<u64>,
+    /// The progress of each background duty. Empty if the leader runs an earlier release.
+    pub duties: Vec<super::DutyStatus>,
     /// The largest directories and the fullest quotas, or `None` if the master does not report them.
     pub usage: Option<Box<super::UsageSummary>>,
     /// Garbage and early deletions. `None` if the leader runs an earlier release.

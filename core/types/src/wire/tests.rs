@@ -230,6 +230,7 @@ fn heartbeat(traffic: Option<Traffic>) -> FromServer {
         traffic,
         written: None,
         pace: None,
+        scrubs: Vec::new(),
     }
 }
 

@@ -18,6 +18,7 @@ use crate::errors::{if_exists, is_missing, s3_error_for};
 use crate::ids;
 use crate::keys::check_root_only;
 use crate::lifecycle::rules::Rules;
+use crate::lifecycle::{DAY_MS, Passes, report_passes};
 use crate::metadata::is_default;
 use crate::store::{ATTEMPTS, entries, make_internal_directory, purge};
 use crate::uploads::parts::now_ms;
@@ -196,6 +197,7 @@ impl Buckets {
                     "a bucket's settings can have at most {MAX_BYTES} bytes"
                 ));
             }
+            let has_new_rules = documents.lifecycle.is_some() && old.lifecycle.is_none();
             let written = match documents == old {
                 true => Ok(()),
                 false => {
@@ -204,6 +206,10 @@ impl Buckets {
                 }
             };
             self.invalidate();
+            if written.is_ok() && has_new_rules {
+                // This gateway may end before its next search for due passes.
+                report_passes(&self.cluster, &self.root, DAY_MS, Passes::DueIn { ms: 0 }).await;
+            }
             match written {
                 // Another request changed one of the settings.
                 Err(ClientError::Master(MasterError::Changed(_) | MasterError::AlreadyExists(_))) => {}

@@ -6,12 +6,14 @@
 
 mod classes;
 mod clock;
+mod heartbeat;
 mod pass;
 mod progress;
 mod report;
 pub(crate) mod rules;
 mod worker;
 
+pub(crate) use heartbeat::{Passes, report_passes};
 pub use progress::Pass;
 pub use report::{Due, Lifecycle, LifecycleStatus, Preview};
 pub(crate) use worker::{Metrics, work};

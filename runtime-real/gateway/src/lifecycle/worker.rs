@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::classes::remove_other_classes;
 use super::clock::ClockCheck;
+use super::heartbeat::{Passes, lease_ms, report_passes, tick_ms};
 use super::pass::Scan;
 use super::progress::{Pass, Progress, SUFFIX};
 use crate::access::User;
@@ -24,9 +25,6 @@ use crate::uploads::parts::now_ms;
 
 /// The number of objects that a pass examines per second, at most.
 const OBJECTS_PER_SECOND: u32 = 20_000;
-/// The shortest time between two searches for due passes, and the shortest lease, if the day is shortened.
-const MIN_TICK_MS: u64 = 100;
-const MIN_LEASE_MS: u64 = 3_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
@@ -49,6 +47,11 @@ fn to_s3_error(error: cairn_client::ClientError) -> S3Error {
     s3_error_for(error, "")
 }
 
+/// Distances count in both directions, so that a time in the future cannot stop the passes.
+fn since(time_ms: u64) -> u64 {
+    now_ms().abs_diff(time_ms)
+}
+
 /// Identifies a bucket's rules, so that a change starts a new pass.
 fn hash_of(settings: &Settings) -> String {
     ids::hash(&serde_json::to_vec(&settings.documents.lifecycle).unwrap_or_default())
@@ -63,7 +66,7 @@ pub(crate) async fn work(store: Store, day_ms: u64, metrics: Arc<Metrics>, stop:
             if let Err(error) = worker.make_due_passes().await {
                 tracing::debug!("S3: cannot look for lifecycle rules: {error}");
             }
-            tokio::time::sleep(Duration::from_millis((day_ms / 24 / 60).max(MIN_TICK_MS))).await;
+            tokio::time::sleep(Duration::from_millis(tick_ms(day_ms))).await;
         }
     };
     tokio::select! {
@@ -75,13 +78,20 @@ pub(crate) async fn work(store: Store, day_ms: u64, metrics: Arc<Metrics>, stop:
 impl Worker {
     /// Whether this gateway should make or resume a pass. `saved` is the status of the progress file.
     fn is_due(&self, settings: &Settings, progress: &Progress, saved: &FileStatus) -> bool {
-        // Distances count in both directions, so that a time in the future cannot stop the passes.
-        let since = |time: u64| now_ms().abs_diff(time);
-        let is_recent = since(saved.modified.0) < (self.day_ms / 24 / 12).max(MIN_LEASE_MS);
+        let is_recent = since(saved.modified.0) < lease_ms(self.day_ms);
         let is_held = !progress.worker.is_empty() && progress.worker != self.id;
-        let is_fresh = progress.last.as_ref().is_some_and(|last| since(last.started_ms) < self.day_ms / 24);
-        !(is_held && is_recent)
-            && (progress.current.is_some() || !is_fresh || progress.rules != hash_of(settings))
+        !(is_held && is_recent) && self.due_in_ms(settings, progress) == 0
+    }
+
+    /// Returns the time until a bucket needs a pass from any gateway.
+    fn due_in_ms(&self, settings: &Settings, progress: &Progress) -> u64 {
+        let is_done = progress.current.is_none() && progress.rules == hash_of(settings);
+        let last = progress.last.as_ref().filter(|_| is_done);
+        last.map_or(0, |last| (self.day_ms / 24).saturating_sub(since(last.started_ms)))
+    }
+
+    async fn report(&self, passes: Passes) {
+        report_passes(&self.store.cluster, &self.store.root, self.day_ms, passes).await;
     }
 
     async fn make_due_passes(&mut self) -> cairn_client::Result<()> {
@@ -103,19 +113,23 @@ impl Worker {
             };
             due.extend(is_due.then_some(directory));
             if settings.lifecycle.is_some() {
+                let due_in_ms =
+                    progress.as_ref().map_or(0, |(progress, _)| self.due_in_ms(&settings, progress));
                 let finished_ms = progress.and_then(|(progress, _)| progress.last?.finished_ms);
-                finish_times.push((directory, finished_ms.unwrap_or(file.modified.0)));
+                finish_times.push((directory, finished_ms.unwrap_or(file.modified.0), due_in_ms));
             }
         }
         let names = self.names_of(&due).await?;
         // A directory that was moved away or renamed is no longer a bucket, and gets no passes.
-        finish_times.retain(|(directory, _)| !due.contains(directory) || names.contains_key(directory));
+        finish_times.retain(|(directory, ..)| !due.contains(directory) || names.contains_key(directory));
         self.metrics
             .oldest_pass_ms
-            .store(finish_times.iter().map(|(_, finished_ms)| *finished_ms).min().unwrap_or(0), Relaxed);
+            .store(finish_times.iter().map(|(_, finished_ms, _)| *finished_ms).min().unwrap_or(0), Relaxed);
         if finish_times.is_empty() {
             self.metrics.clock_fault.store(0, Relaxed);
         }
+        let next_pass = finish_times.iter().map(|(.., due_in_ms)| *due_in_ms).min();
+        self.report(next_pass.map_or(Passes::NoRules, |ms| Passes::DueIn { ms })).await;
         for name in names.into_values() {
             if let Err(error) = self.make_pass(&name).await {
                 tracing::warn!("S3: the lifecycle pass of the bucket {name} failed: {error}");
@@ -255,6 +269,7 @@ impl Worker {
             self.metrics.failed.fetch_add(pass.failed - before.failed, Relaxed);
             let pace = Duration::from_secs(pass.scanned - before.scanned) / OBJECTS_PER_SECOND;
             progress.current = Some(pass);
+            self.report(Passes::Advanced).await;
             let Some(next) = next else { return Ok(true) };
             progress.cursor = next;
             progress.stopped = None;

@@ -18,7 +18,7 @@ function render() {
   $("cluster").textContent = `Cairn cluster ${state.cluster}`;
   $("when").textContent = saved.length ? `Saved on ${new Date(state.at_ms).toLocaleString()}` : `${clock(state.at_ms, true)}, refreshed every ${REFRESH_MS / 1000} s`;
   if (!view.error) renderHealth(state);
-  for (const part of [renderMetrics, renderTraffic, renderServers, renderDisks, renderFacts, renderDirectories]) part(state);
+  for (const part of [renderMetrics, renderTraffic, renderServers, renderDisks, renderFacts, renderDuties, renderDirectories]) part(state);
 }
 
 async function load() {

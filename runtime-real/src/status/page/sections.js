@@ -8,6 +8,7 @@ function problems(state) {
     const heard = server.live && server.connected ? "" : `, last heartbeat ${duration(server.last_heartbeat_ms)} ago`;
     return `Chunkserver ${server.address}${server.rack ? ` (${server.rack})` : ""}: ${server.state}${heard}`;
   });
+  found.push(...(state.duties ?? []).flatMap((duty) => duty.stalls.map((stall) => `Stalled: ${stall}`)));
   if (!state.servers.length) found.push("No chunkserver has registered yet: start one with --master and this master's address");
   else if (state.free_bytes < state.total_bytes / 10) found.push(`Only ${size(state.free_bytes)} of ${size(state.total_bytes)} are free`);
   return found;
@@ -92,6 +93,15 @@ function renderDisks(state) {
     cells: [server.address, volume.volume, MEDIA[volume.medium] || "–", volume.condition || (volume.writable ? "good" : "full"), size(volume.free_bytes), size(volume.quarantine_bytes), used(volume)],
   }));
   table("disks", "Disks", [["Chunkserver", "name"], ["Volume", "id"], ["Medium", ""], ["Condition", "state"], ["Free", "number"], ["Quarantine", "number"], ["Used", "room"]], rows, "No chunkserver has reported its disks yet.");
+}
+
+function renderDuties({ duties = [], at_ms }) {
+  const rows = duties.map((duty) => ({
+    tone: duty.stalled ? "odd" : "",
+    cells: [duty.name, duty.stalled ? `stalled for ${duration(duty.waited_ms)}` : duty.has_work ? "working" : "idle",
+      duty.last_progress_ms === null ? "–" : `${duration(Math.max(0, at_ms - duty.last_progress_ms))} ago`],
+  }));
+  table("duties", "Background duties", [["Duty", "name"], ["State", "state"], ["Last progress", "number"]], rows, "The leader runs an earlier release, which does not report them.");
 }
 
 // A secure cluster sends no paths. Escaped bytes in a path get the printable form that the CLI accepts.

@@ -238,6 +238,7 @@ fn root_only_requests(cluster: &Cluster) -> Vec<MasterRequest> {
         R::FinishRestore,
         R::FreeRetained,
         R::MergeHoles { file: FileId(1), offset: 0, chunk: ChunkId(1), at: 0, length: 1 },
+        R::ReportLifecycle { path: DIRECTORY.into(), due_in_ms: Some(0), pause_ms: 0, has_progressed: false },
         R::SetFeed { path: DIRECTORY.into(), settings: None },
         R::Standby { path: DIRECTORY.into(), action: StandbyAction::Demote },
         R::ListStandbys,

@@ -16,5 +16,6 @@ pub mod purges;
 pub mod quarantine;
 pub mod recovery_check;
 pub mod removed;
+pub mod scrubbing;
 pub mod slow_server;
 pub mod survivors;

@@ -93,6 +93,9 @@ fn status_text(status: &ClusterStatus) -> String {
         };
         text.push_str(&format!("\n{name:14}{} to go{time}", amount(backlog.left)));
     }
+    for stall in status.duties.iter().flat_map(|duty| &duty.stalls) {
+        text.push_str(&format!("\nstalled       {}", escaped(stall)));
+    }
     if status.moves > 0 || status.bytes_to_move > 0 {
         text.push_str(&moves_text(status));
     }

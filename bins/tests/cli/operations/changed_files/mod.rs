@@ -96,6 +96,8 @@ const TABLE: &[(Owner, &str, [Outcome; 4])] = &[
     (Owner::OneServer, "journal.new", TEMPORARY),
     (Owner::OneServer, "master-addresses.new", TEMPORARY),
     (Owner::OneServer, "master-position.new", TEMPORARY),
+    // Only a long pass of the scrubber writes it. Without it, the pass starts over.
+    (Owner::OneServer, "scrub-position", TEMPORARY),
     (Owner::OneServer, "staging/chunk-#", TEMPORARY),
     (Owner::OneServer, "staging/chunk-#.meta", TEMPORARY),
 ];

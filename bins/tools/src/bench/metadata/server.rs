@@ -66,6 +66,7 @@ impl Session {
             traffic: None,
             written: None,
             pace: None,
+            scrubs: Vec::new(),
         });
         sequence
     }

@@ -21,7 +21,7 @@ fn timed(start: u64, events: &[(u64, &str)]) -> String {
 }
 
 #[test]
-fn scrubber_reads_sealed_replicas_at_its_rate_and_pauses_between_passes() {
+fn scrubber_reads_replicas_at_its_rate_and_pauses_between_passes() {
     let mut s = scrubbing();
     s.store(5, &pattern(BLOCK + 10));
     s.write_alone(6, Durability::Sync, b"open");
@@ -29,19 +29,54 @@ fn scrubber_reads_sealed_replicas_at_its_rate_and_pauses_between_passes() {
     s.store(8, b"older");
     s.copy(sealed(8, b"newer"), &["a"]);
     let start = start_of_scrubbing(&s);
-    s.run_until(start + 13_002);
+    s.run_until(start + 14_001);
     let expected = [
+        (0, "read scrub-position"),
         (0, "read meta5"),
         (0, "read data5 0..65536"),
         (1_000, "read data5 65536..65546"),
-        (2_001, "read meta7"),
-        (2_001, "read data7 0..0"),
-        (13_002, "read meta5"),
-        (13_002, "read data5 0..65536"),
+        (2_000, "read data6 0..4"),
+        (3_000, "read meta7"),
+        (3_000, "read data7 0..0"),
+        (14_001, "read meta5"),
+        (14_001, "read data5 0..65536"),
     ];
     s.expect_timed(&["read", "replica", "Alarm"], &[&timed(start, &expected)]);
-    assert_eq!(s.machine.scrubs.bytes(), 2 * BLOCK as u64 + 10);
+    assert_eq!(s.machine.scrubs.bytes(), 2 * BLOCK as u64 + 14);
     assert!(s.machine.scrubbed().eq([ChunkId(5)]));
+}
+
+#[test]
+fn pass_ends_although_new_chunks_arrive_faster_than_it_reads() {
+    let mut s = scrubbing();
+    s.store(5, b"bytes");
+    let start = start_of_scrubbing(&s);
+    for second in 0..11 {
+        s.run_until(start + second * 1_000);
+        s.store(6 + 2 * second, b"bytes");
+        s.store(7 + 2 * second, b"bytes");
+    }
+    s.run_until(start + 11_000);
+    s.expect_timed(&["read meta"], &[&timed(start, &[(11_000, "read meta5")])]);
+}
+
+#[test]
+fn heartbeats_show_a_scrubber_that_hangs_and_omit_one_that_is_disabled() {
+    let steps_at = |s: &mut Server, ms| {
+        s.run_until(ms);
+        let last = s.to_master.iter().rev().find_map(|message| match message {
+            FromServer::Heartbeat { scrubs, .. } => Some(scrubs.iter().map(|scrub| scrub.steps).collect()),
+            _ => None,
+        });
+        last.unwrap_or_else(|| Vec::from([u64::MAX]))
+    };
+    let mut s = scrubbing();
+    s.store(5, b"bytes");
+    s.hold("read data5");
+    assert_eq!(steps_at(&mut s, 20_000), [0]);
+    s.release();
+    assert_eq!(steps_at(&mut s, 25_000), [2], "one read, and the end of the pass");
+    assert_eq!(steps_at(&mut Server::with(|config| config.scrub_bytes_per_second = 0), 5_000), [0; 0]);
 }
 
 #[test]
@@ -68,7 +103,7 @@ fn each_volume_scrubs_only_its_own_replicas_and_only_while_it_is_in_service() {
     s.fail_volume(0);
     s.clear();
     s.run_until(11_000);
-    s.expect_only(&["read"], &["read 1:meta6; read 1:data6 0..5"]);
+    s.expect_only(&["read"], &["read 1:scrub-position; read 1:meta6; read 1:data6 0..5"]);
 }
 
 #[test]
@@ -112,7 +147,10 @@ fn verification_joins_a_running_scrub_and_the_scrubber_skips_a_running_verificat
     other.verify(5, V2);
     other.clear();
     other.run_until(start + 1);
-    other.expect_timed(&["read"], &[&timed(start, &[(1, "read meta6"), (1, "read data6 0..5")])]);
+    other.expect_timed(
+        &["read meta", "read data"],
+        &[&timed(start, &[(1, "read meta6"), (1, "read data6 0..5")])],
+    );
 }
 
 #[test]

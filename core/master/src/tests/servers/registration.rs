@@ -35,6 +35,7 @@ fn status_shows_the_latest_reported_traffic() {
                 traffic,
                 written: None,
                 pace: None,
+                scrubs: Vec::new(),
             },
         );
         assert_eq!(reported(&mut rig), traffic);
@@ -139,6 +140,7 @@ fn extreme_heartbeat_values_do_not_panic_the_master() {
             traffic: None,
             written: None,
             pace: None,
+            scrubs: Vec::new(),
         };
         rig.message(conn(n), heartbeat);
     }

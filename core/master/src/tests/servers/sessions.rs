@@ -267,8 +267,8 @@ fn replica_is_forgotten_only_if_the_server_has_dropped_that_version() {
 }
 
 #[test]
-fn server_can_retire_only_the_current_version_of_a_tail() {
-    let rows = [((true, 0), 3), ((true, 1), 0), ((false, 0), 0)];
+fn server_can_retire_only_the_current_version_of_an_open_chunk() {
+    let rows = [((true, 0), 3), ((true, 1), 0), ((false, 0), 3), ((false, 1), 0)];
     assert_table(&rows, |(is_tail, newer_by)| {
         let mut f = Fixture::new("aaa", config());
         let grant = if is_tail { f.rig.open_log("/f", 2).1 } else { f.rig.open_chunk("/f", 2).1 };

@@ -1,5 +1,6 @@
 //! Reports for operators.
 
+mod duties;
 mod fsck;
 mod reports;
 

@@ -16,8 +16,8 @@ use crate::message::{
     Vote, WriterMark, Xattr,
 };
 use crate::message::{
-    CompactionReport, CompactionTask, DecodePlan, Decoder, FileVersion, Hold, LogRecovery, SmallFiles,
-    SpaceStatus, StepTimes, StuckTail, TailReplica, WriteAccess,
+    CompactionReport, CompactionTask, DecodePlan, Decoder, DutyStatus, FileVersion, Hold, LogRecovery,
+    SmallFiles, SpaceStatus, StepTimes, StuckTail, TailReplica, WriteAccess,
 };
 use crate::time::UnixNs;
 use crate::wire::{proto, shape};
@@ -31,6 +31,7 @@ plain_enum!(
 );
 plain_enum!(Chore = proto::Chore { Repairs, Drops, Cleaning, Balance });
 record!(Backlog = proto::Backlog { chore, left, per_minute });
+record!(DutyStatus = proto::DutyStatus { name, has_work, waited_ms, last_progress, stalls });
 plain_enum!(Medium = proto::Medium { Ram, Ssd, Hdd });
 plain_enum!(StorageClass = proto::StorageClass { Scratch, Standard, Hot, Cold });
 plain_enum!(DropReason = proto::DropReason { Reclaimed, Stale, Excess, Unknown, SpaceNeeded });
@@ -248,6 +249,7 @@ record!(
         recalls,
         corrupt,
         next_repair_ms,
+        duties,
         usage,
         reclamation,
         awaits_finish_restore,

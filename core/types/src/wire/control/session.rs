@@ -1,17 +1,18 @@
 //! Protobuf conversions of the session messages between chunkserver and master.
 
 use super::{ConvertError, Wire, record, required, variants};
-use crate::message::{FromServer, RangeDigest, ToServer};
+use crate::message::{FromServer, RangeDigest, ScrubProgress, ToServer};
 use crate::wire::proto;
 
 record!(RangeDigest = proto::RangeDigest { last, digest });
+record!(ScrubProgress = proto::ScrubProgress { volume, steps, pause_ms });
 
 variants! {
     FromServer = proto::FromServer, proto::from_server::Body;
     unit ReportReady;
     value ReplicaChanged;
     Register(proto::from_server::Register) { server, cluster, boot, process, address, rack, volumes, obeyed, knows, paths, lineage }
-    Heartbeat(proto::from_server::Heartbeat) { sequence, acked, volumes, load, traffic, written, pace }
+    Heartbeat(proto::from_server::Heartbeat) { sequence, acked, volumes, load, traffic, written, pace, scrubs }
     BlockReport(proto::from_server::BlockReport) { report, replicas, last }
     ReportPage(proto::from_server::ReportPage) { report, first, last, replicas }
     Vote(proto::from_server::FenceVote) { chunk, version, incarnation, vote, marks }
