@@ -18,13 +18,16 @@ pub struct Cached {
     length: u64,
     /// The content id that resulted from this host's last change, which went through the page cache.
     own_content: FileId,
+    /// The length that the kernel still has for a file that has shrunk, or 0. No notification can lower it.
+    #[serde(skip)]
+    former_length: u64,
 }
 
 impl Cached {
     /// Creates the state for a file with no cached pages.
     pub fn new(version: ContentVersion) -> Cached {
         let (content, length) = version;
-        Cached { content, length, own_content: content }
+        Cached { content, length, own_content: content, former_length: 0 }
     }
 
     /// Returns the offset from which pages must be invalidated before the kernel learns of this content id
@@ -32,7 +35,8 @@ impl Cached {
     /// clients made just before this host's own.
     pub fn outdated(&mut self, version: ContentVersion, is_strict: bool) -> Option<u64> {
         let (content, length) = version;
-        if length < self.length && !is_strict {
+        let former_length = if is_strict { 0 } else { core::mem::take(&mut self.former_length) };
+        if length < self.length.max(former_length) && !is_strict {
             // The kernel invalidates everything itself when a file shrinks. Report the length at once: after
             // an explicit invalidation it ignores replies in flight.
             self.length = length;
@@ -48,6 +52,9 @@ impl Cached {
     /// Records that the pages from `from` onwards were invalidated.
     pub fn dropped(&mut self, from: u64, version: ContentVersion) {
         let (content, length) = version;
+        if length < self.length {
+            self.former_length = self.former_length.max(self.length);
+        }
         self.length = length;
         if from == 0 {
             self.content = content;
@@ -79,6 +86,12 @@ impl Cached {
     /// Records that the kernel itself set the file's length.
     pub fn resized(&mut self, length: u64) {
         self.length = length;
+        self.former_length = 0;
+    }
+
+    /// Records a read that has reached the end of the file, from which the kernel takes the length.
+    pub fn on_short_read(&mut self) {
+        self.former_length = 0;
     }
 
     /// Records the content id that resulted from the kernel's writes.
@@ -121,6 +134,18 @@ mod tests {
         assert_eq!(cached.outdated((third, 3), true), None);
         cached.mark_pages_invalid();
         assert_eq!(cached.outdated((third, 3), false), Some(0));
+    }
+
+    #[test]
+    fn length_below_the_kernels_is_reported_at_once_although_the_file_has_grown_since_a_lock() {
+        let mut cached = Cached::new((FileId(5), 20_000));
+        cached.on_invalidated(0, (FileId(6), 0), 0);
+        cached.written(4_000..9_000);
+        let mut after_read = cached;
+        assert_eq!(cached.outdated((FileId(6), 9_000), false), None);
+        assert_eq!(cached.outdated((FileId(6), 9_500), false), Some(9_000));
+        after_read.on_short_read();
+        assert_eq!(after_read.outdated((FileId(6), 9_000), false), Some(0));
     }
 
     #[test]

@@ -130,6 +130,9 @@ impl<R: Runtime> Call<'_, R> {
             let file = handle.target(0).file;
             self.runtime
                 .query_write_path(|path| path.page_copies().on_read(file, began, requested, &read.data));
+            if read.data.len() < size {
+                caches.update_cached(number, |cached| cached.on_short_read());
+            }
         }
         if read.is_provisional {
             caches.update_cached(number, |cached| cached.mark_pages_invalid());

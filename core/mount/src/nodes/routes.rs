@@ -4,12 +4,13 @@
 //! that the whole chain of cached names still leads there. If not, the kernel has to resolve the path again.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use super::Nodes;
 use super::dentries::{Dentry, DentryKey};
-use super::{MAX_DEPTH, Nodes};
 use cairn_core_types::time::{Span, Time};
 
 /// The time between the kernel's use of a cached name and the arrival of the request that results from it.
@@ -103,13 +104,11 @@ impl Nodes {
         let mut start = number;
         let mut names = Vec::new();
         let mut is_ambiguous = false;
-        loop {
+        // Outdated names can form a cycle.
+        let mut visited = BTreeSet::new();
+        while visited.insert(start) {
             is_ambiguous |= self.former_name(start).is_some();
-            // Outdated names can form a cycle.
             let Some((parent, name)) = name_of(start) else { break };
-            if names.len() >= MAX_DEPTH {
-                break;
-            }
             names.push((name.clone(), start));
             start = *parent;
         }
