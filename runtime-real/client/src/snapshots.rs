@@ -2,12 +2,16 @@
 
 mod fallback;
 
-use cairn_core_types::error::{ClientError, MasterError};
-use cairn_core_types::id::TrashId;
-use cairn_core_types::message::{DiffPlace, Difference, MasterReply, MasterRequest};
+use std::time::Duration;
 
-use super::kept_pack::KeptPack;
+use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::{FileId, TrashId, UploadId};
+use cairn_core_types::message::{DiffPlace, Difference, MasterReply, MasterRequest, StorageOptions};
+
 use super::{Cluster, Result};
+
+/// How often to keep a temporary snapshot alive.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether the master is of an earlier release that does not know the request. It has then changed nothing.
 fn is_unsupported(error: &ClientError) -> bool {
@@ -96,16 +100,23 @@ impl Cluster {
         name: impl Into<String>,
         copy: impl Into<String>,
     ) -> Result<BorrowedSnapshot> {
-        let pack = KeptPack::begin(self).await?;
+        let pack = match self.master(MasterRequest::BeginPack { options: StorageOptions::default() }).await? {
+            MasterReply::Pack(pack) => pack.file,
+            other => unreachable!("unexpected response to BeginPack: {other:?}"),
+        };
         let path = path.into();
         let name = name.into();
-        let request = MasterRequest::BorrowSnapshot {
-            path: path.clone(),
-            name: name.clone(),
-            pack: pack.id,
-            copy: copy.into(),
-        };
-        let borrowed = BorrowedSnapshot { cluster: self.clone(), path, name, pack };
+        let cluster = self.clone();
+        let keepalive = tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+                // Any request that names the pack keeps it alive, so the result is irrelevant.
+                let _ = cluster.master(MasterRequest::KeepUpload { upload: UploadId(pack.0) }).await;
+            }
+        });
+        let request =
+            MasterRequest::BorrowSnapshot { path: path.clone(), name: name.clone(), pack, copy: copy.into() };
+        let borrowed = BorrowedSnapshot { cluster: self.clone(), path, name, pack, keepalive };
         match self.execute(request).await {
             Err(error) if is_unsupported(&error) => {
                 self.create_snapshot(&borrowed.path, &borrowed.name).await?
@@ -122,7 +133,8 @@ pub struct BorrowedSnapshot {
     cluster: Cluster,
     path: String,
     name: String,
-    pack: KeptPack,
+    pack: FileId,
+    keepalive: tokio::task::JoinHandle<()>,
 }
 
 impl BorrowedSnapshot {
@@ -133,7 +145,13 @@ impl BorrowedSnapshot {
             Ok(()) | Err(ClientError::Master(MasterError::NotFound(_))) => {}
             Err(error) => return Err(error),
         }
-        self.pack.end(&self.cluster).await
+        self.cluster.execute(MasterRequest::EndPack { pack: self.pack }).await
+    }
+}
+
+impl Drop for BorrowedSnapshot {
+    fn drop(&mut self) {
+        self.keepalive.abort();
     }
 }
 

@@ -13,23 +13,17 @@ fn layout(dev: &Dev, path: &str) -> Vec<(u64, bool)> {
 }
 
 #[test]
-fn a_sparse_file_keeps_its_holes_through_put_cp_and_get() {
+fn a_sparse_file_keeps_its_holes_through_cp_and_get() {
     const HOLE: u64 = 4 << 30;
     const DATA: u64 = 64 << 10;
     let dev = Dev::start();
     let data = random_bytes(1, DATA as usize);
-    let local = fs::File::create(dev.home().join("image")).unwrap();
-    local.write_all_at(&data, HOLE).unwrap();
-    local.set_len(2 * HOLE + DATA).unwrap();
-    dev.put("/image", b"old");
-    dev.cairn(&["put", "image", "/image"]).assert_error_has_all(3, &["exists"]);
-    dev.cairn(&["put", "--force", "image", "/image"]).ok();
-    dev.cairn(&["put", "image", "/new"]).ok();
+    dev.cairn_with(&["write", "--create", "--at", &HOLE.to_string(), "/image"], &data).ok();
+    dev.cairn(&["truncate", "--size", &(2 * HOLE + DATA).to_string(), "/image"]).ok();
     dev.cairn(&["cp", "/image", "/copy"]).ok();
-    for path in ["/image", "/new", "/copy"] {
+    for path in ["/image", "/copy"] {
         assert_eq!(layout(&dev, path), [(HOLE, true), (DATA, false), (HOLE, true)], "{path}");
     }
-    assert_eq!(dev.cairn(&["ls", "--json", "/"]).json().len(), 3);
     dev.cairn(&["get", "/copy", "back"]).ok();
     let mut read = vec![1; data.len() + 2];
     fs::File::open(dev.home().join("back")).unwrap().read_exact_at(&mut read, HOLE - 1).unwrap();

@@ -9,10 +9,9 @@ use cairn_common::exit::{Exit, usage, with_force_hint};
 use cairn_common::output::{Output, status_json};
 use cairn_common::text::display_path;
 use cairn_core::error::ClientError;
-use cairn_core::master::levels;
 use cairn_core::message::FileStatus;
 use futures_util::future::join_all;
-use runtime_real::client::{Cluster, FileWriter, SparseWriter};
+use runtime_real::client::{Cluster, FileWriter};
 
 use super::claims::Claims;
 use super::copier::Copier;
@@ -203,31 +202,28 @@ impl Copier<'_> {
         let Options { force, storage, .. } = self.options;
         let create = self.cluster.create(target).replace(force).mode(mode);
         let explain = |error| with_force_hint(force, error);
-        let create = storage.apply(create);
-        let status =
-            if source.is_sparse().await? && self.cluster.feature_level().await? >= levels::WHOLE_HOLES {
-                let writer = create.sparse().await.map_err(explain)?;
-                let bar = self.progress.file(target, source.length());
-                self.unless_interrupted(write_sparse(&mut source, writer, &bar, explain)).await?
-            } else {
-                let writer = create.await.map_err(explain)?;
-                let upload = writer.upload();
-                self.open_uploads.borrow_mut().insert(upload);
-                let bar = self.progress.file(target, source.length());
-                let written = self.unless_interrupted(write_all(&mut source, writer, &bar, explain)).await;
-                if written.is_err() {
-                    // Abort, so that the data does not linger until the upload expires. Report only the original
-                    // error.
-                    let _ = tokio::time::timeout(CLEANUP_TIMEOUT, self.cluster.abort_upload(upload)).await;
-                }
+        let writer = storage.apply(create).await.map_err(explain)?;
+        let upload = writer.upload();
+        self.open_uploads.borrow_mut().insert(upload);
+        let bar = self.progress.file(target, source.length());
+        match self.unless_interrupted(write_all(&mut source, writer, &bar, explain)).await {
+            Ok(status) => {
                 self.open_uploads.borrow_mut().remove(&upload);
-                written?
-            };
-        if source.grew() {
-            let text = "grew while it was read; stored only up to its original length";
-            self.out.notice(&format!("{name}: {text}"))?;
+                drop(bar);
+                if source.grew() {
+                    let text = "grew while it was read; stored only up to its original length";
+                    self.out.notice(&format!("{name}: {text}"))?;
+                }
+                Ok(status)
+            }
+            Err(error) => {
+                // Abort, so that the data does not linger until the upload expires. Report only the original
+                // error.
+                let _ = tokio::time::timeout(CLEANUP_TIMEOUT, self.cluster.abort_upload(upload)).await;
+                self.open_uploads.borrow_mut().remove(&upload);
+                Err(error)
+            }
         }
-        Ok(status)
     }
 
     /// Reports a stored file, and warns once if there are too few chunkservers for its replicas.
@@ -247,25 +243,6 @@ impl Copier<'_> {
         let mut value = status_json(status);
         value["replicas_lacking"] = missing_replicas.into();
         self.out.print_json(&value)
-    }
-}
-
-async fn write_sparse(
-    source: &mut Source,
-    writer: SparseWriter,
-    bar: &FileProgress<'_>,
-    explain: impl Fn(ClientError) -> anyhow::Error,
-) -> Result<FileStatus> {
-    let mut done = 0;
-    loop {
-        let (offset, block) = source.next_data().await?;
-        let end = offset + block.len() as u64;
-        bar.inc(end - done);
-        done = end;
-        if block.is_empty() {
-            return writer.close(end).await.map_err(explain);
-        }
-        writer.write_at(offset, block).await?;
     }
 }
 

@@ -4,7 +4,7 @@
 use std::fs::Metadata;
 use std::io::{Seek, SeekFrom};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -24,8 +24,6 @@ use super::local::local_error;
 const BLOCK_BYTES: u64 = 1024 * 1024;
 /// How many times to retry the first read of a file that keeps changing.
 const FIRST_READ_ATTEMPTS: u32 = 10;
-/// A file with fewer bytes in holes is stored with its zeros, which is faster and keeps its checksum known.
-const MIN_HOLE_BYTES: u64 = 16 << 20;
 
 /// A local file, device or pipe that is read from its beginning to its end.
 #[derive(Debug)]
@@ -42,7 +40,6 @@ pub(crate) struct Source {
     /// Checksum of the bytes read so far.
     hasher: Hasher,
     grew: bool,
-    skips_holes: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +105,6 @@ impl Source {
             offset: start_offset,
             hasher: Hasher::new(),
             grew: false,
-            skips_holes: false,
         }
     }
 
@@ -134,46 +130,6 @@ impl Source {
         self.initial
             .map(|initial| initial.length.saturating_sub(self.start_offset))
             .filter(|length| *length > 0)
-    }
-
-    /// Returns whether at least half of the file is holes, and enough to be worth keeping.
-    pub(crate) async fn is_sparse(&mut self) -> Result<bool> {
-        let Some(length) = self.length().filter(|length| *length >= MIN_HOLE_BYTES && self.start_offset == 0)
-        else {
-            return Ok(false);
-        };
-        let metadata = self.file.metadata().await.with_context(|| format!("reading {}", self.name))?;
-        if length.saturating_sub(metadata.blocks() * 512) < MIN_HOLE_BYTES.max(length / 2) {
-            return Ok(false);
-        }
-        // A compressed file has few blocks too.
-        let has_hole =
-            rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Hole(0)).is_ok_and(|hole| hole < length);
-        self.first_block = None;
-        self.seek(0).await?;
-        Ok(has_hole)
-    }
-
-    /// Returns the next piece of data of a sparse file, and its offset. At the end, these are no bytes and the length.
-    pub(crate) async fn next_data(&mut self) -> Result<(u64, Bytes)> {
-        self.skips_holes = true;
-        let block = self.next().await?;
-        Ok((self.offset - block.len() as u64, block))
-    }
-
-    /// Moves to the next data before `end`, and returns its length.
-    async fn skip_hole(&mut self, end: u64) -> Result<u64> {
-        let find = |from| match rustix::fs::seek(&self.file, from) {
-            Err(rustix::io::Errno::NXIO) => Ok(end),
-            found => found.map(|offset| offset.min(end)).with_context(|| format!("reading {}", self.name)),
-        };
-        let start = find(rustix::fs::SeekFrom::Data(self.offset))?;
-        let hole = find(rustix::fs::SeekFrom::Hole(start))?;
-        self.hasher.update(&start.to_le_bytes());
-        self.offset = start;
-        self.seek(start).await?;
-        // A hole that was punched between the two calls must not look like the end of the file.
-        Ok(hole.saturating_sub(start).max(1).min(end - start))
     }
 
     /// Returns whether a regular file grew during the read. The added bytes are not read.
@@ -228,7 +184,7 @@ impl Source {
         while self.offset < end {
             let block = self.read().await?;
             if block.is_empty() {
-                break;
+                return Ok(false);
             }
             self.consume(block);
         }
@@ -247,7 +203,6 @@ impl Source {
 
     async fn read(&mut self) -> Result<Bytes> {
         let max = match self.initial {
-            Some(initial) if self.skips_holes => BLOCK_BYTES.min(self.skip_hole(initial.length).await?),
             Some(initial) if initial.length > 0 => {
                 BLOCK_BYTES.min(initial.length.saturating_sub(self.offset))
             }
