@@ -296,7 +296,8 @@ impl Scrubs {
         let is_unsealed = store.replicas.get(&chunk).is_some_and(|replica| replica.unsealed.is_some());
         match verdict {
             Some(Err(error)) if is_unsealed && !check.is_ordered && !store.locks.is_locked(chunk) => {
-                if self.scrubbers[usize::from(check.volume)].suspects.insert(chunk) {
+                let is_new = self.scrubbers[usize::from(check.volume)].suspects.insert(chunk);
+                if is_new {
                     let volume = check.volume;
                     let text = format!("{chunk} on volume {volume} is open and failed its scrub: {error}");
                     cx.out.note(Level::Warn, format!("{text}; it is checked again after its seal"));

@@ -152,6 +152,14 @@ impl Recovery {
         }
     }
 
+    /// Creates a directory that was removed from outside, before the redo or a repair moves a file through it.
+    fn restore_if_removed(&mut self, volume: u16, name: &str, listing: &DiskResult) {
+        if *listing == Err(DiskError::NotFound) {
+            self.script.step(DiskRequest::MakeDir(DiskPath::new(volume, name)));
+            self.script.step(DiskRequest::SyncDir(DiskPath::new(volume, "")));
+        }
+    }
+
     /// Handles one disk result. Returns true when the volume's recovery is complete.
     pub(super) fn recovery_step(
         &mut self,
@@ -208,6 +216,7 @@ impl Recovery {
                 self.read_master_file(env.cx, volume);
             }
             Phase::Staging => {
+                self.restore_if_removed(volume, "staging", &result);
                 for entry in entries_or_none(result)? {
                     reached!("recovery.staging_left");
                     let path = DiskPath::new(volume, &format!("staging/{}", entry.name));
@@ -217,14 +226,13 @@ impl Recovery {
                 start_disk_op(env.cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "quarantine")));
             }
             Phase::Quarantine => {
+                self.restore_if_removed(volume, "quarantine", &result);
                 self.on_quarantine_list(env, volume, &entries_or_none(result)?);
                 self.phase = Phase::Chunks;
                 start_disk_op(env.cx, volume, 0, DiskRequest::List(DiskPath::new(volume, "chunks")));
             }
             Phase::Chunks => {
-                if result == Err(DiskError::NotFound) {
-                    self.script.step(DiskRequest::MakeDir(DiskPath::new(volume, "chunks")));
-                }
+                self.restore_if_removed(volume, "chunks", &result);
                 for entry in entries_or_none(result)? {
                     if let (true, Ok(dir)) = (entry.directory, u8::from_str_radix(&entry.name, 16)) {
                         self.dirs.insert(dir);
