@@ -134,8 +134,12 @@ impl Locations {
             let held = self.by_server.get(&server).into_iter().flat_map(|chunks| chunks.from(*ids.start()));
             let rows = held.take_while(|chunk| chunk <= ids.end()).map(|chunk| self.rows.get(chunk));
             self.digests.define(server, &ids, rows);
+            // Replicas that were reported before the first fetch got a grace, in case the server sends pages unasked.
+            let is_first_fetched =
+                number == 1 && self.progress.get(&server).is_some_and(|progress| progress.is_paged);
+            let due = number + u64::from(is_first_fetched);
             for chunk in omitted {
-                let is_retained = |r: &Replica| r.server != server || r.required_from_report > number;
+                let is_retained = |r: &Replica| r.server != server || r.required_from_report > due;
                 if self.retain(server, chunk, expected(chunk), is_retained) {
                     reached!("locations.unreported");
                 }

@@ -215,3 +215,12 @@ fn unchanged_page_of_an_earlier_release_is_skipped_but_a_changed_one_is_not() {
     rig.block_report(1, 6, &chunks[1..]);
     assert_eq!(rig.master.good_replicas(chunks[0].chunk), 2);
 }
+
+#[test]
+fn first_report_retracts_a_replica_that_was_reported_before_it() {
+    let (mut rig, chunks) = after_restart(1, 1);
+    rig.report_sealed(1, chunks[0]);
+    assert_eq!(rig.master.good_replicas(chunks[0].chunk), 1);
+    report(&mut rig, 1, &[]);
+    assert_eq!(rig.master.good_replicas(chunks[0].chunk), 0);
+}
