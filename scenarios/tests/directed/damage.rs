@@ -97,19 +97,18 @@ fn a_chunk_that_grows_during_a_block_report_is_not_taken_for_damaged() {
     busy.disk_slow_factor = 40;
     busy.master.block_report_ms = 20;
     run_scenario_on(37, busy, true, async move |fixture| {
-        let damage_reports = fixture.count(|message| match message {
-            Message::FromServer(FromServer::ReplicaChanged(replica)) => {
-                replica.state == ReplicaState::Damaged
-            }
-            _ => false,
-        });
         // With small chunks and relaxed durability, a chunk becomes READY before a listing of all directories
         // ends.
         let storage = Storage { chunk_bytes: 8_192, relaxed: true, ..storage() };
         let file = content(1, 300 * 8_192);
         let outcome = fixture.perform(&Operation::put("/f", file, false, 8_192, storage)).await;
         assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
-        assert_eq!(damage_reports(), 0, "healthy replicas were reported as damaged");
+        // A replica that falls behind a seal is reported as damaged too, but is no detection.
+        for server in fixture.cluster.server_names() {
+            let detections =
+                fixture.world.inspect(&server, cairn_core::chunkserver::Chunkserver::damage_found);
+            assert_eq!(detections, Some(0), "{server} takes healthy replicas for damaged");
+        }
         fixture.expect("/f", file).await;
     });
 }

@@ -204,7 +204,7 @@ fn json_keys_are_the_documented_ones() {
          owner path replication type"
     );
     let chunk = &dev.json(&["stat", "/dir/file"])["chunks"][0];
-    assert_eq!(keys(chunk), "chunk crc32 file_offset group index length replicas uuid version");
+    assert_eq!(keys(chunk), "chunk crc32 file_offset group hole index length replicas uuid version");
     assert_eq!(keys(&chunk["replicas"][0]), "address medium rack server");
     assert_eq!(run(&["get", "/dir/file", target.to_str().unwrap()]), "length path target");
     assert_eq!(run(&["checksum", "/dir/file"]), "crc32 path verified");

@@ -156,7 +156,7 @@ fn access_key_is_valid_only_while_its_user_is_a_principal() {
         )
         .code()
     };
-    assert_eq!(["ann", "bob"].map(deny), ["204", "400 MalformedPolicy"]);
+    assert_eq!(["ann", "bob", "Ann"].map(deny), ["204", "204", "400 MalformedPolicy"]);
 
     cluster.cairn(&["revoke", "ann"]).ok();
     until("ann's key is refused", || read_plans(&ann) == 403);

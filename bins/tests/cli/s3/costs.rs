@@ -1,4 +1,5 @@
 //! The number of calls to the master that each operation needs, which must not depend on a bucket's history.
+#![allow(clippy::print_stdout, reason = "the output of a failed test names its case")]
 
 use super::stepping::{Stepped, requests};
 use super::*;

@@ -1,4 +1,5 @@
 //! A client that disconnects at any step leaves the old or the new state, and nothing else.
+#![allow(clippy::print_stdout, reason = "the output of a failed test names its case")]
 
 use std::net::Shutdown;
 

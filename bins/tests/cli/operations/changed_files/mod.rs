@@ -1,4 +1,5 @@
 //! Removes, replaces, truncates and write-protects each kind of file and directory while its daemon runs.
+#![allow(clippy::print_stdout, reason = "the output of a failed test names its case")]
 
 mod rig;
 
