@@ -203,3 +203,16 @@ tests:
         eval_time: 5m
         exp_samples: []
       - {expr: *stalled, eval_time: 15m, exp_samples: [{labels: '{duty="compaction"}', value: 1}]}
+
+  - name: each of two clusters has its own alerts, although their masters have the same names
+    interval: 1m
+    input_series:
+      - {series: 'cairn_master_leads{job="cairn-master", cluster="east", instance="a:7401"}', values: '0x30'}
+      - {series: 'cairn_master_leads{job="cairn-master", cluster="west", instance="a:7401"}', values: '1x30'}
+      - {series: 'cairn_master_mirror_lag_seconds{job="cairn-master", cluster="west", instance="a:7401", directory="1"}', values: '9000x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname, cluster) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="CairnNoLeader", cluster="east"}', value: 1}
+          - {labels: '{alertname="CairnMirrorLagging", cluster="west"}', value: 1}

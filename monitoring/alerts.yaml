@@ -13,7 +13,7 @@ groups:
             three continues but cannot survive a second failure. Check its log (journalctl -u cairn-master) and start it. If its disk is
             lost, the other masters fill a new one; if there are none, restore a backup of its directory.
       - alert: CairnNoLeader
-        expr: max(cairn_master_leads{job="cairn-master"}) == 0
+        expr: max by (cluster, namespace) (cairn_master_leads{job="cairn-master"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -47,7 +47,7 @@ groups:
             Check the kernel's log (`dmesg`) and the disk; the master resumes automatically.
       - alert: CairnDataMissing
         # Only the leader knows where replicas are. A master that has lost its peers counts none.
-        expr: cairn_master_missing_chunks > 0 unless on (job, instance) cairn_master_leads == 0
+        expr: cairn_master_missing_chunks > 0 unless on (cluster, namespace, job, instance) cairn_master_leads == 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -58,7 +58,7 @@ groups:
       - alert: CairnRepairStuck
         expr: >-
           cairn_master_under_replicated_chunks > cairn_master_missing_chunks and cairn_master_copies == 0
-          unless on (job, instance) cairn_master_leads == 0
+          unless on (cluster, namespace, job, instance) cairn_master_leads == 0
         # Longer than `cold_repair_delay_ms`.
         for: 20m
         labels: {severity: warning}
@@ -69,7 +69,7 @@ groups:
       - alert: CairnGroupsHurt
         expr: >-
           cairn_master_hurt_groups > 0 and cairn_master_hurt_groups >= cairn_master_hurt_groups offset 1h
-          unless on (job, instance) cairn_master_leads == 0
+          unless on (cluster, namespace, job, instance) cairn_master_leads == 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -77,7 +77,7 @@ groups:
             {{ $value }} erasure-coded stripes are degraded, and their number is not falling. `cairn fsck` shows whether shards are lost or
             share a chunkserver. Each shard needs its own chunkserver with free space. Bring chunkservers back or add one.
       - alert: CairnStripesWithoutRedundancy
-        expr: cairn_master_stripe_server_tolerance == 0 unless on (job, instance) cairn_master_leads == 0
+        expr: cairn_master_stripe_server_tolerance == 0 unless on (cluster, namespace, job, instance) cairn_master_leads == 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -87,7 +87,7 @@ groups:
       - alert: CairnStripesAtRisk
         expr: >-
           cairn_master_at_risk_stripes > 0 and cairn_master_at_risk_stripes >= cairn_master_at_risk_stripes offset 30m
-          unless on (job, instance) cairn_master_leads == 0
+          unless on (cluster, namespace, job, instance) cairn_master_leads == 0
         # Longer than `cold_repair_delay_ms`.
         for: 45m
         labels: {severity: warning}
@@ -113,7 +113,7 @@ groups:
             The chunkserver at {{ $labels.instance }} is not responding; its chunks are being re-replicated. Check the machine and its log
             (journalctl -u cairn-chunkserver), and restart it.
       - alert: CairnChunkserverNotReady
-        expr: cairn_ready{job="cairn-chunkserver"} == 0 unless on (instance) cairn_volume_ready == 0
+        expr: cairn_ready{job="cairn-chunkserver"} == 0 unless on (cluster, namespace, instance) cairn_volume_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -171,7 +171,7 @@ groups:
             early. `cairn df` shows what uses the space. Delete files, or add disks.
       - alert: CairnEarlyDeletion
         # The time is in the log, so the alert survives a restart or failover.
-        expr: time() - max by (job) (cairn_master_last_early_deletion_timestamp_seconds > 0) < 24 * 3600
+        expr: time() - max without (instance) (cairn_master_last_early_deletion_timestamp_seconds > 0) < 24 * 3600
         labels: {severity: warning}
         annotations:
           summary: >-
@@ -180,12 +180,12 @@ groups:
       - alert: CairnQuotaNearlyFull
         # One alert for each directory, whichever master reports it. A limit of 0 is deliberate, and raises none.
         expr: >-
-          max by (directory) (
+          max without (job, instance) (
             (
               cairn_master_quota_used_bytes / (cairn_master_quota_limit_bytes > 0) >= 0.9
               or cairn_master_quota_used_inodes / (cairn_master_quota_limit_inodes > 0) >= 0.9
             )
-            unless on (job, instance) cairn_master_leads == 0
+            unless on (cluster, namespace, job, instance) cairn_master_leads == 0
           )
         for: 15m
         labels: {severity: warning}
@@ -194,7 +194,7 @@ groups:
             Directory {{ $labels.directory }} uses {{ $value | humanizePercentage }} of its quota. At the limit, its users cannot add data.
             `cairn status` shows its path. Delete files there, or raise the limit with `cairn quota set`.
       - alert: CairnDutyStalled
-        expr: max by (duty) (cairn_master_duty_stalled unless on (job, instance) cairn_master_leads == 0) == 1
+        expr: max without (job, instance) (cairn_master_duty_stalled unless on (cluster, namespace, job, instance) cairn_master_leads == 0) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -202,7 +202,7 @@ groups:
             The background duty {{ $labels.duty }} has work and makes no progress. The `stalled` lines of `cairn status` say where, and what
             to check.
       - alert: CairnMirrorLagging
-        expr: max by (directory) (cairn_master_mirror_lag_seconds unless on (job, instance) cairn_master_leads == 0) > 3600
+        expr: max without (job, instance) (cairn_master_mirror_lag_seconds unless on (cluster, namespace, job, instance) cairn_master_leads == 0) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
