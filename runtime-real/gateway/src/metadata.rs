@@ -41,6 +41,9 @@ pub(crate) struct ObjectMetadata {
     /// its last object if it still is. Empty for another directory that has had a marker.
     #[serde(rename = "created", skip_serializing_if = "is_default")]
     pub(crate) fingerprint: Option<String>,
+    /// The same without the directory's id, so that it also holds for a mirror's copy. Earlier releases know only the other.
+    #[serde(rename = "created_like", skip_serializing_if = "is_default")]
+    pub(crate) portable_fingerprint: Option<String>,
     /// For a current or deleted directory marker: the permission bits that its ACL requested. Earlier releases
     /// go by this instead of `created`.
     #[serde(rename = "asked", skip_serializing_if = "is_default")]

@@ -106,8 +106,14 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
         if to.is_directory && bytes(&status) > 0 {
             return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
         }
-        let mut metadata =
-            ObjectMetadata { public: false, marker: false, requested_mode: None, fingerprint: None, ..old };
+        let mut metadata = ObjectMetadata {
+            public: false,
+            marker: false,
+            requested_mode: None,
+            fingerprint: None,
+            portable_fingerprint: None,
+            ..old
+        };
         if replaces_metadata {
             metadata.headers = replacement.0.clone();
             metadata.user_metadata = replacement.1.clone();

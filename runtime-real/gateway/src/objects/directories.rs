@@ -23,25 +23,36 @@ const DIRECTORY_MODE: u16 = CreationMode::encode(0o777, 0o022);
 /// The mode with which earlier releases created directories.
 pub(crate) const USUAL_MODE: u16 = 0o755;
 
-/// Returns a hash of the identity and the permissions of the directory at `path`.
-fn fingerprint_of(path: &str, directory: &FileStatus) -> String {
-    let FileStatus { node, owner, group, mode, acl, default_acl, .. } = directory;
+/// Returns a hash of `id`, and of the name and the permissions of the directory at `path`.
+fn fingerprint_of(id: u64, path: &str, directory: &FileStatus) -> String {
+    let FileStatus { owner, group, mode, acl, default_acl, .. } = directory;
     let name = &path[parent(path).len()..];
-    ids::hash(&serde_json::to_vec(&(node.0, name, owner, group, mode, acl, default_acl)).unwrap_or_default())
+    ids::hash(&serde_json::to_vec(&(id, name, owner, group, mode, acl, default_acl)).unwrap_or_default())
 }
 
 /// Whether the gateway created a directory, and its name and permissions are still the same.
 fn is_as_created(path: &str, directory: &FileStatus, metadata: &ObjectMetadata) -> bool {
-    match &metadata.fingerprint {
-        Some(fingerprint) => *fingerprint == fingerprint_of(path, directory),
+    match (&metadata.portable_fingerprint, &metadata.fingerprint) {
+        (Some(fingerprint), _) => *fingerprint == fingerprint_of(0, path, directory),
+        (None, Some(fingerprint)) => *fingerprint == fingerprint_of(directory.node.0, path, directory),
         // Earlier releases recorded nothing, but a client asked for a directory that has a marker.
-        None => metadata.marker && directory.mode == metadata.requested_mode.unwrap_or(USUAL_MODE),
+        (None, None) => metadata.marker && directory.mode == metadata.requested_mode.unwrap_or(USUAL_MODE),
     }
 }
 
-/// Returns the value of [`ObjectMetadata::fingerprint`] for a directory that has a marker, or has just lost it.
-fn fingerprint_if_removable(path: &str, directory: &FileStatus, is_removable: bool) -> Option<String> {
-    Some(if is_removable { fingerprint_of(path, directory) } else { String::new() })
+/// Records in `metadata` whether the directory, as it is now, is to go with its last object.
+fn fingerprinted(
+    metadata: ObjectMetadata,
+    path: &str,
+    directory: &FileStatus,
+    is_removable: bool,
+) -> ObjectMetadata {
+    let fingerprint = |id| is_removable.then(|| fingerprint_of(id, path, directory));
+    ObjectMetadata {
+        fingerprint: Some(fingerprint(directory.node.0).unwrap_or_default()),
+        portable_fingerprint: fingerprint(0),
+        ..metadata
+    }
 }
 
 impl User {
@@ -71,10 +82,7 @@ impl User {
                 if directory != path || mode == DIRECTORY_MODE {
                     status = self.admit_owner(status, READ | WRITE | SEARCH).await?;
                 }
-                let metadata = ObjectMetadata {
-                    fingerprint: Some(fingerprint_of(directory, &status)),
-                    ..ObjectMetadata::of(&status)
-                };
+                let metadata = fingerprinted(ObjectMetadata::of(&status), directory, &status, true);
                 self.cluster.publish(directory, directory, Replaces::File(status.id), metadata.text()).await
             };
             match creation.await {
@@ -143,14 +151,9 @@ impl User {
             if let Some(new_mode) = new_mode.filter(|new_mode| *new_mode != directory.mode & 0o777) {
                 directory = set_mode(&self.cluster, &directory, new_mode).await.map_err(to_s3_error)?;
             }
-            let fingerprint = fingerprint_if_removable(path, &directory, is_removable);
-            let text = ObjectMetadata {
-                marker: true,
-                requested_mode: new_mode.or(old.requested_mode),
-                fingerprint,
-                ..metadata.clone()
-            }
-            .checked_text()?;
+            let requested_mode = new_mode.or(old.requested_mode);
+            let marker = ObjectMetadata { marker: true, requested_mode, ..metadata.clone() };
+            let text = fingerprinted(marker, path, &directory, is_removable).checked_text()?;
             let marked = async {
                 let status = self.cluster.publish(path, path, Replaces::File(directory.id), text).await?;
                 if old.marker { touch(&self.cluster, &status).await } else { Ok(status) }
@@ -169,10 +172,8 @@ impl User {
         let path = &*object.path;
         let old = ObjectMetadata::of(directory);
         let is_removable = is_as_created(path, directory, &old);
-        let fingerprint = fingerprint_if_removable(path, directory, is_removable);
-        let unmarked_metadata =
-            ObjectMetadata { requested_mode: old.requested_mode, fingerprint, ..ObjectMetadata::default() }
-                .text();
+        let unmarked = ObjectMetadata { requested_mode: old.requested_mode, ..ObjectMetadata::default() };
+        let unmarked_metadata = fingerprinted(unmarked, path, directory, is_removable).text();
         let root = if self.owns(directory) { None } else { self.overriding(path).await };
         let user = root.as_ref().unwrap_or(self);
         let result = user.cluster.publish(path, path, Replaces::File(directory.id), unmarked_metadata).await;
@@ -253,10 +254,7 @@ mod tests {
     #[test]
     fn only_an_unchanged_directory_of_the_gateway_is_removable() {
         let original = FileStatus { directory: true, mode: 0o2755, ..crate::tests::status() };
-        let metadata = ObjectMetadata {
-            fingerprint: fingerprint_if_removable("/b/a", &original, true),
-            ..ObjectMetadata::default()
-        };
+        let metadata = fingerprinted(ObjectMetadata::default(), "/b/a", &original, true);
         assert!(
             is_as_created("/b/a", &original, &metadata) && is_as_created("/renamed/a", &original, &metadata)
         );
@@ -265,20 +263,19 @@ mod tests {
             FileStatus { mode: 0o2750, ..original.clone() },
             FileStatus { owner: "bob".into(), ..original.clone() },
             FileStatus { group: "team".into(), ..original.clone() },
-            FileStatus { node: FileId(9), ..original.clone() },
         ] {
             assert!(!is_as_created("/b/a", &changed, &metadata), "{changed:?}");
         }
+        let mirrored = FileStatus { node: FileId(9), ..original.clone() };
+        assert!(is_as_created("/b/a", &mirrored, &metadata));
+        let released = ObjectMetadata { portable_fingerprint: None, ..metadata };
+        assert!(is_as_created("/b/a", &original, &released) && !is_as_created("/b/a", &mirrored, &released));
         let plain = FileStatus { mode: USUAL_MODE, ..original };
         let old_marker = ObjectMetadata { marker: true, ..ObjectMetadata::default() };
         assert!(
             !is_as_created("/b/a", &plain, &ObjectMetadata::default())
                 && is_as_created("/b/a", &plain, &old_marker)
         );
-        assert!(!is_as_created(
-            "/b/a",
-            &plain,
-            &ObjectMetadata { fingerprint: fingerprint_if_removable("/b/a", &plain, false), ..old_marker }
-        ));
+        assert!(!is_as_created("/b/a", &plain, &fingerprinted(old_marker, "/b/a", &plain, false)));
     }
 }
