@@ -327,7 +327,7 @@ impl WritePath {
             Step::CheckLoss => return Err(stale_error()),
             Step::ReportLoss => {
                 inode.loss = None;
-                return Err(stale_error());
+                return Err(inode.loss_error());
             }
             Step::Await(barrier) => done_if(is_stored(*barrier)),
             Step::TryAwait(barrier) => done_if(is_stored(*barrier) || inode.failure.is_some()),

@@ -11,7 +11,7 @@ use super::calls::{Step, Task};
 use super::flush::{Failure, InFlight};
 use super::losses::LossMark;
 use crate::{ContentVersion, WriteBuffer};
-use cairn_core_types::error::ClientError;
+use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Identity, PackKey, WriteAccess};
 use cairn_core_types::time::{Time, UnixNs};
@@ -66,6 +66,8 @@ pub(super) struct Inode {
     pub(super) expired_session: Option<FileId>,
 
     pub(super) loss: Option<LossMark>,
+    /// The last loss happened because the file's directory has become a standby.
+    pub(super) was_demoted: bool,
     pub(super) unlinked: Option<Unlinked>,
 }
 
@@ -153,8 +155,17 @@ impl Inode {
         self.descriptors.get(&handle).map_or(&self.writer, |descriptor| &descriptor.identity).clone()
     }
 
+    /// Returns the error that tells a writer of a loss, whether or not it was waiting when that happened.
+    pub(super) fn loss_error(&self) -> ClientError {
+        let read_only = || {
+            MasterError::invalid(Reason::ReadOnlySnapshot, "the file is in a standby, which shows a snapshot")
+        };
+        if self.was_demoted { read_only().into() } else { stale_error() }
+    }
+
     pub(super) fn check_descriptor(&self, handle: u64) -> Result<(), ClientError> {
         match self.descriptors.get(&handle) {
+            Some(descriptor) if descriptor.is_stale && descriptor.writes => Err(self.loss_error()),
             Some(descriptor) if descriptor.is_stale => Err(stale_error()),
             Some(_) => Ok(()),
             None => Err(ClientError::BadHandle),

@@ -15,7 +15,7 @@ use super::{Target, WritePath};
 use crate::SavedFile;
 use cairn_core_client::delegation::{Location, Operation, Unsent, UnsentFile};
 use cairn_core_client::{ClientResponse, ClientResult};
-use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Identity, MasterReply};
 
@@ -44,6 +44,8 @@ fn is_expiry_error(error: &ClientError) -> bool {
 /// Returns whether the error of a whole request rules out another attempt.
 pub(super) fn is_permanent(error: &ClientError) -> bool {
     is_expiry_error(error)
+        // After the next promotion, the write would change data that the other site has replaced.
+        || error.reason() == Some(Reason::ReadOnlySnapshot)
         || matches!(
             error,
             ClientError::Master(MasterError::NotAdmitted(_) | MasterError::PermissionDenied { .. })
@@ -177,6 +179,7 @@ impl WritePath {
 
     fn record_loss(&mut self, inode: &mut Inode, cause: ClientError, unsent: Unsent, blocks_io: bool) {
         inode.invalidate_descriptors();
+        inode.was_demoted = cause.reason() == Some(Reason::ReadOnlySnapshot);
         let mut is_reported = false;
         for task in inode.tasks.iter_mut().filter(|task| task.may_fail()) {
             is_reported |= matches!(task.steps.back(), Some(Step::ReportLoss));

@@ -420,6 +420,15 @@ fn attributes_that_are_rejected_in_the_background_are_a_loss() {
 }
 
 #[test]
+fn write_to_a_demoted_directory_is_rescued_and_never_repeated() {
+    let (mut mount, file) = Fixture::dirty();
+    let reason = cairn_core_types::error::Reason::ReadOnlySnapshot;
+    mount.refuse_flush(MasterError::invalid(reason, "/f"));
+    assert_eq!(mount.result(file, FileCall::Sync).unwrap().unwrap_err().reason(), Some(reason));
+    assert_eq!((mount.rescued(), mount.path.buffered_bytes()), ("data".into(), 0));
+}
+
+#[test]
 fn append_with_an_unknown_outcome_is_rescued_but_a_positioned_write_is_repeated() {
     for (offset, rescued, buffered) in [(None, "data", 0), (Some(0), "", 4)] {
         let mut mount = Fixture::at_level(levels::LATEST);

@@ -56,7 +56,13 @@ pub(super) fn errno_of(failure: Failure) -> Errno {
 pub(super) fn io_errno(error: Errno) -> Errno {
     match error {
         Errno::ENOENT => Errno::ESTALE,
-        Errno::ENOSPC | Errno::EDQUOT | Errno::EFBIG | Errno::EINTR | Errno::ESTALE | Errno::EIO => error,
+        Errno::ENOSPC
+        | Errno::EDQUOT
+        | Errno::EFBIG
+        | Errno::EROFS
+        | Errno::EINTR
+        | Errno::ESTALE
+        | Errno::EIO => error,
         other => {
             tracing::warn!("I/O on an open file failed: {}", std::io::Error::from_raw_os_error(other.code()));
             Errno::EIO
