@@ -72,7 +72,7 @@
 #  undelete_ms: 1d
 # Purge the oldest trash entries early if writes would otherwise fail for lack of space.
 #  trash_yields: yes
-# If that is not enough, also delete the oldest scheduled snapshots (`cairn snapshot keep`).
+# If that is not enough, also delete the oldest scheduled snapshots (`cairn snapshot keep`) and the history of standbys.
 #  snapshots_yield: yes
 # After a start, the time to wait for block reports before any repair or garbage collection. Repair waits longer while reports are still arriving.
 #  startup_grace_ms: 20s

@@ -1817,7 +1817,7 @@ pub struct StandbyRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StandbyAction {
-    #[prost(oneof = "standby_action::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "standby_action::Body", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub body: ::core::option::Option<standby_action::Body>,
 }
 /// Nested message and enum types in `StandbyAction`.
@@ -1842,6 +1842,14 @@ pub mod standby_action {
         #[prost(uint64, tag = "3")]
         pub directories: u64,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SetOrigin {
+        /// How old the source's data was when the standby was claimed.
+        #[prost(uint64, tag = "1")]
+        pub age_ms: u64,
+        #[prost(uint64, repeated, tag = "2")]
+        pub sources: ::prost::alloc::vec::Vec<u64>,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "1")]
@@ -1858,6 +1866,10 @@ pub mod standby_action {
         Commit(Commit),
         #[prost(message, tag = "7")]
         Promote(super::Empty),
+        #[prost(message, tag = "8")]
+        PromoteIfComplete(super::Empty),
+        #[prost(message, tag = "9")]
+        SetOrigin(SetOrigin),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1904,6 +1916,12 @@ pub struct StandbyStatus {
     pub token: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "7")]
     pub cycle: ::core::option::Option<MirrorCycle>,
+    /// No cycle has been published, and the directory has no data of its own.
+    #[prost(bool, tag = "8")]
+    pub is_unfilled: bool,
+    /// The directories from which its data comes, directly or through other standbys.
+    #[prost(uint64, repeated, tag = "9")]
+    pub sources: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorCycle {
@@ -2002,6 +2020,70 @@ pub struct HardLinks {
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "2")]
     pub next: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLostFilesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "3")]
+    pub after: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLostFilesReply {
+    #[prost(oneof = "list_lost_files_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<list_lost_files_reply::Outcome>,
+}
+/// Nested message and enum types in `ListLostFilesReply`.
+pub mod list_lost_files_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        LostFiles(super::LostFiles),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostFiles {
+    #[prost(string, repeated, tag = "1")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "2")]
+    pub next: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSettingsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSettingsReply {
+    #[prost(oneof = "list_settings_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<list_settings_reply::Outcome>,
+}
+/// Nested message and enum types in `ListSettingsReply`.
+pub mod list_settings_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        SettingPaths(super::SettingPaths),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettingPaths {
+    #[prost(string, repeated, tag = "1")]
+    pub quotas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub classes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub schedules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub feeds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpaceStatus {
@@ -5057,7 +5139,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -5273,6 +5355,10 @@ pub mod master_request {
         MergeHoles(super::MergeHolesRequest),
         #[prost(message, tag = "270")]
         ReportLifecycle(super::ReportLifecycleRequest),
+        #[prost(message, tag = "290")]
+        ListLostFiles(super::ListLostFilesRequest),
+        #[prost(message, tag = "291")]
+        ListSettings(super::ListSettingsRequest),
     }
 }
 /// Any successful reply.
@@ -5280,7 +5366,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 30, 32, 33, 34, 180, 181, 182"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 290, 291, 30, 32, 33, 34, 180, 181, 182"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -5366,6 +5452,10 @@ pub mod master_reply {
         ChangedNodes(super::ChangedNodes),
         #[prost(message, tag = "254")]
         HardLinks(super::HardLinks),
+        #[prost(message, tag = "290")]
+        LostFiles(super::LostFiles),
+        #[prost(message, tag = "291")]
+        SettingPaths(super::SettingPaths),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]
@@ -5654,6 +5744,7 @@ pub enum ErrorReason {
     CursorExpired = 17,
     StandbyDiverged = 18,
     MirrorFenced = 19,
+    StandbyIncomplete = 20,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -5680,6 +5771,7 @@ impl ErrorReason {
             Self::CursorExpired => "ERROR_REASON_CURSOR_EXPIRED",
             Self::StandbyDiverged => "ERROR_REASON_STANDBY_DIVERGED",
             Self::MirrorFenced => "ERROR_REASON_MIRROR_FENCED",
+            Self::StandbyIncomplete => "ERROR_REASON_STANDBY_INCOMPLETE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -5703,6 +5795,7 @@ impl ErrorReason {
             "ERROR_REASON_CURSOR_EXPIRED" => Some(Self::CursorExpired),
             "ERROR_REASON_STANDBY_DIVERGED" => Some(Self::StandbyDiverged),
             "ERROR_REASON_MIRROR_FENCED" => Some(Self::MirrorFenced),
+            "ERROR_REASON_STANDBY_INCOMPLETE" => Some(Self::StandbyIncomplete),
             _ => None,
         }
     }

@@ -120,6 +120,7 @@ pub fn exit_of_client_error(error: &ClientError) -> Exit {
                     | Reason::CursorExpired
                     | Reason::StandbyDiverged
                     | Reason::MirrorFenced
+                    | Reason::StandbyIncomplete
             )
         ) =>
         {

@@ -33,6 +33,9 @@ impl Catalog {
     pub fn apply(&mut self, command: &Command) -> Applied {
         self.applied += 1;
         self.chunks.snapshot_only.now = self.applied;
+        if let Change::StepClock { forward, by_ms } = command.change {
+            self.step_standby_clocks(forward, by_ms, command.at);
+        }
         // A term's first record has no time, and the new leader must compare its clock with that of the last.
         if !matches!(command.change, Change::Lead { .. }) {
             self.latest = command.at;
@@ -182,6 +185,7 @@ impl Catalog {
             Plan::SetQuota(directory, limits) => self.quotas.set(directory, limits),
             Plan::SetFeed(directory, settings) => self.commit_set_feed(directory, settings, at),
             Plan::SetLifecycle(directory, pause_ms) => self.commit_set_lifecycle(directory, pause_ms),
+            Plan::ReportGrowth(files) => self.commit_report_growth(files),
             Plan::Standby(plan) => return self.commit_standby(*plan, at, events),
             Plan::SetAcl(plan) => return self.commit_set_acl(&plan, at),
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),

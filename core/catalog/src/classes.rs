@@ -38,7 +38,7 @@ use cairn_core_types::time::UnixMs;
 /// The storage classes that are set on directories and files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Classes {
-    assigned: BTreeMap<FileId, Keeping>,
+    pub(crate) assigned: BTreeMap<FileId, Keeping>,
     /// A class has been set at some time. Even if it was removed since, some data may still be stored
     /// according to it.
     is_used: bool,

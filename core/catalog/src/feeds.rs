@@ -11,17 +11,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::Catalog;
 use crate::apply::Plan;
+use crate::names::namespace::journal::NodeChange;
 use crate::names::path::Path;
 use crate::names::permission;
 use crate::tree::Tree;
 use crate::tree::number::{key, put_each, take};
 use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::FileId;
-use cairn_core_types::invariant;
 use cairn_core_types::message::{
     FeedCursor, FeedEvent, FeedEventKind, FeedPage, FeedSettings, FeedStart, FeedStatus, Identity,
 };
 use cairn_core_types::time::UnixMs;
+use cairn_core_types::{invariant, levels};
 
 const MAX_FEEDS: usize = 1_000;
 /// The limit on the sizes of all feeds together.
@@ -93,6 +94,10 @@ impl Feed {
         Some(FeedEvent { cursor: self.cursor(sequence + 1), at, kind, path: path.into(), old_path })
     }
 
+    fn reserved_bytes(&self) -> u64 {
+        self.settings.bytes.max(self.used_bytes)
+    }
+
     fn is_readable_by(&self, identity: &Identity) -> bool {
         permission::is_root(identity)
             || self.settings.group.as_ref().is_some_and(|group| identity.groups.contains(group))
@@ -106,6 +111,10 @@ pub(crate) struct Feeds(BTreeMap<FileId, Feed>);
 impl Feeds {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(crate) fn directories(&self) -> impl Iterator<Item = FileId> {
+        self.0.keys().copied()
     }
 
     pub(crate) fn erase(&mut self, directory: FileId) {
@@ -148,8 +157,9 @@ impl Catalog {
         let Some(FeedSettings { bytes, .. }) = settings else {
             return self.feed_at(identity, path).map(|_| Plan::SetFeed(directory, None));
         };
-        let others = self.feeds.0.iter().filter(|(other, _)| **other != directory).map(|(_, feed)| feed);
-        let reserved: u64 = others.clone().map(|feed| feed.settings.bytes.max(feed.used_bytes)).sum();
+        let others =
+            self.feeds.0.iter().filter(|(other, _)| **other != directory && !self.feed_yields(**other));
+        let reserved: u64 = others.clone().map(|(_, feed)| feed.reserved_bytes()).sum();
         let available = MAX_TOTAL_BYTES.saturating_sub(reserved);
         if !(1..=available).contains(bytes) {
             return Err(MasterError::InvalidArgument(format!(
@@ -177,6 +187,32 @@ impl Catalog {
         });
         feed.settings = settings.clone();
         feed.trim();
+        let mut reserved: u64 = self.feeds.0.values().map(Feed::reserved_bytes).sum();
+        let deleted = Vec::from_iter(self.feeds.0.keys().copied().filter(|other| self.feed_yields(*other)));
+        for other in deleted {
+            if reserved > MAX_TOTAL_BYTES || self.feeds.0.len() > MAX_FEEDS {
+                reserved -= self.feeds.0.remove(&other).map_or(0, |feed| feed.reserved_bytes());
+            }
+        }
+    }
+
+    /// Whether a feed ends when another one needs its share. Nobody can read or disable a feed in the trash.
+    fn feed_yields(&self, directory: FileId) -> bool {
+        self.has_level(levels::STANDBY_REPAIR) && self.is_discarded(directory)
+    }
+
+    /// Whether a feed must be told when the tail of a file grows.
+    pub fn is_in_feed(&self, file: FileId) -> bool {
+        !self.feeds.is_empty()
+            && self.has_level(levels::STANDBY_REPAIR)
+            && self.feeds_above(file).next().is_some()
+    }
+
+    pub(crate) fn commit_report_growth(&mut self, files: &[FileId]) {
+        // The seal of a tail has reported its data already.
+        for file in files.iter().filter(|file| self.tails.chunk(**file).is_some()) {
+            self.namespace.journal.note(*file, NodeChange::Written);
+        }
     }
 
     /// Resolves the path of a directory outside snapshots.

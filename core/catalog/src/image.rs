@@ -28,7 +28,7 @@ use super::quotas::Quotas;
 use super::record::Record;
 use super::servers::ServerLocations;
 use super::snapshots::{Generations, Ledger, Snapshots};
-use super::standbys::Standbys;
+use super::standbys::{Origins, Standbys};
 use super::{Catalog, EarlyDeletions, Rules};
 use crate::tree::Tree;
 use crate::tree::image::Image;
@@ -50,7 +50,7 @@ use cairn_core_types::time::UnixMs;
 /// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
 /// - 10: [`UnconfirmedReleases`], the floors of evicted clients, and the count of early deletions. Written from level 8.
 /// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are any.
-/// - 12: [`Lifecycles`].
+/// - 12: [`Lifecycles`], and the [`Origins`] of standbys.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -134,7 +134,7 @@ impl Catalog {
             rest.extend(codec::encode(&(&self.feeds, &self.standbys)));
         }
         if self.image_version() >= 12 {
-            rest.extend(codec::encode(&self.lifecycles));
+            rest.extend(codec::encode(&(&self.lifecycles, &self.origins)));
         }
         let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
@@ -225,7 +225,7 @@ impl Catalog {
         let (mut unconfirmed, mut evicted) = (UnconfirmedReleases::default(), None);
         let mut early_deletions = EarlyDeletions::default();
         let (mut feeds, mut standbys) = <(Feeds, Standbys)>::default();
-        let mut lifecycles = Lifecycles::new();
+        let (mut lifecycles, mut origins) = <(Lifecycles, Origins)>::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -280,7 +280,7 @@ impl Catalog {
                 if version == 9 {
                     base = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else if version == 12 {
-                    (base, unconfirmed, evicted, early_deletions, feeds, standbys, lifecycles) =
+                    (base, unconfirmed, evicted, early_deletions, feeds, standbys, lifecycles, origins) =
                         codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else if version == 11 {
                     (base, unconfirmed, evicted, early_deletions, feeds, standbys) =
@@ -367,6 +367,7 @@ impl Catalog {
             snapshots,
             feeds,
             standbys,
+            origins,
             lifecycles,
             memory_only,
             range_tokens,

@@ -65,6 +65,7 @@ pub use principals::{Account, JoinArgs, MAX_INVITATIONS, MAX_PRINCIPALS, MAX_VAL
 pub use read_plan::ReadRange;
 pub use servers::ServerLocation;
 pub use snapshots::{Diff, Finder, GcPass, GcResults, Holders, Restorable, RestorableScan, Uses};
+pub use standbys::MAX_DOWNTIME_MS;
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -224,6 +225,7 @@ pub struct Catalog {
     snapshots: Snapshots,
     feeds: feeds::Feeds,
     standbys: standbys::Standbys,
+    origins: standbys::Origins,
     lifecycles: lifecycles::Lifecycles,
     /// All chunkservers store data only in memory.
     memory_only: bool,
@@ -358,6 +360,9 @@ impl Catalog {
         }
         if !self.feeds.is_empty() || !self.standbys.is_empty() {
             (&self.feeds, &self.standbys).hash(&mut hasher);
+        }
+        if !self.origins.is_empty() {
+            self.origins.hash(&mut hasher);
         }
         if !self.lifecycles.is_empty() {
             self.lifecycles.hash(&mut hasher);

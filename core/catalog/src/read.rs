@@ -16,6 +16,7 @@ use cairn_core_types::access::Tokens;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId, TrashId};
 use cairn_core_types::message::{FileStatus, Grant, Identity, SealedChunk, TrashEntry};
+use cairn_core_types::path::numbered;
 use cairn_core_types::time::UnixMs;
 
 /// The maximum number of entries in one page.
@@ -53,7 +54,9 @@ impl Catalog {
         let path = Path::parse(path)?;
         let is_standby = self.standby_on(&path).is_some_and(|(_, depth)| depth == path.parts().len());
         if !is_standby && let Some(target) = self.resolve_in_snapshot(identity, &path)? {
-            return Ok(self.snapshot_node_status(identity, &target, path.text()));
+            let mut status = self.snapshot_node_status(identity, &target, path.text());
+            self.show_lasting_ids(identity, &path, core::slice::from_mut(&mut status));
+            return Ok(status);
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         Ok(self.status_for(identity, id, &node, path.text()))
@@ -90,7 +93,10 @@ impl Catalog {
     ) -> Result<(Vec<FileStatus>, bool), MasterError> {
         let path = Path::parse(path)?;
         if let Some(target) = self.resolve_in_snapshot(identity, &path)? {
-            return self.snapshot_page(identity, target, path.text(), PageRange { after, limit });
+            let (mut page, more) =
+                self.snapshot_page(identity, target, path.text(), PageRange { after, limit })?;
+            self.show_lasting_ids(identity, &path, &mut page);
+            return Ok((page, more));
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         match &node.kind {
@@ -206,8 +212,13 @@ impl Catalog {
             return Ok(self.snapshot_node_status(identity, &list, &id.to_string()));
         }
         if let Some(Located { namespace, id: file_id, node, snapshot }) = self.snapshot_node(identity, id)? {
+            let name = self.name_in_standby(identity, file_id, &node).unwrap_or_else(|| id.to_string());
             let target = SnapshotTarget::Found { number: snapshot, namespace, id: file_id, node };
-            return Ok(self.snapshot_node_status(identity, &target, &id.to_string()));
+            return Ok(self.snapshot_node_status(identity, &target, &name));
+        }
+        if self.published_directory(identity, id).is_some() {
+            let status = self.stat(identity, &numbered(id))?;
+            return Ok(FileStatus { path: self.visible_name_of(identity, id), ..status });
         }
         // A reader knows only the content id, and needs the file's id to hold it, even if it is deleted.
         let requested = id;

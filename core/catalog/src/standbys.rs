@@ -1,6 +1,10 @@
 //! Standbys: directories that only a mirror changes, and whose readers see a published snapshot. This file has their
-//! state and its transitions; [`rules`] protects them. Design: `docs/internals/mirroring.md`.
+//! state and its transitions; [`rules`] protects them, and [`published`] is what readers see. Design:
+//! `docs/internals/mirroring.md`.
 
+mod contents;
+mod origin;
+mod published;
 mod rules;
 
 use alloc::boxed::Box;
@@ -10,6 +14,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+pub use self::origin::MAX_DOWNTIME_MS;
+pub(crate) use self::origin::Origins;
 use crate::apply::Plan;
 use crate::changes::Mkdir;
 use crate::names::namespace::ROOT;
@@ -18,16 +24,15 @@ use crate::snapshots::{SnapshotRestore, format_second};
 use crate::{Catalog, Event};
 use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::FileId;
-use cairn_core_types::invariant;
 use cairn_core_types::message::{
-    DIVERGED_SNAPSHOT_PREFIX, FencingToken, Identity, MIRROR_SNAPSHOT_PREFIX, MasterReply, MirrorCycle,
-    MirrorProgress, StandbyAction, StandbyStatus,
+    DIVERGED_SNAPSHOT_PREFIX, FencingToken, INITIAL_SNAPSHOT, Identity, MAX_STANDBY_SOURCES,
+    MIRROR_SNAPSHOT_PREFIX, MasterReply, MirrorCycle, MirrorProgress, RESYNC_BASE, StandbyAction,
+    StandbyStatus,
 };
 use cairn_core_types::time::UnixMs;
+use cairn_core_types::{invariant, levels};
 
 const MAX_STANDBYS: usize = 1_000;
-/// The snapshot that a standby publishes until its first cycle is committed.
-const INITIAL_SNAPSHOT: &str = ".mirror-initial";
 
 /// Unless a cycle is open, the working tree equals the published snapshot.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -35,7 +40,7 @@ struct Standby {
     /// The number of the published snapshot.
     published: u16,
     as_of: UnixMs,
-    /// The newest token, and when it was issued.
+    /// The newest token, and a time at which the data of its cycle was current.
     claim: Option<(FencingToken, UnixMs)>,
     cycle: Option<MirrorCycle>,
 }
@@ -68,6 +73,11 @@ pub(crate) enum StandbyPlan<'a> {
     Create(Mkdir<'a>),
     Demote(FileId),
     Claim(FileId),
+    SetOrigin {
+        directory: FileId,
+        age_ms: u64,
+        sources: &'a [u64],
+    },
     Begin {
         directory: FileId,
         base: Option<&'a str>,
@@ -132,12 +142,19 @@ impl Catalog {
                 if standby.cycle.as_ref().is_some_and(is_open) {
                     return Ok(Plan::Reply(self.standby_reply(directory)));
                 }
-                let plan = self.plan_begin(identity, path, base.as_deref(), next)?;
+                let plan = self.plan_begin(identity, path, (base.as_deref(), next), *rewind)?;
                 if matches!(plan, StandbyPlan::Begin { is_diverged: true, .. }) && !rewind {
                     let detail = format!("{path} has changes that its source lacks");
                     return Err(MasterError::invalid(Reason::StandbyDiverged, detail));
                 }
                 plan
+            }
+            (StandbyAction::SetOrigin { age_ms, sources }, _) => {
+                claimed()?;
+                if sources.len() > MAX_STANDBY_SOURCES {
+                    return invalid(format!("a standby can have at most {MAX_STANDBY_SOURCES} sources"));
+                }
+                StandbyPlan::SetOrigin { directory, age_ms: *age_ms, sources }
             }
             (StandbyAction::Mark(progress), _) => {
                 open_cycle().map(|_| StandbyPlan::Mark(directory, progress))?
@@ -171,11 +188,11 @@ impl Catalog {
                 self.check_new_snapshot(identity, path, INITIAL_SNAPSHOT)?;
                 StandbyPlan::Demote(directory)
             }
-            (StandbyAction::Claim | StandbyAction::Promote, None) => {
+            (StandbyAction::Claim | StandbyAction::Promote | StandbyAction::PromoteIfComplete, None) => {
                 return invalid(format!("{path} is not a standby"));
             }
             (StandbyAction::Claim, Some(_)) => StandbyPlan::Claim(directory),
-            (StandbyAction::Promote, Some(standby)) => {
+            (StandbyAction::Promote | StandbyAction::PromoteIfComplete, Some(standby)) => {
                 let rollback =
                     standby.cycle.as_ref().map(|_| self.plan_rollback(identity, path, standby.published));
                 StandbyPlan::Promote(directory, rollback.transpose()?)
@@ -198,14 +215,23 @@ impl Catalog {
         &self,
         identity: &'a Identity,
         path: &'a str,
-        base: Option<&'a str>,
-        next: &'a str,
+        (base, next): (Option<&'a str>, &'a str),
+        rewind: bool,
     ) -> Result<StandbyPlan<'a>, MasterError> {
         if !base.into_iter().chain([next]).all(|name| name.starts_with(MIRROR_SNAPSHOT_PREFIX)) {
             return invalid(format!("the snapshots of a mirror must begin with {MIRROR_SNAPSHOT_PREFIX}"));
         }
         let directory = self.check_new_snapshot(identity, path, next)?;
         let standby = &self.standbys.0[&directory];
+        if base == Some(RESYNC_BASE) && self.has_level(levels::STANDBY_REPAIR) {
+            // A resync compares whatever it finds, so it keeps the work of an earlier one.
+            let discarded = standby.cycle.as_ref().filter(|cycle| cycle.base.as_deref() != base);
+            let rollback =
+                discarded.map(|_| self.plan_rollback(identity, path, standby.published)).transpose()?;
+            let is_own = self.snapshot_name(standby.published) == INITIAL_SNAPSHOT;
+            let is_diverged = (rewind || is_own) && !self.is_snapshot_empty(standby.published);
+            return Ok(StandbyPlan::Begin { directory, base, next, rollback, is_diverged });
+        }
         let base_number = match base {
             Some(name) => self.own_snapshot(identity, path, name)?,
             None if self.is_snapshot_empty(standby.published) => standby.published,
@@ -234,12 +260,23 @@ impl Catalog {
             StandbyPlan::Create(mkdir) => {
                 self.commit_mkdir(&mkdir, at);
                 let created = mkdir.names.first().and_then(|name| self.namespace.entry(mkdir.parent, name));
-                self.commit_demote(created.expect("the directory was just created"), at)
+                let directory = self.commit_demote(created.expect("the directory was just created"), at);
+                if self.has_level(levels::STANDBY_REPAIR) {
+                    self.origins.insert(directory, Vec::new());
+                }
+                directory
             }
             StandbyPlan::Demote(directory) => self.commit_demote(directory, at),
             StandbyPlan::Claim(directory) => {
                 let token = FencingToken(self.unique_to_record(at));
                 self.standby_mut(directory).claim = Some((token, at));
+                directory
+            }
+            StandbyPlan::SetOrigin { directory, age_ms, sources } => {
+                if let Some((_, current_at)) = &mut self.standby_mut(directory).claim {
+                    current_at.0 = current_at.0.saturating_sub(age_ms);
+                }
+                self.origins.insert(directory, sources.into());
                 directory
             }
             StandbyPlan::Begin { directory, base, next, rollback, is_diverged } => {
@@ -276,6 +313,7 @@ impl Catalog {
                 if let Some(rollback) = rollback {
                     self.commit_restore_snapshot(rollback, at, events);
                 }
+                self.origins.remove(&directory);
                 let standby = self.standbys.0.remove(&directory);
                 standby.into_iter().for_each(|standby| self.drop_if_initial(standby.published));
                 directory
@@ -329,11 +367,21 @@ impl Catalog {
             lag_ms: now.0.saturating_sub(as_of.0),
             token: claim.map(|(token, _)| token.0),
             cycle: cycle.clone(),
+            // The log's responses must equal those of earlier releases.
+            is_unfilled: false,
+            sources: Vec::new(),
         })
     }
 
     /// Returns the state of all standbys.
     pub fn list_standbys(&self, now: UnixMs) -> Vec<StandbyStatus> {
-        self.standbys.0.keys().filter_map(|directory| self.standby_status(*directory, now)).collect()
+        let status = |directory: &FileId| {
+            Some(StandbyStatus {
+                is_unfilled: self.is_unfilled_standby(*directory),
+                sources: self.origins.get(directory).cloned().unwrap_or_default(),
+                ..self.standby_status(*directory, now)?
+            })
+        };
+        self.standbys.0.keys().filter_map(status).collect()
     }
 }

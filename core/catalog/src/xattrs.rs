@@ -79,8 +79,10 @@ impl Catalog {
 
     /// Returns the extended attributes of a file or directory. Only root gets the `trusted` ones.
     pub fn xattrs(&self, identity: &Identity, file: FileId) -> Result<Vec<Xattr>, MasterError> {
-        let file =
-            self.published_snapshot(identity, file).map_or(file, |number| self.id_in_snapshot(number, file));
+        let published = self
+            .published_snapshot(identity, file)
+            .or_else(|| Some(self.published_directory(identity, file)?.0));
+        let file = published.map_or(file, |number| self.id_in_snapshot(number, file));
         if self.list_of_snapshots(identity, file)?.is_some() {
             return Ok(Vec::new());
         }

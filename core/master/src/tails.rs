@@ -6,12 +6,14 @@
 //! requests that need the length fail, because a length that is too short would pass for the whole file.
 //! Listings still succeed with the last known length, and the sealed part stays readable.
 
+mod growth;
 mod uploads;
 mod waits;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use self::growth::Growth;
 use self::uploads::OpenUploadChunks;
 use self::waits::Explained;
 use crate::caller::Parked;
@@ -33,6 +35,8 @@ const DISCONNECTED_TIMEOUT: Span = Span::from_ms(1_000);
 
 /// The id of a query for which no request waits.
 const POLL_QUERY_ID: u64 = 0;
+/// The id of a query for a feed. It may reach the primary before the appender does.
+const FEED_QUERY_ID: u64 = u64::MAX;
 
 /// The primary's latest report about a tail.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -71,6 +75,7 @@ pub(crate) struct OpenTails {
     /// they were opened.
     slow_below: ChunkId,
     uploads: OpenUploadChunks,
+    growth: Growth,
     /// The tails whose primaries have reported a length since the lengths were last compared with the quotas.
     newly_reported: BTreeSet<ChunkId>,
 }
@@ -186,9 +191,15 @@ impl OpenTails {
             return;
         }
         let Some(committed) = committed.map(|committed| committed.min(open.capacity)) else {
-            reached!("growing.primary_knows_nothing");
-            return out.request_seal(chunk);
+            if query_id != FEED_QUERY_ID {
+                reached!("growing.primary_knows_nothing");
+                out.request_seal(chunk);
+            }
+            return;
         };
+        if committed > self.committed(chunk) {
+            self.growth.on_grown(cx, &entry);
+        }
         let modified = UnixMs(cx.wall.at(cx.now).0.saturating_sub(idle_ms));
         let reported = self.reported.entry(chunk).or_insert(ReportedLength { committed, modified });
         reported.committed = reported.committed.max(committed);
@@ -349,6 +360,8 @@ impl OpenTails {
                 // The client that requested the tail may never have opened it. Only this query reveals that
                 // the primary does not know the chunk.
                 query_length(cx, cluster, chunk, POLL_QUERY_ID, out);
+            } else if self.growth.must_poll(cx, file) {
+                query_length(cx, cluster, chunk, FEED_QUERY_ID, out);
             }
         }
         self.uploads.seal_impaired_chunks(cx, cluster, out);
@@ -358,6 +371,7 @@ impl OpenTails {
             out.request_seal(chunk);
         }
         if self.scan_cursor == FileId(0) {
+            self.growth.on_scan_ended(cx, out);
             self.poll_below = ChunkId(0);
             if cx.now >= self.next_poll_round {
                 self.next_poll_round = cx.now + ms(cx.config.dead_after_ms);

@@ -137,6 +137,11 @@ pub const HUNG_DISKS: u32 = 9;
 /// A hole is one extent, whatever its length. A copy of one file can have any number of extents.
 pub const WHOLE_HOLES: u32 = 9;
 
+/// A standby can be resynchronized, knows the origin of its data, and keeps the ids of its directories. Snapshots do not
+/// wait for its cycles. Mirrors have snapshot slots of their own. Feeds report growing tails, and those in the trash
+/// yield their share.
+pub const STANDBY_REPAIR: u32 = 9;
+
 /// The level of this release.
 pub const LATEST: u32 = DISTINCT_FILE_IDS;
 

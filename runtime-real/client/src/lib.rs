@@ -54,6 +54,7 @@ mod options;
 mod quotas;
 mod reader;
 mod snapshots;
+mod standbys;
 mod task;
 mod tree_copy;
 mod walk;
@@ -66,7 +67,9 @@ pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
 pub use cairn_core_client::compaction::Cleaned;
-pub use cairn_core_client::mirror::{CycleReport, MirrorError, MirrorOptions, Side};
+pub use cairn_core_client::mirror::{
+    CycleReport, MirrorError, MirrorOptions, Mismatch, MismatchKind, Side, VerifyReport,
+};
 pub use cairn_core_types::access::acl::{Acl, ExtendedAcl};
 pub use cairn_core_types::config::ClientConfig;
 pub use cairn_core_types::erasure::Code;

@@ -1,60 +1,19 @@
-//! Mirroring between two clusters, and the standbys that it maintains.
+//! Mirroring between two clusters.
 
-use cairn_core_client::mirror::{CycleReport, Endpoint, MirrorError, MirrorOptions, run_cycle};
+mod exclusions;
+mod pacing;
+
+use std::num::NonZeroU64;
+
+use cairn_core_client::mirror::{
+    self, CycleOptions, CycleReport, Endpoint, MirrorError, MirrorOptions, Mismatch, Patterns, VerifyReport,
+};
 use cairn_core_types::error::MasterError;
-use cairn_core_types::levels;
-use cairn_core_types::message::{MasterReply, MasterRequest, MirrorProgress, StandbyAction, StandbyStatus};
+use cairn_core_types::message::MirrorProgress;
 
+use self::exclusions::Exclusions;
+use self::pacing::Paced;
 use super::{Cluster, Result};
-
-impl Cluster {
-    /// Lists the standbys of this cluster. Requires root.
-    pub async fn standbys(&self) -> Result<Vec<StandbyStatus>> {
-        self.standby_request(MasterRequest::ListStandbys).await
-    }
-
-    /// Makes a directory a read-only standby that publishes its present state. Requires root.
-    pub async fn demote(&self, path: impl Into<String>) -> Result<()> {
-        let request = MasterRequest::Standby { path: path.into(), action: StandbyAction::Demote };
-        self.standby_request(request).await.map(drop)
-    }
-
-    /// Makes the published state of a standby writable, and discards an unfinished cycle. It does not contact the
-    /// source. Requires root.
-    ///
-    /// # Errors
-    /// Fails with [`MasterError::InvalidArgument`] if the standby's first copy is unfinished. See
-    /// [`force_promote`](Self::force_promote).
-    pub async fn promote(&self, path: impl Into<String>) -> Result<()> {
-        let path: String = path.into();
-        let standbys = self.standbys().await?;
-        // A directory has several paths, since a path may start with an id.
-        let directory = self.stat(path.as_str()).await?.node;
-        if standbys.iter().any(|standby| standby.directory == directory && standby.is_in_first_copy()) {
-            let text = format!(
-                "the first copy into {path} is unfinished, so a promotion would leave it empty; finish the \
-                 cycle, or use `cairn mirror promote --force`"
-            );
-            return Err(MasterError::InvalidArgument(text).into());
-        }
-        self.force_promote(path).await
-    }
-
-    /// Like [`promote`](Self::promote), but also discards an unfinished first copy, which leaves the
-    /// directory empty.
-    pub async fn force_promote(&self, path: impl Into<String>) -> Result<()> {
-        let request = MasterRequest::Standby { path: path.into(), action: StandbyAction::Promote };
-        self.standby_request(request).await.map(drop)
-    }
-
-    async fn standby_request(&self, request: MasterRequest) -> Result<Vec<StandbyStatus>> {
-        self.require_level(levels::MIRRORING, "mirroring").await?;
-        match self.master(request).await? {
-            MasterReply::Standbys { standbys, .. } => Ok(standbys),
-            other => unreachable!("unexpected response to a request about standbys: {other:?}"),
-        }
-    }
-}
 
 /// Keeps a standby equal to snapshots of a source directory. Both clients must be root.
 #[derive(Clone, Debug)]
@@ -62,6 +21,9 @@ pub struct Mirror {
     source: (Cluster, String),
     target: (Cluster, String),
     options: MirrorOptions,
+    exclusions: Exclusions,
+    bytes_per_second: Option<NonZeroU64>,
+    spares_history: bool,
 }
 
 impl Mirror {
@@ -75,7 +37,38 @@ impl Mirror {
             return Err(MasterError::InvalidArgument(text.into()).into());
         }
         let owned = |(cluster, path): (&Cluster, &str)| (cluster.clone(), path.to_owned());
-        Ok(Mirror { source: owned(source), target: owned(target), options })
+        Ok(Mirror {
+            source: owned(source),
+            target: owned(target),
+            options,
+            exclusions: Exclusions::default(),
+            bytes_per_second: None,
+            spares_history: false,
+        })
+    }
+
+    /// Leaves out the names that match a pattern, and deletes them from the standby. A pattern without `/` matches a
+    /// name at any depth, and any other a path from the source directory. A final `/` restricts it to directories.
+    ///
+    /// # Errors
+    /// Fails if the pattern is malformed, or can match nothing.
+    pub fn exclude(mut self, pattern: &str) -> Result<Mirror> {
+        let invalid =
+            |problem| MasterError::InvalidArgument(format!("the pattern {pattern:?} is invalid: {problem}"));
+        self.exclusions.add(pattern).map_err(invalid)?;
+        Ok(self)
+    }
+
+    /// Limits the average rate at which file data is read from the source.
+    #[must_use]
+    pub fn limit_bandwidth(self, bytes_per_second: NonZeroU64) -> Mirror {
+        Mirror { bytes_per_second: Some(bytes_per_second), ..self }
+    }
+
+    /// If the standby has more snapshots than [`MirrorOptions::keep`], keeps that many.
+    #[must_use]
+    pub fn spare_history(self) -> Mirror {
+        Mirror { spares_history: true, ..self }
     }
 
     /// Brings the standby up to date, and creates it if it is missing. If a cycle was interrupted, this finishes that
@@ -88,8 +81,49 @@ impl Mirror {
         &self,
         on_progress: impl FnMut(&MirrorProgress),
     ) -> std::result::Result<CycleReport, MirrorError> {
-        let source = Endpoint { caller: &self.source.0, path: &self.source.1 };
+        self.cycle(false, on_progress).await
+    }
+
+    /// Runs a cycle that compares the whole standby with the source and sends what differs. It needs no common snapshot:
+    /// without one, the published state is kept as the snapshot `diverged-TIME`.
+    ///
+    /// # Errors
+    /// As for [`run_cycle`](Self::run_cycle).
+    pub async fn resync(
+        &self,
+        on_progress: impl FnMut(&MirrorProgress),
+    ) -> std::result::Result<CycleReport, MirrorError> {
+        self.cycle(true, on_progress).await
+    }
+
+    /// Compares the published snapshot with the source's, byte by byte, and changes nothing.
+    ///
+    /// # Errors
+    /// Fails if the comparison is incomplete. Differences are no error.
+    pub async fn verify(
+        &self,
+        on_mismatch: impl FnMut(&Mismatch),
+    ) -> std::result::Result<VerifyReport, MirrorError> {
+        let paced = Paced::new(&self.source.0, self.bytes_per_second);
+        let source = Endpoint { caller: &paced, path: &self.source.1 };
         let target = Endpoint { caller: &self.target.0, path: &self.target.1 };
-        Box::pin(run_cycle(source, target, self.options, on_progress)).await
+        let matches = |path: &str, is_directory| self.exclusions.matches(path, is_directory);
+        let patterns = Some(Patterns { texts: self.exclusions.texts(), matches: &matches });
+        Box::pin(mirror::verify(source, target, patterns, on_mismatch)).await
+    }
+
+    async fn cycle(
+        &self,
+        resync: bool,
+        on_progress: impl FnMut(&MirrorProgress),
+    ) -> std::result::Result<CycleReport, MirrorError> {
+        let paced = Paced::new(&self.source.0, self.bytes_per_second);
+        let source = Endpoint { caller: &paced, path: &self.source.1 };
+        let target = Endpoint { caller: &self.target.0, path: &self.target.1 };
+        let matches = |path: &str, is_directory| self.exclusions.matches(path, is_directory);
+        let patterns = Some(Patterns { texts: self.exclusions.texts(), matches: &matches });
+        let options =
+            CycleOptions { mirror: self.options, resync, spares_history: self.spares_history, patterns };
+        Box::pin(mirror::run_cycle(source, target, options, on_progress)).await
     }
 }

@@ -298,7 +298,7 @@ impl Scenario {
     async fn check_nothing_is_resent(&mut self) -> CheckResult {
         self.writer.exchange_entries(FORWARD.source).await;
         let report = self.finish_cycle(FORWARD).await?;
-        if report.bytes > 0 && !self.writer.is_uncertain {
+        if report.bytes > 0 && !self.writer.is_uncertain && !report.was_repaired {
             return Err(format!("a cycle has sent {} bytes, although no data has changed", report.bytes));
         }
         // A mirror leaves expired snapshots to its next cycle if a request fails.

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use cairn_core::client::mirror::{CycleReport, Endpoint, MirrorError, MirrorOptions, run_cycle};
+use cairn_core::client::mirror::{
+    CycleOptions, CycleReport, Endpoint, MirrorError, MirrorOptions, run_cycle,
+};
 use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::error::ClientError;
 use cairn_core::message::{MasterRequest, StandbyAction};
@@ -53,7 +55,9 @@ impl Process {
     pub(super) async fn run(self, options: MirrorOptions) -> Result<CycleReport, MirrorError> {
         let source = Endpoint { caller: &self, path: self.direction.source };
         let target = Endpoint { caller: &self, path: self.direction.target };
-        let result = run_cycle(source, target, options, |_| {}).await;
+        let result =
+            run_cycle(source, target, CycleOptions { mirror: options, ..CycleOptions::default() }, |_| {})
+                .await;
         self.state.has_ended.store(true, Relaxed);
         result
     }

@@ -1,5 +1,7 @@
 //! `cairn mirror`. The test with mounts and buckets is in `s3/standbys.rs`.
 
+mod bad_days;
+
 use super::*;
 
 fn run_once(source: &impl Target, target: &impl Target, arguments: &str) -> Finished {

@@ -121,5 +121,6 @@ pub(crate) enum Plan<'a> {
     Holds(&'a Identity, FileId, &'a [Hold], &'a [FileId]),
     SetFeed(FileId, Option<&'a cairn_core_types::message::FeedSettings>),
     SetLifecycle(FileId, Option<u64>),
+    ReportGrowth(&'a [FileId]),
     Standby(Box<crate::standbys::StandbyPlan<'a>>),
 }

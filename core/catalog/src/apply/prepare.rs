@@ -42,6 +42,7 @@ impl Catalog {
                 self.prepare_set_feed(identity, path, settings.as_ref())
             }
             &Change::SetLifecycle { directory, pause_ms } => self.prepare_set_lifecycle(directory, pause_ms),
+            Change::ReportGrowth { files } => Ok(Plan::ReportGrowth(files)),
             Change::Standby { identity, path, action } => self.prepare_standby(identity, path, action),
             Change::Format { cluster } => self.prepare_format(*cluster),
             Change::Start {} => Ok(Plan::Start),

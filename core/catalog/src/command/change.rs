@@ -1050,4 +1050,8 @@ changes! {
         /// `None` if no passes are expected any more.
         pause_ms: Option<u64>,
     } => { level: WATCHED_DUTIES, user: None, paths: ["", ""], limits: [], touches: [] }
+    /// Tells the feeds above these files that their open tails have grown.
+    114 = ReportGrowth {
+        files: Vec<FileId>,
+    } => { level: STANDBY_REPAIR, user: None, paths: ["", ""], limits: [], touches: [] }
 }

@@ -142,7 +142,7 @@ impl Catalog {
     }
 
     /// Returns the feeds that contain any name of a file.
-    fn feeds_above(&self, file: FileId) -> impl Iterator<Item = FileId> {
+    pub(super) fn feeds_above(&self, file: FileId) -> impl Iterator<Item = FileId> {
         let parents = self.namespace.node(file).map(|node| self.namespace.parents_of(file, &node));
         let starts = parents.iter().flat_map(|parents| parents.keys()).map(|parent| (*parent, ())).collect();
         let ancestors = self.namespace.sum_upwards(starts, |(), ()| ());

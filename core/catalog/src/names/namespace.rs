@@ -541,6 +541,17 @@ impl Namespace {
         Some(top)
     }
 
+    /// Returns the path of a name relative to `top`, if it is at or below it: empty, or beginning with `/`.
+    pub(crate) fn path_below(&self, top: FileId, mut name: FileId) -> Option<String> {
+        let mut names = Vec::new();
+        while name != top {
+            let node = self.node(name)?;
+            names.push(node.name);
+            name = node.parent;
+        }
+        Some(names.iter().rev().flat_map(|name| ["/", &**name]).collect())
+    }
+
     /// Returns the topmost ancestor of a node, and the node's path relative to it. The ancestor is [`ROOT`]
     /// unless the node is detached, as in the trash.
     pub(crate) fn path_from_top(&self, id: FileId) -> Option<(FileId, String)> {
@@ -560,13 +571,13 @@ impl Namespace {
     }
 }
 
-fn link_key(file: FileId, name: FileId) -> Vec<u8> {
+pub(crate) fn link_key(file: FileId, name: FileId) -> Vec<u8> {
     let mut key = key(file.0);
     put_key(&mut key, name.0);
     key
 }
 
-fn entry_key(directory: FileId, name: &str) -> Vec<u8> {
+pub(crate) fn entry_key(directory: FileId, name: &str) -> Vec<u8> {
     let mut key = key(directory.0);
     key.extend_from_slice(name.as_bytes());
     key

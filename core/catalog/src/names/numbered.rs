@@ -30,14 +30,10 @@ impl Catalog {
         operation: impl FnOnce(&str) -> Result<T, MasterError>,
     ) -> Result<T, MasterError> {
         let Some((id, rest)) = self.split_relative(path) else { return operation(path) };
-        let missing = || MasterError::NotFound(id.to_string());
-        if self.check_ancestors(identity, id)? {
-            return Err(missing());
-        }
-        if self.namespace.node(id).is_none_or(|node| node.directory().is_none()) {
-            return Err(MasterError::NotADirectory(id.to_string()));
-        }
-        let (_, directory_path) = self.namespace.path_from_top(id).ok_or_else(missing)?;
+        let directory_path = match self.published_directory(identity, id) {
+            Some((_, path)) => path,
+            None => self.path_of_live_directory(identity, id)?,
+        };
         let path = format!("{directory_path}{rest}");
         operation(if path.is_empty() { "/" } else { &path }).map_err(|mut error| {
             // Ids can be guessed, and the caller may not be allowed to see the names above the directory.
@@ -54,6 +50,17 @@ impl Catalog {
             }
             error
         })
+    }
+
+    fn path_of_live_directory(&self, identity: &Identity, id: FileId) -> Result<String, MasterError> {
+        let missing = || MasterError::NotFound(id.to_string());
+        if self.check_ancestors(identity, id)? {
+            return Err(missing());
+        }
+        if self.namespace.node(id).is_none_or(|node| node.directory().is_none()) {
+            return Err(MasterError::NotADirectory(id.to_string()));
+        }
+        self.namespace.path_from_top(id).map(|(_, path)| path).ok_or_else(missing)
     }
 
     /// Like `with_absolute_path`, but for a change: paths in snapshots are rejected.

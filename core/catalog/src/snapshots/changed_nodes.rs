@@ -26,14 +26,8 @@ struct Version<'a> {
 
 impl Version<'_> {
     /// Returns the path of a name relative to the directory, if it is below it.
-    fn path_of(self, mut id: FileId) -> Option<String> {
-        let mut names = Vec::new();
-        while id != self.top {
-            let node = self.namespace.node(id)?;
-            names.push(node.name);
-            id = node.parent;
-        }
-        Some(names.iter().rev().flat_map(|name| ["/", &**name]).collect())
+    fn path_of(self, id: FileId) -> Option<String> {
+        self.namespace.path_below(self.top, id)
     }
 
     fn any_path_of(self, file: FileId) -> Option<String> {

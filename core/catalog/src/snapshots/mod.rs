@@ -11,6 +11,7 @@ mod extent_scan;
 mod finder;
 mod gc;
 mod generations;
+mod graft;
 mod holders;
 pub(super) mod lookup;
 pub(super) mod moves;
@@ -45,6 +46,7 @@ pub use diff::Diff;
 pub use finder::Finder;
 pub use gc::{GcPass, GcResults, Uses};
 pub(super) use generations::Generations;
+pub(super) use graft::Graft;
 pub use holders::Holders;
 pub use restorable::{Restorable, RestorableScan};
 pub(super) use restore::{RestoreArgs, SnapshotRestore};
@@ -53,10 +55,12 @@ use temporary::TemporarySnapshot;
 pub(super) use temporary::TemporarySnapshotArgs;
 
 /// The name of the virtual subdirectory that lists a directory's snapshots.
-const SNAPSHOT_DIRECTORY: &str = ".snapshot";
+pub(super) const SNAPSHOT_DIRECTORY: &str = ".snapshot";
 /// The maximum number of snapshots of one directory, and in total.
 const MAX_PER_DIRECTORY: usize = 256;
 const MAX_SNAPSHOTS: usize = 4_000;
+/// Mirrors may exceed that total up to this one, so that users' snapshots cannot stop them.
+const MAX_WITH_MIRRORS: usize = SNAPSHOT_LIST_NUMBER as usize - 1;
 /// The number that identifies `.snapshot` directories in file ids. All snapshot numbers are below it.
 const SNAPSHOT_LIST_NUMBER: u16 = 4_095;
 /// One snapshot of a directory.
@@ -182,6 +186,10 @@ impl Snapshots {
 
     fn number_of(&self, directory: FileId, name: &str) -> Option<u16> {
         self.of(directory).find(|(_, snapshot)| snapshot.name == name).map(|(number, _)| *number)
+    }
+
+    pub(super) fn scheduled_directories(&self) -> impl Iterator<Item = FileId> {
+        self.schedules.keys().copied()
     }
 
     /// Iterates over the directory of each snapshot.
@@ -320,11 +328,15 @@ impl Catalog {
         if self.snapshots.number_of(id, name).is_some() {
             return Err(MasterError::AlreadyExists(format!("{path}/{SNAPSHOT_DIRECTORY}/{name}")));
         }
-        let count = self.snapshots.of(id).count();
-        if count >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= MAX_SNAPSHOTS {
+        let is_reserved = |name| self.is_mirror_snapshot(name) && self.has_level(levels::STANDBY_REPAIR);
+        let competing =
+            self.snapshots.of(id).filter(|(_, other)| !is_reserved(name) || is_reserved(&other.name));
+        let (count, max_total) =
+            (competing.count(), if is_reserved(name) { MAX_WITH_MIRRORS } else { MAX_SNAPSHOTS });
+        if count >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= max_total {
             let text = format!(
                 "{path} has {count} snapshots, and the cluster has {}; \
-            at most {MAX_PER_DIRECTORY} and {MAX_SNAPSHOTS} are allowed: delete some first",
+            at most {MAX_PER_DIRECTORY} and {max_total} are allowed: delete some first",
                 self.snapshots.all.len()
             );
             return Err(MasterError::InvalidArgument(text));
@@ -354,7 +366,7 @@ impl Catalog {
             .generations
             .assign(number, has_wrapped && self.rules.level >= levels::SNAPSHOT_GENERATIONS);
         self.snapshots.last = number;
-        let namespace = Some(Arc::new(self.namespace.without_marks()));
+        let namespace = Some(self.namespace_for_snapshot(directory));
         let next_chunk = self.chunks.next();
         let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, namespace };
         if self.has_level(levels::SNAPSHOT_MANAGEMENT) {

@@ -1,5 +1,5 @@
-//! Finds the bytes that only the trash and scheduled snapshots need, in the order in which a full cluster would
-//! give them up.
+//! Finds the bytes that only the trash, scheduled snapshots and the history of standbys need, in the order in which a
+//! full cluster would give them up.
 //!
 //! The size of a trash entry does not show what deleting it frees: copies, hard links and snapshots may share its
 //! data, and other files may share its chunks.
@@ -8,6 +8,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
+use super::Snapshot;
 use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Ranges, Visited};
 use crate::command::Change;
 use crate::files::file::Extent;
@@ -233,15 +234,20 @@ impl Catalog {
         links.chain(own).map(entry).collect()
     }
 
+    fn expires_by_itself(&self, snapshot: &Snapshot) -> bool {
+        snapshot.by_schedule || self.is_standby_history(snapshot.directory, &snapshot.name)
+    }
+
     fn restorable_snapshot(&self, number: u16) -> Option<Restorable> {
-        let snapshot = self.snapshots.all.get(&number).filter(|snapshot| snapshot.by_schedule)?;
+        let snapshot = self.snapshots.all.get(&number).filter(|snapshot| self.expires_by_itself(snapshot))?;
         Some(Restorable::Snapshot { record: self.stamp(number, snapshot).record, at: snapshot.at, number })
     }
 
     /// Whether there is anything that could be deleted early.
     pub fn has_restorable(&self, includes_snapshots: bool) -> bool {
         self.trash.has_restorable()
-            || includes_snapshots && self.snapshots.all.values().any(|snapshot| snapshot.by_schedule)
+            || includes_snapshots
+                && self.snapshots.all.values().any(|snapshot| self.expires_by_itself(snapshot))
     }
 
     /// Whether it has been neither restored, renamed nor deleted since a scan found it.
@@ -268,7 +274,7 @@ impl Catalog {
         entries
     }
 
-    /// Returns the changes that delete the snapshots among `holders`, and the older scheduled snapshots of their
+    /// Returns the changes that delete the snapshots among `holders`, and the older restorable ones of their
     /// directories.
     pub fn snapshots_up_to(&self, holders: &BTreeSet<Restorable>) -> Vec<Change> {
         let with_directory = |holder: &Restorable| match holder {

@@ -1,5 +1,5 @@
-//! Protects standbys: only the current mirror changes them, readers see only what is published, and the snapshots that
-//! mirrors rely on can neither vanish nor be forged.
+//! Protects standbys: only the current mirror changes them, and the snapshots that mirrors rely on can neither vanish
+//! nor be forged.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -7,13 +7,11 @@ use alloc::vec::Vec;
 use super::{Standby, invalid};
 use crate::Catalog;
 use crate::command::{Change, Touch};
-use crate::names::namespace::ROOT;
-use crate::names::path::Path;
 use crate::names::permission;
 use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
-use cairn_core_types::message::{Edit, FencingToken, FileStatus, Identity, MIRROR_SNAPSHOT_PREFIX};
+use cairn_core_types::message::{Edit, FencingToken, Identity, MIRROR_SNAPSHOT_PREFIX};
 
 impl Catalog {
     /// Rejects a change that would break a standby, or that comes from a fenced mirror.
@@ -114,15 +112,24 @@ impl Catalog {
                 "a directory inside a standby cannot have snapshots; take one of the standby".into(),
             );
         }
-        let mut updating = self.standbys.0.iter().filter(|(_, standby)| standby.cycle.is_some());
-        if above.is_some_and(|(_, standby)| standby.cycle.is_some())
-            || updating.any(|(standby, _)| self.is_below(*standby, directory))
-        {
-            return invalid(
-                "a mirror is updating a standby in this tree; try again when its cycle has ended".into(),
-            );
+        self.check_snapshot_during_cycles(directory)
+    }
+
+    /// Whether a snapshot is an earlier state of a standby that only `--keep` retains. No mirror needs it.
+    pub(crate) fn is_standby_history(&self, directory: FileId, name: &str) -> bool {
+        fn pair_of(name: &str) -> Option<&str> {
+            Some(name.strip_prefix(MIRROR_SNAPSHOT_PREFIX)?.split_once('-')?.0)
         }
-        Ok(())
+        self.standbys.0.get(&directory).is_some_and(|standby| {
+            !self.is_needed_by(standby, name)
+                && pair_of(name)
+                    .is_some_and(|pair| pair_of(self.snapshot_name(standby.published)) == Some(pair))
+        })
+    }
+
+    fn is_needed_by(&self, standby: &Standby, name: &str) -> bool {
+        self.snapshot_name(standby.published) == name
+            || standby.cycle.as_ref().is_some_and(|cycle| cycle.base.as_deref() == Some(name))
     }
 
     fn check_mirror_snapshots(&self, change: &Change) -> Result<(), MasterError> {
@@ -145,10 +152,7 @@ impl Catalog {
         if is_reserved(name) && !permission::is_root(identity) {
             return Err(MasterError::denied(path.as_str(), Denial::Root));
         }
-        let is_needed = |standby: &Standby| {
-            self.snapshot_name(standby.published) == name
-                || standby.cycle.as_ref().is_some_and(|cycle| cycle.base.as_ref() == Some(name))
-        };
+        let is_needed = |standby| self.is_needed_by(standby, name);
         if self.node_at(path).and_then(|id| self.standbys.0.get(&id)).is_some_and(is_needed) {
             return invalid(format!("the standby {path} needs the snapshot {name} until it is promoted"));
         }
@@ -169,38 +173,5 @@ impl Catalog {
 
     pub(crate) fn is_in_working_tree(&self, id: FileId) -> bool {
         self.standby_above(id).is_some()
-    }
-
-    /// Whether `directory` is a standby whose working tree is incomplete. Only root may then use the ids of its files.
-    pub(crate) fn hides_working_tree(&self, identity: &Identity, directory: FileId) -> bool {
-        self.standbys.0.get(&directory).is_some_and(|standby| standby.cycle.is_some())
-            && !permission::is_root(identity)
-    }
-
-    /// Returns the snapshot that `identity` sees in place of `directory`.
-    pub(crate) fn published_snapshot(&self, identity: &Identity, directory: FileId) -> Option<u16> {
-        let standby = self.standbys.0.get(&directory)?;
-        (!standby.is_claimed_by(identity)).then_some(standby.published)
-    }
-
-    /// Returns the standby on `path`, and the number of components that lead to it.
-    pub(crate) fn standby_on(&self, path: &Path<'_>) -> Option<(FileId, usize)> {
-        let mut directory = ROOT;
-        for (index, name) in path.parts().iter().enumerate().take_while(|_| !self.standbys.is_empty()) {
-            directory = self.namespace.entry(directory, name)?;
-            if self.standbys.contains(directory) {
-                return Some((directory, index + 1));
-            }
-        }
-        None
-    }
-
-    /// Gives the status of a standby its published attributes. It keeps its id, so that a mount rooted at it advances.
-    pub(crate) fn show_published(&self, identity: &Identity, status: &mut FileStatus) {
-        if let Some(namespace) =
-            self.published_snapshot(identity, status.node).and_then(|number| self.snapshot_namespace(number))
-        {
-            *status = namespace.status(status.node, &namespace.existing_node(status.node), &status.path);
-        }
     }
 }

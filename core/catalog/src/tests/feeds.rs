@@ -170,3 +170,18 @@ fn feeds_are_limited_to_their_readers_their_memory_and_their_directory() {
     fixture.erase("/d");
     fixture.ok(set_feed("/other", Some(1 << 30)));
 }
+
+#[test]
+fn feed_in_the_trash_ends_only_when_another_needs_its_share() {
+    let mut fixture = Fixture::with_directories(&["/a", "/b", "/c"]);
+    let has_feed =
+        |fixture: &Fixture, directory| fixture.catalog.feeds.directories().any(|id| id == directory);
+    let deleted = fixture.id_of("/a");
+    fixture.ok(set_feed("/a", Some(1 << 29)));
+    fixture.discard("/a");
+    fixture.ok(set_feed("/b", Some(1 << 29)));
+    assert!(has_feed(&fixture, deleted));
+    fixture.ok(set_feed("/c", Some(1 << 29)));
+    assert!(!has_feed(&fixture, deleted));
+    fixture.refused(set_feed("/", Some(1)));
+}

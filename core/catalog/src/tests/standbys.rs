@@ -1,5 +1,7 @@
 //! The transitions of a standby, and the rules that protect it.
 
+mod bad_days;
+
 use super::feeds::Consumer;
 use super::*;
 use cairn_core_types::error::Reason;
@@ -141,7 +143,6 @@ fn unchanged_directory_becomes_a_standby_again_without_a_rewind() {
 fn snapshots_of_mirrors_are_protected_and_free_of_quota() {
     let (mut fixture, mirror) = updating();
     fixture.refused_for("needs the snapshot", drop_snapshot("root", "/d", ".mirror-1"));
-    fixture.refused_for("is updating", snapshot("root", "/", "partial"));
     fixture.ok(commit(&mirror, 2));
     fixture.refused_for("inside a standby", snapshot("root", "/d/a", "pin"));
     fixture.ok(drop_snapshot("root", "/d", ".mirror-1"));

@@ -22,15 +22,17 @@ pub(super) struct Origin {
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     directories: BTreeMap<String, BTreeMap<String, Option<Origin>>>,
-    /// The paths that a node has left.
-    pub(super) vacated: Vec<String>,
-    is_first_copy: bool,
+    includes_all: bool,
 }
 
 impl Changes {
+    pub(super) fn all() -> Changes {
+        Changes { includes_all: true, ..Changes::default() }
+    }
+
     pub(super) async fn read<S: Caller, T>(versions: Versions<'_, S, T>) -> Result<Changes> {
         let source = &versions.mirror.source;
-        let mut changes = Changes { is_first_copy: versions.base.is_none(), ..Changes::default() };
+        let mut changes = Changes { includes_all: versions.base.is_none(), ..Changes::default() };
         let mut remaining = versions.base.map(|base| (base, Vec::new()));
         while let Some((base, position)) = remaining {
             let (path, from, to) = (source.path.into(), base.into(), versions.next.into());
@@ -45,7 +47,6 @@ impl Changes {
                     None => Vec::from_iter(new_path),
                 };
                 old_path.iter().for_each(|path| changes.insert(path, None));
-                changes.vacated.extend(old_path.clone().filter(|path| !new_paths.contains(path)));
                 let origin = Origin { path: old_path, keeps_content };
                 new_paths.iter().for_each(|path| changes.insert(path, Some(origin.clone())));
             }
@@ -74,7 +75,7 @@ impl Changes {
 
     /// Returns the origin of the top directory.
     pub(super) fn top_origin(&self) -> Origin {
-        Origin { path: (!self.is_first_copy).then(String::new), keeps_content: false }
+        Origin { path: (!self.includes_all).then(String::new), keeps_content: false }
     }
 
     /// Returns the origin of the entry at `path`. An unchanged node has moved with its directory.
@@ -102,6 +103,6 @@ impl Changes {
                 .is_some_and(|origin| origin.path.as_deref() != Some(directory))
         };
         let mut ancestors = path.match_indices('/').map(|(end, _)| &path[..end]);
-        !self.is_first_copy && self.get(path).is_none() && !ancestors.any(has_moved)
+        !self.includes_all && self.get(path).is_none() && !ancestors.any(has_moved)
     }
 }

@@ -1,11 +1,14 @@
 //! Copies the data of one file. If the base has a predecessor, the target clones its own copy of that, and only the ranges
 //! that differ are sent. Data is skipped only if the source has it under the same content id or in the same place of the same
-//! chunk, never because of a time or a checksum.
+//! chunk, or in a repair pass after a [comparison](super::compare).
 
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::compare::Depth;
 use super::entry::{Entry, INITIAL_MODE};
+use super::site::Site;
 use super::{MirrorError, Result, Side, Versions};
 use crate::join::join_all;
 use crate::{Caller, ClientRequest, ClientResponse, FileEdit, concatenate};
@@ -16,7 +19,7 @@ use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, StorageOpti
 use cairn_core_types::reached;
 
 /// The most data in one read, write or call of edits.
-const PIECE_BYTES: u64 = 4 << 20;
+pub(super) const PIECE_BYTES: u64 = 4 << 20;
 /// The most edits in one call.
 const MAX_EDITS: usize = 32;
 /// The longest hole in one edit, which bounds the work of a master that stores a hole as many extents.
@@ -26,17 +29,24 @@ const MIN_UPLOAD_BYTES: u64 = if SIMULATED { 16 << 10 } else { 1 << 20 };
 
 /// A range of a file.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Range {
-    start: u64,
-    end: u64,
-    is_hole: bool,
+pub(super) struct Range {
+    pub(super) start: u64,
+    pub(super) end: u64,
+    pub(super) is_hole: bool,
+}
+
+/// A file in a snapshot of the target, and the ranges in which the new file differs from it.
+struct Predecessor {
+    path: String,
+    length: u64,
+    ranges: Vec<Range>,
 }
 
 /// A range of a file, and the position in a chunk at which it begins.
 #[derive(Clone, Copy, Debug)]
-struct Extent {
+pub(super) struct Extent {
     range: Range,
-    chunk: ChunkId,
+    pub(super) chunk: ChunkId,
     chunk_offset: u64,
 }
 
@@ -47,8 +57,15 @@ impl Extent {
     }
 }
 
+pub(super) fn push_range(ranges: &mut Vec<Range>, range: Range) {
+    match ranges.last_mut() {
+        Some(last) if last.end == range.start && last.is_hole == range.is_hole => last.end = range.end,
+        _ => ranges.push(range),
+    }
+}
+
 /// Returns the ranges from `from` on in which `new` differs from `old`. Both are in file order.
-fn differing_ranges(old: &[Extent], new: &[Extent], from: u64) -> Vec<Range> {
+pub(super) fn differing_ranges(old: &[Extent], new: &[Extent], from: u64) -> Vec<Range> {
     let mut ranges: Vec<Range> = Vec::new();
     let mut old = old.iter().peekable();
     for extent in new {
@@ -58,10 +75,7 @@ fn differing_ranges(old: &[Extent], new: &[Extent], from: u64) -> Vec<Range> {
             let previous = old.peek().filter(|old| old.range.start <= start);
             let end = previous.map_or(extent.range.end, |old| old.range.end.min(extent.range.end));
             if previous.is_none_or(|old| old.source_of(start) != extent.source_of(start)) {
-                match ranges.last_mut() {
-                    Some(last) if last.end == start && last.is_hole == extent.range.is_hole => last.end = end,
-                    _ => ranges.push(Range { start, end, is_hole: extent.range.is_hole }),
-                }
+                push_range(&mut ranges, Range { start, end, is_hole: extent.range.is_hole });
             }
             start = end;
         }
@@ -76,10 +90,15 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         match self.patch_predecessor(entry).await {
             Ok(Some(patched)) => return Ok(patched),
             Ok(None) => {}
-            // The clone has too many extents. Any other cause will fail the whole copy too.
+            // The clone has too many extents, or its predecessor was excluded. Any other cause will fail the whole copy too.
             Err(MirrorError::Request {
                 side: Side::Target,
-                error: ClientError::Master(MasterError::InvalidArgument(_)),
+                error:
+                    ClientError::Master(
+                        MasterError::InvalidArgument(_)
+                        | MasterError::NotFound(_)
+                        | MasterError::NotADirectory(_),
+                    ),
             }) => {
                 if self.mirror.target.find(self.in_working_tree(&entry.path)).await?.is_some() {
                     self.delete(&entry.path).await?;
@@ -96,68 +115,82 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
                 end: source.length,
                 is_hole: false,
             })),
-            _ => differing_ranges(&[], &self.extents_of(source, 0).await?, 0),
+            _ => differing_ranges(&[], &self.mirror.source.extents_of(source, 0).await?, 0),
         };
         let copy = self.make_node(entry).await?;
         let sent = self.send_ranges(source, &copy, ranges).await?;
         Ok((copy, sent))
     }
 
-    /// Returns `None`, having changed nothing, if no file of the base shares data with this one.
-    async fn patch_predecessor(self, entry: &Entry) -> Result<Option<(FileStatus, u64)>> {
-        let (mirror, new) = (self.mirror, &entry.source);
-        let Some(base) = self.base.filter(|_| new.length > 0) else { return Ok(None) };
+    /// Returns the file of the base that this one comes from.
+    async fn predecessor_in_base(self, base: &str, entry: &Entry) -> Result<Option<Predecessor>> {
+        let (source, new) = (&self.mirror.source, &entry.source);
         let old_path = entry.origin.path.as_ref().unwrap_or(&entry.path);
-        if !self.fits_in_snapshots(old_path) {
+        let Some(old) = self.regular_file(source, base, old_path).await? else { return Ok(None) };
+        let ranges = match entry.origin.keeps_content {
+            true => differing_ranges(&[], &source.extents_of(new, old.length).await?, old.length),
+            false => {
+                differing_ranges(&source.extents_of(&old, 0).await?, &source.extents_of(new, 0).await?, 0)
+            }
+        };
+        Ok(Some(Predecessor {
+            path: self.mirror.target.in_snapshot(base, old_path),
+            length: old.length,
+            ranges,
+        }))
+    }
+
+    /// Returns the file that the standby publishes at the same path, if it can be read.
+    async fn published_predecessor(self, published: &str, entry: &Entry) -> Result<Option<Predecessor>> {
+        let (target, path) = (&self.mirror.target, self.mirror.target.in_snapshot(published, &entry.path));
+        let Some(old) = self.regular_file(target, published, &entry.path).await? else { return Ok(None) };
+        if target.has_lost(path.clone()).await? {
             return Ok(None);
         }
-        let old = mirror.source.find(mirror.source.in_snapshot(base, old_path)).await?;
-        let Some(old) = old.filter(|old| !old.directory && old.kind == FileKind::Regular) else {
+        let ranges = self.differing_data(&entry.source, &old, Depth::Checksum).await?;
+        Ok(ranges.map(|ranges| Predecessor { path, length: old.length, ranges }))
+    }
+
+    async fn regular_file<C: Caller>(
+        self,
+        site: &Site<'_, C>,
+        snapshot: &str,
+        path: &str,
+    ) -> Result<Option<FileStatus>> {
+        if !self.fits_in_snapshots(path) {
             return Ok(None);
+        }
+        let found = site.find(site.in_snapshot(snapshot, path)).await?;
+        Ok(found.filter(|file| !file.directory && file.kind == FileKind::Regular))
+    }
+
+    /// Returns `None`, having changed nothing, if no file of the target shares data with this one.
+    async fn patch_predecessor(self, entry: &Entry) -> Result<Option<(FileStatus, u64)>> {
+        let (mirror, new) = (self.mirror, &entry.source);
+        let predecessor = match (self.base, self.published) {
+            (Some(base), _) if new.length > 0 => self.predecessor_in_base(base, entry).await?,
+            (None, Some(published)) if new.length > 0 => self.published_predecessor(published, entry).await?,
+            _ => None,
         };
-        let ranges = match entry.origin.keeps_content {
-            true => differing_ranges(&[], &self.extents_of(new, old.length).await?, old.length),
-            false => differing_ranges(&self.extents_of(&old, 0).await?, &self.extents_of(new, 0).await?, 0),
-        };
+        let Some(Predecessor { path, length, ranges }) = predecessor else { return Ok(None) };
         if ranges.iter().map(|range| range.end - range.start).sum::<u64>() == new.length {
             return Ok(None);
         }
         reached!("mirror.patched");
-        let sources = Vec::from([mirror.target.in_snapshot(base, old_path)]);
+        let sources = Vec::from([path]);
         let to = self.in_working_tree(&entry.path);
         let copy = mirror
             .target
             .status(MasterRequest::Concat { sources, to, replace: false, mode: INITIAL_MODE })
             .await?;
-        if copy.length != old.length {
+        if copy.length != length {
             return Err(mirror.target.unexpected(&copy));
         }
-        if new.length < old.length {
+        if new.length < length {
             self.edit(&copy, Vec::from([FileEdit::Cut { length: new.length }])).await?;
         }
         let sent = self.send_ranges(new, &copy, ranges).await?;
         Ok(Some((copy, sent)))
-    }
-
-    /// Returns the extents of a source file that cover it from `offset` on.
-    async fn extents_of(self, file: &FileStatus, mut offset: u64) -> Result<Vec<Extent>> {
-        let source = &self.mirror.source;
-        let mut extents = Vec::new();
-        while offset < file.length {
-            let page = source.extents(file.id, offset).await?;
-            for extent in page.iter().take_while(|extent| extent.file_offset < file.length) {
-                // Compaction may have merged extents since the previous page.
-                let end = extent.file_offset + extent.length;
-                if !(extent.file_offset..end).contains(&offset) {
-                    return Err(source.unexpected(extent));
-                }
-                let chunk_offset = extent.chunk_offset + (offset - extent.file_offset);
-                let range = Range { start: offset, end, is_hole: extent.is_hole };
-                extents.push(Extent { range, chunk: extent.chunk.chunk, chunk_offset });
-                offset = end;
-            }
-        }
-        Ok(extents)
     }
 
     /// Writes `ranges` of `source` to `copy`, in order. Returns the number of bytes sent.
@@ -179,7 +212,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         if ranges.is_empty() {
             return Ok(0);
         }
-        let reader = self.open(source).await?;
+        let reader = self.mirror.source.open(source).await?;
         let sent = self.send_pieces(reader, copy, &ranges).await;
         self.mirror.source.call(ClientRequest::Release { handle: reader }).await?;
         sent
@@ -209,7 +242,10 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     async fn edit_for(self, reader: HandleId, Range { start, end, is_hole }: Range) -> Result<FileEdit> {
         Ok(match is_hole {
             true => FileEdit::Hole { offset: start, length: end - start },
-            false => FileEdit::Write { offset: start, data: self.read(reader, start, end - start).await? },
+            false => FileEdit::Write {
+                offset: start,
+                data: self.mirror.source.read(reader, start, end - start).await?,
+            },
         })
     }
 
@@ -223,7 +259,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     }
 
     async fn upload(self, entry: &Entry) -> Result<FileStatus> {
-        let reader = self.open(&entry.source).await?;
+        let reader = self.mirror.source.open(&entry.source).await?;
         let uploaded = self.upload_from(reader, entry).await;
         self.mirror.source.call(ClientRequest::Release { handle: reader }).await?;
         uploaded
@@ -242,10 +278,11 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         let length = entry.source.length;
         for offset in (0..length).step_by(PIECE_BYTES as usize) {
             // A write returns as soon as it is in the window, so the next read overlaps with it.
-            let written = match self.read(reader, offset, PIECE_BYTES.min(length - offset)).await {
-                Ok(data) => target.call(ClientRequest::Write { handle, data }).await,
-                Err(error) => Err(error),
-            };
+            let written =
+                match self.mirror.source.read(reader, offset, PIECE_BYTES.min(length - offset)).await {
+                    Ok(data) => target.call(ClientRequest::Write { handle, data }).await,
+                    Err(error) => Err(error),
+                };
             if let Err(error) = written {
                 _ = target.call(ClientRequest::Abort { handle }).await;
                 return Err(error);
@@ -256,22 +293,43 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
             other => Err(target.unexpected(&other)),
         }
     }
+}
 
-    async fn open(self, file: &FileStatus) -> Result<HandleId> {
-        match self.mirror.source.call(ClientRequest::OpenFile { file: file.id }).await? {
+impl<C: Caller> Site<'_, C> {
+    /// Returns the extents of a file that cover it from `offset` on.
+    pub(super) async fn extents_of(&self, file: &FileStatus, mut offset: u64) -> Result<Vec<Extent>> {
+        let mut extents = Vec::new();
+        while offset < file.length {
+            let page = self.extents(file.id, offset).await?;
+            for extent in page.iter().take_while(|extent| extent.file_offset < file.length) {
+                // Compaction may have merged extents since the previous page.
+                let end = extent.file_offset + extent.length;
+                if !(extent.file_offset..end).contains(&offset) {
+                    return Err(self.unexpected(extent));
+                }
+                let chunk_offset = extent.chunk_offset + (offset - extent.file_offset);
+                let range = Range { start: offset, end, is_hole: extent.is_hole };
+                extents.push(Extent { range, chunk: extent.chunk.chunk, chunk_offset });
+                offset = end;
+            }
+        }
+        Ok(extents)
+    }
+
+    pub(super) async fn open(&self, file: &FileStatus) -> Result<HandleId> {
+        match self.call(ClientRequest::OpenFile { file: file.id }).await? {
             ClientResponse::Opened { handle, .. } => Ok(handle),
-            other => Err(self.mirror.source.unexpected(&other)),
+            other => Err(self.unexpected(&other)),
         }
     }
 
-    async fn read(self, handle: HandleId, offset: u64, length: u64) -> Result<Bytes> {
-        let source = &self.mirror.source;
-        match source.call(ClientRequest::Read { handle, offset, length: length as u32 }).await? {
+    pub(super) async fn read(&self, handle: HandleId, offset: u64, length: u64) -> Result<Bytes> {
+        match self.call(ClientRequest::Read { handle, offset, length: length as u32 }).await? {
             ClientResponse::Data(pieces) => {
                 let data = Some(concatenate(pieces)).filter(|data| data.len() as u64 == length);
-                data.ok_or_else(|| source.unexpected(&"a short read"))
+                data.ok_or_else(|| self.unexpected(&"a short read"))
             }
-            other => Err(source.unexpected(&other)),
+            other => Err(self.unexpected(&other)),
         }
     }
 }

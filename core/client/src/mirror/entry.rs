@@ -20,8 +20,19 @@ pub(super) struct Entry {
     pub(super) path: String,
     pub(super) origin: Origin,
     pub(super) source: FileStatus,
-    /// What the working tree has at that path.
+    /// What the target has at that path.
     pub(super) existing: Option<FileStatus>,
+}
+
+impl Entry {
+    pub(super) fn has_directory(&self) -> bool {
+        self.existing.as_ref().is_some_and(|existing| existing.directory)
+    }
+
+    pub(super) fn has_file_of_its_length(&self) -> bool {
+        let shape = |status: &FileStatus| (status.directory, status.kind, status.length);
+        self.existing.as_ref().map(shape) == Some(shape(&self.source))
+    }
 }
 
 impl<S: Caller, T: Caller> Versions<'_, S, T> {
@@ -30,7 +41,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         self.mirror.target.master(request).await.map(drop)
     }
 
-    async fn vacate(self, entry: &Entry) -> Result<()> {
+    pub(super) async fn vacate(self, entry: &Entry) -> Result<()> {
         if entry.existing.is_some() { self.delete(&entry.path).await } else { Ok(()) }
     }
 

@@ -5,10 +5,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{Endpoint, MirrorError, MirrorSnapshot, Result, Side};
+use super::inventory::MirrorSnapshot;
+use super::{Endpoint, MirrorError, Result, Side};
 use crate::{Caller, ClientRequest, ClientResponse, extents};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{ClusterId, FileId};
+use cairn_core_types::levels;
 use cairn_core_types::message::{
     ExtentPlan, FileStatus, Identity, MasterReply, MasterRequest, StandbyAction, StandbyStatus, Usage, Xattr,
 };
@@ -17,13 +19,14 @@ pub(super) struct Site<'a, C> {
     side: Side,
     caller: &'a C,
     pub(super) path: &'a str,
+    level: u32,
     /// Carries the fencing token, once the standby is claimed.
     pub(super) identity: Option<Identity>,
 }
 
-impl<'a, C> Site<'a, C> {
-    pub(super) fn new(side: Side, Endpoint { caller, path }: Endpoint<'a, C>) -> Self {
-        Site { side, caller, path, identity: None }
+impl<C> Site<'_, C> {
+    pub(super) fn repairs_standbys(&self) -> bool {
+        self.level >= levels::STANDBY_REPAIR
     }
 
     pub(super) fn in_snapshot(&self, name: &str, path: &str) -> String {
@@ -36,7 +39,21 @@ impl<'a, C> Site<'a, C> {
     }
 }
 
-impl<C: Caller> Site<'_, C> {
+impl<'a, C: Caller> Site<'a, C> {
+    pub(super) async fn connect(side: Side, &Endpoint { caller, path }: &Endpoint<'a, C>) -> Result<Self> {
+        let site = Site { side, caller, path, level: 0, identity: None };
+        match site.master(MasterRequest::FeatureLevel).await {
+            Ok(MasterReply::FeatureLevel { level }) if level >= levels::MIRRORING => {
+                Ok(Site { level, ..site })
+            }
+            Ok(_)
+            | Err(MirrorError::Request { error: ClientError::Master(MasterError::Protocol(_)), .. }) => {
+                Err(MirrorError::OldMasters(side))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     pub(super) async fn call(&self, request: ClientRequest) -> Result<ClientResponse> {
         let request = match self.identity.clone() {
             Some(identity) => ClientRequest::As { identity, request: Box::new(request) },
@@ -118,15 +135,24 @@ impl<C: Caller> Site<'_, C> {
         }
     }
 
-    pub(super) async fn require_level(&self, needed: u32) -> Result<()> {
-        match self.master(MasterRequest::FeatureLevel).await {
-            Ok(MasterReply::FeatureLevel { level }) if level >= needed => Ok(()),
-            Ok(_)
-            | Err(MirrorError::Request { error: ClientError::Master(MasterError::Protocol(_)), .. }) => {
-                Err(MirrorError::OldMasters(self.side))
+    /// Returns the first `limit` or more names at or below `path` whose files have lost data. Masters of release 0.3.0
+    /// report none.
+    pub(super) async fn lost_files(&self, path: &str, limit: usize) -> Result<Vec<String>> {
+        let (mut all, mut remaining) = (Vec::new(), self.repairs_standbys().then_some(None));
+        while let Some(after) = remaining.filter(|_| all.len() < limit) {
+            match self.master(MasterRequest::ListLostFiles { path: path.into(), after }).await? {
+                MasterReply::LostFiles { paths, next } => {
+                    all.extend(paths);
+                    remaining = next.map(Some);
+                }
+                other => return Err(self.unexpected(&other)),
             }
-            Err(error) => Err(error),
         }
+        Ok(all)
+    }
+
+    pub(super) async fn has_lost(&self, path: String) -> Result<bool> {
+        Ok(!self.lost_files(&path, 1).await?.is_empty())
     }
 
     pub(super) async fn standbys(&self) -> Result<(ClusterId, Vec<StandbyStatus>)> {
@@ -158,10 +184,11 @@ impl<C: Caller> Site<'_, C> {
     }
 
     /// Ignores errors, because the next cycle deletes what is left.
-    pub(super) async fn delete_snapshots(&self, snapshots: Vec<MirrorSnapshot>) {
+    pub(super) async fn delete_snapshots(&self, snapshots: Vec<&MirrorSnapshot>) {
         for MirrorSnapshot { name, .. } in snapshots {
-            if let Err(MirrorError::Request { error: ClientError::Timeout(_), .. }) =
-                self.master(MasterRequest::DeleteSnapshot { path: self.path.into(), name }).await
+            if let Err(MirrorError::Request { error: ClientError::Timeout(_), .. }) = self
+                .master(MasterRequest::DeleteSnapshot { path: self.path.into(), name: name.clone() })
+                .await
             {
                 return;
             }

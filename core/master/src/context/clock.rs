@@ -1,16 +1,13 @@
 //! Tracks the wall clock. The master follows a clock step at once, and logs it so that it does not expire
-//! trash entries early.
+//! trash entries early or change the lag of a standby.
 
-use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
+use cairn_core_catalog::{Catalog, MAX_DOWNTIME_MS};
 use cairn_core_types::time::{Time, UnixMs, WallClock};
 
 /// A clock change up to this size is treated as drift and is not logged.
 const MAX_DRIFT_MS: u64 = 2_000;
-/// At most this much downtime counts towards trash expiry, because nothing can be restored while no master
-/// runs.
-const MAX_DOWNTIME_MS: u64 = 60 * 60 * 1000;
-/// While the trash is not empty, the time is logged at least this often.
+/// While there is trash or a standby, the time is logged at least this often.
 const TIME_LOG_INTERVAL_MS: u64 = 30 * 60 * 1000;
 
 /// The wall clock, and the number of its steps that are not logged yet.
@@ -80,6 +77,6 @@ impl Wall {
     /// Logs the time periodically, so that the next start can distinguish an idle period from downtime.
     pub(crate) fn must_log_time(&self, now: Time, catalog: &Catalog) -> bool {
         let due = catalog.latest().0.saturating_add(TIME_LOG_INTERVAL_MS);
-        catalog.counts().trash > 0 && self.at(now).0 >= due
+        (catalog.counts().trash > 0 || catalog.has_standbys()) && self.at(now).0 >= due
     }
 }

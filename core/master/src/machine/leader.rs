@@ -17,6 +17,7 @@ use crate::snapshots::SnapshotJobs;
 use crate::snapshots::diffs::Diffs;
 use crate::space::SpaceReclaimer;
 use crate::status::backlog::Meters;
+use crate::status::promotions::Promotions;
 use crate::status::short_chunks::ShortChunks;
 use crate::stripes::Stripes;
 use crate::stripes::assessment::Assessment;
@@ -39,6 +40,7 @@ pub(crate) struct LeaderState {
     pub(crate) seals: Seals,
     pub(crate) snapshots: SnapshotJobs,
     pub(crate) diffs: Diffs,
+    pub(crate) promotions: Promotions,
     pub(crate) class_scan: ClassScan,
     pub(crate) compaction: Compaction,
     pub(crate) awaited_tails: AwaitedTails,

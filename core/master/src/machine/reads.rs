@@ -177,6 +177,12 @@ impl Master {
             MasterRequest::ListHardLinks { file, after } => {
                 self.cx.catalog.list_hard_links(identity, file, after)
             }
+            MasterRequest::ListLostFiles { path, after } => {
+                self.cx.catalog.require_root(identity)?;
+                let (paths, next) = self.report().lost_files(identity, &path, after)?;
+                Ok(MasterReply::LostFiles { paths, next })
+            }
+            MasterRequest::ListSettings { path } => self.cx.catalog.settings_below(identity, &path),
             MasterRequest::Xattrs { file } => {
                 Ok(MasterReply::Xattrs { attributes: self.cx.catalog.xattrs(identity, file)? })
             }

@@ -2,7 +2,7 @@
 //! propose.
 
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 
 use super::events::audit;
 use crate::access::JoinArgs;
@@ -29,9 +29,9 @@ use cairn_core_types::id::{Address, ChunkId, ClientId, TrashId};
 use cairn_core_types::message::{
     CompactionReport, CompactionTask, MasterReply, MasterRequest, StandbyAction,
 };
-use cairn_core_types::reached;
 use cairn_core_types::requests::Source;
 use cairn_core_types::time::UnixNs;
+use cairn_core_types::{levels, reached};
 
 /// The timing fields of [`cairn_core_types::message::Message::MasterRequest`].
 pub(super) struct RequestTiming {
@@ -335,7 +335,32 @@ impl Master {
                     DeleteEnv { cx: &master.cx, raft: &mut master.raft, clients: &mut master.clients, out };
                 deletes::on_delete_files(&mut env, caller, files);
             }),
+            MasterRequest::Standby {
+                action: StandbyAction::PromoteIfComplete | StandbyAction::SetOrigin { .. },
+                ..
+            } if self.cx.catalog.rules().level < levels::STANDBY_REPAIR => {
+                self.respond(&caller, Err(self.raft.level_too_low(&self.cx.catalog)), effects);
+            }
+            MasterRequest::Standby { path, action: StandbyAction::PromoteIfComplete } => {
+                self.promote_if_complete(caller, path, effects);
+            }
             body => self.execute_on_catalog(caller, body, effects),
+        }
+    }
+
+    fn promote_if_complete(&mut self, caller: Caller, path: String, effects: &mut MasterEffects) {
+        let mut promotions = core::mem::take(&mut self.leader.promotions);
+        let checked = promotions.check(&self.report(), &caller.identity, &path);
+        self.leader.promotions = promotions;
+        match checked {
+            Ok(()) => {
+                let body = MasterRequest::Standby { path, action: StandbyAction::Promote };
+                self.execute_on_catalog(caller, body, effects);
+            }
+            Err(error @ (MasterError::Busy(_) | MasterError::Unavailable(_))) => {
+                self.respond(&caller, Err(error), effects);
+            }
+            Err(error) => self.reject(caller, error, effects),
         }
     }
 

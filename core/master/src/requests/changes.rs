@@ -210,6 +210,8 @@ pub(crate) fn to_change(
         | MasterRequest::ListStandbys
         | MasterRequest::ListChangedNodes { .. }
         | MasterRequest::ListHardLinks { .. }
+        | MasterRequest::ListLostFiles { .. }
+        | MasterRequest::ListSettings { .. }
         | MasterRequest::OpenDirectory { .. }
         | MasterRequest::StatFileSystem { .. }
         | MasterRequest::ListMembers { .. }

@@ -335,8 +335,13 @@ fn delete(
     for change in snapshots {
         if let Change::DropSnapshot { path, name, .. } = &change {
             reached!("space.snapshot_deleted");
+            let kind = if name.starts_with(cairn_core_types::message::MIRROR_SNAPSHOT_PREFIX) {
+                "mirror's"
+            } else {
+                "scheduled"
+            };
             let text = format!(
-                "early deletion: the chunkservers are full: deleting the scheduled snapshot {name} of {path:?} so \
+                "early deletion: the chunkservers are full: deleting the {kind} snapshot {name} of {path:?} so \
                  that writes can continue"
             );
             out.note(Level::Warn, text);

@@ -1,14 +1,18 @@
 //! Answers `fsck` queries: lists chunks that are missing, under-replicated or over-replicated, and stray
 //! replicas, whose chunk ids this log never allocated.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Report;
 use crate::locations::Replica;
 use crate::stripes::env::ReplicaView;
 use crate::stripes::shards;
+use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId};
-use cairn_core_types::message::{Finding, GroupProblem, Keeping, MasterReply, Problem, ReplicaReport, Stray};
+use cairn_core_types::message::{
+    Finding, GroupProblem, Identity, Keeping, MasterReply, Problem, ReplicaReport, Stray,
+};
 
 /// The maximum number of chunks examined for one page of findings. Each may need a path lookup, and other
 /// requests wait meanwhile.
@@ -16,6 +20,8 @@ pub(super) const MAX_FSCK_PAGE: u32 = 500;
 /// `fsck` checks files after all chunks. Its cursor is then a file id plus this value, which no chunk id
 /// reaches.
 const FILE_CURSOR_BASE: u64 = 1 << 63;
+/// The names and extents that are examined for one page of lost files.
+const LOST_FILES_BUDGET: usize = if cfg!(test) { 4 } else { 50_000 };
 
 impl Report<'_> {
     pub(crate) fn fsck(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
@@ -52,6 +58,25 @@ impl Report<'_> {
             })
         }));
         MasterReply::Findings { findings, next: next.map(|file| ChunkId(FILE_CURSOR_BASE + file.0)) }
+    }
+
+    /// Returns a page of the names at or below `path` whose files have lost data. A healthy cluster needs no scan.
+    pub(crate) fn lost_files(
+        &self,
+        identity: &Identity,
+        path: &str,
+        after: Option<FileId>,
+    ) -> Result<(Vec<String>, Option<FileId>), MasterError> {
+        let counts = self.problem_counts();
+        if self.cluster.locations.is_indexed() && counts.missing + counts.lost_scratch == 0 {
+            return Ok((Vec::new(), None));
+        }
+        let is_available = |chunk, entry: &_| self.is_available(chunk, entry);
+        let page = self.cx.catalog.lost_files(identity, path, (after, LOST_FILES_BUDGET), is_available)?;
+        if !page.0.is_empty() && self.cluster.awaits_reports(self.cx) {
+            return Err(self.cx.awaiting_reports());
+        }
+        Ok(page)
     }
 
     /// Returns a page of replicas whose chunk ids this log did not issue.

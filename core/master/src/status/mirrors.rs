@@ -11,7 +11,7 @@ pub(super) fn put_mirror_metrics(metrics: &mut Metrics, standbys: &[StandbyStatu
         name: "cairn_master_mirror_lag_seconds".into(),
         label: Some(("directory".into(), standby.directory.0.to_string())),
         kind: MetricKind::Gauge,
-        help: "The time since the published cycle of a standby began.".into(),
+        help: "The time since the published data of a standby was current at its origin.".into(),
         value: (standby.lag_ms / 1_000) as f64,
     }));
 }

@@ -5,6 +5,7 @@ mod chunks;
 mod fsck;
 mod metrics;
 mod mirrors;
+pub(super) mod promotions;
 mod quotas;
 mod risk;
 pub(super) mod short_chunks;

@@ -48,7 +48,7 @@ pub struct MasterConfig {
     pub undelete_ms: u64,
     /// Whether the oldest trash entries are purged early if writes would otherwise fail for lack of space.
     pub trash_yields: bool,
-    /// Whether the oldest scheduled snapshots are deleted too if purging the trash is not enough.
+    /// Whether the oldest scheduled snapshots and the history of standbys are deleted too if purging the trash is not enough.
     pub snapshots_yield: bool,
     /// How long a master waits for block reports after it starts, before any repair or garbage collection.
     /// Repair waits longer while reports are still arriving.

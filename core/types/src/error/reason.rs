@@ -52,13 +52,16 @@ pub enum Reason {
     StandbyDiverged,
     /// Another mirror process has claimed the standby, or an operator has promoted it.
     MirrorFenced,
+    /// A promotion would make a standby writable that was never filled, or has lost data.
+    StandbyIncomplete,
 }
 
 /// For each reason of an invalid argument: its released ending, and the ending that is displayed instead.
-const ENDINGS: [(Reason, &str, &str); 14] = [
+const ENDINGS: [(Reason, &str, &str); 15] = [
     (Reason::CursorExpired, RESCAN_ADVICE, RESCAN_ADVICE),
     (Reason::StandbyDiverged, REWIND_ADVICE, REWIND_ADVICE),
     (Reason::MirrorFenced, FENCED, FENCED),
+    (Reason::StandbyIncomplete, FORCE_ADVICE, FORCE_ADVICE),
     (Reason::QuotaExceeded, QUOTA_ADVICE, QUOTA_ADVICE),
     (Reason::UsageUnknown, ": its usage has not been counted", ": its usage has not been counted"),
     (
@@ -98,6 +101,7 @@ const ENDINGS: [(Reason, &str, &str); 14] = [
 pub(super) const QUOTA_ADVICE: &str = "; delete something there, or ask for a higher quota";
 const RESCAN_ADVICE: &str = "; take a new cursor, and then scan the directory again";
 const REWIND_ADVICE: &str = "; `--rewind` keeps them in a snapshot, and continues";
+const FORCE_ADVICE: &str = "; finish a cycle first, or use `cairn mirror promote --force`";
 const FENCED: &str = ": another mirror has taken over the standby, or it was promoted or moved";
 const OUTCOME_UNKNOWN: &str = "the request is too old to tell whether it was executed";
 const TOO_LONG: &str = " would be longer than 1 PiB, which is the maximum";

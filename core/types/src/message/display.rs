@@ -144,6 +144,10 @@ impl Display for MasterReply {
             MasterReply::ChangedNodes { nodes, next } => {
                 write!(f, "ChangedNodes count={} more={}", nodes.len(), next.is_some())
             }
+            MasterReply::LostFiles { paths, next } => {
+                write!(f, "LostFiles count={} more={}", paths.len(), next.is_some())
+            }
+            MasterReply::SettingPaths { .. } => f.write_str("SettingPaths"),
             MasterReply::HardLinks { paths, next } => {
                 write!(f, "HardLinks count={} more={}", paths.len(), next.is_some())
             }

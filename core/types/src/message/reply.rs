@@ -231,4 +231,22 @@ pub enum MasterReply {
         /// Continue after this one; `None` at the end.
         next: Option<FileId>,
     },
+    /// A page of the files whose data cannot be read. It may be empty.
+    LostFiles {
+        /// Each of their names, relative to the requested path: empty, or beginning with `/`.
+        paths: Vec<String>,
+        /// Continue after this one; `None` at the end.
+        next: Option<FileId>,
+    },
+    /// The paths that have a setting of their own.
+    SettingPaths {
+        /// Those with a quota.
+        quotas: Vec<String>,
+        /// Those with a storage class.
+        classes: Vec<String>,
+        /// Those with a snapshot schedule.
+        schedules: Vec<String>,
+        /// Those with a change feed.
+        feeds: Vec<String>,
+    },
 }

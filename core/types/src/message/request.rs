@@ -1449,6 +1449,28 @@ requests! { $
         rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [path],
     }
+    /// Lists the files at or below a path that have data without a readable replica (root only). → [`MasterReply::LostFiles`]
+    ListLostFiles {
+        /// The path, which may be in a snapshot or a standby.
+        path: String,
+        /// The `next` of the previous page.
+        after: Option<FileId>,
+    } => {
+        rpc: ListLostFiles(ListLostFilesRequest) -> ListLostFilesReply, list_lost_files_reply { LostFiles },
+        line: ("ListLostFiles path={path:?}"),
+        rules: READ,
+        paths: [path],
+    }
+    /// Lists what has a quota, class, snapshot schedule or feed strictly below a directory (root only). → [`MasterReply::SettingPaths`]
+    ListSettings {
+        /// The path of the directory.
+        path: String,
+    } => {
+        rpc: ListSettings(ListSettingsRequest) -> ListSettingsReply, list_settings_reply { SettingPaths },
+        line: ("ListSettings path={path:?}"),
+        rules: READ,
+        paths: [path],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

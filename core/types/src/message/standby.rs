@@ -16,6 +16,15 @@ pub const MIRROR_SNAPSHOT_PREFIX: &str = ".mirror-";
 /// The names of the snapshots in which a rewind keeps a standby's own changes begin with this.
 pub const DIVERGED_SNAPSHOT_PREFIX: &str = "diverged-";
 
+/// The snapshot that a standby publishes until its first cycle is committed.
+pub const INITIAL_SNAPSHOT: &str = ".mirror-initial";
+
+/// The base of a *resync*: a cycle that compares the working tree with the source, and so needs no common snapshot.
+pub const RESYNC_BASE: &str = ".mirror-resync";
+
+/// A standby records at most this many [sources](StandbyStatus::sources).
+pub const MAX_STANDBY_SOURCES: usize = 256;
+
 const TOKEN_GROUP_PREFIX: &str = ".mirror-token-";
 
 /// Identifies one attempt of a mirror to update a standby. The master applies a change that carries a token only
@@ -51,7 +60,7 @@ pub enum StandbyAction {
     Claim,
     /// Opens a cycle, after making the working tree equal to `base`. If that cycle is open already, it continues.
     Begin {
-        /// The snapshot that both sides have, or `None` for an empty standby.
+        /// The snapshot that both sides have, [`RESYNC_BASE`], or `None` for an empty standby.
         base: Option<String>,
         /// The snapshot of the source that the cycle copies.
         next: String,
@@ -71,6 +80,16 @@ pub enum StandbyAction {
     },
     /// Discards an open cycle, and makes the published state an ordinary, writable directory.
     Promote,
+    /// Like `Promote`, but fails with [`Reason::StandbyIncomplete`](crate::error::Reason::StandbyIncomplete) if the
+    /// standby was never filled or has lost data. The leader checks that, and logs a `Promote`.
+    PromoteIfComplete,
+    /// Records where the data of the next cycle comes from. It belongs between `Claim` and `Begin`.
+    SetOrigin {
+        /// How old the source's data was at the claim, because the source is or contains a standby.
+        age_ms: u64,
+        /// See [`StandbyStatus::sources`].
+        sources: Vec<u64>,
+    },
 }
 
 /// How far a cycle is.
@@ -92,7 +111,7 @@ pub struct MirrorCycle {
     pub base: Option<String>,
     /// The snapshot that the cycle copies.
     pub next: String,
-    /// When the cycle began, by the target's clock.
+    /// When the data that it copies was current at its origin, by the target's clock.
     pub began: UnixMs,
     /// The last recorded progress.
     pub progress: MirrorProgress,
@@ -108,7 +127,7 @@ pub struct StandbyStatus {
     pub directory: FileId,
     /// The name of the snapshot that readers see.
     pub published: String,
-    /// When the published cycle began, or else when the directory became a standby.
+    /// When the published data was current at its origin, or else when the directory became a standby.
     pub as_of: UnixMs,
     /// The time since `as_of`.
     pub lag_ms: u64,
@@ -116,6 +135,10 @@ pub struct StandbyStatus {
     pub token: Option<u64>,
     /// The open cycle.
     pub cycle: Option<MirrorCycle>,
+    /// No cycle has been published, and the directory has no data of its own. Only a listing has this.
+    pub is_unfilled: bool,
+    /// Identifies the directories from which the data comes, directly or through other standbys. Only a listing has this.
+    pub sources: Vec<u64>,
 }
 
 impl StandbyStatus {

@@ -96,9 +96,20 @@ fn check_deletion(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) 
     }
     let (mut permanent, mut in_snapshots) = <(LiveRanges, LiveRanges)>::default();
     permanent.add_tree(catalog, String::new());
+    let standbys = catalog.list_standbys(catalog.latest());
+    let is_history = |snapshot: &cairn_core::message::SnapshotStatus| {
+        let is_unneeded = |standby: &cairn_core::message::StandbyStatus| {
+            let base = standby.cycle.as_ref().and_then(|cycle| cycle.base.as_ref());
+            standby.path == snapshot.path
+                && standby.published != snapshot.name
+                && base != Some(&snapshot.name)
+        };
+        snapshot.name.starts_with(cairn_core::message::MIRROR_SNAPSHOT_PREFIX)
+            && standbys.iter().any(is_unneeded)
+    };
     for snapshot in stored::snapshots(catalog) {
         in_snapshots.add_tree(catalog, stored::snapshot_path(&snapshot));
-        if !snapshot.by_schedule || !shape.master.snapshots_yield {
+        if !(snapshot.by_schedule || is_history(&snapshot)) || !shape.master.snapshots_yield {
             permanent.add_tree(catalog, stored::snapshot_path(&snapshot));
         }
     }

@@ -249,6 +249,8 @@ fn root_only_requests(cluster: &Cluster) -> Vec<MasterRequest> {
             position: Vec::new(),
         },
         R::ListHardLinks { file: FileId(1), after: None },
+        R::ListLostFiles { path: DIRECTORY.into(), after: None },
+        R::ListSettings { path: DIRECTORY.into() },
         R::ReadFeed { path: DIRECTORY.into(), start: FeedStart::Oldest, limit: 1 },
     ];
     requests.extend(server.map(|server| R::Drain { server, draining: true }));

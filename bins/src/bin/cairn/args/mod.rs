@@ -27,7 +27,7 @@ pub(crate) use class::ClassCommand;
 pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, SyncArgs};
 pub(crate) use feed::{FeedCommand, WatchArgs};
 pub(crate) use logs::{AppendArgs, TailArgs, TailStart};
-pub(crate) use mirror::{MirrorCommand, MirrorRunArgs};
+pub(crate) use mirror::{MirrorCommand, MirrorPair, MirrorRunArgs};
 pub(crate) use mode::Mode;
 pub(crate) use mount::{MountArgs, UmountArgs};
 pub(crate) use names::{

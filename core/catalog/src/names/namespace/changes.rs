@@ -269,7 +269,7 @@ impl Namespace {
 
     /// Applies `update` to a directory and each of its ancestors, and stores them. `update` also gets each
     /// directory's name.
-    pub(super) fn update_ancestors(
+    pub(crate) fn update_ancestors(
         &mut self,
         mut id: FileId,
         mut node: Node,

@@ -7,6 +7,7 @@ mod lock_queues;
 mod namespace;
 mod pending_changes;
 mod pending_moves;
+mod promotions;
 mod quotas;
 mod retries;
 

@@ -173,3 +173,22 @@ fn appenders_share_a_tail_and_get_the_next_one_only_after_its_seal() {
         assert_eq!((plan.length, &ranges[..], plan.tail.map(|tail| tail.index)), (14, extents, Some(1)));
     }
 }
+
+#[test]
+fn feed_reports_a_log_when_it_has_grown_and_not_otherwise() {
+    use cairn_core_types::message::{FeedSettings, FeedStart};
+
+    let (mut f, ..) = open_tail(config());
+    f.held.push(Kind::Measure);
+    let settings = Some(FeedSettings { bytes: 1 << 20, group: None });
+    f.rig.call(MasterRequest::SetFeed { path: "/d".into(), settings }).unwrap();
+    for (committed, events) in [(None, 0), (Some(5), 1), (Some(5), 1), (Some(9), 2)] {
+        let queries = f.take_after(2_500, Kind::Measure);
+        let is_for_feed = |query: &&Order| matches!(query.body, ToServer::Measure { question: u64::MAX, .. });
+        let primary = member(&f, 0);
+        respond(&mut f, primary, queries.iter().find(is_for_feed).expect("a poll"), committed, 0);
+        f.run(2_500);
+        let page = f.rig.master.catalog().read_feed(&root(), "/d", FeedStart::Oldest, 10).unwrap();
+        assert_eq!(page.events.len(), events, "{committed:?}");
+    }
+}

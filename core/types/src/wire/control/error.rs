@@ -24,7 +24,8 @@ plain_enum!(
         OutcomeUnknown,
         CursorExpired,
         StandbyDiverged,
-        MirrorFenced
+        MirrorFenced,
+        StandbyIncomplete
     }
 );
 

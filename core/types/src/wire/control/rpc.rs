@@ -142,6 +142,8 @@ variants! {
     Standbys(proto::Standbys) { cluster, standbys }
     ChangedNodes(proto::ChangedNodes) { nodes, next }
     HardLinks(proto::HardLinks) { paths, next }
+    LostFiles(proto::LostFiles) { paths, next }
+    SettingPaths(proto::SettingPaths) { quotas, classes, schedules, feeds }
     Quotas(proto::Quotas) { quotas, next }
     Renewed(proto::Renewed) { back, clock }
     FeatureLevel(proto::LogLevel) { level }

@@ -1,0 +1,39 @@
+//! The leader decides whether a standby may be promoted.
+
+use super::*;
+use cairn_core_types::error::Reason;
+use cairn_core_types::message::StandbyAction;
+
+fn act(rig: &mut Rig, action: StandbyAction) -> RequestResult {
+    rig.call(MasterRequest::Standby { path: "/d".into(), action })
+}
+
+/// Repeats the request as a client does.
+fn reason_against_promotion(rig: &mut Rig) -> Option<Reason> {
+    let mut results = core::iter::repeat_with(|| act(rig, StandbyAction::PromoteIfComplete)).take(10);
+    let result = results.find(|result| !matches!(result, Err(MasterError::Busy(_)))).expect("the scan ends");
+    result.err().map(|error| error.reason().expect("a reason"))
+}
+
+#[test]
+fn standby_that_was_never_filled_is_promoted_only_by_force() {
+    let mut rig = Rig::with_servers(3);
+    act(&mut rig, StandbyAction::Create).unwrap();
+    assert_eq!(reason_against_promotion(&mut rig), Some(Reason::StandbyIncomplete));
+    act(&mut rig, StandbyAction::Promote).unwrap();
+    act(&mut rig, StandbyAction::Demote).unwrap();
+    assert_eq!(reason_against_promotion(&mut rig), None, "a demoted directory may be empty");
+}
+
+#[test]
+fn only_lost_data_inside_a_standby_prevents_its_promotion() {
+    for (path, expected) in [("/d/z", Some(Reason::StandbyIncomplete)), ("/outside", None)] {
+        let mut rig = Rig::with_servers(3);
+        rig.mkdir("/d").unwrap();
+        (0..9).for_each(|number| _ = rig.mkdir(&format!("/d/{number}")).unwrap());
+        file(&mut rig, path);
+        act(&mut rig, StandbyAction::Demote).unwrap();
+        rig.advance(20_000, &[]);
+        assert_eq!(reason_against_promotion(&mut rig), expected, "{path}");
+    }
+}
