@@ -96,6 +96,10 @@ ALLOWED = (
         ignores=lambda _, listing: listing.changed_names if listing else None,
     ),
     Allowance(
+        "readdir", "Where the master decides, a listing fails once the caller may no longer read the directory.",
+        omits=lambda state, at, file: file.kind == "d" and denies_owner(at.step, os.R_OK) and state.hosts_using(file), without_root=True,
+    ),
+    Allowance(
         "fsync, fdatasync and sync", "If another machine has changed the owner, a deferred change of attributes fails only when it is sent.",
         omits=lambda _, at, file: (
             at.step.call in ATTRIBUTE_CHANGES and file.caches[at.process.host].creator and "owner" in file.caches[at.process.host].outdated

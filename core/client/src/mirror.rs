@@ -61,6 +61,8 @@ pub struct CycleOptions<'a> {
     pub resync: bool,
     /// If the target has more snapshots than [`MirrorOptions::keep`], keep that many.
     pub spares_history: bool,
+    /// Record the progress at least after this much file data. For a slow link.
+    pub batch_bytes: Option<u64>,
     /// The names to leave out.
     pub patterns: Option<Patterns<'a>>,
 }

@@ -15,6 +15,9 @@ use self::exclusions::Exclusions;
 use self::pacing::Paced;
 use super::{Cluster, Result};
 
+/// Under a bandwidth limit, the target records the progress about this often.
+const BATCH_SECONDS: u64 = 2;
+
 /// Keeps a standby equal to snapshots of a source directory. Both clients must be root.
 #[derive(Clone, Debug)]
 pub struct Mirror {
@@ -122,8 +125,14 @@ impl Mirror {
         let target = Endpoint { caller: &self.target.0, path: &self.target.1 };
         let matches = |path: &str, is_directory| self.exclusions.matches(path, is_directory);
         let patterns = Some(Patterns { texts: self.exclusions.texts(), matches: &matches });
-        let options =
-            CycleOptions { mirror: self.options, resync, spares_history: self.spares_history, patterns };
+        let batch_bytes = self.bytes_per_second.map(|rate| rate.get().saturating_mul(BATCH_SECONDS));
+        let options = CycleOptions {
+            mirror: self.options,
+            resync,
+            spares_history: self.spares_history,
+            batch_bytes,
+            patterns,
+        };
         Box::pin(mirror::run_cycle(source, target, options, on_progress)).await
     }
 }

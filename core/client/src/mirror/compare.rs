@@ -16,10 +16,10 @@ use cairn_core_types::message::{FileKind, FileStatus};
 
 /// The unit in which differing data is sent.
 const BLOCK_BYTES: usize = 64 << 10;
-/// Bounds the memory for lost files. The target is asked about each file after the last of them.
+/// Bounds the memory for lost files. The master is asked about each file after the last of them.
 const MAX_LOST_FILES: usize = 100_000;
 
-/// The files of a tree at the target that have lost data.
+/// The files of a tree that have lost data.
 pub(super) struct LostFiles {
     tree: String,
     paths: BTreeSet<String>,
@@ -28,8 +28,8 @@ pub(super) struct LostFiles {
 }
 
 impl LostFiles {
-    pub(super) async fn read<C: Caller>(target: &Site<'_, C>, tree: String) -> Result<LostFiles> {
-        let paths = target.lost_files(&tree, MAX_LOST_FILES).await?;
+    pub(super) async fn read<C: Caller>(site: &Site<'_, C>, tree: String) -> Result<LostFiles> {
+        let paths = site.lost_files(&tree, MAX_LOST_FILES).await?;
         let truncated_at = paths.last().filter(|_| paths.len() >= MAX_LOST_FILES).cloned();
         Ok(LostFiles { tree, paths: paths.into_iter().collect(), truncated_at })
     }
@@ -38,10 +38,10 @@ impl LostFiles {
         self.paths.first().map(String::as_str)
     }
 
-    pub(super) async fn contains<C: Caller>(&self, target: &Site<'_, C>, path: &str) -> Result<bool> {
+    pub(super) async fn contains<C: Caller>(&self, site: &Site<'_, C>, path: &str) -> Result<bool> {
         match &self.truncated_at {
             Some(last) if compare_paths(path, last).is_gt() => {
-                target.has_lost(format!("{}{path}", self.tree)).await
+                site.has_lost(format!("{}{path}", self.tree)).await
             }
             _ => Ok(self.paths.contains(path)),
         }

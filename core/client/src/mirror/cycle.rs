@@ -109,7 +109,7 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
             published: Some(&published),
             next: &next.name,
         };
-        let mut walk = Walk::new(versions, progress, options.mirror.batch_entries, on_progress);
+        let mut walk = Walk::new(versions, progress, options, on_progress);
         let has_new_scope = base.is_some_and(|base| base.exclusions != next.exclusions);
         let copied = async {
             walk.run(start.is_resync, has_new_scope).await?;

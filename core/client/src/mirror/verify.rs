@@ -94,8 +94,12 @@ pub async fn verify<S: Caller, T: Caller>(
     on_mismatch: impl FnMut(&Mismatch),
 ) -> Result<VerifyReport> {
     let mirror = Mirror::connect(&source, &target).await?;
-    let mut verifier =
-        Verifier { report: VerifyReport::default(), finished_path: String::new(), on_mismatch };
+    let mut verifier = Verifier {
+        report: VerifyReport::default(),
+        finished_path: String::new(),
+        batch_entries: CONCURRENCY,
+        on_mismatch,
+    };
     let (mut failure, mut stalls) = (None, 0);
     loop {
         let (cluster, standbys) = mirror.target.standbys().await?;
@@ -114,12 +118,15 @@ pub async fn verify<S: Caller, T: Caller>(
             Err(error) => failure = Some(error),
         }
         stalls = if verifier.finished_path == position { stalls + 1 } else { 0 };
+        // Concurrent files share the link, so one alone finishes sooner.
+        verifier.batch_entries = if stalls > 0 { 1 } else { verifier.batch_entries };
     }
 }
 
 struct Verifier<F> {
     report: VerifyReport,
     finished_path: String,
+    batch_entries: usize,
     on_mismatch: F,
 }
 
@@ -141,7 +148,10 @@ impl<F: FnMut(&Mismatch)> Verifier<F> {
         }
         let versions = Versions { mirror, scope: &scope, base: None, published: None, next };
         let (tree, changes) = (target.in_snapshot(next, ""), Changes::all());
-        let lost = &LostFiles::read(target, tree.clone()).await?;
+        let lost = &[
+            LostFiles::read(source, versions.in_next("")).await?,
+            LostFiles::read(target, tree.clone()).await?,
+        ];
         let mut cursor = Cursor::start(versions, &changes, (tree, &self.finished_path), PAGE_ENTRIES).await?;
         let (mut batch, mut linked) = (Vec::new(), BTreeSet::<(FileId, FileId)>::new());
         while let Some(step) = cursor.next().await? {
@@ -169,7 +179,7 @@ impl<F: FnMut(&Mismatch)> Verifier<F> {
             }
             let is_last = path.is_empty();
             batch.push((path, entry));
-            if is_last || batch.len() == CONCURRENCY {
+            if is_last || batch.len() >= self.batch_entries {
                 let checks =
                     Vec::from_iter(batch.iter().map(|(_, entry)| versions.mismatch(entry.as_ref(), lost)));
                 let results = join_all(checks.into_iter()).await;
@@ -195,13 +205,21 @@ impl<F: FnMut(&Mismatch)> Verifier<F> {
 }
 
 impl<S: Caller, T: Caller> Versions<'_, S, T> {
-    async fn mismatch(self, entry: Option<&Entry>, lost: &LostFiles) -> Result<Option<MismatchKind>> {
+    async fn mismatch(
+        self,
+        entry: Option<&Entry>,
+        [lost_at_source, lost]: &[LostFiles; 2],
+    ) -> Result<Option<MismatchKind>> {
         let Some(Entry { path, source, existing, .. }) = entry else { return Ok(Some(MismatchKind::Extra)) };
         let Some(copy) = existing else { return Ok(Some(MismatchKind::Missing)) };
         if (source.directory, source.kind) != (copy.directory, copy.kind) {
             return Ok(Some(MismatchKind::Type));
         }
         if !source.directory {
+            // A read of a lost file would fail only after its timeout.
+            if lost_at_source.contains(&self.mirror.source, path).await? {
+                return Ok(Some(MismatchKind::UnreadableAtSource));
+            }
             if lost.contains(&self.mirror.target, path).await? {
                 return Ok(Some(MismatchKind::Unreadable));
             }

@@ -12,7 +12,7 @@ use super::changes::Changes;
 use super::compare::LostFiles;
 use super::cursor::{Cursor, Step, compare_paths};
 use super::entry::Entry;
-use super::{CONCURRENCY, MirrorError, Result, Versions};
+use super::{CONCURRENCY, CycleOptions, MirrorError, Result, Versions};
 use crate::Caller;
 use crate::join::join_all;
 use cairn_core_types::error::Reason;
@@ -58,6 +58,7 @@ pub(super) struct Walk<'a, S, T, F> {
     pub(super) progress: MirrorProgress,
     pub(super) was_repaired: bool,
     batch_entries: usize,
+    batch_bytes: u64,
     on_progress: F,
     anchors: BTreeMap<FileId, String>,
 }
@@ -66,11 +67,20 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
     pub(super) fn new(
         versions: Versions<'a, S, T>,
         progress: MirrorProgress,
-        batch_entries: usize,
+        options: CycleOptions<'_>,
         on_progress: F,
     ) -> Self {
-        let batch_entries = batch_entries.max(1);
-        Walk { versions, progress, was_repaired: false, batch_entries, on_progress, anchors: BTreeMap::new() }
+        let batch_entries = options.mirror.batch_entries.max(1);
+        let batch_bytes = options.batch_bytes.map_or(BATCH_BYTES, |bytes| bytes.min(BATCH_BYTES));
+        Walk {
+            versions,
+            progress,
+            was_repaired: false,
+            batch_entries,
+            batch_bytes,
+            on_progress,
+            anchors: BTreeMap::new(),
+        }
     }
 
     pub(super) async fn run(&mut self, is_resync: bool, has_new_scope: bool) -> Result<()> {
@@ -213,7 +223,7 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
             };
             visited += 1;
             batch.entries += 1;
-            if path.is_empty() || batch.entries >= self.batch_entries || batch.bytes >= BATCH_BYTES {
+            if path.is_empty() || batch.entries >= self.batch_entries || batch.bytes >= self.batch_bytes {
                 self.finish(core::mem::take(&mut batch), pass).await?;
                 if !path.is_empty() {
                     self.mark(format!("{}{path}", if pass.lost.is_some() { REPAIR_MARKER } else { "" }))

@@ -5,9 +5,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Report;
-use crate::locations::Replica;
+use crate::locations::{Quality, Replica};
 use crate::stripes::env::ReplicaView;
 use crate::stripes::shards;
+use cairn_core_catalog::Chunk;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{
@@ -67,13 +68,25 @@ impl Report<'_> {
         path: &str,
         after: Option<FileId>,
     ) -> Result<(Vec<String>, Option<FileId>), MasterError> {
-        let counts = self.problem_counts();
-        if self.cluster.locations.is_indexed() && counts.missing + counts.lost_scratch == 0 {
+        let (counts, cluster) = (self.problem_counts(), self.cluster);
+        // Its replicas count until it is declared dead, which is too late for a promotion.
+        let has_absent_server =
+            cluster.servers.iter().any(|(_, server)| server.live && server.peer.is_none());
+        if cluster.locations.is_indexed() && counts.missing + counts.lost_scratch == 0 && !has_absent_server {
             return Ok((Vec::new(), None));
         }
-        let is_available = |chunk, entry: &_| self.is_available(chunk, entry);
+        let is_reachable = |chunk| {
+            let replicas = cluster.locations.replicas(chunk, self.cx.expected(chunk));
+            replicas.iter().any(|(quality, replica)| {
+                *quality != Quality::Bad && cluster.servers.peer(replica.server).is_some()
+            })
+        };
+        let is_available = |chunk, entry: &Chunk| {
+            self.is_available(chunk, entry)
+                && (!has_absent_server || entry.open().is_some() || is_reachable(chunk))
+        };
         let page = self.cx.catalog.lost_files(identity, path, (after, LOST_FILES_BUDGET), is_available)?;
-        if !page.0.is_empty() && self.cluster.awaits_reports(self.cx) {
+        if !page.0.is_empty() && (has_absent_server || cluster.awaits_reports(self.cx)) {
             return Err(self.cx.awaiting_reports());
         }
         Ok(page)

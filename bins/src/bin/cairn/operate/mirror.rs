@@ -12,7 +12,7 @@ use cairn_node::membership::Membership;
 use indicatif::HumanDuration;
 use runtime_real::client::{
     ClientError, ClientOptions, Cluster, MasterError, Mirror, MirrorError, MirrorOptions, MirrorProgress,
-    Mismatch, StandbyStatus, VerifyReport, membership,
+    Mismatch, MismatchKind, StandbyStatus, VerifyReport, membership,
 };
 use serde_json::{Value, json};
 
@@ -21,6 +21,8 @@ use crate::waiting::report_unresponsive_master;
 
 /// The most lost files that a forced promotion names.
 const MAX_NAMED_FILES: usize = 1_000;
+/// The status must not wait for chunkservers that are away.
+const LOSS_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn mirror(cluster: &Cluster, out: Output, command: MirrorCommand) -> Result<()> {
     match command {
@@ -44,7 +46,7 @@ pub(crate) async fn mirror(cluster: &Cluster, out: Output, command: MirrorComman
                 result = report_unresponsive_master(&source, out) => result,
             }
         }
-        MirrorCommand::Status => status(out, &cluster.standbys().await?),
+        MirrorCommand::Status => status(cluster, out).await,
         MirrorCommand::Promote { path, force } => promote(cluster, out, &path, force).await,
         MirrorCommand::Demote { path } => {
             cluster.demote(&path).await?;
@@ -80,8 +82,9 @@ fn describe(source: &Cluster, target: &Cluster, pair: &MirrorPair, options: Mirr
 }
 
 async fn verify(source: &Cluster, target: &Cluster, out: Output, pair: &MirrorPair) -> Result<()> {
-    let mut printed = Ok(());
+    let (mut printed, mut is_source_damaged) = (Ok(()), false);
     let on_mismatch = |mismatch: &Mismatch| {
+        is_source_damaged |= mismatch.kind == MismatchKind::UnreadableAtSource;
         let (kind, path) = (mismatch.kind.name(), format!("{}{}", pair.target, mismatch.path));
         if printed.is_ok() {
             printed = out.print_result(
@@ -99,8 +102,12 @@ async fn verify(source: &Cluster, target: &Cluster, out: Output, pair: &MirrorPa
     }))?;
     let path = escaped(&pair.target);
     if mismatches > 0 {
+        let advice = match is_source_damaged {
+            true => "the source has lost data, so first copy those files from the standby to the source",
+            false => "repair the standby with `cairn mirror run --resync`",
+        };
         return Err(Exit::Failed.because(format!(
-            "{mismatches} of the {entries} entries of {path} differ from the source; repair the standby with `cairn mirror run --resync`"
+            "{mismatches} of the {entries} entries of {path} differ from the source; {advice}"
         )));
     }
     out.print_text(&format!(
@@ -113,6 +120,7 @@ fn exit_of(error: &MirrorError) -> Exit {
     match error {
         MirrorError::NoSource(_) | MirrorError::Nested | MirrorError::OtherExclusions(_) => Exit::Usage,
         MirrorError::DataLost(_) => Exit::Data,
+        MirrorError::Overtaken(_) => Exit::Unavailable,
         MirrorError::EmptySource(_)
         | MirrorError::UnfilledSource(_)
         | MirrorError::NotAStandby(_)
@@ -143,9 +151,23 @@ fn standby_json(standby: &StandbyStatus) -> Value {
     })
 }
 
-fn status(out: Output, standbys: &[StandbyStatus]) -> Result<()> {
+async fn status(cluster: &Cluster, out: Output) -> Result<()> {
+    let standbys = cluster.standbys().await?;
+    let deadline = tokio::time::Instant::now() + LOSS_CHECK_TIMEOUT;
+    for standby in &standbys {
+        let lost = tokio::time::timeout_at(deadline, cluster.lost_files(&standby.path, 1)).await;
+        let has_lost_data = lost.ok().and_then(Result::ok).map(|paths| !paths.is_empty());
+        if has_lost_data == Some(true) {
+            out.print_error(&format!(
+                "warning: {} has lost data, which the next cycle sends again",
+                escaped(&standby.path)
+            ));
+        }
+        let mut status = standby_json(standby);
+        status["has_lost_data"] = json!(has_lost_data);
+        out.print_json(&status)?;
+    }
     if out.json || standbys.is_empty() {
-        standbys.iter().try_for_each(|standby| out.print_json(&standby_json(standby)))?;
         return out.print_text("no standbys");
     }
     let row = |standby: &StandbyStatus| {

@@ -37,6 +37,7 @@ fn lost_data_prevents_a_promotion_until_a_cycle_has_sent_it_again() {
     target.servers.iter_mut().for_each(Daemon::start);
     target.wait_for("the loss is noticed", |status| servers(status, true) == 3 && status["missing"] == 4);
 
+    assert_eq!(target.cairn_line("mirror status --json").json()[0]["has_lost_data"], true);
     target.cairn_line("mirror promote /copy").assert_error(3, "lost the data of /copy/dir/file");
     let forced = target.cairn_line("mirror promote /forced --force --json").json();
     assert_eq!(forced[0]["lost_files"], serde_json::json!(["/forced/dir/file", "/forced/link"]));

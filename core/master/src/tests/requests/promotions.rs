@@ -37,3 +37,17 @@ fn only_lost_data_inside_a_standby_prevents_its_promotion() {
         assert_eq!(reason_against_promotion(&mut rig), expected, "{path}");
     }
 }
+
+#[test]
+fn promotion_waits_while_all_holders_of_a_chunk_are_disconnected() {
+    for (disconnected, is_promoted) in [(2, true), (3, false)] {
+        let mut rig = Rig::with_servers(3);
+        rig.mkdir("/d").unwrap();
+        file(&mut rig, "/d/f");
+        act(&mut rig, StandbyAction::Demote).unwrap();
+        (1..=disconnected).for_each(|server| rig.disconnect(server));
+        let result = act(&mut rig, StandbyAction::PromoteIfComplete);
+        assert_eq!(result.is_ok(), is_promoted, "{result:?}");
+        assert!(is_promoted || matches!(result, Err(MasterError::Unavailable(_))), "{result:?}");
+    }
+}

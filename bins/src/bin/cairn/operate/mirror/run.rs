@@ -41,7 +41,7 @@ pub(super) async fn run(source: &Cluster, target: &Cluster, out: Output, args: &
             Ok(report) => {
                 print_cycle(out, &pair.target, &report, began.elapsed())?;
                 if report.was_repaired {
-                    out.print_error("warning: the target had lost data, which this cycle has sent again; earlier snapshots of the standby still lack it");
+                    out.print_error("warning: the target had lost data, which this cycle has sent again; earlier snapshots of the standby lack it until they expire or you delete them");
                 }
                 for note in notes(pair, &report) {
                     if noted.insert(note.clone()) {
@@ -106,6 +106,16 @@ async fn cycle(
     if result.as_ref().is_err_and(|error| reason_of(error) == Some(Reason::QuotaExceeded)) {
         out.print_error(
             "quotas at the target also limit a standby; see `cairn quota list`, and raise or clear the quota",
+        );
+    }
+    if let Err(MirrorError::Entry {
+        side: Side::Source,
+        error: ClientError::Unreadable { .. } | ClientError::NoReplica(_),
+        ..
+    }) = result
+    {
+        out.print_error(
+            "the source cannot read a file: bring its chunkservers back, or replace or delete it there",
         );
     }
     result
