@@ -37,11 +37,15 @@ impl Report<'_> {
             Owner::File(_) => return None,
             Owner::Upload(upload) => {
                 let silence = ms(self.cx.config.upload_expiry_ms / 2);
-                if self
-                    .clients
-                    .uploads()
-                    .get(&upload)
-                    .is_none_or(|last_used| self.cx.now >= *last_used + silence)
+                // No server can return and no copy can help, as after a power loss under an `async` upload.
+                let has_failed = (state.is_unreadable || state.good == 0)
+                    && open.members.iter().all(|member| self.cluster.servers.peer(member.server).is_some());
+                if has_failed
+                    || self
+                        .clients
+                        .uploads()
+                        .get(&upload)
+                        .is_none_or(|last_used| self.cx.now >= *last_used + silence)
                 {
                     (Problem::Unsettled, 0)
                 } else if usize::from(state.good) < open.members.len() {

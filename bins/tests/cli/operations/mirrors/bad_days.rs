@@ -85,14 +85,17 @@ fn standby_follows_changed_exclusions_and_moves_across_them() {
     let files_after = |exclusions: &str| {
         run_once(&source, &target, &format!("/data /copy {exclusions}")).ok();
         verify(&source, &target, &format!("/data /copy {exclusions}")).ok();
-        target.cairn_line("find /copy -type f").ok().replace("/copy/", "").replace('\n', " ")
+        let found = target.cairn_line("find /copy -type f").ok().replace("/copy/", "");
+        let mut files = Vec::from_iter(found.lines());
+        files.sort_unstable();
+        files.join(" ")
     };
-    assert_eq!(files_after("--exclude cache/ --exclude *.tmp"), "work/kept work/link ");
+    assert_eq!(files_after("--exclude cache/ --exclude *.tmp"), "work/kept work/link");
     verify(&source, &target, "/data /copy").assert_error(2, "other exclusions");
     source.cairn_line("mv /data/cache/inner /data/work/inner").ok();
     source.cairn_line("mv /data/work/kept /data/work/kept.tmp").ok();
-    assert_eq!(files_after("--exclude *.tmp --exclude cache/"), "work/inner/file work/link ");
-    assert_eq!(files_after("--exclude /work/inner"), "cache/linked work/a.tmp work/kept.tmp work/link ");
+    assert_eq!(files_after("--exclude *.tmp --exclude cache/"), "work/inner/file work/link");
+    assert_eq!(files_after("--exclude /work/inner"), "cache/linked work/a.tmp work/kept.tmp work/link");
     run_once(&source, &target, "/data /copy --exclude ./work").assert_error(2, "pattern");
 
     source.cairn_line("mirror demote /data").ok();

@@ -129,6 +129,18 @@ fn open_chunk_of_an_idle_upload_is_repaired_or_counts_as_under_replicated() {
 }
 
 #[test]
+fn upload_that_has_lost_its_replicas_for_good_does_not_count_as_under_replicated() {
+    let mut f = Fixture::new("aaa", config());
+    f.held.push(Kind::Fence);
+    f.rig.open_chunk("/f", 2);
+    for server in 1..=3 {
+        f.change_volume(server, |disk| disk.volume = VolumeId(90 + server));
+    }
+    f.run(STEP);
+    assert_eq!(problems(&mut f), (0, 0, Vec::from([Problem::Unsettled])));
+}
+
+#[test]
 fn open_pack_with_one_survivor_is_missing_only_if_that_lacks_referenced_bytes() {
     let rows = [(20, (1, 0, Problem::UnderReplicated)), (19, (0, 1, Problem::Missing))];
     assert_table(&rows, |length| {

@@ -178,7 +178,7 @@ fn appenders_share_a_tail_and_get_the_next_one_only_after_its_seal() {
 fn feed_reports_a_log_when_it_has_grown_and_not_otherwise() {
     use cairn_core_types::message::{FeedSettings, FeedStart};
 
-    let (mut f, ..) = open_tail(config());
+    let (mut f, ..) = open_tail(MasterConfig { dead_after_ms: 60_000, ..config() });
     f.held.push(Kind::Measure);
     let settings = Some(FeedSettings { bytes: 1 << 20, group: None });
     f.rig.call(MasterRequest::SetFeed { path: "/d".into(), settings }).unwrap();
