@@ -105,11 +105,13 @@ impl FileSystem {
             return Err(Errno::EROFS);
         }
         let acl = decode(value).await?;
-        // Another host may have changed the owner or added an ACL. A file that is still being created saves the request.
-        if !self.writes.state().may_defer(self.file(number)) {
+        // Another host may have changed the owner or added an ACL. A file that is still being created saves the request,
+        // except for a removal, which would otherwise succeed without an effect.
+        if acl.is_none() || !self.writes.state().may_defer(self.file(number)) {
             self.fetch_attributes(context, number, None).await?;
         }
         let known = self.known(number.0).ok_or(Errno::ESTALE)?;
+        let is_kernel_outdated = locked(&self.nodes).has_unreported_permissions(number.0);
         let mode = known.mode;
         let affects_set_group_id = kind == AclKind::Access && acl.is_some() && mode & SET_GROUP_ID != 0;
         let drops_set_group_id =
@@ -126,14 +128,14 @@ impl FileSystem {
             acting_as(owner.clone(), self.set_attributes(context, number, cleared, false)).await?;
         }
         acting_as(owner, self.set_acl(context, number, kind, acl)).await?;
-        if self.known(number.0).is_some_and(|known| known.mode != mode) {
+        if is_kernel_outdated || self.known(number.0).is_some_and(|known| known.mode != mode) {
             // The kernel asks for the new mode next, and would ignore a reply during which the mount drops pages.
             self.caches().refresh_from_cache(number.0).await;
             self.show_mode_to_overlays(number).await;
         }
-        // The kernel drops its cached mode and ACL after this call.
+        // The kernel drops its cached mode and ACL after this call. If it ignores the next reply, it goes by its old mode.
         let mut nodes = locked(&self.nodes);
-        if !nodes.has_unreported_owner(number.0) {
+        if !is_kernel_outdated && !nodes.has_unreported_owner(number.0) {
             nodes.on_attributes_reported(number.0);
         }
         Ok(())

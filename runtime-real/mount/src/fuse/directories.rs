@@ -157,7 +157,10 @@ impl FileSystem {
             checked.map_err(errno_of)?;
             match page? {
                 Ok(()) => open.unread_since = Some(Instant::now()),
-                Err(error) if !is_missing(&error) => return Err(errno(&error)),
+                Err(error) if !is_missing(&error) => {
+                    call.on_call_finished();
+                    return Err(errno(&error));
+                }
                 // A deleted directory can still be opened as a working directory.
                 Err(_) => {
                     call.check_deleted_handle(number.0).map_err(errno_of)?;
