@@ -216,7 +216,7 @@ pub async fn gather<C: Caller>(
 ) -> Result<Option<PartPlace>, ClientError> {
     let (ranges, next) = list_extents(caller, MasterRequest::ListScattered { from, rest_ms }).await?;
     for range in ranges {
-        match defragment_range(caller, range, keep).await {
+        match defragment_range(caller, range, rest_ms, keep).await {
             Ok(moved) => total.add(moved),
             Err(ClientError::Closed) => return Err(ClientError::Closed),
             Err(_) => total.left += 1,
@@ -230,10 +230,15 @@ pub async fn gather<C: Caller>(
 async fn defragment_range<C: Caller>(
     caller: &C,
     range: LivePart,
+    rest_ms: u64,
     keep: bool,
 ) -> Result<Cleaned, ClientError> {
     let mut extents = locate_range(caller, range).await?.extents;
     if let [extent] = &extents[..] {
+        // Marking zeros as a hole changes a file's status, so only a pass that an operator has asked for does it.
+        if !extent.is_hole && rest_ms > 0 {
+            return Ok(Cleaned::default());
+        }
         return holes::merge(caller, range, extent).await.map(|()| Cleaned::default());
     }
     // Writes since the listing may have split extents, and those at either end may have become large ones.

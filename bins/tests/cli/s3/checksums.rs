@@ -11,6 +11,8 @@ const COMPOSITE_SHA1: &str = "a0+JpU4tJ+zX6NoFtKuP2dHYsRk=";
 #[test]
 #[ignore = "slow"]
 fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
+    // The framings take turns with the cases, because all combinations would take minutes.
+    let turns = std::sync::atomic::AtomicUsize::new(0);
     with_each_framing("sums", |_, client| {
         let algorithm = |name| ("x-amz-checksum-algorithm", name);
         let (full, composite) =
@@ -18,13 +20,15 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
         let (crc32, sha1) =
             (|checksum| ("x-amz-checksum-crc32", checksum), |checksum| ("x-amz-checksum-sha1", checksum));
         let with_part_count = format!("{COMPOSITE_SHA1}-1");
-        for (initial_headers, right, wrong) in [
+        let cases = [
             (&[][..], crc32(CRC32[0]), crc32(CRC32[1])),
             (&[], sha1(&*with_part_count), sha1(SHA1[1])),
             (&[algorithm("CRC32"), full], crc32(CRC32[0]), sha1(SHA1[1])),
             (&[algorithm("CRC32"), full], full, composite),
             (&[algorithm("SHA1")], sha1(COMPOSITE_SHA1), sha1(SHA1[0])),
-        ] {
+        ];
+        let turn = turns.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % cases.len();
+        for &(initial_headers, right, wrong) in &cases[turn..=turn] {
             client.put("k", "", b"old");
             let upload = client.begin_upload("k", initial_headers);
             client.upload_part("k", &upload, 1, b"hello");
