@@ -18,7 +18,7 @@ pub struct Cached {
     length: u64,
     /// The content id that resulted from this host's last change, which went through the page cache.
     own_content: FileId,
-    /// The length that the kernel still has for a file that has shrunk, or 0. No notification can lower it.
+    /// The kernel's length if that is above `length`, after a shrink or a write beyond a gap, or 0. No notification can lower it.
     #[serde(skip)]
     former_length: u64,
 }
@@ -80,6 +80,8 @@ impl Cached {
     pub fn written(&mut self, bytes: core::ops::Range<u64>) {
         if bytes.start <= self.length {
             self.length = self.length.max(bytes.end);
+        } else {
+            self.former_length = self.former_length.max(bytes.end);
         }
     }
 
@@ -146,6 +148,14 @@ mod tests {
         assert_eq!(cached.outdated((FileId(6), 9_500), false), Some(9_000));
         after_read.on_short_read();
         assert_eq!(after_read.outdated((FileId(6), 9_000), false), Some(0));
+    }
+
+    #[test]
+    fn length_below_a_write_beyond_a_gap_is_reported_at_once() {
+        let mut cached = Cached::new((FileId(5), 0));
+        cached.written(4_096..20_480);
+        cached.on_invalidated(0, (FileId(6), 0), 0);
+        assert_eq!(cached.outdated((FileId(6), 9_000), false), None);
     }
 
     #[test]
