@@ -52,10 +52,12 @@ const TABLE: &[(Owner, &str, [Outcome; 4])] = &[
     (Owner::Master, "cairn-master", PUT_BACK),
     (Owner::Master, "master-vote", PUT_BACK),
     (Owner::Master, "checkpoint-#.tree", PUT_BACK),
+    (Owner::Master, "master-#.log (large)", [REMOVED, REPLACED, Skipped, Skipped]),
+    // This leaves only small segments, which the next row needs.
     (
         Owner::Master,
         "master-#.log (large)",
-        [REMOVED, REPLACED, Exits("all acknowledged changes were saved"), Skipped],
+        [Skipped, Skipped, Exits("all acknowledged changes were saved"), Skipped],
     ),
     (Owner::Master, "master-#.log", PUT_BACK),
     (Owner::Master, "cairn-master-authority", KEY),
