@@ -171,6 +171,9 @@ pub(crate) trait DaemonControl {
 
     fn signal(&self, signal: Signal);
 
+    /// Waits until the log contains `text`. A separate thread writes it, so a line may follow the event's other effects.
+    fn await_log(&self, text: &str);
+
     /// Stops the daemon with SIGTERM and returns its exit code.
     fn terminate(&mut self) -> i32;
 }
@@ -195,6 +198,10 @@ impl DaemonControl for Daemon {
             // The other threads keep serving until one of them is scheduled to take the signal.
             until("the daemon is suspended", || self.is_suspended().unwrap());
         }
+    }
+
+    fn await_log(&self, text: &str) {
+        until(&format!("{} logs {text:?}", self.name()), || self.log().contains(text));
     }
 
     fn terminate(&mut self) -> i32 {

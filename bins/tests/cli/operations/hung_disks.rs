@@ -52,7 +52,7 @@ fn hung_volume_is_reported_and_repaired_and_returns_and_does_not_block_a_shutdow
     cluster.assert_has("/file", b"bytes");
     drop(lease);
     cluster.wait_settled();
-    until("the return is logged", || cluster.servers[0].log().contains("is back in service"));
+    cluster.servers[0].await_log("is back in service");
 
     let _lease = hang_first_server(&cluster, "/second");
     assert_eq!(cluster.servers[0].terminate(), 0);

@@ -59,7 +59,7 @@ fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
     cluster.master_daemon.restart_with(&["--masters", "127.0.0.1:1", "--new-cluster"]);
     cluster.wait_settled();
     assert_eq!(id(&cluster), Some(first.clone()));
-    assert!(cluster.master_daemon.log().contains("--new-cluster changes nothing"));
+    cluster.master_daemon.await_log("--new-cluster changes nothing");
 
     // Replace the master's disk. Stop the chunkserver first, because it would reject a different cluster.
     cluster.servers[0].kill();
@@ -70,11 +70,11 @@ fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
     fs::create_dir(&data).unwrap();
     cluster.master_daemon.start();
     let waiting_message = "this master waits to be taken into a cluster";
-    until("the master logs that it is waiting", || cluster.master_daemon.log().contains(waiting_message));
+    cluster.master_daemon.await_log(waiting_message);
     until("the master responds within the timeout", || {
         cluster.cairn(&["--timeout", "1", "status"]).error_with_code(4).contains(waiting_message)
     });
-    assert!(cluster.master_daemon.log().contains("start it once with --new-cluster"));
+    cluster.master_daemon.await_log("start it once with --new-cluster");
     assert!(!data.join("cairn-master").exists());
 
     cluster.master_daemon.restart_with(&["--new-cluster"]);

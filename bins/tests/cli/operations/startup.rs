@@ -273,7 +273,7 @@ fn daemon_reloads_its_configuration_on_sighup() {
     let reload = |text: &str, expected: &str| {
         fs::write(&file, text).unwrap();
         cluster.master_daemon.signal(Signal::HUP);
-        until(expected, || cluster.master_daemon.log().contains(expected));
+        cluster.master_daemon.await_log(expected);
     };
     reload(&before, "SIGHUP: reloaded log_filter and log_format\n");
     reload(&format!("{before}log_format: json\ndisk_threads: 3\n"), "need a restart: disk_threads\"");

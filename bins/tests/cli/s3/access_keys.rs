@@ -103,7 +103,7 @@ fn root_directory_that_other_users_can_change_is_served_with_a_warning() {
 
     cluster.cairn(&["chown", "eve", "/srv/exports"]).ok();
     let gateway = cluster.gateway_with("gateway", &["--root", "/srv/exports"]);
-    assert_contains(&gateway.log(), "/srv/exports belongs to eve");
+    gateway.await_log("/srv/exports belongs to eve");
     let key = cluster.json(&["admin", "s3-key", "create", "ann", "--root", "/srv/exports"]);
     let ann = Credentials::new(key["access_key"].as_str().unwrap(), key["secret_key"].as_str().unwrap());
     assert_eq!(new_bucket(&gateway, "team", &ann).put("object", "", b"data").0, 200);

@@ -154,6 +154,7 @@ fn request_id_of_an_error_appears_in_the_gateway_log() {
     let reply = client.send_signed(action, &[], b"");
     let id = reply.header("x-amz-request-id").expect("a request id").to_owned();
     assert!(reply.text().contains(&format!("<RequestId>{id}</RequestId>")), "{}", reply.text());
+    gateway.await_log(&id);
     let log = gateway.log();
     let line = log.lines().find(|line| line.contains(&id)).unwrap_or_else(|| panic!("{id} is not in {log}"));
     assert_contains_all(

@@ -153,7 +153,7 @@ fn deny_can_precede_the_first_key_of_its_user() {
         &ann,
         &[statement("Allow", "*", "s3:GetObject", "/*"), statement("Deny", "bob", "s3:GetObject", "/draft")],
     );
-    until("the gateway warns", || gateway.log().contains(r#"unknown users ["bob"]"#));
+    gateway.await_log(r#"unknown users ["bob"]"#);
     let bob = Client::new(&gateway, "team", Some(&key(&cluster, "bob")));
     assert_eq!([bob.get("draft").0, bob.get("final").0], [403, 200]);
 }
