@@ -53,6 +53,8 @@ pub mod object_store;
 mod options;
 mod quotas;
 mod reader;
+#[doc(hidden)]
+pub mod shell_pattern;
 mod snapshots;
 mod standbys;
 mod task;

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use glob::{MatchOptions, Pattern};
 
+use crate::shell_pattern::{Backslash, one_character_per_escape, to_glob};
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exclusions {
     texts: BTreeSet<String>,
@@ -27,7 +29,7 @@ impl Exclusions {
                 "it has an empty name, `.` or `..`; begin it with `/` to match from the source directory",
             );
         }
-        let pattern = Pattern::new(names).map_err(|error| error.msg)?;
+        let pattern = Pattern::new(&to_glob(names, Backslash::Escapes)?).map_err(|error| error.msg)?;
         self.rules.push(Rule { pattern, is_anchored: path.contains('/'), needs_directory: path != text });
         self.texts.insert(text.into());
         Ok(())
@@ -39,7 +41,9 @@ impl Exclusions {
 
     pub(super) fn matches(&self, path: &str, is_directory: bool) -> bool {
         let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
-        let (names, name) = (path.trim_start_matches('/'), path.rsplit('/').next().unwrap_or(path));
+        let path = one_character_per_escape(path);
+        let names = path.trim_start_matches('/');
+        let name = names.rsplit('/').next().unwrap_or(names);
         self.rules.iter().any(|rule| {
             (is_directory || !rule.needs_directory)
                 && rule.pattern.matches_with(if rule.is_anchored { names } else { name }, options)
@@ -52,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slashes_anchor_a_pattern_and_select_directories() {
+    fn patterns_have_shell_syntax_and_slashes_anchor_them() {
         for (pattern, path, is_directory, expected) in [
             ("*.tmp", "/a/.b.tmp", false, true),
             ("*.tmp", "/a/b.TMP", false, false),
@@ -63,6 +67,11 @@ mod tests {
             ("a/*.o", "/a/b.o", false, true),
             ("a/*.o", "/a/b/c.o", false, false),
             ("a/**/*.o", "/a/b/c.o", false, true),
+            ("[^a]*.log", "/a.log", false, false),
+            ("[^a]*.log", "/b.log", false, true),
+            ("[[:digit:]]*.log", "/1.log", false, true),
+            (r"x\[1\].txt", "/x[1].txt", false, true),
+            ("*FF", "/a\u{91}FF", false, false),
         ] {
             let mut exclusions = Exclusions::default();
             exclusions.add(pattern).unwrap();

@@ -1,19 +1,16 @@
 //! Shell-style wildcards in cluster paths: `*`, `?` and `[…]`, each within one path component.
 
-mod syntax;
-
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::query::for_each_page;
 use cairn_core::error::{ClientError, MasterError};
-use cairn_core::name;
 use glob::MatchOptions;
+pub(crate) use runtime_real::client::shell_pattern::{Backslash, is_ambiguous};
+use runtime_real::client::shell_pattern::{one_character_per_escape, to_glob};
 use runtime_real::client::{Cluster, FileStatus};
 
-pub(crate) use self::syntax::{Backslash, is_ambiguous};
 use crate::paths::{join, without_slash};
 
 /// As in a shell, a wildcard does not match a leading dot.
@@ -27,7 +24,7 @@ pub(crate) struct Pattern(glob::Pattern);
 impl Pattern {
     /// Parses `text`, after `adjust` has seen its translation.
     fn new(text: &str, backslash: Backslash, adjust: fn(String) -> String) -> Result<Pattern> {
-        let glob = syntax::to_glob(&one_character_per_escape(text), backslash).map(adjust);
+        let glob = to_glob(text, backslash).map(adjust);
         let parsed = glob.and_then(|glob| glob::Pattern::new(&glob).map_err(|error| error.msg));
         parsed.map(Pattern).map_err(|error| usage(format!("{text:?} is not a valid pattern: {error}")))
     }
@@ -35,23 +32,6 @@ impl Pattern {
     pub(crate) fn matches_with(&self, text: &str, options: MatchOptions) -> bool {
         self.0.matches_with(&one_character_per_escape(text), options)
     }
-}
-
-/// Replaces each escaped byte with one private-use character, so that `?` matches it and no pattern can match
-/// its hexadecimal digits.
-fn one_character_per_escape(text: &str) -> Cow<'_, str> {
-    const PRIVATE_USE_START: u32 = 0x10_fe00;
-    let Some((start, escapes)) = text.split_once(name::MARKER) else { return text.into() };
-    let mut result = String::from(start);
-    for piece in escapes.split(name::MARKER) {
-        let escape = piece.split_at_checked(2).and_then(|(digits, rest)| {
-            Some((char::from_u32(PRIVATE_USE_START + u32::from_str_radix(digits, 16).ok()?)?, rest))
-        });
-        let (character, rest) = escape.unwrap_or((name::MARKER, piece));
-        result.push(character);
-        result.push_str(rest);
-    }
-    result.into()
 }
 
 /// Parses an argument that must be a pattern.

@@ -1,6 +1,10 @@
 //! Translates shell patterns for the `glob` crate, which would silently give `[^a]`, `[[:digit:]]` and `\*` other
 //! meanings.
 
+use std::borrow::Cow;
+
+use cairn_core_types::name;
+
 /// The character classes of the POSIX locale, as ranges. None begins with `!`, which would negate its set.
 const CLASSES: [(&str, &str); 9] = [
     ("alnum", "0-9A-Za-z"),
@@ -20,7 +24,7 @@ const SPECIAL: [char; 5] = ['*', '?', '[', ']', '\\'];
 
 /// What a backslash before a special character means. Names from Windows contain backslashes, so `tmp\*` is ambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Backslash {
+pub enum Backslash {
     /// It escapes that character. This reading comes first.
     Escapes,
     /// It stands for itself.
@@ -28,13 +32,15 @@ pub(crate) enum Backslash {
 }
 
 /// Returns whether the two readings of a backslash can differ for this pattern.
-pub(crate) fn is_ambiguous(pattern: &str) -> bool {
+pub fn is_ambiguous(pattern: &str) -> bool {
     pattern.match_indices('\\').any(|(at, _)| pattern[at + 1..].starts_with(SPECIAL))
 }
 
-/// Returns the equivalent pattern, or the reason why there is none.
-pub(super) fn to_glob(pattern: &str, backslash: Backslash) -> Result<String, &'static str> {
+/// Returns the equivalent pattern, or the reason why there is none. It matches names that
+/// [`one_character_per_escape`] has converted.
+pub fn to_glob(pattern: &str, backslash: Backslash) -> Result<String, &'static str> {
     let mut glob = String::new();
+    let pattern = one_character_per_escape(pattern);
     let mut rest = pattern.chars();
     while let Some(next) = rest.next() {
         match next {
@@ -46,6 +52,23 @@ pub(super) fn to_glob(pattern: &str, backslash: Backslash) -> Result<String, &'s
         }
     }
     Ok(glob)
+}
+
+/// Replaces each escaped byte with one private-use character, so that `?` matches it and no pattern can match
+/// its hexadecimal digits.
+pub fn one_character_per_escape(text: &str) -> Cow<'_, str> {
+    const PRIVATE_USE_START: u32 = 0x10_fe00;
+    let Some((start, escapes)) = text.split_once(name::MARKER) else { return text.into() };
+    let mut result = String::from(start);
+    for piece in escapes.split(name::MARKER) {
+        let escape = piece.split_at_checked(2).and_then(|(digits, rest)| {
+            Some((char::from_u32(PRIVATE_USE_START + u32::from_str_radix(digits, 16).ok()?)?, rest))
+        });
+        let (character, rest) = escape.unwrap_or((name::MARKER, piece));
+        result.push(character);
+        result.push_str(rest);
+    }
+    result.into()
 }
 
 /// Translates the set that `text` starts with, after its `[`. Returns the text after the set.
