@@ -5,14 +5,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::inventory::{Inventory, MirrorSnapshot};
-use super::scope::{global_id, relative};
+use super::scope::{Patterns, global_id, relative};
 use super::walk::Walk;
 use super::{CycleOptions, CycleReport, Mirror, MirrorError, Result, Side, Versions};
 use crate::Caller;
 use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::ClusterId;
 use cairn_core_types::message::{
-    FencingToken, MasterRequest, MirrorProgress, RESYNC_BASE, StandbyAction, StandbyStatus,
+    FencingToken, FileStatus, MasterRequest, MirrorProgress, RESYNC_BASE, StandbyAction, StandbyStatus,
 };
 use cairn_core_types::reached;
 
@@ -157,7 +157,7 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
         if source_standbys.iter().any(|standby| standby.directory == top.node && standby.is_unfilled) {
             return Err(MirrorError::UnfilledSource(source.path.into()));
         }
-        if top.length == 0 && !options.mirror.allow_empty {
+        if !options.mirror.allow_empty && !self.has_included_entry(&top, options.patterns).await? {
             return Err(MirrorError::EmptySource(source.path.into()));
         }
         let (Some(standby), Some(published)) = (standby, existing) else {
@@ -167,6 +167,24 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
         let (inventory, is_empty) = (self.inventory().await?, published.length == 0);
         self.start(&inventory, (standby, global_id(cluster, standby.directory)), is_empty, options)?;
         Ok(Checked { cluster, source_snapshots: inventory.source, is_empty })
+    }
+
+    /// Whether the source directory has an entry that no pattern excludes.
+    async fn has_included_entry(&self, top: &FileStatus, patterns: Option<Patterns<'_>>) -> Result<bool> {
+        let Some(patterns) = patterns else { return Ok(top.length > 0) };
+        let mut after = None;
+        loop {
+            let (entries, has_more) = self.source.list(self.source.path.into(), after, 100).await?;
+            let is_included =
+                |entry: &FileStatus| !(patterns.matches)(&format!("/{}", entry.path), entry.directory);
+            if entries.iter().any(is_included) {
+                return Ok(true);
+            }
+            after = entries.last().filter(|_| has_more).map(|entry| entry.path.clone());
+            if after.is_none() {
+                return Ok(false);
+            }
+        }
     }
 
     async fn inventory(&self) -> Result<Inventory> {

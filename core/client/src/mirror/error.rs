@@ -52,8 +52,10 @@ pub enum MirrorError {
     /// The source is missing, or is not a directory.
     #[error("the source cluster has no directory {0}")]
     NoSource(String),
-    /// The source has no entries.
-    #[error("the source {0} is empty: check the path and the cluster, or use `--allow-empty`")]
+    /// The source has no entries, or only excluded ones.
+    #[error(
+        "the source {0} is empty: check the path, the cluster and the exclusions, or use `--allow-empty`"
+    )]
     EmptySource(String),
     /// The target exists, and is an ordinary file or directory.
     #[error(
@@ -111,7 +113,8 @@ impl MirrorError {
             })
     }
 
-    pub(super) fn reason(&self) -> Option<Reason> {
+    /// The reason of the failed request, if it has one.
+    pub fn reason(&self) -> Option<Reason> {
         self.client_error()?.reason()
     }
 

@@ -53,7 +53,7 @@ impl Promotions {
         let Some(after) = next else { return Ok(()) };
         self.0.insert(directory, Scan { snapshot: snapshot.into(), after, expires: now + SCAN_EXPIRY });
         Err(MasterError::Busy(format!(
-            "the cluster has lost chunks, and the master is still checking {path} for them"
+            "some chunks have no connected replica, and the master is still checking whether {path} needs them"
         )))
     }
 }

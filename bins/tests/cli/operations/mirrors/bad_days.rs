@@ -97,6 +97,7 @@ fn standby_follows_changed_exclusions_and_moves_across_them() {
     assert_eq!(files_after("--exclude *.tmp --exclude cache/"), "work/inner/file work/link");
     assert_eq!(files_after("--exclude /work/inner"), "cache/linked work/a.tmp work/kept.tmp work/link");
     run_once(&source, &target, "/data /copy --exclude ./work").assert_error(2, "pattern");
+    run_once(&source, &target, "/data /copy --exclude *").assert_error(3, "--allow-empty");
 
     source.cairn_line("mirror demote /data").ok();
     target.cairn_line("mirror promote /copy").ok();

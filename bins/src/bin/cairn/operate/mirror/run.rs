@@ -20,8 +20,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How long a service waits for another mirror that records no progress.
-const MIN_PATIENCE: Duration = Duration::from_secs(10);
-const MAX_PATIENCE: Duration = Duration::from_secs(3_600);
+const MIN_TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 pub(super) async fn run(source: &Cluster, target: &Cluster, out: Output, args: &MirrorRunArgs) -> Result<()> {
     let MirrorRunArgs { ref pair, keep, rewind, allow_empty, restart, mut resync, .. } = *args;
@@ -32,7 +32,7 @@ pub(super) async fn run(source: &Cluster, target: &Cluster, out: Output, args: &
     if args.once && keep.is_none() {
         mirror = mirror.spare_history();
     }
-    let (mut retry_delay, mut patience) = (MIN_RETRY_DELAY, MIN_PATIENCE);
+    let (mut retry_delay, mut takeover_timeout) = (MIN_RETRY_DELAY, MIN_TAKEOVER_TIMEOUT);
     let mut noted = BTreeSet::new();
     let mut may_have_diverged = rewind || resync;
     loop {
@@ -51,7 +51,7 @@ pub(super) async fn run(source: &Cluster, target: &Cluster, out: Output, args: &
                 if std::mem::take(&mut may_have_diverged) {
                     list_diverged(target, out, &pair.target).await;
                 }
-                (retry_delay, patience, resync) = (MIN_RETRY_DELAY, MIN_PATIENCE, false);
+                (retry_delay, takeover_timeout, resync) = (MIN_RETRY_DELAY, MIN_TAKEOVER_TIMEOUT, false);
                 // A resumed cycle has published an old snapshot, and a switchover needs the present state.
                 if report.was_resumed {
                     continue;
@@ -60,14 +60,14 @@ pub(super) async fn run(source: &Cluster, target: &Cluster, out: Output, args: &
                     return Ok(());
                 }
                 tokio::time::sleep(args.every.saturating_sub(began.elapsed())).await;
-                await_other_mirror(target, &pair.target, patience).await;
+                await_other_mirror(target, &pair.target, takeover_timeout).await;
             }
             // If the standby was promoted, the next cycle ends the service.
-            Err(error) if !args.once && reason_of(&error) == Some(Reason::MirrorFenced) => {
+            Err(error) if !args.once && error.reason() == Some(Reason::MirrorFenced) => {
                 out.print_error(&format!("{error}; waiting until the standby is free"));
-                await_other_mirror(target, &pair.target, patience).await;
+                await_other_mirror(target, &pair.target, takeover_timeout).await;
                 // Two services would otherwise take a long copy from each other forever.
-                patience = (patience * 2).min(MAX_PATIENCE);
+                takeover_timeout = (takeover_timeout * 2).min(MAX_TAKEOVER_TIMEOUT);
             }
             Err(error) if args.once || !is_worth_retrying(&error) => {
                 return Err(exit_of(&error).because(error));
@@ -103,7 +103,7 @@ async fn cycle(
     };
     let result = if resync { mirror.resync(on_progress).await } else { mirror.run_cycle(on_progress).await };
     warn_of_ended_settings(target, out, path, settings).await;
-    if result.as_ref().is_err_and(|error| reason_of(error) == Some(Reason::QuotaExceeded)) {
+    if result.as_ref().is_err_and(|error| error.reason() == Some(Reason::QuotaExceeded)) {
         out.print_error(
             "quotas at the target also limit a standby; see `cairn quota list`, and raise or clear the quota",
         );
@@ -121,10 +121,10 @@ async fn cycle(
     result
 }
 
-/// Waits until no mirror has a claim on the standby, or the one that has it has shown no progress for `patience`.
-async fn await_other_mirror(target: &Cluster, path: &str, patience: Duration) {
+/// Waits until no mirror has a claim on the standby, or the one that has it has shown no progress for `takeover_timeout`.
+async fn await_other_mirror(target: &Cluster, path: &str, takeover_timeout: Duration) {
     let (mut last_seen, mut changed_at) = (None, Instant::now());
-    while changed_at.elapsed() < patience {
+    while changed_at.elapsed() < takeover_timeout {
         let standbys = target.standbys().await.unwrap_or_default();
         let claimed = standbys.into_iter().find(|standby| standby.path == path && standby.token.is_some());
         let Some(state) = claimed.map(|standby| (standby.token, standby.cycle)) else { return };
@@ -196,10 +196,6 @@ async fn list_diverged(target: &Cluster, out: Output, path: &str) {
         let kept = format!("{path}/.snapshot/{}", snapshot.name);
         out.print_error(&format!("changes that the source lacks are kept in {}", escaped(&kept)));
     }
-}
-
-fn reason_of(error: &MirrorError) -> Option<Reason> {
-    error.client_error()?.reason()
 }
 
 fn is_worth_retrying(error: &MirrorError) -> bool {
