@@ -216,3 +216,11 @@ tests:
         exp_samples:
           - {labels: '{alertname="CairnNoLeader", cluster="east"}', value: 1}
           - {labels: '{alertname="CairnMirrorLagging", cluster="west"}', value: 1}
+
+  - name: an alert keeps firing through a change of leader, although each master has labels of its own
+    interval: 1m
+    input_series:
+      - {series: 'cairn_master_mirror_lag_seconds{job="cairn-master", instance="a:7401", pod="a", directory="1"}', values: '9000x10 stale'}
+      - {series: 'cairn_master_mirror_lag_seconds{job="cairn-master", instance="b:7401", pod="b", directory="1"}', values: '_x11 9000x10'}
+    promql_expr_test:
+      - {expr: *lagging, eval_time: 12m, exp_samples: [{labels: '{directory="1"}', value: 1}]}

@@ -171,7 +171,7 @@ groups:
             early. `cairn df` shows what uses the space. Delete files, or add disks.
       - alert: CairnEarlyDeletion
         # The time is in the log, so the alert survives a restart or failover.
-        expr: time() - max without (instance) (cairn_master_last_early_deletion_timestamp_seconds > 0) < 24 * 3600
+        expr: time() - max by (cluster, namespace, job) (cairn_master_last_early_deletion_timestamp_seconds > 0) < 24 * 3600
         labels: {severity: warning}
         annotations:
           summary: >-
@@ -180,7 +180,7 @@ groups:
       - alert: CairnQuotaNearlyFull
         # One alert for each directory, whichever master reports it. A limit of 0 is deliberate, and raises none.
         expr: >-
-          max without (job, instance) (
+          max by (cluster, namespace, directory) (
             (
               cairn_master_quota_used_bytes / (cairn_master_quota_limit_bytes > 0) >= 0.9
               or cairn_master_quota_used_inodes / (cairn_master_quota_limit_inodes > 0) >= 0.9
@@ -194,7 +194,7 @@ groups:
             Directory {{ $labels.directory }} uses {{ $value | humanizePercentage }} of its quota. At the limit, its users cannot add data.
             `cairn status` shows its path. Delete files there, or raise the limit with `cairn quota set`.
       - alert: CairnDutyStalled
-        expr: max without (job, instance) (cairn_master_duty_stalled unless on (cluster, namespace, job, instance) cairn_master_leads == 0) == 1
+        expr: max by (cluster, namespace, duty) (cairn_master_duty_stalled unless on (cluster, namespace, job, instance) cairn_master_leads == 0) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -202,7 +202,7 @@ groups:
             The background duty {{ $labels.duty }} has work and makes no progress. The `stalled` lines of `cairn status` say where, and what
             to check.
       - alert: CairnMirrorLagging
-        expr: max without (job, instance) (cairn_master_mirror_lag_seconds unless on (cluster, namespace, job, instance) cairn_master_leads == 0) > 3600
+        expr: max by (cluster, namespace, directory) (cairn_master_mirror_lag_seconds unless on (cluster, namespace, job, instance) cairn_master_leads == 0) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
