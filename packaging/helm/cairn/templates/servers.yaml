@@ -89,7 +89,7 @@ spec:
       # As process 1, a program would ignore SIGTERM until it has installed a handler.
       shareProcessNamespace: true
       # A chunkserver may need five minutes to flush acknowledged `async` writes.
-      terminationGracePeriodSeconds: {{ ternary 30 330 $isMaster }}
+      terminationGracePeriodSeconds: {{ ternary 30 360 $isMaster }}
       {{- if $.Values.cluster.hostNetwork }}
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
