@@ -27,8 +27,7 @@ pub(super) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> 
 /// Fails with the number of the first certificate that is missing or damaged.
 fn parse_chain(text: &str) -> Result<Vec<CertificateDer<'static>>, usize> {
     let lines: Vec<&str> = text.lines().collect();
-    let is_boundary = |at: &usize| lines[*at].contains("CERTIFICATE--");
-    let boundaries: Vec<usize> = (0..lines.len()).filter(is_boundary).collect();
+    let boundaries: Vec<usize> = (0..lines.len()).filter(|at| is_boundary(lines[*at])).collect();
     let parse = |boundaries: &[usize]| {
         let &[begin, end] = boundaries else { return None };
         let certificate = CertificateDer::from_pem_slice(lines[begin..=end].join("\n").as_bytes()).ok()?;
@@ -37,7 +36,23 @@ fn parse_chain(text: &str) -> Result<Vec<CertificateDer<'static>>, usize> {
     if boundaries.is_empty() {
         return Err(1);
     }
+    if let Some(foreign) = lines.iter().position(|line| has_other_encoding(line)) {
+        return Err(boundaries.partition_point(|at| *at < foreign) / 2 + 1);
+    }
     boundaries.chunks(2).zip(1..).map(|(boundaries, number)| parse(boundaries).ok_or(number)).collect()
+}
+
+/// Whether a line is a certificate's boundary, even a damaged one. Other lines are explanatory text (RFC 7468).
+fn is_boundary(line: &str) -> bool {
+    let words = line.trim_matches('-');
+    let has_keyword = ["BEGIN ", "END "].iter().any(|keyword| line.contains(keyword));
+    has_keyword && line.contains("CERTIFICATE--") || matches!(words, "BEGIN CERTIFICATE" | "END CERTIFICATE")
+}
+
+/// Whether a line belongs to a certificate in DER, UTF-16 or PKCS #7, which the chain would otherwise silently lack.
+fn has_other_encoding(line: &str) -> bool {
+    line.contains(|character| matches!(character, '\0'..='\u{6}'))
+        || ["-----BEGIN PKCS7", "-----BEGIN CMS"].iter().any(|label| line.starts_with(label))
 }
 
 fn read(path: &Path) -> Result<String, TlsError> {
@@ -71,6 +86,26 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n";
+
+    fn count_after_certificate(rest: &[u8]) -> Result<usize, usize> {
+        parse_chain(&normalize(&[CERTIFICATE.as_bytes(), rest].concat())).map(|chain| chain.len())
+    }
+
+    #[test]
+    fn intermediate_in_another_encoding_is_reported() {
+        let utf16: Vec<u8> = CERTIFICATE.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(count_after_certificate(&utf16), Err(2));
+        assert_eq!(count_after_certificate(b"\x30\x03\x02\x01\x01"), Err(2));
+        assert_eq!(count_after_certificate(CERTIFICATE.replace("CERTIFICATE", "PKCS7").as_bytes()), Err(2));
+        assert_eq!(count_after_certificate(CERTIFICATE.replace("-----", "\u{2014}").as_bytes()), Err(2));
+    }
+
+    #[test]
+    fn explanatory_text_is_ignored() {
+        assert_eq!(count_after_certificate(format!("--ROOT CERTIFICATE--\n{CERTIFICATE}").as_bytes()), Ok(2));
+    }
 
     proptest! {
         #[test]
