@@ -48,16 +48,29 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
+    fn new(user: &User) -> Reservation {
+        Reservation {
+            staging: user.staging.clone(),
+            user: user.name.clone(),
+            staged: 0,
+            quota: None,
+            reserved: 0,
+        }
+    }
+
+    fn check_quota(&self, length: u64) -> S3Result<()> {
+        let Some((free, limit)) = self.quota.filter(|(free, _)| length > *free) else { return Ok(()) };
+        Err(quota_exceeded(format!(
+            "quota exceeded: the upload needs {length} bytes, but only {free} of {limit} are free"
+        )))
+    }
+
     /// Extends the reservation to `length` bytes.
     pub(crate) fn reserve(&mut self, length: u64) -> S3Result<()> {
         let Some(additional) = length.checked_sub(self.reserved).filter(|additional| *additional > 0) else {
             return Ok(());
         };
-        if let Some((free, limit)) = self.quota.filter(|(free, _)| length > *free) {
-            return Err(quota_exceeded(format!(
-                "quota exceeded: the upload needs {length} bytes, but only {free} of {limit} are free"
-            )));
-        }
+        self.check_quota(length)?;
         let mut receiving = self.staging.receiving();
         let limit = self.staging.limit;
         let received = receiving.get(&self.user).copied().unwrap_or(0).saturating_add(additional);
@@ -127,13 +140,19 @@ impl User {
         length: Option<i64>,
     ) -> S3Result<Reservation> {
         let length = length.and_then(|length| u64::try_from(length).ok());
-        let (staging, user) = (self.staging.clone(), self.name.clone());
-        let mut reservation = Reservation { staging, user, staged: 0, quota: None, reserved: 0 };
+        let mut reservation = Reservation::new(self);
         if part.is_some() || length.is_none_or(|length| length > UNCHECKED_BYTES) {
             self.measure(&mut reservation, object, part).await.map_err(|error| s3_error_for(error, ""))?;
         }
         reservation.reserve(length.unwrap_or(0))?;
         Ok(reservation)
+    }
+
+    /// Fails if a quota has no room for the file `staged` under an object's key.
+    pub(crate) async fn check_quota(&self, object: &ObjectPath, staged: &str) -> S3Result<()> {
+        let mut reservation = Reservation::new(self);
+        self.measure(&mut reservation, object, None).await.map_err(|error| s3_error_for(error, ""))?;
+        reservation.check_quota(self.length_at(staged).await)
     }
 
     async fn measure(

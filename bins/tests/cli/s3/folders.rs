@@ -89,6 +89,19 @@ fn object_replaces_an_empty_folder() {
 }
 
 #[test]
+fn folder_stays_if_a_quota_or_a_standby_refuses_the_request() {
+    let (cluster, _gateway, ann) = start_with_bucket("lake");
+    make(&cluster, "ann", &["jobs/in"]);
+    assert_eq!(ann.put("source", "", &[7; 2_000]).0, 200);
+    cluster.cairn(&["quota", "set", "/lake", "--bytes", "3000"]).ok();
+    let copy = ann.call("PUT", "/lake/jobs", &[("x-amz-copy-source", "/lake/source")], b"");
+    assert_eq!(copy.code(), "403 QuotaExceeded");
+    cluster.cairn(&["mirror", "demote", "/lake"]).ok();
+    assert_eq!(ann.code("DELETE", "/lake/jobs/"), "403 AccessDenied");
+    assert_eq!(cluster.cairn(&["ls", "/lake/jobs"]).ok(), "in/\n");
+}
+
+#[test]
 fn bucket_with_more_than_a_page_of_empty_folders_can_be_deleted() {
     let (cluster, _gateway, ann) = start_with_bucket("lake");
     make(&cluster, "root", &["table"]);

@@ -3,6 +3,7 @@
 //! another client has put something into it.
 
 use cairn_client::{ClientError, FileStatus, Listing, MasterError};
+use cairn_core_types::error::Reason;
 use futures_util::{StreamExt as _, stream};
 use s3s::S3Result;
 
@@ -47,19 +48,40 @@ impl User {
     /// Removes the directory at an object's path, unless it holds an object, or it or a directory in it has a
     /// storage class, a quota, snapshots or extended attributes.
     pub(crate) async fn remove_empty_folder(&self, object: &ObjectPath) -> S3Result<Folder> {
+        self.remove_folder(object, None).await
+    }
+
+    /// Like [`User::remove_empty_folder`], to make way for the file `staged`. The folder stays if a quota would
+    /// refuse that file.
+    pub(crate) async fn replace_empty_folder(&self, staged: &str, object: &ObjectPath) -> S3Result<Folder> {
+        self.remove_folder(object, Some(staged)).await
+    }
+
+    async fn remove_folder(&self, object: &ObjectPath, staged: Option<&str>) -> S3Result<Folder> {
+        let mut admission = Ok(());
         let removal = async {
             let top = if_exists(self.cluster.stat(&object.path).await)?;
             let Some(top) = top.filter(|top| top.directory) else { return Ok(Folder::Absent) };
-            let is_removed = is_no_object(&top)
+            if let Some(staged) = staged {
+                admission = self.check_quota(object, staged).await;
+            }
+            let is_removed = admission.is_ok()
+                && is_no_object(&top)
                 && !format!("{}/", object.path).contains(&format!("/{SNAPSHOTS}"))
                 && self
                     .remove_tree(FileStatus { path: object.path.clone(), ..top }, Step::CheckSettings)
                     .await?;
             Ok(if is_removed { Folder::Removed } else { Folder::Kept })
         };
-        match Box::pin(removal).await {
-            // The request's key names no object, so a refusal is not its error.
-            Err(ClientError::Master(error)) if !is_outage(&error) => Ok(Folder::Kept),
+        let removed = Box::pin(removal).await;
+        admission?;
+        match removed {
+            // The request's key names no object, so a refusal is not its error, unless the whole bucket is read-only.
+            Err(ClientError::Master(error))
+                if !is_outage(&error) && error.reason() != Some(Reason::ReadOnlySnapshot) =>
+            {
+                Ok(Folder::Kept)
+            }
             removed => removed.map_err(|error| s3_error_for(error, &object.bucket)),
         }
     }

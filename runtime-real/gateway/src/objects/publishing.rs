@@ -100,7 +100,7 @@ impl User {
                 };
                 let folder = match error {
                     MasterError::IsADirectory(_) | MasterError::AlreadyExists(_) => {
-                        self.remove_empty_folder(object).await?
+                        self.replace_empty_folder(from, object).await?
                     }
                     _ => Folder::Absent,
                 };
