@@ -84,6 +84,9 @@ fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
         }
     }
     match foreign_entry {
+        Some(_) if kind == Kind::Volume && path.join("master-position").exists() => Err(format!(
+            "has a volume's files but no {VOLUME_IDENTITY} file; restore it, or use an empty directory"
+        )),
         Some(name) if !is_installing(path, kind) => {
             Err(format!("contains {name:?}, which is not Cairn's; use an empty directory"))
         }

@@ -14,8 +14,8 @@ use cairn_core::message::Medium;
 
 use super::listen::{bind, bind_optional, check_listen, check_optional};
 use super::{
-    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread,
-    start_watcher, with_disks,
+    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, WatchedMachine, credentials, ended, serving,
+    start_thread, start_watcher, with_disks,
 };
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
@@ -163,7 +163,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let thread = start_thread("chunkserver")?;
     let machine = Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest());
     let machine = thread.spawn(environment::run(machine, environment));
-    let machine_handle: Arc<dyn MachineHandle> = Arc::new(mailbox.clone());
+    let machine_handle = WatchedMachine::handle(mailbox.clone(), &watchers);
     let share = Share::of_listener();
     let connections = options.connections.min(u32::try_from(share.size()).unwrap_or(u32::MAX));
     let accept = data_plane::accept(listener, server_auth.auth, mailbox, thread, budget, connections);

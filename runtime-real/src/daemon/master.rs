@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::credentials::ROOT_INVITATION;
 use super::listen::{bind, bind_optional, check_listen, check_optional};
 use super::{
-    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, credentials, ended, serving, start_thread,
-    start_watcher, with_disks,
+    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, WatchedMachine, credentials, ended, serving,
+    start_thread, start_watcher, with_disks,
 };
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
@@ -132,7 +132,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let thread = start_thread("master")?;
     let node = node.with_wall_clock(wall, MasterCall::Clock).audited(auditor);
     let machine = thread.spawn(environment::run(Master::new(setup), node));
-    let machine_handle: Arc<dyn MachineHandle> = Arc::new(mailbox.clone());
+    let machine_handle = WatchedMachine::handle(mailbox.clone(), &watchers);
     let observer = Arc::new(Observer::new(membership.clone()));
     let inbox = Arc::new(mailbox.clone());
     let mut tasks =

@@ -33,14 +33,14 @@ pub use chunkserver::ChunkserverDaemon;
 pub use credentials::{CA_FILE, IDENTITY, ROOT_INVITATION};
 pub use master::MasterDaemon;
 
-/// Warns if this binary has the simulator's small limits. Cargo unifies features, so a build of the whole
+/// Warns if this binary has the simulator's assertions. Cargo unifies features, so a build of the whole
 /// workspace produces such daemons.
 fn warn_of_build(node: &str) {
     if SIMULATED {
         tracing::warn!(
             node,
-            "this program was built together with the simulator and has its small limits; \
-            rebuild it with `cargo build --release -p bins`"
+            "this program was built together with the simulator, and stops at a violated invariant; \
+            for production, rebuild it with `cargo build --release -p bins`"
         );
     }
 }
@@ -105,6 +105,36 @@ pub(crate) trait MachineHandle: Send + Sync {
     fn shutdown(&self);
     /// Stops the state machine immediately.
     fn stop(&self);
+}
+
+/// A state machine that is unhealthy while its process has the only copy of a file, so that monitoring notices it.
+struct WatchedMachine<H> {
+    machine: H,
+    watchers: Vec<Weak<Watcher>>,
+}
+
+impl<H: MachineHandle + 'static> WatchedMachine<H> {
+    fn handle(machine: H, watchers: &[Arc<Watcher>]) -> Arc<dyn MachineHandle> {
+        Arc::new(WatchedMachine { machine, watchers: watchers.iter().map(Arc::downgrade).collect() })
+    }
+}
+
+impl<H: MachineHandle> MachineHandle for WatchedMachine<H> {
+    fn health(&self) -> Boxed<Option<Health>> {
+        let fault = self.watchers.iter().find_map(|watcher| watcher.upgrade()?.fault());
+        let health = self.machine.health();
+        Box::pin(async move {
+            health.await.map(|(metrics, ready)| (metrics, ready.and(fault.map_or(Ok(()), Err))))
+        })
+    }
+
+    fn shutdown(&self) {
+        self.machine.shutdown();
+    }
+
+    fn stop(&self) {
+        self.machine.stop();
+    }
 }
 
 /// How a state machine uses its data directories.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use cairn_core::log::number_in;
 use cairn_core::master::checkpoint;
 use cairn_node::environment::End;
+use cairn_trust::{Authority, Identity};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::fs::{AtFlags, Dir, unlinkat};
 use tokio::io::AsyncReadExt;
@@ -49,6 +50,7 @@ enum Request {
 #[derive(Debug)]
 pub(crate) struct Watcher {
     requests: Sender<Request>,
+    directory: DataDir,
     _events: JoinSet<()>,
 }
 
@@ -73,7 +75,17 @@ impl Watcher {
             ),
         }
         std::thread::Builder::new().name("watcher".into()).spawn(move || inspector.run(&receiver))?;
-        Ok(Arc::new(Watcher { requests, _events: events }))
+        Ok(Arc::new(Watcher { requests, directory: directory.without_lock()?, _events: events }))
+    }
+
+    /// Returns why the next start would miss files of this directory, if it would.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let path = self.directory.path().display();
+        let state = self.directory.held().lock();
+        state
+            .fault
+            .as_ref()
+            .map(|error| format!("{path} lacks files that can't be put back: {error}; see the log"))
     }
 
     /// Keeps `watchers` until `machine` has ended. Unless it was stopped as in a crash, they then inspect once more.
@@ -212,8 +224,8 @@ impl Inspector {
         let change_of = |name: Arc<str>| {
             let held = self.directory.held().lock().files.get(&name)?.clone();
             match (held.find_change(&self.directory, &name)?, *name == *key) {
-                (Change::Replaced, true) => self.hold(key),
-                (Change::Overwritten(_) | Change::WriteProtected, true) => {}
+                (Change::Replaced | Change::Overwritten(_), true) if self.has_valid_key() => self.hold(key),
+                (Change::WriteProtected, true) => {}
                 (change, _) => return Some((name, change)),
             }
             None
@@ -222,6 +234,16 @@ impl Inspector {
             self.hold(key);
         }
         names.into_iter().filter_map(change_of).collect()
+    }
+
+    /// Returns whether a start could read the key. A change that leaves no key is not an operator's replacement.
+    fn has_valid_key(&self) -> bool {
+        let kind = self.directory.kind();
+        let path = self.directory.path().join(key_file(kind));
+        match kind {
+            Kind::Master => matches!(Authority::load(&path), Ok(Some(_))),
+            Kind::Volume => matches!(Identity::load(&path), Ok(Some(_))),
+        }
     }
 
     fn inspect(&self) {
@@ -268,8 +290,7 @@ impl Inspector {
 
     fn repair(&self, name: &Arc<str>, change: Change) -> io::Result<()> {
         let Some(mut held) = self.directory.held().lock().files.get(name).cloned() else { return Ok(()) };
-        let is_key = **name == *key_file(self.directory.kind());
-        let has_lost_content = !is_key && held.has_lost_content();
+        let has_lost_content = held.has_lost_content();
         held.is_overwritten |= has_lost_content && !held.is_in_memory();
         let remedy = match change {
             Change::WriteProtected => match held.restore_mode() {
@@ -374,9 +395,11 @@ mod tests {
             std::fs::create_dir(&path).unwrap();
         }
         assert!(!is_writable().await);
+        assert!(watcher.fault().unwrap().contains("can't be put back"));
 
         std::fs::remove_dir(&path).unwrap();
         assert!(is_writable().await);
+        assert_eq!(watcher.fault(), None);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "identity");
     }
 }

@@ -36,9 +36,10 @@ const HARMS: [Harm; 4] = [Harm::Remove, Harm::ReplaceWithOlderCopy, Harm::Trunca
 const REMOVED: Outcome = Says("was removed; it was put back");
 const REPLACED: Outcome = Says("was replaced; it was put back");
 const UNPROTECTED: Outcome = Says("was write-protected; its mode was restored");
-const PUT_BACK: [Outcome; 4] = [REMOVED, REPLACED, Says("was overwritten; it was put back"), UNPROTECTED];
-/// `cairn-master secure` and `cairn-chunkserver join` replace keys, so a changed one is the operator's will.
-const KEY: [Outcome; 4] = [REMOVED, Harmless, Skipped, Harmless];
+const OVERWRITTEN: Outcome = Says("was overwritten; it was put back");
+const PUT_BACK: [Outcome; 4] = [REMOVED, REPLACED, OVERWRITTEN, UNPROTECTED];
+/// `cairn-master secure` and `cairn-chunkserver join` replace keys, so another valid one is the operator's will.
+const KEY: [Outcome; 4] = [REMOVED, Harmless, OVERWRITTEN, Harmless];
 /// These exist for milliseconds. They are held like the files that they become.
 const TEMPORARY: [Outcome; 4] = [Skipped; 4];
 const DAMAGED: Outcome = Says("is damaged");
