@@ -16,7 +16,7 @@ use crate::operator::recover_log;
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{PAGE, master, perform};
+use crate::workload::perform::{master, perform};
 
 const NAME: &str = "excess-damage";
 const LOG: &str = "/exposed-log";
@@ -138,9 +138,7 @@ async fn discard_lost_data(cluster: &Cluster, status: &ClusterStatus) {
     for tail in &status.stuck_tails {
         cluster.world.within(REQUEST_TIMEOUT, recover_log(cluster, tail.chunk)).await;
     }
-    if let Ok(MasterReply::Findings { findings, .. }) =
-        master(client, MasterRequest::Fsck { after: None, limit: 10 * PAGE }).await
-    {
+    if let Ok(findings) = health::fsck(client).await {
         for finding in findings.into_iter().filter(|finding| finding.problem == Problem::Missing) {
             let Ok(MasterReply::Users(ChunkUsers { users, .. })) =
                 master(client, MasterRequest::FindUsers { chunk: finding.chunk }).await

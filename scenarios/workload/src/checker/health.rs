@@ -8,8 +8,6 @@ use crate::perform::{Caller, master};
 /// The checker name for violations.
 pub const NAME: &str = "health";
 
-/// Number of chunks that are scanned for findings; `MAX_LISTED_FINDINGS` of the findings are listed.
-const MAX_SCANNED_CHUNKS: u32 = 10_000;
 const MAX_LISTED_FINDINGS: usize = 5;
 
 /// Fetches the cluster status, as an operator would.
@@ -21,12 +19,30 @@ pub async fn status(client: &impl Caller) -> Result<ClusterStatus, String> {
     }
 }
 
-/// Describes the first `fsck` findings. Returns an empty string if `fsck` fails.
+/// Fetches all pages of `fsck`.
+pub async fn fsck(client: &impl Caller) -> Result<Vec<Finding>, String> {
+    let mut all = Vec::new();
+    let mut after = None;
+    loop {
+        match master(client, MasterRequest::Fsck { after, limit: u32::MAX }).await {
+            Ok(MasterReply::Findings { findings, next }) => {
+                all.extend(findings);
+                after = next;
+            }
+            Ok(other) => return Err(format!("unexpected response to Fsck: {other:?}")),
+            Err(error) => return Err(format!("fsck fails: {error}")),
+        }
+        if after.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+/// Describes the first `fsck` findings, or why `fsck` fails.
 pub async fn findings(client: &impl Caller) -> String {
-    let Ok(MasterReply::Findings { findings, .. }) =
-        master(client, MasterRequest::Fsck { after: None, limit: MAX_SCANNED_CHUNKS }).await
-    else {
-        return String::new();
+    let findings = match fsck(client).await {
+        Ok(findings) => findings,
+        Err(error) => return error,
     };
     let name = |finding: &Finding| {
         format!("{} ({:?}, {} of {})", finding.chunk, finding.problem, finding.good, finding.goal)
