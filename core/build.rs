@@ -1,5 +1,5 @@
-//! Collects the names of all coverage marks (`src/coverage.rs`) from the source, so that each name is written
-//! only where it is reached.
+//! Collects the names of all coverage marks (`src/coverage.rs`) and limits from the source, so that each name is
+//! written only where it is used.
 
 #![allow(
     clippy::disallowed_methods,
@@ -8,31 +8,55 @@
     reason = "a build script is not a state machine"
 )]
 
-use std::collections::BTreeSet;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-fn main() -> io::Result<()> {
-    let mut names = BTreeSet::new();
-    for part in ["types", "catalog", "master", "chunkserver", "client", "mount"] {
-        find(&Path::new(part).join("src"), &mut names)?;
-    }
-    let out = env::var_os("OUT_DIR").unwrap_or_default();
-    fs::write(Path::new(&out).join("marks.rs"), format!("{:?}", Vec::from_iter(names)))
+#[derive(Default)]
+struct Declarations {
+    marks: BTreeSet<String>,
+    /// The minimum of each limit.
+    limits: BTreeMap<String, u64>,
 }
 
-fn find(path: &Path, names: &mut BTreeSet<String>) -> io::Result<()> {
+fn main() -> io::Result<()> {
+    let mut found = Declarations::default();
+    for part in ["types", "catalog", "consensus", "master", "chunkserver", "client", "mount"] {
+        find(&Path::new(part).join("src"), &mut found)?;
+    }
+    let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
+    fs::write(out.join("marks.rs"), format!("{:?}", Vec::from_iter(found.marks)))?;
+    fs::write(out.join("limits.rs"), format!("{:?}", Vec::from_iter(found.limits)))
+}
+
+fn find(path: &Path, found: &mut Declarations) -> io::Result<()> {
     if path.file_stem().is_some_and(|name| name == "tests") {
         return Ok(());
     }
     if path.is_dir() {
-        return fs::read_dir(path)?.try_for_each(|entry| find(&entry?.path(), names));
+        return fs::read_dir(path)?.try_for_each(|entry| find(&entry?.path(), found));
     }
     if path.extension().is_some_and(|extension| extension == "rs") {
         println!("cargo::rerun-if-changed={}", path.display());
         let source = fs::read_to_string(path)?;
         let calls = source.split("reached!(\"").skip(1);
-        names.extend(calls.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
+        found.marks.extend(calls.filter_map(|rest| Some(rest.split_once('"')?.0.to_owned())));
+        for call in source.split("Limit::new(").skip(1) {
+            let error = |problem| io::Error::other(format!("{}: {problem}", path.display()));
+            let (name, minimum) =
+                parse_limit(call).ok_or_else(|| error("a limit's name and minimum must be literals"))?;
+            if found.limits.insert(name.to_owned(), minimum).is_some() {
+                return Err(error(&format!("a second limit is named {name}")));
+            }
+        }
     }
     Ok(())
+}
+
+/// Returns the first and the last argument of a call of `Limit::new`.
+fn parse_limit(call: &str) -> Option<(&str, u64)> {
+    let arguments = call.split_once(");")?.0.trim().trim_end_matches(',');
+    let name = arguments.strip_prefix('"')?.split_once('"')?.0;
+    let minimum = arguments.rsplit_once(',')?.1.trim().replace('_', "").parse().ok()?;
+    Some((name, minimum))
 }

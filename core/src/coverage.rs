@@ -1,7 +1,7 @@
 //! Coverage marks: named rare branches, so that a simulation sweep can show that it reached them. See
 //! `docs/internals/testing/invariants.md#coverage-marks`.
 
-pub use cairn_core_types::coverage::Mark;
+pub use cairn_core_types::coverage::*;
 
 /// All coverage marks, sorted by name. `build.rs` collects them.
 pub const COVERAGE_MARKS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/marks.rs"));

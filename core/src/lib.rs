@@ -21,6 +21,9 @@ pub use cairn_core_chunkserver as chunkserver;
 pub use cairn_core_client as client;
 pub use cairn_core_types::*;
 
+/// The name and the minimum of every [`limits::Limit`], sorted by name. `build.rs` collects them.
+pub const LIMITS: &[(&str, u64)] = &include!(concat!(env!("OUT_DIR"), "/limits.rs"));
+
 /// The master, with its catalog and the commands of its log.
 pub mod master {
     pub use cairn_core_catalog::{self as catalog, command};

@@ -37,7 +37,7 @@ pub use client::ClientHandle;
 pub use clock::Clock;
 pub use disk::{Damage, DamageKind, IoError};
 pub use node::{NodeState, ProcessParams};
-pub use options::{DiskFaults, Link, Options, REMEMBERED_CLIENTS, TokenOptions, TraceMode};
+pub use options::{DiskFaults, Link, Options, REMEMBERED_CLIENTS, TokenOptions, TraceMode, small_limits};
 pub use outcome::{Failure, FaultCounts, Outcome};
 pub use run::run;
 pub use trace::disk_result;

@@ -9,6 +9,22 @@ use cairn_core::time::Span;
 /// changes in many runs, but more than are active while one request can still be repeated.
 pub const REMEMBERED_CLIENTS: u32 = 6;
 
+/// Returns the limits at which small files, logs and clusters are split into pieces, as large ones are in production.
+pub fn small_limits() -> BTreeMap<String, u64> {
+    let limits = [
+        ("journal.batch_bytes", 2 << 10),
+        ("log.batch_bytes", 4 << 10),
+        ("log.piece_bytes", 8 << 10),
+        ("lookups.servers_per_step", 2),
+        ("mirror.min_upload_bytes", 16 << 10),
+        ("reports.page_replicas", 7),
+        ("reports.pages_in_flight", 2),
+        ("reports.ranges_per_request", 3),
+        ("scan.read_bytes", 128 << 10),
+    ];
+    limits.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
 /// The parameters of a run, other than its seed and its test.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -26,6 +42,8 @@ pub struct Options {
     pub media: BTreeMap<(String, u16), Medium>,
     /// Enables access tokens for chunks. Without it, there is no access control.
     pub members: Option<TokenOptions>,
+    /// The state machines' limits that this run lowers, by name.
+    pub lowered_limits: BTreeMap<String, u64>,
     /// A run that takes more simulated time fails.
     pub simulated_limit: Span,
     /// A run that handles more inputs fails, so that a feedback loop cannot exhaust the host's time and
@@ -47,6 +65,7 @@ impl Default for Options {
             clock_drift_ppm_max: 200,
             media: BTreeMap::new(),
             members: None,
+            lowered_limits: small_limits(),
             simulated_limit: Span::from_ms(3_600_000),
             inputs_limit: u64::MAX,
             events_limit: usize::MAX,

@@ -1,8 +1,10 @@
 //! The result of a run.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use cairn_core::coverage::Mark;
 use cairn_core::time::Span;
 
 use crate::record::Record;
@@ -26,6 +28,8 @@ pub struct Outcome<T> {
     /// The CPU time of the run.
     pub cpu: Duration,
     pub faults: FaultCounts,
+    /// The coverage marks that the run reached.
+    pub marks: BTreeSet<Mark>,
 }
 
 /// A panic in a state machine, a checker or the test.

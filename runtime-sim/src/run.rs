@@ -7,6 +7,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use cairn_core::time::Span;
+use cairn_core::{coverage, limits};
 use madsim::runtime::Runtime;
 
 use crate::options::Options;
@@ -51,6 +52,9 @@ where
     Fut: Future<Output = T> + 'static,
 {
     IS_SIMULATION_THREAD.set(true);
+    for (name, value) in &options.lowered_limits {
+        limits::lower(name, *value);
+    }
     let cpu_before = cpu_time();
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     let world = runtime.block_on(async move { World::new(seed, options) });
@@ -78,6 +82,7 @@ where
         simulated: Span(world.now().0),
         cpu: Duration::ZERO,
         faults: state.faults,
+        marks: coverage::reached_by_this_thread(),
     };
     drop(state);
     // Ignore a second panic from a task that the first one interrupted.

@@ -89,6 +89,7 @@ pub fn options(shape: &Shape) -> Options {
         trace_limit: MAX_TRACE_BYTES,
         media: media(shape),
         members: shape.members.map(|members| TokenOptions { private: members.private }),
+        lowered_limits: shape.limits.clone(),
         ..Options::default()
     }
 }

@@ -1,15 +1,16 @@
 //! The shape of a cluster: its topology and settings. Each seed generates a new one, so that no fixed choice
 //! can hide a bug.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
 use cairn_core::id::Durability;
 use cairn_core::message::Medium;
 use cairn_core::rng::Rng;
-use runtime_sim::REMEMBERED_CLIENTS;
+use runtime_sim::{REMEMBERED_CLIENTS, small_limits};
 use serde::{Deserialize, Serialize};
 
+use crate::workload::mix::Mix;
 use crate::workload::operation::Storage;
 
 /// A disk timeout that the faults of a run can exceed.
@@ -46,6 +47,12 @@ pub struct Shape {
     /// Set for a secure cluster, whose chunkservers require an access token from the master.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<MembersShape>,
+    /// The state machines' limits that are lower than in production, by name. If absent, they are [`small_limits`].
+    #[serde(default = "small_limits", skip_serializing_if = "are_small_limits")]
+    pub limits: BTreeMap<String, u64>,
+    /// The weights of the programs that choose their calls during the run.
+    #[serde(default, skip_serializing_if = "Mix::is_uniform")]
+    pub mix: Mix,
 }
 
 /// The settings of a secure cluster.
@@ -62,6 +69,10 @@ fn one() -> usize {
 
 fn is_one(masters: &usize) -> bool {
     *masters == 1
+}
+
+fn are_small_limits(limits: &BTreeMap<String, u64>) -> bool {
+    *limits == small_limits()
 }
 
 /// A chunkserver's rack and volumes.
@@ -101,6 +112,8 @@ impl Default for Shape {
             drift_ppm: 100,
             disk_slow_factor: 1,
             members: None,
+            limits: small_limits(),
+            mix: Mix::default(),
         }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Mutex;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
+use cairn_core::coverage::{COVERAGE_MARKS, Mark};
 use runtime_sim::{FaultCounts, TraceMode};
 use serde::Serialize;
 
@@ -110,6 +111,8 @@ pub struct Summary {
     pub exemptions: BTreeMap<String, u64>,
     /// Requests, records and rare branches, and how often each was reached in this process.
     pub marks: BTreeMap<String, u64>,
+    /// The number of runs that reached each coverage mark.
+    pub seeds_by_mark: BTreeMap<String, u64>,
     /// The pairs of feature and fault that no run combined.
     pub combinations: Gaps,
     /// Wall time in milliseconds.
@@ -198,6 +201,7 @@ struct Totals {
     faults: FaultCounts,
     combinations: Combinations,
     speeds: Vec<u64>,
+    seeds_by_mark: BTreeMap<Mark, u64>,
 }
 
 impl Totals {
@@ -220,6 +224,9 @@ impl Totals {
         summary.undecided += figures.undecided;
         for (name, count) in report.exemptions {
             *summary.exemptions.entry(name).or_default() += count;
+        }
+        for mark in report.marks {
+            *self.seeds_by_mark.entry(mark).or_default() += 1;
         }
         self.faults += report.faults;
         self.combinations.add(&report.features, &report.injected);
@@ -252,6 +259,9 @@ impl Totals {
         self.summary.faults = self.faults.list().into_iter().map(|(name, n)| (name.to_owned(), n)).collect();
         self.summary.combinations = self.combinations.gaps();
         self.summary.marks = census::use_counts();
+        let seeds_of = |name| self.seeds_by_mark.get(&Mark::new(name)).copied().unwrap_or(0);
+        self.summary.seeds_by_mark =
+            COVERAGE_MARKS.iter().map(|name| ((*name).to_owned(), seeds_of(name))).collect();
         self.summary.simulated_seconds = self.simulated_ms / 1000;
         self.summary.fault_time_percent = self.fault_ms * 100 / self.simulated_ms.max(1);
         self.summary.fault_inputs_percent = self.fault_inputs * 100 / self.summary.inputs.max(1);

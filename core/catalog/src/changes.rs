@@ -20,6 +20,7 @@ use cairn_core_types::id::{FileId, TrashId};
 use cairn_core_types::invariant;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply};
+use cairn_core_types::reached;
 use cairn_core_types::time::{UnixMs, UnixNs};
 
 /// The maximum number of nodes visited to measure the longest path in a tree.
@@ -436,6 +437,7 @@ impl Catalog {
         // An entry that is already being freed needs no permission.
         for (id, deleted) in existing_entries.filter(|(_, deleted)| deleted.reclaiming.is_none()) {
             if !self.may_restore(identity, deleted) {
+                reached!("catalog.foreign_trash_entry_denied");
                 return Err(MasterError::denied(id.to_string(), Denial::ForeignTrashEntry));
             }
         }
@@ -459,6 +461,7 @@ impl Catalog {
             }
         };
         if !self.may_restore(identity, deleted) {
+            reached!("catalog.foreign_trash_entry_denied");
             return Err(MasterError::denied(entry.to_string(), Denial::ForeignTrashEntry));
         }
         let to = Path::parse(to.unwrap_or(&deleted.path))?;

@@ -24,6 +24,7 @@ use crate::shared_map::SharedMap;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ClientId, RequestId};
 use cairn_core_types::message::{MasterReply, Message};
+use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 use cairn_core_types::wire::control::{decode_reply, encode_reply};
 
@@ -95,7 +96,7 @@ impl Dedup {
         while self.clients.len() > self.max as usize
             && let Some((_, idle_client)) = self.by_use.pop_first()
         {
-            cairn_core_types::reached!("requests.client_forgotten");
+            reached!("requests.client_forgotten");
             if let (Some(window), Some(evicted)) = (self.clients.remove(&idle_client), &mut self.evicted) {
                 evicted.insert(idle_client, window.outcomes.keys().copied().fold(window.floor, Ord::max));
             }
@@ -109,7 +110,10 @@ impl Dedup {
         };
         match window.outcomes.get(&request) {
             Some(outcome) => Some(read(outcome)),
-            None if request <= window.floor => Some(Err(MasterError::outcome_unknown())),
+            None if request <= window.floor => {
+                reached!("catalog.retry_older_than_window");
+                Some(Err(MasterError::outcome_unknown()))
+            }
             None => None,
         }
     }

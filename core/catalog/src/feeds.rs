@@ -18,6 +18,7 @@ use crate::tree::Tree;
 use crate::tree::number::{key, put_each, take};
 use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{
     FeedCursor, FeedEvent, FeedEventKind, FeedPage, FeedSettings, FeedStart, FeedStatus, Identity,
 };
@@ -27,7 +28,7 @@ use cairn_core_types::{invariant, levels};
 const MAX_FEEDS: usize = 1_000;
 /// The limit on the sizes of all feeds together.
 const MAX_TOTAL_BYTES: u64 = 1 << 30;
-const MAX_PAGE_EVENTS: u32 = 1_000;
+const MAX_PAGE_EVENTS: Limit<u32> = Limit::new("feeds.page_events", 1_000, 1);
 /// What an event costs besides its row: its key, and its share of a tree page.
 const EVENT_OVERHEAD_BYTES: u64 = 16;
 /// One new event drops at most this many old ones. It matters only after an operator has shrunk a feed.
@@ -256,7 +257,7 @@ impl Catalog {
             }
             FeedStart::Cursor(cursor) => cursor.sequence,
         };
-        let end = feed.next.min(first + u64::from(limit.min(MAX_PAGE_EVENTS)));
+        let end = feed.next.min(first + u64::from(limit.min(MAX_PAGE_EVENTS.get())));
         let mut rows = feed.events.from(&key(first));
         let events = (first..end).map(|sequence| feed.decode(sequence, rows.next()?.1));
         let events = events.collect::<Option<_>>().ok_or_else(|| expired("has an unreadable event"))?;

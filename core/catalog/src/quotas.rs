@@ -19,12 +19,13 @@ use super::names::path::Path;
 use super::names::permission;
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{Capacity, Identity, QuotaLimits, QuotaStatus, UsageSummary};
 
 /// The maximum number of directories with a quota. Status requests and metrics visit all of them.
 const MAX_QUOTAS: usize = 20_000;
 /// The number of quotas that one page of a listing examines.
-const PAGE: usize = 1_000;
+const PAGE: Limit<usize> = Limit::new("quotas.page", 1_000, 1);
 /// The cluster status lists this many of the quotas that have reached this percentage.
 const MAX_NEARLY_FULL: usize = 20;
 const NEARLY_FULL_PERCENT: u64 = 90;
@@ -158,8 +159,8 @@ impl Catalog {
     ) -> (Vec<QuotaStatus>, Option<FileId>) {
         let rest =
             self.quotas.limits.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-        let page: Vec<_> = rest.map(|(id, limits)| (*id, *limits)).take(PAGE).collect();
-        let next = page.get(PAGE - 1).map(|(id, _)| *id);
+        let page: Vec<_> = rest.map(|(id, limits)| (*id, *limits)).take(PAGE.get()).collect();
+        let next = page.get(PAGE.get() - 1).map(|(id, _)| *id);
         (
             self.statuses(page.into_iter())
                 .filter_map(|status| self.visible_quota(identity, status))

@@ -9,6 +9,7 @@ use super::{Catalog, Event};
 use cairn_core_types::id::{ChunkId, TrashId};
 use cairn_core_types::invariant;
 use cairn_core_types::message::QuotaLimits;
+use cairn_core_types::reached;
 
 impl Catalog {
     /// Frees an expired trash entry from the leaves up. One call visits at most `budget` nodes and extents;
@@ -27,6 +28,7 @@ impl Catalog {
                     continue;
                 }
                 Kind::File(_) if self.is_held(cursor) => {
+                    reached!("catalog.held_file_outlives_its_directory");
                     cursor = self.orphan(entry, cursor);
                     if cursor == NOWHERE {
                         break;
@@ -66,7 +68,7 @@ impl Catalog {
         match cursor {
             NOWHERE => drop(self.trash.remove(entry)),
             _ => {
-                cairn_core_types::reached!("catalog.reclaim_goes_on");
+                reached!("catalog.reclaim_goes_on");
                 self.trash.reclaim_at(entry, cursor);
             }
         }

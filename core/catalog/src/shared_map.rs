@@ -9,8 +9,10 @@ use core::hash::{Hash, Hasher};
 use core::ops::{Bound, RangeBounds};
 use serde::{Deserialize, Deserializer};
 
+use cairn_core_types::limits::Limit;
+
 /// The most entries of a page. A clone copies one pointer per page, and the next change of a page copies the page.
-const PAGE_ENTRIES: usize = if cfg!(test) { 4 } else { 512 };
+const PAGE_ENTRIES: Limit<usize> = Limit::new("shared_map.page_entries", if cfg!(test) { 4 } else { 512 }, 4);
 
 pub(crate) type SharedSet<K> = SharedMap<K, ()>;
 
@@ -98,9 +100,9 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
     fn insert_at(&mut self, (mut page, mut at): (usize, usize), entry: (K, V)) -> (usize, usize) {
         if self.pages.is_empty() {
             self.pages.push(Arc::default());
-        } else if self.pages[page].len() == PAGE_ENTRIES {
+        } else if self.pages[page].len() == PAGE_ENTRIES.get() {
             // Splitting at the end keeps pages full under sequential inserts.
-            let middle = if at == PAGE_ENTRIES { at } else { PAGE_ENTRIES / 2 };
+            let middle = if at == PAGE_ENTRIES.get() { at } else { PAGE_ENTRIES.get() / 2 };
             let left = Arc::make_mut(&mut self.pages[page]);
             let right = left.split_off(middle);
             left.shrink_to_fit();
@@ -129,7 +131,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         let remaining = self.pages[page].len();
         if remaining == 0 {
             self.pages.remove(page);
-        } else if page > 0 && self.pages[page - 1].len() + remaining <= PAGE_ENTRIES / 2 {
+        } else if page > 0 && self.pages[page - 1].len() + remaining <= PAGE_ENTRIES.get() / 2 {
             let right = Arc::unwrap_or_clone(self.pages.remove(page));
             Arc::make_mut(&mut self.pages[page - 1]).extend(right);
         }
@@ -176,7 +178,8 @@ impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for S
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut entries = BTreeMap::<K, V>::deserialize(deserializer)?.into_iter();
         let len = entries.len();
-        let pages = (0..len.div_ceil(PAGE_ENTRIES)).map(|_| entries.by_ref().take(PAGE_ENTRIES).collect());
+        let pages = (0..len.div_ceil(PAGE_ENTRIES.get()))
+            .map(|_| entries.by_ref().take(PAGE_ENTRIES.get()).collect());
         Ok(SharedMap { pages: pages.map(Arc::new).collect(), len })
     }
 }

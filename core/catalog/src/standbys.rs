@@ -29,6 +29,7 @@ use cairn_core_types::message::{
     MIRROR_SNAPSHOT_PREFIX, MasterReply, MirrorCycle, MirrorProgress, RESYNC_BASE, StandbyAction,
     StandbyStatus,
 };
+use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 use cairn_core_types::{invariant, levels};
 
@@ -144,6 +145,7 @@ impl Catalog {
                 }
                 let plan = self.plan_begin(identity, path, (base.as_deref(), next), *rewind)?;
                 if matches!(plan, StandbyPlan::Begin { is_diverged: true, .. }) && !rewind {
+                    reached!("catalog.diverged_standby_not_overwritten");
                     let detail = format!("{path} has changes that its source lacks");
                     return Err(MasterError::invalid(Reason::StandbyDiverged, detail));
                 }

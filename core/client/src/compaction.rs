@@ -18,12 +18,13 @@ use self::moves::{ExtentCopy, commit_all, commit_moves, fetch, read_chunk};
 use super::{Caller, ClientRequest, ClientResponse};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ExtentPlan, FilePlan, LivePart, MasterReply, MasterRequest, PartPlace};
 
 /// The maximum total size of the extents that are moved together, unless a single one is larger.
-const MAX_BATCH_BYTES: u64 = 32 << 20;
+const MAX_BATCH_BYTES: Limit<u64> = Limit::new("compactor.batch_bytes", 32 << 20, 65_536);
 /// The number of extents listed per request.
-const PAGE_EXTENTS: u32 = 1_000;
+const PAGE_EXTENTS: Limit<u32> = Limit::new("compactor.page_extents", 1_000, 2);
 /// A file that changes this many times between a stat and a locate is left for a later pass.
 const MAX_LOCATE_ATTEMPTS: u32 = 20;
 
@@ -85,7 +86,7 @@ async fn compact<C: Caller>(
     let mut is_in_stripe = false;
     loop {
         let (parts, next) =
-            list_extents(caller, MasterRequest::ListParts { after, limit: PAGE_EXTENTS, dead_percent })
+            list_extents(caller, MasterRequest::ListParts { after, limit: PAGE_EXTENTS.get(), dead_percent })
                 .await?;
         let mut rest = &parts[..];
         while !rest.is_empty() && (total.bytes < max_bytes || is_in_stripe) {
@@ -93,7 +94,7 @@ async fn compact<C: Caller>(
             let mut bytes = 0;
             let fits = |part: &&LivePart| {
                 bytes += u64::from(part.length);
-                bytes <= MAX_BATCH_BYTES.min(budget)
+                bytes <= MAX_BATCH_BYTES.get().min(budget)
             };
             let (batch, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
             rest = later;
@@ -242,8 +243,8 @@ async fn defragment_range<C: Caller>(
         return holes::merge(caller, range, extent).await.map(|()| Cleaned::default());
     }
     // Writes since the listing may have split extents, and those at either end may have become large ones.
-    extents.truncate(PAGE_EXTENTS as usize);
-    if extents.len() < 2 || extents.iter().map(|extent| extent.length).sum::<u64>() > MAX_BATCH_BYTES {
+    extents.truncate(PAGE_EXTENTS.get() as usize);
+    if extents.len() < 2 || extents.iter().map(|extent| extent.length).sum::<u64>() > MAX_BATCH_BYTES.get() {
         return Ok(Cleaned::default());
     }
     let mut rest = fetch(caller, extents.clone()).await?;

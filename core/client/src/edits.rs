@@ -29,6 +29,7 @@ use super::{ClientResponse, ClientResult, FileEdit};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, ChunkId, FileId, HandleId, UploadId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{
     Edit, Edited, Identity, MasterReply, MasterRequest, PackKey, Piece, StorageOptions,
 };
@@ -44,16 +45,16 @@ const IDLE_TIMEOUT: Span = Span::from_ms(5_000);
 /// How often the client keeps a pack alive at the master while it has pending edits.
 const KEEPALIVE_INTERVAL: Span = Span::from_ms(3_000);
 /// The size at which a pack is replaced by a new one, because its chunks cannot be freed until it ends.
-const MAX_PACK_BYTES: u64 = 256 << 20;
+const MAX_PACK_BYTES: Limit<u64> = Limit::new("edits.pack_bytes", 256 << 20, 4_096);
 /// The master ends a pack that has expired, has lost its chunkservers or holds garbage. That can happen to several
 /// packs in a row.
 const MAX_PACK_RETRIES: u8 = 3;
 /// The maximum number of edits per request.
-const MAX_EDITS: usize = 1_000;
+const MAX_EDITS: Limit<usize> = Limit::new("edits.per_request", 1_000, 1);
 /// The maximum total length of the paths and object metadata in one request. Masters accept requests of up to 1 MiB.
 const MAX_PATH_BYTES: usize = 512 << 10;
 /// The maximum number of moved extents remembered per pack.
-const MAX_MOVED: usize = 100_000;
+const MAX_MOVED: Limit<usize> = Limit::new("edits.moved_extents", 100_000, 1);
 /// How long to wait before retrying masters that do not support packs.
 const UNSUPPORTED_TTL: Span = Span::from_ms(60_000);
 /// How long the client assumes that files cannot share a pack. That restriction ends once every chunkserver
@@ -338,7 +339,7 @@ impl Client {
                 piece.at = offset;
             }
             if let Edit::Move { chunk, from, piece, .. } = edit
-                && pack.moved.len() < MAX_MOVED
+                && pack.moved.len() < MAX_MOVED.get()
             {
                 pack.moved.insert((*chunk, *from, piece.length), *piece);
             }
@@ -400,7 +401,8 @@ impl Client {
                 break;
             }
             name_bytes += job.changes.iter().map(FileEdit::name_bytes).sum::<usize>();
-            let exceeds_limits = edits.len() + job.parts.len() > MAX_EDITS || name_bytes > MAX_PATH_BYTES;
+            let exceeds_limits =
+                edits.len() + job.parts.len() > MAX_EDITS.get() || name_bytes > MAX_PATH_BYTES;
             if count > 0 && (exceeds_limits || pack.jobs_to_send_singly > 0) {
                 break;
             }
@@ -552,7 +554,7 @@ impl Client {
     /// Ends the pack if it is no longer needed, and otherwise sets its timer.
     fn maintain_pack(&mut self, number: u64, effects: &mut ClientEffects) {
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
-        pack.is_full |= pack.open.is_some_and(|open| open.appended >= MAX_PACK_BYTES);
+        pack.is_full |= pack.open.is_some_and(|open| open.appended >= MAX_PACK_BYTES.get());
         let is_idle = pack.jobs.is_empty() && pack.jobs_in_flight == 0 && pack.open.is_some();
         if is_idle && (pack.is_full || self.now >= pack.last_used + IDLE_TIMEOUT) {
             let Some(pack) = self.packs.packs.remove(&number) else { return };

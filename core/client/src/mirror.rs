@@ -26,10 +26,11 @@ use self::site::Site;
 pub use self::verify::{Mismatch, MismatchKind, VerifyReport, verify};
 use crate::Caller;
 use cairn_core_types::config::MAX_PATH_BYTES;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::MirrorProgress;
 
 /// The number of entries that are looked up, compared or copied concurrently.
-const CONCURRENCY: usize = 16;
+const CONCURRENCY: Limit<usize> = Limit::new("mirror.concurrency", 16, 1);
 
 /// The settings of a mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use super::retry::backoff_delay;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::{Address, ClientId, Peer, RequestId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::masters::Masters;
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest, Message};
 use cairn_core_types::reached;
@@ -22,7 +23,7 @@ use cairn_core_types::time::{Span, Time, UnixNs};
 
 /// The maximum number of changes started since the oldest unfinished one. A master remembers the outcomes of
 /// a client's latest 64 changes, and could not deduplicate the retry of an older one.
-const MAX_CHANGES_IN_FLIGHT: usize = 48;
+const MAX_CHANGES_IN_FLIGHT: Limit<usize> = Limit::new("requests.changes_in_flight", 48, 4);
 /// A master that has been silent for this fraction of the request timeout (one second by default) may have
 /// failed, so the request also goes to the others.
 const SILENCE_DIVISOR: u64 = 5;
@@ -140,7 +141,7 @@ impl Requests {
 
     fn begin_or_queue(&mut self, cx: &mut Context<'_>, queued: Queued) {
         if queued.body.rules().is_deduplicated() {
-            if self.changes.len() >= MAX_CHANGES_IN_FLIGHT {
+            if self.changes.len() >= MAX_CHANGES_IN_FLIGHT.get() {
                 return self.queue.push_back(queued);
             }
             self.changes.push_back((RequestId(self.last_request.0 + 1), true));
@@ -154,7 +155,7 @@ impl Requests {
             self.changes[at].1 = false;
         }
         while self.changes.pop_front_if(|(_, is_in_flight)| !*is_in_flight).is_some() {}
-        while self.changes.len() < MAX_CHANGES_IN_FLIGHT
+        while self.changes.len() < MAX_CHANGES_IN_FLIGHT.get()
             && let Some(queued) = self.queue.pop_front()
         {
             self.begin_or_queue(cx, queued);

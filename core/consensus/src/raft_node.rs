@@ -6,6 +6,8 @@ use bytes::Bytes;
 use cairn_core_types::consensus::{
     Ballot, Consensus, DivergedLeader, Entry, RaftMessage, RaftStatus, Start, Trust, Work,
 };
+use cairn_core_types::limits::Limit;
+use cairn_core_types::reached;
 use cairn_core_types::rng::Rng;
 use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Config, RawNode, SnapshotStatus, StateRole};
@@ -20,9 +22,9 @@ const HEARTBEAT_TICKS: usize = 2;
 /// Election timeout in ticks. The randomized timeout is between this and twice this.
 const ELECTION_TICKS: usize = 10;
 /// Maximum bytes of log entries in one Raft message. A single larger entry is still sent.
-const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
+const MAX_MESSAGE_BYTES: Limit<u64> = Limit::new("raft.message_bytes", 1024 * 1024, 256);
 /// Maximum number of unacknowledged append messages per follower.
-const MAX_INFLIGHT_MESSAGES: usize = 64;
+const MAX_INFLIGHT_MESSAGES: Limit<usize> = Limit::new("raft.messages_in_flight", 64, 2);
 
 pub(crate) struct RaftNode {
     pub(crate) node: RawNode<LogTail>,
@@ -82,9 +84,9 @@ impl RaftNode {
             election_tick: ELECTION_TICKS,
             heartbeat_tick: HEARTBEAT_TICKS,
             applied: checkpoint.0,
-            max_size_per_msg: MAX_MESSAGE_BYTES,
-            max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
-            max_committed_size_per_ready: MAX_MESSAGE_BYTES,
+            max_size_per_msg: MAX_MESSAGE_BYTES.get(),
+            max_inflight_msgs: MAX_INFLIGHT_MESSAGES.get(),
+            max_committed_size_per_ready: MAX_MESSAGE_BYTES.get(),
             check_quorum: true,
             pre_vote: true,
             ..Config::default()
@@ -140,6 +142,7 @@ impl RaftNode {
         for mut message in messages {
             match message.get_msg_type() {
                 MessageType::MsgSnapshot => {
+                    reached!("raft.follower_needs_checkpoint");
                     lacking.push(message.to);
                     continue;
                 }
@@ -173,6 +176,7 @@ impl Consensus for RaftNode {
             self.silent_ticks += 1;
             let raft = &self.node.raft;
             if self.silent_ticks >= ELECTION_TICKS && raft.leader_id != 0 {
+                reached!("raft.silent_leader_forgotten");
                 let term = raft.term;
                 self.node.raft.become_follower(term, 0);
             }
@@ -284,6 +288,7 @@ impl Consensus for RaftNode {
         }
         let raft = &self.node.raft;
         if self.is_leader() && raft.prs().get(raft.id).is_none() {
+            reached!("raft.removed_leader_steps_down");
             // The `raft` crate would keep a removed master as the leader, and rely on its missing progress
             // entry.
             let term = raft.term;

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_core_types::reached;
 use raft::eraftpb::{Message, MessageType};
 
 use crate::raft_node::RaftNode;
@@ -40,10 +41,12 @@ impl RaftNode {
                 if !needs_unanimity {
                     self.validate_and_step(message);
                 } else if is_new {
+                    reached!("raft.vote_needs_unanimity");
                     self.withheld.votes.push(message);
                 }
             }
             MessageType::MsgAppendResponse if is_voter_approval && needs_unanimity => {
+                reached!("raft.commit_needs_unanimity");
                 let previous = self.withheld.acknowledgements.get(&message.from);
                 if previous.is_none_or(|previous| previous.index < message.index) {
                     self.withheld.acknowledgements.insert(message.from, message);

@@ -5,6 +5,7 @@
 //! entry that this master knows to be committed is never overwritten, even by a leader that lacks it.
 
 use cairn_core_types::consensus::DivergedLeader;
+use cairn_core_types::reached;
 use raft::eraftpb::{Message, MessageType};
 
 use crate::raft_node::RaftNode;
@@ -16,8 +17,13 @@ impl RaftNode {
         let is_current_term = message.term >= self.node.raft.term;
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if !self.is_confirmed && !self.trust.allowed_candidates.contains(&message.from) => {}
-            MessageType::MsgTimeoutNow if !self.trust.may_campaign => {}
+                if !self.is_confirmed && !self.trust.allowed_candidates.contains(&message.from) =>
+            {
+                reached!("raft.vote_withheld");
+            }
+            MessageType::MsgTimeoutNow if !self.trust.may_campaign => {
+                reached!("raft.handover_ignored");
+            }
             MessageType::MsgHeartbeat | MessageType::MsgAppend
                 if is_current_term && self.has_diverged(&message) => {}
             MessageType::MsgHeartbeat if is_current_term => self.on_heartbeat(message),
@@ -51,6 +57,7 @@ impl RaftNode {
     /// Records that the leader's log diverges after index `same`, at an entry that this master knows to be
     /// committed.
     fn mark_diverged(&mut self, message: &Message, same: u64) {
+        reached!("raft.leader_diverged");
         self.diverged_leader = Some(DivergedLeader { leader: message.from, term: message.term, same });
     }
 
@@ -62,6 +69,7 @@ impl RaftNode {
             return self.mark_diverged(&message, commit - 1);
         }
         if has_other_term || commit > log.last_index() {
+            reached!("raft.acknowledged_entry_lost");
             self.has_lost_entries = true;
             return;
         }
@@ -92,12 +100,14 @@ impl RaftNode {
             return self.step_as_follower(message);
         }
         if last_index >= committed {
+            reached!("raft.append_overlaps_committed");
             let rest = message.entries.iter().skip((committed - message.index) as usize).cloned().collect();
             message.entries = rest;
             message.log_term = self.node.raft.raft_log.term(committed).unwrap_or(message.log_term);
             message.index = committed;
             return self.step_as_follower(message);
         }
+        reached!("raft.append_before_committed");
         // Entries that were compacted into a checkpoint can no longer be compared. The leader gets past them
         // in `on_heartbeat_response`.
         let term = message.entries.last().map_or(message.log_term, |entry| entry.term);

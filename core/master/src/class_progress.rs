@@ -15,10 +15,11 @@ use crate::stripes::{Stripes, shards};
 use cairn_core_catalog::ChunkTarget;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ClassProgress, Identity, MasterReply, Medium, StorageClass};
 
 /// The number of names and chunks that are examined for one page of results.
-const PAGE_BUDGET: usize = 2_000;
+const PAGE_BUDGET: Limit<usize> = Limit::new("class_progress.page_budget", 2_000, 1);
 
 /// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open until a timeout, and only sealed chunks are encoded.
 #[derive(Clone, Debug, Default, Hash)]
@@ -62,7 +63,7 @@ impl ProgressCheck<'_> {
         while let Some(name) = next {
             examined += 1 + self.count_file(self.cx.catalog.resolve_hard_link(name), &mut progress);
             next = self.cx.catalog.next_below(top, name);
-            if examined >= PAGE_BUDGET {
+            if examined >= PAGE_BUDGET.get() {
                 progress.next = next.map(|_| name);
                 break;
             }

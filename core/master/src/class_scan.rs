@@ -14,17 +14,18 @@ use crate::context::outbox::Outbox;
 use cairn_core_catalog::command::{Change, MAX_DELETED, MAX_TARGET_CHANGES, TargetChange};
 use cairn_core_catalog::{Catalog, Holders, SharedDemand, as_root, target_if_in_snapshot};
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{FileToDelete, Keeping, StorageClass};
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of subtrees that are queued for priority scanning.
-const MAX_PRIORITIZED: usize = 1_000;
+const MAX_PRIORITIZED: Limit<usize> = Limit::new("class_scan.prioritized", 1_000, 1);
 /// The interval between steps while the scan is finding work. Afterwards it runs with the other background
 /// steps.
 const STEP_INTERVAL: Span = Span::from_ms(50);
 /// The maximum number of chunks in one search through the snapshots.
-const MAX_UNCHECKED: usize = 100_000;
+const MAX_UNCHECKED: Limit<usize> = Limit::new("class_scan.unchecked", 100_000, 1);
 /// How long a `scratch` file whose in-memory data was lost keeps its name, so that its owner can notice the
 /// loss.
 const LOST_FILE_TTL: Span = Span::from_ms(24 * 60 * 60 * 1000);
@@ -47,7 +48,7 @@ impl PredatingSnapshots {
     /// that it cannot be downgraded.
     fn queue_for_search(&mut self, goal: TargetChange) -> bool {
         let may_downgrade = !self.held.contains(&goal.chunk);
-        if may_downgrade && self.unchecked.len() < MAX_UNCHECKED {
+        if may_downgrade && self.unchecked.len() < MAX_UNCHECKED.get() {
             self.unchecked.insert(goal.chunk, goal);
         }
         may_downgrade
@@ -151,7 +152,7 @@ impl ClassScan {
     /// Scans a file or directory first, because a client is waiting for it.
     pub(crate) fn prioritize(&mut self, id: FileId) {
         // If the queue is full, the next round covers it.
-        if self.priority_queue.len() < MAX_PRIORITIZED
+        if self.priority_queue.len() < MAX_PRIORITIZED.get()
             && !self.priority_queue.iter().any(|(queued, from)| *queued == id && from.is_empty())
         {
             self.priority_queue.push((id, String::new()));

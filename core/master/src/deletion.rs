@@ -19,16 +19,17 @@ use crate::stripes::{Stripes, shards};
 use cairn_core_catalog::command::{Change, ReplicaDrop};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ServerId, TrashId, VolumeId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{DropReason, ReplicaReport, ReplicaState, ToServer};
 use cairn_core_types::time::Time;
 use cairn_core_types::{invariant, invariant_violated, reached};
 
 /// The maximum number of replicas in one `DropReplicas` record.
-const MAX_DROPS_PER_RECORD: usize = 256;
+const MAX_DROPS_PER_RECORD: Limit<usize> = Limit::new("deletion.drops_per_record", 256, 1);
 /// The maximum number of trash entries that are freed with one log sync.
-const RECLAIM_BATCH: usize = 64;
+const RECLAIM_BATCH: Limit<usize> = Limit::new("deletion.reclaim_batch", 64, 1);
 /// The maximum number of queued drops that are validated for one record, including those that are discarded.
-const MAX_EXAMINED_DROPS: usize = 8 * MAX_DROPS_PER_RECORD;
+const MAX_EXAMINED_DROPS: Limit<usize> = Limit::new("deletion.examined_drops", 2_048, 8);
 
 /// Since when some chunks have had a surplus replica.
 #[derive(Clone, Debug, Default, Hash)]
@@ -150,8 +151,8 @@ impl ReplicaDeletion {
             return;
         }
         let mut drops = Vec::new();
-        for _ in 0..MAX_EXAMINED_DROPS {
-            if drops.len() == MAX_DROPS_PER_RECORD {
+        for _ in 0..MAX_EXAMINED_DROPS.get() {
+            if drops.len() == MAX_DROPS_PER_RECORD.get() {
                 break;
             }
             let Some((_, drop)) = self.queue.pop_first() else { break };
@@ -183,7 +184,7 @@ impl ReplicaDeletion {
             return;
         }
         let wall = cx.wall.at(cx.now);
-        for entry in cx.catalog.expired_trash(wall, cx.config.undelete_ms, RECLAIM_BATCH) {
+        for entry in cx.catalog.expired_trash(wall, cx.config.undelete_ms, RECLAIM_BATCH.get()) {
             self.reclaim(cx, entry, out);
         }
     }

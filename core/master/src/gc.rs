@@ -23,14 +23,15 @@ use cairn_core_catalog::{Finder, GcPass, GcResults, Holders, Space, Uses};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ClientId, FileId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ChunkUsers, LivePart, MasterReply, PartPlace};
 use cairn_core_types::time::{Span, Time};
 use cairn_core_types::{invariant_violated, reached};
 
 /// The number of entries that one step scans, as a multiple of `step_budget`. Entries are much cheaper than
 /// other background work.
-const ENTRIES_PER_BUDGET: usize = 16;
-const MIN_ENTRIES_PER_STEP: usize = 200;
+const ENTRIES_PER_BUDGET: Limit<usize> = Limit::new("gc.entries_per_budget", 16, 1);
+const MIN_ENTRIES_PER_STEP: Limit<usize> = Limit::new("gc.min_entries_per_step", 200, 1);
 /// The interval between steps.
 pub(super) const STEP_INTERVAL: Span = Span::from_ms(10);
 /// At most this much of a step's delay counts as duration of its pass. The pause after a pass is a multiple of
@@ -42,10 +43,10 @@ const PAUSE_FACTOR: u64 = 4;
 const STATS_PAUSE_FACTOR: u64 = 20;
 const MIN_STATS_PAUSE: Span = Span::from_ms(500);
 /// The maximum number of extents listed for one compaction.
-const MAX_LISTED_EXTENTS: usize = 200_000;
+const MAX_LISTED_EXTENTS: Limit<usize> = Limit::new("gc.listed_extents", 200_000, 16);
 /// The limit if storage classes are in use. It is lower because planning looks up the class of each extent's
 /// file in one step.
-const MAX_PLANNED_EXTENTS: usize = 50_000;
+const MAX_PLANNED_EXTENTS: Limit<usize> = Limit::new("gc.planned_extents", 50_000, 16);
 /// The list of extents is discarded if no page was requested for this long.
 const LIST_TTL: Span = Span::from_ms(60_000);
 /// A compactor's queued query is dropped if the compactor has sent no request for this long after an empty page.
@@ -71,7 +72,7 @@ impl ChangeCounters {
 
 /// Returns the number of rows that one step of a scan of all files may visit.
 pub(super) fn scan_budget(cx: &Context) -> usize {
-    (cx.config.step_budget as usize).saturating_mul(ENTRIES_PER_BUDGET).max(MIN_ENTRIES_PER_STEP)
+    (cx.config.step_budget as usize).saturating_mul(ENTRIES_PER_BUDGET.get()).max(MIN_ENTRIES_PER_STEP.get())
 }
 
 /// A client request that needs a scan of all files.
@@ -388,13 +389,17 @@ impl GarbageCollector {
                 if is_pass_current || pass_began >= at =>
             {
                 let wanted = compaction.select_for_compaction(cx, cluster, scan, &self.uses, *dead_percent);
-                let limit = if cx.catalog.has_classes() { MAX_PLANNED_EXTENTS } else { MAX_LISTED_EXTENTS };
+                let limit = if cx.catalog.has_classes() {
+                    MAX_PLANNED_EXTENTS.get()
+                } else {
+                    MAX_LISTED_EXTENTS.get()
+                };
                 return Some(Job::FindExtents(Finder::new(&cx.catalog, wanted, limit)));
             }
             Some(PendingQuery { subject: ScanQuery::Parts { .. }, .. }) => {}
             Some(PendingQuery { subject: ScanQuery::Users(chunk), .. }) => {
                 let wanted = BTreeMap::from([(*chunk, 0)]);
-                return Some(Job::FindExtents(Finder::new(&cx.catalog, wanted, MAX_LISTED_EXTENTS)));
+                return Some(Job::FindExtents(Finder::new(&cx.catalog, wanted, MAX_LISTED_EXTENTS.get())));
             }
             Some(PendingQuery { subject: ScanQuery::Snapshots(numbers), .. }) => {
                 return Some(Job::EstimateReclaimable(GcPass::of_snapshots(&cx.catalog, numbers)));

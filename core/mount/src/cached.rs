@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use cairn_core_types::id::FileId;
+use cairn_core_types::reached;
 
 /// A content id and a length. Of two versions of one file, the greater is the later one.
 pub type ContentVersion = (FileId, u64);
@@ -43,6 +44,9 @@ impl Cached {
             return None;
         }
         let is_same = content == self.content || content == self.own_content && !is_strict;
+        if !is_same {
+            reached!("mount.pages_of_replaced_content_dropped");
+        }
         match is_same && length >= self.length {
             true => (length > self.length).then_some(self.length),
             false => Some(0),

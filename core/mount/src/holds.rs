@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use cairn_core_client::{Caller, ClientRequest, ClientResponse};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{Durability, FileId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{Hold, Identity, Lock, MasterReply, MasterRequest, StorageOptions};
 use cairn_core_types::time::{Span, Time};
 
@@ -22,7 +23,7 @@ pub const HOLD_DELAY: Span = Span::from_ms(1_000);
 /// How often the runtime updates the holds.
 pub const HOLD_INTERVAL: Span = Span::from_ms(500);
 /// The most files that one request may hold, and the most that it may release.
-const BATCH: usize = 1_000;
+const BATCH: Limit<usize> = Limit::new("holds.batch", 1_000, 1);
 
 /// A handle of an open file.
 #[derive(Clone, Debug)]
@@ -166,8 +167,8 @@ impl Holder {
         let mut release: Vec<FileId> =
             self.requested.keys().filter(|file| !open.contains_key(file)).copied().collect();
         while !hold.is_empty() || !release.is_empty() {
-            let hold = hold.split_off(hold.len().saturating_sub(BATCH));
-            self.send(client, hold, release.split_off(release.len().saturating_sub(BATCH))).await?;
+            let hold = hold.split_off(hold.len().saturating_sub(BATCH.get()));
+            self.send(client, hold, release.split_off(release.len().saturating_sub(BATCH.get()))).await?;
             self.renewal_due = next_renewal;
         }
         self.renew(client, now, next_renewal).await

@@ -29,6 +29,7 @@ use cairn_core_types::config::MAX_PATH_BYTES;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileKind, FileStatus, NodeAcls};
 use cairn_core_types::name;
+use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time, UnixNs};
 
 /// The inode number of the mounted directory.
@@ -116,6 +117,9 @@ impl SeenAttributes {
             self.may_have_capability |= previous.may_have_capability;
         }
         let is_older = !self.directory && self.version() < previous.version();
+        if is_older {
+            reached!("mount.outdated_attributes_ignored");
+        }
         let SeenAttributes { content, length, modified, is_sparse, holes, .. } = previous;
         match is_older {
             true => SeenAttributes {

@@ -18,26 +18,28 @@ use crate::calls::unexpected;
 use cairn_core_client::{Caller, ClientRequest, ClientResponse};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest, SmallFiles};
+use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 /// No batch starts while this much is unread. The batches in flight may add as much again.
 const MAX_UNREAD_BYTES: u64 = 32 << 20;
-const MAX_BATCHES_IN_FLIGHT: usize = 8;
+const MAX_BATCHES_IN_FLIGHT: Limit<usize> = Limit::new("prefetch.batches_in_flight", 8, 1);
 /// The maximum number of files remembered, including those that were read.
-const MAX_FILES: usize = 32_768;
+const MAX_FILES: Limit<usize> = Limit::new("prefetch.files", 32_768, 1);
 /// How long a file or a directory is remembered.
 const TTL: Span = Span::from_ms(30_000);
 
 /// Prefetching begins with the third file in a row, with at most `STREAK_GAP` between two of them.
-const MIN_STREAK: u32 = 3;
+const MIN_STREAK: Limit<u32> = Limit::new("prefetch.min_streak", 3, 1);
 const STREAK_GAP: Span = Span::from_ms(5_000);
 
 /// Credit is counted in requests saved: each file that is read from the cache earns one, and so does each `CREDIT_INTERVAL`.
 const MAX_CREDIT: u64 = 1_024;
 const BATCH_COST: u64 = 2;
 const CREDIT_INTERVAL: Span = Span::from_ms(250);
-const MAX_DIRECTORIES: usize = 1_024;
+const MAX_DIRECTORIES: Limit<usize> = Limit::new("prefetch.directories", 1_024, 1);
 
 /// How long to wait before asking a master again that does not know the request.
 const UNSUPPORTED_TTL: Span = Span::from_ms(60_000);
@@ -113,6 +115,7 @@ impl Prefetcher {
         let slot = self.files.get_mut(&content)?;
         let file =
             slot.as_ref().filter(|file| file.data.len() as u64 == length && *file.reader == *reader)?;
+        reached!("mount.prefetched_data_served");
         let end = range.end.min(length);
         let bytes = file.data.slice(range.start.min(end) as usize..end as usize);
         if end == length {
@@ -136,11 +139,11 @@ impl Prefetcher {
         let earned_credit = now.since(self.credited_until).0 / CREDIT_INTERVAL.0;
         self.spent_credit = self.spent_credit.saturating_sub(earned_credit);
         self.credited_until = self.credited_until + Span(earned_credit * CREDIT_INTERVAL.0);
-        if self.consecutive_misses < MIN_STREAK
+        if self.consecutive_misses < MIN_STREAK.get()
             || now < self.paused_until
             || self.spent_credit + BATCH_COST > MAX_CREDIT
             || self.unread_bytes >= MAX_UNREAD_BYTES
-            || self.in_flight.len() >= MAX_BATCHES_IN_FLIGHT
+            || self.in_flight.len() >= MAX_BATCHES_IN_FLIGHT.get()
         {
             return Prefetch::Nothing;
         }
@@ -206,14 +209,14 @@ impl Prefetcher {
     /// Frees what is too old. An idle mount calls this from time to time.
     pub fn expire(&mut self, now: Time) {
         while let Some(&(since, content)) = self.arrivals.front()
-            && (now >= since + TTL || self.arrivals.len() > MAX_FILES)
+            && (now >= since + TTL || self.arrivals.len() > MAX_FILES.get())
         {
             self.arrivals.pop_front();
             self.unread_bytes -=
                 self.files.remove(&content).flatten().map_or(0, |file| file.data.len() as u64);
         }
         while let Some(&(since, _)) = self.fetched_directories.front()
-            && (now >= since + TTL || self.fetched_directories.len() > MAX_DIRECTORIES)
+            && (now >= since + TTL || self.fetched_directories.len() > MAX_DIRECTORIES.get())
         {
             self.fetched_directories.pop_front();
         }

@@ -6,6 +6,8 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
+use cairn_core_types::limits::Limit;
+
 use self::spilled::SpilledPages;
 use cairn_core_client::FileEdit;
 
@@ -15,7 +17,7 @@ const BATCH_BYTES: usize = 8 << 20;
 const SPILLED_BATCH_BYTES: usize = 2 << 20;
 /// The master accepts 1,000 edits per request. One write may need zero fill before it, and may be split
 /// across chunks.
-const MAX_BATCH_WRITES: usize = 300;
+const MAX_BATCH_WRITES: Limit<usize> = Limit::new("write_buffer.batch_writes", 300, 1);
 /// This many writes count as a full batch, however short they are, because reads scan all of them.
 const FULL_BATCH_WRITES: usize = 2_048;
 
@@ -223,12 +225,12 @@ impl WriteBuffer {
                 bytes += data.len();
                 is_below_limit
             };
-            let pages = self.spilled.iter().take(MAX_BATCH_WRITES).take_while(fits);
+            let pages = self.spilled.iter().take(MAX_BATCH_WRITES.get()).take_while(fits);
             self.spilled_batch = pages.map(|(at, data)| (at, data.clone())).collect();
         } else if self.batch.is_empty() && self.spilled_batch.is_empty() {
             let is_positioned = self.waiting.front().is_some_and(|(at, _)| at.is_some());
             let mut room = BATCH_BYTES;
-            while self.batch.len() < MAX_BATCH_WRITES
+            while self.batch.len() < MAX_BATCH_WRITES.get()
                 && let Some((at, bytes)) = self.waiting.front()
                 && (self.batch.is_empty() || at.is_some() == is_positioned && bytes.len() <= room)
             {

@@ -1,8 +1,13 @@
 //! The counters of coverage marks. A mark finds its counter by the hash of its name, so a new mark does not
 //! rebuild this crate. `cairn_core::coverage` lists the names.
 
+#[cfg(feature = "marks")]
+extern crate std;
+
 use core::ops::Deref;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
+#[cfg(feature = "marks")]
+use std::{cell::RefCell, collections::BTreeSet};
 
 use crate::hash::fnv1a;
 
@@ -14,7 +19,7 @@ static TABLE: [(AtomicU64, AtomicU64); SLOTS] =
     [const { (AtomicU64::new(VACANT), AtomicU64::new(0)) }; SLOTS];
 
 /// A coverage mark. It dereferences to the number of its hits in this process.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(u64);
 
 impl Mark {
@@ -33,10 +38,23 @@ impl Mark {
     /// Counts one hit, if the feature `marks` is enabled.
     #[inline]
     pub fn hit(self) {
-        if cfg!(feature = "marks") {
+        #[cfg(feature = "marks")]
+        {
             self.fetch_add(1, Relaxed);
+            REACHED.with_borrow_mut(|reached| reached.insert(self));
         }
     }
+}
+
+#[cfg(feature = "marks")]
+std::thread_local! {
+    static REACHED: RefCell<BTreeSet<Mark>> = const { RefCell::new(BTreeSet::new()) };
+}
+
+/// Returns the marks that the calling thread has reached. Each simulation run has its own thread.
+#[cfg(feature = "marks")]
+pub fn reached_by_this_thread() -> BTreeSet<Mark> {
+    REACHED.with_borrow(Clone::clone)
 }
 
 impl Deref for Mark {

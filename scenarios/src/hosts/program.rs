@@ -168,7 +168,7 @@ impl Hosts {
     async fn use_file(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let tag = handle.tag;
         let now = self.hosts[host].mount.wall();
-        match self.rng.below(20) {
+        match self.cluster.shape.mix.roll(&mut self.rng, 20) {
             0 if !is_log(tag) => self.write_mapped(host, handle).await,
             0..=5 => self.write(host, handle).await.map(drop),
             6..=9 => self.read(host, handle).await,

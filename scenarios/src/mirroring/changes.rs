@@ -9,8 +9,10 @@ use runtime_sim::ClientHandle;
 
 use super::OUTSIDE;
 use super::tree::stat;
+use crate::shape::Shape;
 use crate::workload::access::model::Acl;
 use crate::workload::content::Content;
+use crate::workload::mix::Mix;
 use crate::workload::operation::{Operation, Outcome, Storage};
 use crate::workload::perform::{RequestResult, list, master, perform};
 
@@ -26,6 +28,7 @@ pub(super) struct Writer {
     pub(super) client: ClientHandle,
     pub(super) rng: Rng,
     storage: Storage,
+    mix: Mix,
     /// Numbers the contents, markers and snapshots.
     count: u32,
     /// The markers whose creation was acknowledged, in order.
@@ -35,8 +38,16 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(client: ClientHandle, rng: Rng, storage: Storage) -> Writer {
-        Writer { client, rng, storage, count: FIRST_NUMBER, markers: Vec::new(), is_uncertain: false }
+    pub(super) fn new(client: ClientHandle, rng: Rng, shape: &Shape) -> Writer {
+        Writer {
+            client,
+            rng,
+            storage: shape.storage(),
+            mix: shape.mix,
+            count: FIRST_NUMBER,
+            markers: Vec::new(),
+            is_uncertain: false,
+        }
     }
 
     /// Attempts `count` changes below `top`, and then creates a marker. The master rejects some of them.
@@ -122,7 +133,7 @@ impl Writer {
             self.pick(&[&directories[1..], &files[..1]].concat())
         };
         let outside = format!("{OUTSIDE}/{}", self.pick(&NAMES[..2]));
-        let request = match self.rng.below(30) {
+        let request = match self.mix.roll(&mut self.rng, 30) {
             0..=1 => return self.create_file(path).await,
             2..=6 => {
                 let file = stat(&self.client, &file).await?;

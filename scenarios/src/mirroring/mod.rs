@@ -153,7 +153,7 @@ pub(crate) async fn run(cluster: Cluster, faults_end: Time, violations: Violatio
         let scenario = Scenario {
             consumer: Consumer::start(context.clone(), feed_top, feed_bytes).await?,
             context: context.clone(),
-            writer: Writer::new(clients[1].clone(), rng, cluster.shape.storage()),
+            writer: Writer::new(clients[1].clone(), rng, &cluster.shape),
             hosts: [clients[2].clone(), clients[3].clone()],
             options: MirrorOptions { keep, rewind: false, allow_empty: true, restart: false, batch_entries },
             newest_seen: 0,

@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use cairn_core::coverage::COVERAGE_MARKS;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -30,6 +31,9 @@ pub struct PlanFile {
     /// The checker that detects the violation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checker: Option<String>,
+    /// The coverage mark that shows that a plan without a mutant still reaches the code that it tests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<String>,
     /// The number of worlds, out of 20, in which the plan fails. The `kept` profile runs rarely failing plans
     /// more often.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,7 +76,15 @@ pub enum PlanError {
 impl PlanFile {
     /// Wraps a plan without any metadata.
     pub fn new(plan: Plan) -> PlanFile {
-        PlanFile { version: VERSION, about: String::new(), defect: None, checker: None, fails_in: None, plan }
+        PlanFile {
+            version: VERSION,
+            about: String::new(),
+            defect: None,
+            checker: None,
+            mark: None,
+            fails_in: None,
+            plan,
+        }
     }
 
     /// Reads and validates a plan file.
@@ -128,6 +140,12 @@ impl PlanFile {
         {
             let reason = format!("unknown mutant {name}; see `cairn-sim mutants --list`");
             return Err(("defect".into(), reason));
+        }
+        if let Some(name) = self.mark.as_deref().filter(|name| !COVERAGE_MARKS.contains(name)) {
+            return Err((
+                "mark".into(),
+                format!("unknown coverage mark {name}; see `cairn-sim replay --marks`"),
+            ));
         }
         self.plan.check().map_err(|(field, reason)| (format!("plan.{field}"), reason))
     }

@@ -7,6 +7,7 @@ mod features;
 mod file;
 mod hosts;
 mod incidents;
+mod limits;
 mod locks;
 mod posix;
 mod regressions;
@@ -37,6 +38,7 @@ use crate::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
 use crate::workload::content::Content;
 use crate::workload::generate::{Lengths, Step, WorkloadParams, home, steps_with};
+use crate::workload::mix::Mix;
 use crate::workload::operation::{Operation, Storage};
 use crate::workload::posix::generate::Focus;
 use crate::workload::shared::{self, Sharing};
@@ -168,7 +170,12 @@ fn file_bytes(shape: &Shape, drawn: u32) -> u32 {
 }
 
 fn draw_shape(seed: u64, choices: &Choices) -> Shape {
-    let mut shape = Shape { masters: choices.masters, ..Shape::draw(&mut Rng::stream(seed, "shape")) };
+    let mut shape = Shape {
+        masters: choices.masters,
+        limits: limits::draw(seed),
+        mix: Mix::draw(seed),
+        ..Shape::draw(&mut Rng::stream(seed, "shape"))
+    };
     if choices.has(Feature::ErasureCoding) {
         cold::widen(&mut Rng::stream(seed, "servers"), &mut shape);
     }
@@ -201,6 +208,7 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, W
         storages: shape.storages.clone(),
         piece: shape.client.frame_bytes * 2,
         restores: keeps_trash(shape),
+        mix: shape.mix,
     };
     let lengths = if choices.is_bulky { Lengths::OftenLarge } else { Lengths::RarelyLarge };
     let mut users: Vec<Vec<Step>> = (0..shape.users)

@@ -9,14 +9,15 @@ use cairn_core::rng::Rng;
 use super::incidents::{self, Incident};
 use super::weights::Choices;
 use super::{
-    Feature, Injection, Phase, Plan, cold, idle_scrubber_sometimes, insert, keeps_trash, posix, sharing,
-    volume,
+    Feature, Injection, Phase, Plan, cold, idle_scrubber_sometimes, insert, keeps_trash, limits, posix,
+    sharing, volume,
 };
 use crate::nemesis::{Fault, Target};
 use crate::profile::{Profile, suit_old_disks};
 use crate::shape::{ServerShape, Shape};
 use crate::workload::appending;
 use crate::workload::generate::{Step, WorkloadParams, steps};
+use crate::workload::mix::Mix;
 use crate::workload::posix::generate::Focus;
 use crate::workload::shared::{self, Sharing};
 
@@ -229,6 +230,7 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape, chaos_ms: u64) -> Vec
         storages: shape.storages.clone(),
         piece: shape.client.frame_bytes * 2,
         restores: keeps_trash(shape),
+        mix: shape.mix,
     };
     let shares_names = choices.has(Snapshots) || choices.has(Quotas) || rng.chance(1, 6);
     let has_other_work = shares_names
@@ -276,6 +278,8 @@ pub(super) fn draw(seed: u64) -> Plan {
         choices.features.insert(Feature::Mirror);
     }
     let mut shape = draw_shape(&mut stream("shape"), &choices);
+    shape.limits = limits::draw(seed);
+    shape.mix = Mix::draw(seed);
     let (mut injections, chaos_ms) = draw_faults(&mut stream("faults"), &choices, &shape);
     let mut users = draw_users(seed, &choices, &shape, chaos_ms);
     suit_old_disks(&injections, &mut shape, &mut users);

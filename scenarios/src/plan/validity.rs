@@ -1,6 +1,6 @@
 //! Checks whether a plan can be executed, and whether the cluster can be expected to survive it.
 
-use super::{Phase, Plan};
+use super::{Phase, Plan, limits};
 use crate::nemesis::{Fault, Target};
 
 impl Plan {
@@ -30,6 +30,11 @@ impl Plan {
                     self.shape.servers.len()
                 );
                 return invalid(&format!("shape.storages[{i}].replication"), reason);
+            }
+        }
+        for (name, value) in &self.shape.limits {
+            if let Some(reason) = limits::find_problem(name, *value) {
+                return invalid(&format!("shape.limits.{name}"), reason);
             }
         }
         if self.has_phase(Phase::SplitBrain) && self.shape.masters < 3 {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cairn_core::coverage::Mark;
 use cairn_core::time::Time;
 use runtime_sim::FaultCounts;
 use runtime_sim::record::Record;
@@ -33,6 +34,8 @@ pub struct Report {
     pub timeline: Vec<(Time, String)>,
     /// The number of checks that each exemption skipped.
     pub exemptions: BTreeMap<String, u64>,
+    /// The coverage marks that the run reached.
+    pub marks: BTreeSet<Mark>,
     /// CPU time used.
     pub cpu: Duration,
 }

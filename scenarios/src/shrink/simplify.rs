@@ -3,10 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use runtime_sim::small_limits;
+
 use super::{Search, edit};
 use crate::nemesis::Target;
 use crate::plan::{Injection, Plan};
 use crate::workload::generate::Step;
+use crate::workload::mix::Mix;
 use crate::workload::operation::{Operation, Storage};
 
 /// The number of worlds in which a simpler value is tried. A few suffice, because a rejected simplification
@@ -17,8 +20,10 @@ const SIMPLIFICATION_WORLDS: u64 = 2;
 type Edit = fn(&Plan) -> Option<Plan>;
 
 /// All simplifications, starting with those that make runs cheaper.
-const EDITS: [(&str, Edit); 17] = [
+const EDITS: [(&str, Edit); 19] = [
     ("no final phases", |p| edited(p, |p| p.phases.iter_mut().for_each(BTreeSet::clear))),
+    ("the usual limits", |p| edited(p, |p| p.shape.limits = small_limits())),
+    ("the usual mix of calls", |p| edited(p, |p| p.shape.mix = Mix::default())),
     ("only root", |p| edited(p, |p| p.ordinary_users = false)),
     ("shorter chaos", |p| edited(p, shorten_chaos)),
     ("half the chaos", |p| edited(p, |p| p.chaos_ms /= 2)),
@@ -54,6 +59,7 @@ impl Search<'_> {
             {}
         }
         while self.shrink_cluster().is_some() {}
+        while self.restore_limit().is_some() {}
         for i in 0..self.best.injections.len() {
             while self.simplify_fault(i).is_some() {}
         }
@@ -71,6 +77,23 @@ impl Search<'_> {
             candidates.push(move_last_user(plan, user));
         }
         self.adopt_first_failing(SIMPLIFICATION_WORLDS, "a smaller cluster", &candidates)
+    }
+
+    /// Tries to give half of the unusual limits, or else one of them, their usual values.
+    fn restore_limit(&mut self) -> Option<usize> {
+        let usual = small_limits();
+        let limits = &self.best.shape.limits;
+        let unusual: Vec<&String> =
+            limits.keys().filter(|name| usual.get(*name) != limits.get(*name)).collect();
+        let restored = |names: &[&String]| {
+            edited(&self.best, |plan| {
+                plan.shape.limits.retain(|name, _| !names.contains(&name));
+                plan.shape.limits.extend(usual.clone().into_iter().filter(|(name, _)| names.contains(&name)));
+            })
+        };
+        let groups = unusual.chunks(unusual.len().div_ceil(2).max(2)).chain(unusual.chunks(1));
+        let candidates: Vec<Plan> = groups.filter_map(restored).collect();
+        self.adopt_first_failing(SIMPLIFICATION_WORLDS, "fewer lowered limits", &candidates)
     }
 
     fn simplify_fault(&mut self, i: usize) -> Option<usize> {

@@ -78,7 +78,7 @@ impl Program {
     }
 
     async fn act(&mut self, file: Arc<Description>) {
-        match self.rng.below(40) {
+        match self.host.cluster.shape.mix.roll(&mut self.rng, 40) {
             0..=21 => self.write(&file).await,
             22..=26 => {
                 if let Some(started) = self.call_and_record(&file, Action::Sync, |_| FileCall::Sync).await {

@@ -5,6 +5,7 @@ use cairn_core::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::content::Content;
+use crate::mix::Mix;
 use crate::operation::{Operation, Storage};
 use crate::tree::{Node, Tree};
 
@@ -23,6 +24,8 @@ pub struct WorkloadParams {
     pub piece: u32,
     /// Whether the trash keeps what was deleted for the whole run, so that it can be restored.
     pub restores: bool,
+    #[serde(default, skip_serializing_if = "Mix::is_uniform")]
+    pub mix: Mix,
 }
 
 /// An operation and the pause before it.
@@ -105,7 +108,7 @@ struct Generator<'a> {
 
 impl Generator<'_> {
     fn operation(&mut self) -> Operation {
-        match self.rng.below(100) {
+        match self.roll(100) {
             0..38 => self.put(),
             38..42 => self.abandon(),
             42..60 => Operation::Get { path: self.likely_file() },
@@ -120,6 +123,10 @@ impl Generator<'_> {
             _ if self.workload_params.restores => self.restore(),
             _ => Operation::List { path: home(self.user) },
         }
+    }
+
+    fn roll(&mut self, bound: u64) -> u64 {
+        self.workload_params.mix.roll(self.rng, bound)
     }
 
     fn put(&mut self) -> Operation {
@@ -202,15 +209,15 @@ impl Generator<'_> {
             .map(|(path, _)| path.to_owned())
             .collect();
         match self.rng.pick(&directories) {
-            Some(path) if self.rng.chance(9, 10) => format!("{path}/f{}", self.rng.below(8)),
+            Some(path) if self.rng.chance(9, 10) => format!("{path}/f{}", self.roll(8)),
             _ => self.file_of(self.user),
         }
     }
 
     fn file_of(&mut self, user: usize) -> String {
         match self.rng.below(4) {
-            0 => format!("{}/d{}/f{}", home(user), self.rng.below(3), self.rng.below(8)),
-            _ => format!("{}/f{}", home(user), self.rng.below(8)),
+            0 => format!("{}/d{}/f{}", home(user), self.rng.below(3), self.roll(8)),
+            _ => format!("{}/f{}", home(user), self.roll(8)),
         }
     }
 
@@ -260,6 +267,7 @@ pub(crate) mod tests {
 
     pub(crate) fn workload_params() -> WorkloadParams {
         WorkloadParams {
+            mix: Mix::default(),
             operations: 200,
             pause_ms: 100,
             file_bytes: 1 << 20,

@@ -14,6 +14,7 @@ pub mod contents;
 pub mod generate;
 pub mod invariant;
 pub mod linearizability;
+pub mod mix;
 pub mod model;
 pub mod operation;
 pub mod perform;

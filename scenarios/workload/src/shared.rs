@@ -106,7 +106,7 @@ impl Generator<'_> {
     fn operation(&mut self) -> Operation {
         let (pair, side) = (self.rng.below(self.sharing.pairs), self.rng.below(2));
         let path = name(pair, side);
-        match self.rng.below(100) {
+        match self.workload_params.mix.roll(self.rng, 100) {
             0..14 => self.put(&path, false),
             14..30 => self.put(&path, true),
             30..48 => Operation::Get { path },

@@ -25,6 +25,7 @@ use crate::tree::number::{key, put, put_each, take, take_key};
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, UploadId};
 use cairn_core_types::invariant;
 use cairn_core_types::message::{Keeping, SealedChunk, StorageClass};
+use cairn_core_types::reached;
 
 // Flags at the start of a row.
 const OPEN: u64 = 1;
@@ -394,6 +395,7 @@ impl ChunkTable {
             }
             chunk.refs += 1;
             if was_snapshot_only {
+                reached!("catalog.snapshot_chunk_shared_again");
                 chunk.owner = Owner::File(file);
                 return self.put(id, &chunk);
             }

@@ -12,6 +12,7 @@ use crate::{Catalog, Event};
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Edit, Edited, Piece};
+use cairn_core_types::reached;
 
 impl Catalog {
     /// Applies [`Edit::Move`], provided that the file still has that extent at that offset.
@@ -40,6 +41,7 @@ impl Catalog {
         let chunk_offset = u64::from(current.offset) + offset_in_extent;
         let is_unchanged = current.chunk == *chunk && chunk_offset == u64::from(*from);
         if !is_unchanged || to > start + u64::from(current.length) {
+            reached!("catalog.move_of_changed_extent_rejected");
             return Err(changed());
         }
         self.check_moved_piece(plan, &file, piece)?;

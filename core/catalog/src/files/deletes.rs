@@ -10,6 +10,7 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::TrashId;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Deletion, FileToDelete, Identity, MasterReply};
+use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 
 /// Files to move to the trash. Each is validated when its turn comes.
@@ -36,6 +37,7 @@ impl Catalog {
             return Err(MasterError::IsADirectory(file.path.clone()));
         }
         if file.only.is_some_and(|only| only != self.namespace.content_of(id)) {
+            reached!("catalog.changed_file_not_deleted");
             return Err(MasterError::Changed(file.path.clone()));
         }
         Ok(Discard::new(id, &file.path, identity, undelete_ms))

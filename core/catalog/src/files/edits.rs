@@ -28,6 +28,7 @@ use cairn_core_types::error::{MasterError, Reason};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Deletion, Edit, Edited, Identity, MasterReply, Piece, StorageOptions};
+use cairn_core_types::reached;
 use cairn_core_types::time::{UnixMs, UnixNs};
 
 /// The maximum number of extents that one command adds. Before [`levels::EXTENT_MERGING`], this was also the limit
@@ -204,6 +205,7 @@ impl Catalog {
             return Err(MasterError::Taken { path: self.visible_name_of(identity, id), term: term.0 });
         }
         if self.tails.chunk(id).is_some() {
+            reached!("catalog.edit_of_open_log_rejected");
             return Err(MasterError::Busy(format!(
                 "another client is appending to {}",
                 self.visible_name_of(identity, id)

@@ -11,15 +11,16 @@ use crate::command::MAX_EDITS;
 use crate::names::namespace::ROOT;
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{LivePart, PackKey, PartPlace, StorageClass};
 use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 
 /// The maximum length of a run. A run also has no more extents than one record can move.
-const MAX_RUN_BYTES: u64 = 8 << 20;
+const MAX_RUN_BYTES: Limit<u64> = Limit::new("fragmented.run_bytes", 8 << 20, 65_536);
 /// The minimum number of extents in a run of an idle file. The lower limit applies if the caller does not
 /// wait for files to become idle.
-const MIN_RUN_EXTENTS: usize = 16;
+const MIN_RUN_EXTENTS: Limit<usize> = Limit::new("fragmented.min_run_extents", 16, 4);
 const MIN_RUN_EXTENTS_EAGER: usize = 4;
 /// The maximum average extent length in a run. A longer extent starts no run, so that an append log is not
 /// copied repeatedly. An extent of more than four times this length is in no run.
@@ -28,7 +29,7 @@ const MAX_SMALL_EXTENT_BYTES: u64 = 64 << 10;
 /// become real data.
 const MAX_TINY_EXTENT_BYTES: u64 = 8 << 10;
 /// The maximum number of runs returned, and of extents examined, per response. This takes a few milliseconds.
-const MAX_RUNS: usize = 4;
+const MAX_RUNS: Limit<usize> = Limit::new("fragmented.runs", 4, 1);
 const SCAN_BUDGET: usize = MERGE_BUDGET;
 
 /// A run of consecutive extents of one file.
@@ -79,10 +80,10 @@ impl Catalog {
                 run.bytes -= length;
             }
             let is_skipped = is_repeated || has_whole_holes && extent.is_hole || length > max_small_bytes * 4;
-            let is_full = run.extents.len() == MAX_EDITS || run.bytes + length > MAX_RUN_BYTES;
+            let is_full = run.extents.len() == MAX_EDITS || run.bytes + length > MAX_RUN_BYTES.get();
             if file != run.place.file || is_skipped || is_full || run.extents.is_empty() {
                 candidates.extend(self.defragmentation_candidate(&run, now, idle_ms, max_small_bytes));
-                if candidates.len() >= MAX_RUNS || examined >= SCAN_BUDGET {
+                if candidates.len() >= MAX_RUNS.get() || examined >= SCAN_BUDGET {
                     return (candidates, Some(place));
                 }
                 run.extents.clear();
@@ -128,7 +129,7 @@ impl Catalog {
         max_small_bytes: u64,
     ) -> Option<LivePart> {
         let ExtentRun { place, extents, bytes } = run;
-        let min_extents = if idle_ms == 0 { MIN_RUN_EXTENTS_EAGER } else { MIN_RUN_EXTENTS };
+        let min_extents = if idle_ms == 0 { MIN_RUN_EXTENTS_EAGER } else { MIN_RUN_EXTENTS.get() };
         if extents.len() < min_extents {
             return None;
         }

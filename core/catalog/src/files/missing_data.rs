@@ -9,9 +9,10 @@ use alloc::vec::Vec;
 use super::chunks::{Chunk, ChunkState};
 use crate::Catalog;
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::limits::Limit;
 
 /// The maximum number of files and extents examined for one page, unless a single file has more.
-const SCAN_BUDGET: usize = 20_000;
+const SCAN_BUDGET: Limit<usize> = Limit::new("missing_data.scan_budget", 20_000, 1);
 
 impl Catalog {
     /// Returns up to `limit` files with missing data, in id order from `first`, each with its first affected
@@ -33,7 +34,7 @@ impl Catalog {
         let (mut files, mut next, mut examined) = (Vec::new(), first, 0);
         // Consecutive extents are usually in the same chunk, so cache the last lookup.
         let mut last_readable = (ChunkId(0), u64::MAX);
-        while examined < SCAN_BUDGET && files.len() < limit {
+        while examined < SCAN_BUDGET.get() && files.len() < limit {
             let Some((id, node)) = self.namespace.node_from(next) else { return (files, None) };
             next = FileId(id.0 + 1);
             examined += 1;

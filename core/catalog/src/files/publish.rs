@@ -21,6 +21,7 @@ use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Edit, Edited, Identity, MasterReply, Replaces};
+use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 
 pub(crate) struct PublishArgs<'a> {
@@ -97,7 +98,10 @@ impl Catalog {
             (Replaces::File(expected), Some(existing)) if self.namespace.content_of(existing) == expected => {
             }
             (Replaces::Nothing, Some(_)) => return Err(MasterError::AlreadyExists(to.into())),
-            (Replaces::File(_), _) => return Err(MasterError::Changed(to.into())),
+            (Replaces::File(_), _) => {
+                reached!("catalog.changed_file_not_replaced");
+                return Err(MasterError::Changed(to.into()));
+            }
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId};
 use cairn_core_types::invariant;
 use cairn_core_types::message::{SealedChunk, StorageClass};
+use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 
 /// A parity chunk has the version of a chunk that was sealed once.
@@ -369,6 +370,7 @@ impl Catalog {
         for stripe_id in stripe_ids {
             let Some(mut stripe) = self.group(stripe_id) else { continue };
             if stripe.data.iter().any(|chunk| self.live_sealed_chunk(*chunk).is_ok()) {
+                reached!("catalog.stripe_outlives_a_member");
                 stripe.dead_since.get_or_insert(self.latest);
                 self.chunks.stripes.rows.insert(&key(stripe_id.0), &stripe.row());
             } else {

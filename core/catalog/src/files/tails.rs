@@ -29,6 +29,7 @@ use cairn_core_types::levels;
 use cairn_core_types::message::{
     Identity, Keeping, MasterReply, Member, SealedChunk, StorageOptions, WriterMark,
 };
+use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 
 /// How long a writer can still query the outcome of its last batch. A client's operation times out much
@@ -193,6 +194,7 @@ impl Catalog {
         let is_locked_out =
             if term == ExclusiveWriter::NONE { tail.is_taken } else { !tail.is_taken || tail.term != term };
         if is_locked_out {
+            reached!("catalog.fenced_appender_rejected");
             return Err(MasterError::Taken { path: self.visible_name_of(identity, file), term: tail.term.0 });
         }
         Ok(options)

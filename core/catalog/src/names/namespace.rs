@@ -31,6 +31,7 @@ use cairn_core_types::access::acl::Permissions;
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::Identity;
+use cairn_core_types::reached;
 use cairn_core_types::time::UnixNs;
 
 pub(crate) const ROOT: FileId = FileId(1);
@@ -474,6 +475,7 @@ impl Namespace {
         let is_protected = |parent: &Node| parent.mode & STICKY != 0 && !self.owns(identity, parent);
         if self.node(entry.parent).is_some_and(|parent| is_protected(&parent)) && !self.owns(identity, &node)
         {
+            reached!("catalog.sticky_bit_denies");
             return Err(MasterError::denied(path, Denial::StickyDirectory));
         }
         Ok(())

@@ -19,6 +19,7 @@ use crate::{Catalog, Owner, Upload, as_root};
 use cairn_core_types::error::{MasterError, QuotaResource, QuotaViolation};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{Identity, QuotaLimits};
+use cairn_core_types::reached;
 
 /// A file that grows by less than this adds less than 2^61 bytes to the root, even with the most hard links.
 const ORDINARY_GROWTH: u64 = 1 << 44;
@@ -258,6 +259,7 @@ impl Catalog {
                     increase > 0 && i128::from(used) + increase > i128::from(*limit) + i128::from(overshoot)
                 }) && self.namespace.top_of(id) == Some(ROOT)
                 {
+                    reached!("catalog.quota_exceeded");
                     let (directory, needs) =
                         (self.quota_name(identity, id), u64::try_from(increase).unwrap_or(u64::MAX));
                     return Err(QuotaViolation { directory, resource, used, limit, needs }.into());

@@ -10,10 +10,11 @@ use crate::names::namespace::Namespace;
 use crate::names::node::{Kind, Node};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ChangedNode, Identity, MasterReply};
 
 /// The rows that one page compares in each of two tables, or the links that it lists.
-const PAGE_ROWS: usize = if cfg!(test) { 4 } else { 500 };
+const PAGE_ROWS: Limit<usize> = Limit::new("changed_nodes.page_rows", if cfg!(test) { 4 } else { 500 }, 1);
 /// The names of a changed file that a page examines. The mirror lists the others itself.
 const LINKS_PER_ROW: usize = 16;
 
@@ -72,7 +73,7 @@ impl Catalog {
         let new = self.version(new_number)?;
         let mut nodes = Vec::new();
         let mut scan = ChangedNodeScan::resume(position);
-        let is_finished = scan.step([old.namespace, new.namespace], PAGE_ROWS, |id| {
+        let is_finished = scan.step([old.namespace, new.namespace], PAGE_ROWS.get(), |id| {
             let is_new = |id| old.namespace.node(id).is_none();
             let is_in_new_directory = is_new(id)
                 && new
@@ -114,8 +115,8 @@ impl Catalog {
         let (_, file, number) =
             self.namespace_of(file).ok_or_else(|| MasterError::NotFound(file.to_string()))?;
         let version = self.version(number)?;
-        let links: Vec<FileId> = version.namespace.links_after(file, after).take(PAGE_ROWS).collect();
-        let next = links.last().copied().filter(|_| links.len() == PAGE_ROWS);
+        let links: Vec<FileId> = version.namespace.links_after(file, after).take(PAGE_ROWS.get()).collect();
+        let next = links.last().copied().filter(|_| links.len() == PAGE_ROWS.get());
         Ok(MasterReply::HardLinks {
             paths: links.iter().filter_map(|name| version.path_of(*name)).collect(),
             next,

@@ -17,12 +17,13 @@ use crate::names::path::Path;
 use crate::names::permission::{self, EXECUTE, READ};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{Difference, DifferenceKind, Identity};
 
 /// The cost of classifying one name, in rows scanned.
 const CLASSIFY_COST: usize = 8;
 /// The number of names queued at once.
-const BATCH: usize = 100;
+const BATCH: Limit<usize> = Limit::new("diff.batch", 100, 1);
 
 const OLD: usize = 0;
 const NEW: usize = 1;
@@ -153,13 +154,13 @@ impl Diff {
                 self.classify(name)?;
             } else if let Some((side, directory, from)) = self.replaced.pop() {
                 let entries: Vec<_> =
-                    self.sides[side].namespace.named_entries(directory, &from).take(BATCH).collect();
+                    self.sides[side].namespace.named_entries(directory, &from).take(BATCH.get()).collect();
                 self.replaced.extend(entries.last().map(|(last, _)| (side, directory, format!("{last}\0"))));
                 self.pending.extend(entries.into_iter().map(|(_, name)| name));
             } else {
                 let Diff { sides, changed_nodes, pending, .. } = self;
                 let namespaces = [&*sides[OLD].namespace, &*sides[NEW].namespace];
-                if changed_nodes.step(namespaces, BATCH, |file| enqueue_links(pending, sides, file))
+                if changed_nodes.step(namespaces, BATCH.get(), |file| enqueue_links(pending, sides, file))
                     && pending.is_empty()
                 {
                     return Ok(true);

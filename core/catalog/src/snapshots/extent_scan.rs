@@ -13,11 +13,12 @@ use crate::names::node::Node;
 use crate::tree::Walk;
 use crate::tree::number::take_key;
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::limits::Limit;
 
 /// The cost of looking up one extent in one snapshot, in rows scanned.
 pub(super) const LOOKUP_COST: usize = 16;
 /// The most extents that [`Visited`] remembers, which takes about 10 MB.
-const MAX_VISITED: usize = 100_000;
+const MAX_VISITED: Limit<usize> = Limit::new("extent_scan.visited", 100_000, 1);
 
 /// One version of the files: the whole live state, or one snapshot's directory tree.
 #[derive(Clone, Debug)]
@@ -121,7 +122,7 @@ impl Visited {
     /// Records an extent on a page of `version`, and returns whether it must be looked up. Extents of the
     /// live state are not recorded, because most of them do not recur.
     pub(super) fn is_new(&mut self, version: usize, location: ExtentLocation) -> bool {
-        match version > 0 && self.0.len() < MAX_VISITED {
+        match version > 0 && self.0.len() < MAX_VISITED.get() {
             true => self.0.insert(location),
             false => !self.0.contains(&location),
         }

@@ -17,6 +17,7 @@ use crate::shared_map::SharedMap;
 use crate::tree::Tree;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::levels;
+use cairn_core_types::reached;
 
 /// The cost of adding one chunk to the results, in rows scanned.
 const CHUNK_COST: usize = 4;
@@ -275,6 +276,7 @@ impl GcPass {
                 };
                 self.phase = Phase::FindingUnneeded { after: *chunk };
                 if *released_at <= self.since && !self.dependents.contains_key(chunk) {
+                    reached!("catalog.snapshot_chunk_unneeded");
                     self.results.unneeded.push(*chunk);
                     // This also paces the records that free the chunks.
                     return Some(LOOKUP_COST);

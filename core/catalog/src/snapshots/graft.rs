@@ -10,10 +10,11 @@ use crate::names::node::Node;
 use crate::tree::Tree;
 use crate::tree::number::key;
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 
 /// The most rows of the whole namespace that may have changed, since the master does nothing else meanwhile.
 const MAX_CHANGED_ROWS: usize = 500_000;
-const SCAN_ROWS: usize = 10_000;
+const SCAN_ROWS: Limit<usize> = Limit::new("graft.scan_rows", 10_000, 1);
 
 pub(crate) struct Graft<'a> {
     earlier: &'a Namespace,
@@ -33,7 +34,7 @@ impl<'a> Graft<'a> {
             changed.extend(live.named_entries(top, "").map(|(_, id)| id).take(MAX_CHANGED_ROWS));
         } else {
             let mut scan = ChangedNodeScan::default();
-            while !scan.step([earlier, live], SCAN_ROWS, |id| changed.push(id))
+            while !scan.step([earlier, live], SCAN_ROWS.get(), |id| changed.push(id))
                 && changed.len() <= MAX_CHANGED_ROWS
             {}
         }

@@ -20,17 +20,19 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 pub use self::cursor::Cursor;
+use cairn_core_types::limits::Limit;
+
 use self::leaf::Leaf;
 pub use self::shared_update::UpdatedPages;
 pub use self::walk::Walk;
 
 /// A leaf above this size is split, unless it has only one entry. Lookup within a leaf is linear: leaves four
 /// times as large save an eighth of the memory, but nearly double the time per update.
-const LEAF_BYTES: usize = if cfg!(test) { 128 } else { 1_024 };
+const LEAF_BYTES: Limit<usize> = Limit::new("tree.leaf_bytes", if cfg!(test) { 128 } else { 1_024 }, 64);
 /// The hard limit on a page's size. A single large entry can make a leaf exceed `LEAF_BYTES`.
 const MAX_PAGE_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum number of children of an inner page.
-const CHILDREN: usize = if cfg!(test) { 4 } else { 128 };
+const CHILDREN: Limit<usize> = Limit::new("tree.children", if cfg!(test) { 4 } else { 128 }, 4);
 
 #[cfg(test)]
 std::thread_local! {
@@ -156,7 +158,7 @@ impl Page {
                 // Splitting before the last entry keeps pages full under sequential inserts.
                 let is_last = position.at == leaf.len();
                 leaf.put(&position, key, value);
-                let split = if leaf.len() > LEAF_BYTES { leaf.split(is_last) } else { None };
+                let split = if leaf.len() > LEAF_BYTES.get() { leaf.split(is_last) } else { None };
                 (position.found.is_none(), split.map(|(from, right)| (from, Page::Leaf(right))))
             }
             Page::Inner(inner) => {
@@ -208,8 +210,8 @@ impl Page {
     /// Returns the fill level in percent.
     fn fullness(&self) -> usize {
         match self {
-            Page::Leaf(leaf) => leaf.len() * 100 / LEAF_BYTES,
-            Page::Inner(inner) => inner.children.len() * 100 / CHILDREN,
+            Page::Leaf(leaf) => leaf.len() * 100 / LEAF_BYTES.get(),
+            Page::Inner(inner) => inner.children.len() * 100 / CHILDREN.get(),
         }
     }
 
@@ -228,7 +230,7 @@ impl Inner {
     }
 
     fn split(&mut self, before_last: bool) -> Split {
-        if self.children.len() <= CHILDREN {
+        if self.children.len() <= CHILDREN.get() {
             return None;
         }
         let at = if before_last { self.children.len() - 1 } else { self.children.len() / 2 };

@@ -74,7 +74,7 @@ fn sequential_inserts_fill_pages_and_removals_free_them() {
     }
     let mut all = Vec::new();
     sizes(&tree.root, &mut all);
-    assert!(all.iter().sum::<usize>() > all.len() * LEAF_BYTES * 9 / 10, "{} pages", all.len());
+    assert!(all.iter().sum::<usize>() > all.len() * LEAF_BYTES.get() * 9 / 10, "{} pages", all.len());
     for n in (0_u32..5_000).rev() {
         assert!(tree.remove(&n.to_be_bytes()));
     }

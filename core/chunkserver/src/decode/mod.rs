@@ -22,15 +22,16 @@ use cairn_core_types::config::ms;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::Peer;
 use cairn_core_types::invariant_violated;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::ReadMessage;
 use cairn_core_types::payload::{MAX_PAYLOAD, Payload};
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of concurrent decodes. Each holds at most k + m payloads, 72 MiB for all of them.
-pub(super) const MAX_ACTIVE: usize = 8;
+pub(super) const MAX_ACTIVE: Limit<usize> = Limit::new("decode.active", 8, 1);
 /// Requests that wait for their turn. They hold only their tickets.
-const MAX_QUEUED: usize = 256;
+const MAX_QUEUED: Limit<usize> = Limit::new("decode.queued", 256, 4);
 
 /// All degraded reads of a chunkserver.
 #[derive(Clone, Debug, Default, Hash)]
@@ -97,7 +98,7 @@ impl Decodes {
             ChunkError::BeyondEnd { chunk: wanted.chunk, length: wanted.length }
         } else if same_client.count() >= env.cx.setup.config.reads_per_connection as usize {
             ChunkError::Busy("too many degraded reads on this connection".into())
-        } else if self.queue.len() >= MAX_QUEUED {
+        } else if self.queue.len() >= MAX_QUEUED.get() {
             ChunkError::Busy("too many degraded reads are waiting".into())
         } else {
             self.queue.push_back(Decode::new(from, request, env.cx.now));
@@ -202,7 +203,7 @@ impl Decodes {
     }
 
     fn start_decodes(&mut self, env: &mut ReadContext) {
-        while self.active.len() < MAX_ACTIVE
+        while self.active.len() < MAX_ACTIVE.get()
             && let Some(mut decode) = self.queue.pop_front()
         {
             decode.shuffle(&mut env.cx.rng);

@@ -4,10 +4,11 @@
 use alloc::collections::BTreeMap;
 
 use cairn_core_types::id::{ChunkId, ServerId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::time::{Span, Time};
 
 /// The most entries in each table. In an insecure cluster, clients choose the ids.
-const MAX_ENTRIES: usize = 1_024;
+const MAX_ENTRIES: Limit<usize> = Limit::new("decode.peers", 1_024, 1);
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Peers {
@@ -73,7 +74,7 @@ impl Peers {
 }
 
 fn insert_bounded<K: Ord, V>(table: &mut BTreeMap<K, V>, key: K, value: V) {
-    if table.len() >= MAX_ENTRIES && !table.contains_key(&key) {
+    if table.len() >= MAX_ENTRIES.get() && !table.contains_key(&key) {
         table.pop_first();
     }
     table.insert(key, value);
@@ -85,11 +86,11 @@ mod tests {
 
     #[test]
     fn full_table_evicts_an_entry_only_for_a_new_key() {
-        let (mut peers, last) = (Peers::default(), MAX_ENTRIES as u64);
+        let (mut peers, last) = (Peers::default(), MAX_ENTRIES.get() as u64);
         (1..=last).chain([last]).for_each(|server| peers.suspect(Time::ZERO, ServerId(server)));
         assert!(peers.is_suspect(ServerId(1)));
         peers.suspect(Time::ZERO, ServerId(last + 1));
         assert!(peers.is_suspect(ServerId(last + 1)) && !peers.is_suspect(ServerId(1)));
-        assert_eq!(peers.sizes(), (MAX_ENTRIES, 0));
+        assert_eq!(peers.sizes(), (MAX_ENTRIES.get(), 0));
     }
 }

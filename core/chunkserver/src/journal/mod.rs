@@ -264,7 +264,7 @@ impl Journal {
         let mut batch = BatchWriter::new(self.end, self.durable_end, self.next_index);
         let mut waiters = Vec::new();
         let mut sync = false;
-        while batch.len() < JOURNAL_BATCH_BYTES {
+        while batch.len() < JOURNAL_BATCH_BYTES.get() {
             let Some(pending) = self.pending.pop_front() else { break };
             let (op, payload) = pending.record.encode();
             batch.push(op, &payload);
@@ -396,7 +396,7 @@ pub(super) fn encode_journal_file(
     let mut records = core::iter::once(&begun).chain(records).peekable();
     while records.peek().is_some() {
         let mut batch = BatchWriter::new(end, end, index);
-        while batch.len() < JOURNAL_BATCH_BYTES {
+        while batch.len() < JOURNAL_BATCH_BYTES.get() {
             let Some(record) = records.next() else { break };
             let (op, payload) = record.encode();
             index = batch.push(op, &payload) + 1;

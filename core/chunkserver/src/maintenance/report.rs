@@ -89,7 +89,7 @@ impl Reports {
         let report = self.completed + 1;
         let mut remaining = reported_in(store, ChunkId(0)..=END_OF_REPORT).peekable();
         loop {
-            let replicas = remaining.by_ref().take(REPLICAS_PER_REPORT_PAGE).collect();
+            let replicas = remaining.by_ref().take(REPLICAS_PER_REPORT_PAGE.get()).collect();
             let last = remaining.peek().is_none();
             cx.send_to_master(FromServer::BlockReport { report, replicas, last });
             if last {

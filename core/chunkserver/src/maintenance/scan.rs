@@ -15,11 +15,12 @@ use crate::store::Store;
 use crate::volume::names;
 use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::ReplicaState;
 use cairn_core_types::{invariant_violated, reached};
 
 /// The maximum number of directories of one volume that are examined at once, which leaves its disk to clients.
-pub(crate) const MAX_DIRS_IN_FLIGHT: usize = 8;
+pub(crate) const MAX_DIRS_IN_FLIGHT: Limit<usize> = Limit::new("scan.directories_in_flight", 8, 1);
 
 /// A volume's index, and the lowest byte of the chunk ids in one of its directories.
 type DirKey = (u16, u8);
@@ -203,7 +204,7 @@ impl Scanner {
             && let Some(progress) = scan.volumes.get_mut(&volume)
         {
             progress.in_flight -= 1;
-            while progress.in_flight < MAX_DIRS_IN_FLIGHT
+            while progress.in_flight < MAX_DIRS_IN_FLIGHT.get()
                 && let Some(dir) = progress.waiting.pop()
             {
                 progress.in_flight += 1;

@@ -169,7 +169,7 @@ impl Flushing {
         let path = names::data(volume, env.cx.cluster, chunk);
         if offset < length {
             self.phase = Phase::ReadingData { offset };
-            let length = SCAN_READ_BYTES.min((length - offset) as u32);
+            let length = SCAN_READ_BYTES.get().min((length - offset) as u32);
             return self.job.start_disk_op(env, DiskRequest::Read { path, offset, length });
         }
         if self.is_rewritten {
@@ -193,7 +193,7 @@ impl Flushing {
             Err(error) => return postpone_flush(env, &self.job, &error.to_string()),
         };
         let expected =
-            u64::from(SCAN_READ_BYTES).min(env.store.replicas.require(env.cx, chunk)?.length - offset);
+            u64::from(SCAN_READ_BYTES.get()).min(env.store.replicas.require(env.cx, chunk)?.length - offset);
         if first_bad_block(&payload, expected, &self.checksums).is_some() {
             // The replica is corrupt, whether or not it was marked as damaged before.
             env.store.mark_damaged(

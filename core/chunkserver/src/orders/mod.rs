@@ -32,12 +32,13 @@ use self::seal::Sealing;
 use super::replica::locks::{Lock, Locks};
 use super::volume::script::Script;
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{FromServer, ToServer};
 use cairn_core_types::time::Time;
 
 /// The maximum number of queued orders per chunk. Further orders are dropped, and the master repeats those
 /// that it still needs.
-const MAX_QUEUED_ORDERS: usize = 16;
+const MAX_QUEUED_ORDERS: Limit<usize> = Limit::new("orders.queued", 16, 1);
 
 /// The running job and the queued orders of each chunk.
 #[derive(Clone, Debug, Default)]
@@ -150,7 +151,7 @@ impl Jobs {
             // every order would fail.
             waiting.retain(|older| core::mem::discriminant(older) != kind);
         }
-        if waiting.len() < MAX_QUEUED_ORDERS {
+        if waiting.len() < MAX_QUEUED_ORDERS.get() {
             waiting.push_back(order);
             self.update_lock(&mut env.store.locks, chunk);
             if supersedes_running {

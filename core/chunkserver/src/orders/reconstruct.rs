@@ -17,11 +17,12 @@ use crate::replica::sidecar::whole_crc;
 use cairn_core_types::config::{ChunkserverConfig, MAX_CHUNK_BYTES};
 use cairn_core_types::disk::{DiskPath, DiskRequest};
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{FromServer, SealedChunk, Term};
 use cairn_core_types::payload::Payload;
 
 /// The maximum number of computed pieces that may be waiting for the disk.
-const MAX_PENDING_WRITES: u32 = 2;
+const MAX_PENDING_WRITES: Limit<u32> = Limit::new("reconstruct.pending_writes", 2, 1);
 
 /// A linear combination of shards, computed piece by piece.
 #[derive(Clone, Debug, Hash)]
@@ -82,7 +83,8 @@ impl ShardComputation {
             self.pending_writes -= 1;
             self.error = self.error.take().or(result.err().map(|error| format!("{error}")));
         }
-        while self.error.is_none() && self.pending_writes < MAX_PENDING_WRITES && self.has_next_inputs() {
+        while self.error.is_none() && self.pending_writes < MAX_PENDING_WRITES.get() && self.has_next_inputs()
+        {
             let piece = self.compute_piece(env);
             self.checksums.extend(&piece.crcs);
             if let Some(path) = path.cloned() {

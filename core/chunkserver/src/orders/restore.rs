@@ -147,7 +147,7 @@ impl Restoring {
     fn next_read_bytes(&self, env: &mut JobContext) -> Option<u64> {
         Some(
             (env.store.replicas.require(env.cx, self.job.chunk)?.length - self.verified)
-                .min(SCAN_READ_BYTES.into()),
+                .min(SCAN_READ_BYTES.get().into()),
         )
     }
 

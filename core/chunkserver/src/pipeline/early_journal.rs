@@ -33,7 +33,10 @@ pub(super) fn start(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
         free_bytes.saturating_sub(store.volumes[volume].written()) > cx.setup.config.reserve_bytes;
     // A rewrite between two batches could drop the bytes of a failed write, and keep the READY record that follows them.
     let fits_one_batch =
-        (end - acknowledged) as usize + size_of_val(&*staged.marks) <= JOURNAL_BATCH_BYTES / 2;
+        (end - acknowledged) as usize + size_of_val(&*staged.marks) <= JOURNAL_BATCH_BYTES.get() / 2;
+    if !fits_one_batch {
+        reached!("append.too_large_to_journal_early");
+    }
     if !has_space
         || !fits_one_batch
         || !store.journals[volume].is_drained()

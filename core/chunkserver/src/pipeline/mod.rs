@@ -30,12 +30,13 @@ use cairn_core_types::access::Tokens;
 use cairn_core_types::config::MAX_CHUNK_BYTES;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, Peer, SessionId, WriterId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{AppendMessage, Grant};
 use cairn_core_types::reached;
 
 /// The number of upload chunks that are remembered. A duplicate `Open` of an older one leaves only a stale
 /// replica, which the master drops: the writer learns the sealed length when it completes the upload.
-pub(super) const REMEMBERED_UPLOAD_CHUNKS: usize = 1024;
+pub(super) const REMEMBERED_UPLOAD_CHUNKS: Limit<usize> = Limit::new("pipeline.remembered_uploads", 1024, 1);
 
 /// Opens write streams.
 #[derive(Clone, Debug, Default, Hash)]
@@ -168,7 +169,7 @@ impl Pipelines {
             let opened = if writer == WriterId::MANY { &mut self.tails } else { &mut self.uploads };
             opened.insert(chunk, session);
         }
-        if self.uploads.len() > REMEMBERED_UPLOAD_CHUNKS {
+        if self.uploads.len() > REMEMBERED_UPLOAD_CHUNKS.get() {
             self.uploads.pop_first();
         }
         // The tokens are no longer needed.

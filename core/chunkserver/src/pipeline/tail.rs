@@ -16,12 +16,13 @@ use cairn_core_types::config::ms;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Peer, WriterId};
 use cairn_core_types::invariant_violated;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{FromServer, ReadMessage};
 use cairn_core_types::payload::{BLOCK_BYTES, MAX_PAYLOAD, Payload};
 use cairn_core_types::reached;
 
 /// The number of uncommitted merged records at which further batches wait.
-const MAX_UNCOMMITTED_RECORDS: usize = 2;
+const MAX_UNCOMMITTED_RECORDS: Limit<usize> = Limit::new("tail.uncommitted_records", 2, 1);
 
 /// Handles [`AppendMessage::Batch`].
 pub(crate) fn on_batch(env: &mut ReadContext, chunk: ChunkId, version: ChunkVersion, part: BatchPart) {
@@ -45,7 +46,7 @@ pub(super) fn append_batches(env: &mut ReadContext, chunk: ChunkId, version: Chu
         let Some(StreamView { grant, stream, .. }) = env.store.replicas.require_stream(env.cx, chunk) else {
             return;
         };
-        if stream.stopped || stream.uncommitted.len() >= MAX_UNCOMMITTED_RECORDS {
+        if stream.stopped || stream.uncommitted.len() >= MAX_UNCOMMITTED_RECORDS.get() {
             return;
         }
         let start = stream.staged_end;

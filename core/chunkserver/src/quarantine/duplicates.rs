@@ -25,11 +25,12 @@ use crate::volume::script::Script;
 use cairn_core_types::disk::DiskResult;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant_violated;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::ReplicaState;
 use cairn_core_types::reached;
 
 /// Deferred duplicates wait until the queue is shorter than this. A whole disk may be deferred, and each step visits the queue.
-const MAX_QUEUED_DEFERRED: usize = 256;
+const MAX_QUEUED_DEFERRED: Limit<usize> = Limit::new("duplicates.queued_deferred", 256, 1);
 
 /// A replica to be quarantined in favor of one on another volume.
 #[derive(Clone, Debug, Hash)]
@@ -143,7 +144,7 @@ impl Quarantine {
             })
             .filter(|((_, chunk), duplicate)| duplicate.is_deferred && !store.locks.is_locked(*chunk))
             .map(|(key, _)| *key)
-            .take(MAX_QUEUED_DEFERRED.saturating_sub(self.duplicates.len()))
+            .take(MAX_QUEUED_DEFERRED.get().saturating_sub(self.duplicates.len()))
             .collect();
         for (volume, chunk) in due {
             self.queue_duplicate(cx, store, chunk, volume);

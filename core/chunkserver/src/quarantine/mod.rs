@@ -23,12 +23,13 @@ use super::volume::script::Script;
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant_violated;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of files purged in one step. It must cover everything that the master drops at once: if
 /// purging fell behind, the quarantine would hold the space that was meant to be freed.
-const PURGE_BATCH: usize = 512;
+const PURGE_BATCH: Limit<usize> = Limit::new("quarantine.purge_batch", 512, 16);
 
 /// The delay before a postponed or failed purge is retried.
 const PURGE_RETRY_INTERVAL: Span = Span::from_ms(1_000);
@@ -112,7 +113,7 @@ impl Quarantine {
     pub(super) fn purge(&mut self, cx: &mut Context, store: &mut Store) {
         let now = cx.now;
         let mut due = Vec::new();
-        while due.len() < PURGE_BATCH {
+        while due.len() < PURGE_BATCH.get() {
             let Some(purge) = self.purges.pop_front_if(|purge| purge.due <= now) else { break };
             due.push(purge);
         }

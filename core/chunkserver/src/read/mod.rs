@@ -155,7 +155,7 @@ impl Reads {
         let path = names::data(replica.volume, cx.cluster, read.chunk);
         let start = read.offset / BLOCK_BYTES * BLOCK_BYTES;
         let end = ((read.offset + read.length).div_ceil(BLOCK_BYTES) * BLOCK_BYTES).min(read.replica_length);
-        let step = u64::from(SCAN_READ_BYTES);
+        let step = u64::from(SCAN_READ_BYTES.get());
         let count = (end - start).div_ceil(step);
         read.checksums = checksums;
         read.parts = (0..count).map(|_| None).collect();
@@ -180,9 +180,10 @@ impl Reads {
             Err(error) => return self.read_failed(cx, store, key, &error),
         };
         let Some(read) = self.in_flight.get_mut(&key) else { return };
-        let start = read.offset / BLOCK_BYTES * BLOCK_BYTES + u64::from(part) * u64::from(SCAN_READ_BYTES);
+        let start =
+            read.offset / BLOCK_BYTES * BLOCK_BYTES + u64::from(part) * u64::from(SCAN_READ_BYTES.get());
         let end = ((read.offset + read.length).div_ceil(BLOCK_BYTES) * BLOCK_BYTES).min(read.replica_length);
-        let expected = (end - start).min(u64::from(SCAN_READ_BYTES));
+        let expected = (end - start).min(u64::from(SCAN_READ_BYTES.get()));
         if let Some(offset) = first_bad_block(&payload, expected, &read.checksums) {
             reached!("read.corrupt");
             // A seal or a copy may be truncating or moving the file right now.

@@ -77,7 +77,7 @@ impl Recovery {
 
     pub(super) fn read_journal(&self, cx: &mut Context, volume: u16) {
         let path = names::journal(volume, self.journal.unwrap_or(0));
-        let request = DiskRequest::Read { path, offset: self.journal_offset, length: LOG_PIECE };
+        let request = DiskRequest::Read { path, offset: self.journal_offset, length: LOG_PIECE.get() };
         start_disk_op(cx, volume, 0, request);
     }
 
@@ -127,7 +127,7 @@ impl Recovery {
             ));
         };
         scan.feed(bytes);
-        let last = payload.len() < u64::from(LOG_PIECE);
+        let last = payload.len() < u64::from(LOG_PIECE.get());
         let verdict = last.then(|| scan.finish());
         let mut malformed = false;
         while let Some((_, _, payload)) = scan.next_record() {
@@ -294,7 +294,7 @@ impl Recovery {
         let end = self.journal_end.map_or(0, |end| end.offset);
         match result {
             Ok(DiskOk::Data(piece)) => {
-                let length = (end - self.journal_offset).min(u64::from(LOG_PIECE));
+                let length = (end - self.journal_offset).min(u64::from(LOG_PIECE.get()));
                 if piece.len() < length {
                     return Err(DiskError::Io("the journal became shorter while it was read".into()));
                 }
@@ -305,7 +305,8 @@ impl Recovery {
             }
             // `NotFound` comes from removing a new journal file that was never created.
             Ok(_) | Err(DiskError::NotFound) if self.journal_offset < end => {
-                let request = DiskRequest::Read { path, offset: self.journal_offset, length: LOG_PIECE };
+                let request =
+                    DiskRequest::Read { path, offset: self.journal_offset, length: LOG_PIECE.get() };
                 start_disk_op(env.cx, volume, 0, request);
             }
             Ok(_) => {

@@ -29,6 +29,7 @@ use crate::volume::script::Script;
 use crate::volume::{names, read_payload};
 use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
 use cairn_core_types::id::{ChunkId, VolumeId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::log::Scan;
 use cairn_core_types::machine::Level;
 use cairn_core_types::payload::MAX_PAYLOAD;
@@ -36,7 +37,7 @@ use cairn_core_types::reached;
 use cairn_core_types::violation;
 
 /// The maximum number of directory listings or sidecar reads in flight.
-const MAX_IN_FLIGHT: usize = 16;
+const MAX_IN_FLIGHT: Limit<usize> = Limit::new("recovery.reads_in_flight", 16, 1);
 
 /// The phase of a volume's recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -469,7 +470,7 @@ impl Recovery {
 
     /// Starts more directory listings or sidecar reads, or the next phase when all are done.
     fn start_reads(&mut self, env: &mut RecoveryContext, volume: u16) {
-        while (self.in_flight as usize) < MAX_IN_FLIGHT {
+        while (self.in_flight as usize) < MAX_IN_FLIGHT.get() {
             let Some(next) = self.queue.pop() else { break };
             let request = if self.phase == Phase::Dirs {
                 DiskRequest::List(DiskPath::new(volume, &format!("chunks/{next:02x}")))

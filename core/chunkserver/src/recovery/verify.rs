@@ -104,7 +104,7 @@ impl Recovery {
         let length = self.expected_contents(verification.chunk).map_or(0, |(length, _)| length);
         let path = names::data(volume, store.volumes[volume].identity().cluster, verification.chunk);
         let offset = verification.offset;
-        let length = (length - verification.offset).min(u64::from(SCAN_READ_BYTES)) as u32;
+        let length = (length - verification.offset).min(u64::from(SCAN_READ_BYTES.get())) as u32;
         cx.out.disk(DiskRequest::Read { path, offset, length }, Continuation::Recovery { volume, tag: 0 });
     }
 
@@ -120,7 +120,7 @@ impl Recovery {
         let Some((Verification { chunk, offset }, (length, crcs))) = current else {
             return Err(abandon(env.cx, violation!("volume {volume} is verifying no replica")));
         };
-        let expected = (length - offset).min(u64::from(SCAN_READ_BYTES));
+        let expected = (length - offset).min(u64::from(SCAN_READ_BYTES.get()));
         let reason = match read_payload(result) {
             Err(error) => {
                 reached!("recovery.tail_unreadable");

@@ -6,9 +6,10 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::limits::Limit;
 
 /// The capacity in checksums: 16 MiB of memory, which covers 256 GiB of chunks.
-const MAX_CACHED_BLOCKS: usize = 4 * 1024 * 1024;
+const MAX_CACHED_BLOCKS: Limit<usize> = Limit::new("checksum_cache.blocks", 4 * 1024 * 1024, 1);
 
 /// The cached checksum tables, by chunk.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +27,8 @@ impl ChecksumCache {
         self.blocks += checksums.len() + 1;
         self.entries.insert(chunk, (self.clock, Arc::new(checksums)));
         self.order.insert(self.clock, chunk);
-        while self.blocks > MAX_CACHED_BLOCKS {
+        // The caller looks up the new table next, so that one stays whatever its size.
+        while self.blocks > MAX_CACHED_BLOCKS.get() && self.order.len() > 1 {
             let Some((_, oldest)) = self.order.pop_first() else { break };
             if let Some((_, checksums)) = self.entries.remove(&oldest) {
                 self.blocks -= checksums.len() + 1;
@@ -73,7 +75,7 @@ mod tests {
     #[test]
     fn full_cache_evicts_the_lru_table() {
         let mut checksum_cache = ChecksumCache::default();
-        let third = MAX_CACHED_BLOCKS / 3;
+        let third = MAX_CACHED_BLOCKS.get() / 3;
         for chunk in 1..=2 {
             checksum_cache.put(ChunkId(chunk), vec![0; third]);
         }
@@ -82,7 +84,7 @@ mod tests {
         checksum_cache.put(ChunkId(4), vec![0; 16]);
         assert!(checksum_cache.lookup(ChunkId(2)).is_none());
         assert!(checksum_cache.lookup(ChunkId(1)).is_some());
-        assert!(checksum_cache.blocks <= MAX_CACHED_BLOCKS);
+        assert!(checksum_cache.blocks <= MAX_CACHED_BLOCKS.get());
         for chunk in 1..=4 {
             checksum_cache.forget(ChunkId(chunk));
         }

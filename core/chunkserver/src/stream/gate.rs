@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use crate::context::Context;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Peer, WriterId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::MAX_WRITER_SEQUENCES;
 use cairn_core_types::message::{AppendMessage, ReadMessage, WriterMark};
 use cairn_core_types::payload::{MAX_BATCH, MAX_PAYLOAD, Payload};
@@ -21,9 +22,9 @@ use cairn_core_types::time::Time;
 
 /// The maximum number of batches in one merged record, so that their sequence numbers fit into a message
 /// header.
-const MAX_MERGED_BATCHES: usize = 1_000;
+const MAX_MERGED_BATCHES: Limit<usize> = Limit::new("gate.merged_batches", 1_000, 1);
 /// The maximum number of readers that may wait for one tail to grow.
-const MAX_WAITING_READERS: usize = 10_000;
+const MAX_WAITING_READERS: Limit<usize> = Limit::new("gate.waiting_readers", 10_000, 1);
 
 /// The state that the primary of a file's tail keeps in addition to the stream.
 #[derive(Clone, Debug, Default, Hash)]
@@ -116,7 +117,7 @@ impl Gate {
     }
 
     pub(crate) fn has_room_for_waiting_read(&self) -> bool {
-        self.waiting_reads.len() < MAX_WAITING_READERS
+        self.waiting_reads.len() < MAX_WAITING_READERS.get()
     }
 
     pub(crate) fn add_waiting_read(&mut self, read: WaitingRead) {
@@ -180,7 +181,9 @@ impl Gate {
         let mut responses = Vec::new();
         while let Some(batch) = self.waiting.front() {
             let merged = end - start + batch.length;
-            if !marks.is_empty() && (merged > u64::from(MAX_PAYLOAD) || marks.len() >= MAX_MERGED_BATCHES) {
+            if !marks.is_empty()
+                && (merged > u64::from(MAX_PAYLOAD) || marks.len() >= MAX_MERGED_BATCHES.get())
+            {
                 break;
             }
             let Some(batch) = self.waiting.pop_front() else { break };

@@ -39,7 +39,7 @@ fn only_the_blocks_that_overlap_the_range_are_read() {
 #[test]
 fn read_of_several_parts_is_answered_when_all_have_arrived() {
     let mut s = Server::new().opened(2, Durability::Sync);
-    let step = u64::from(SCAN_READ_BYTES);
+    let step = u64::from(SCAN_READ_BYTES.get());
     s.append_range(1, 0..step);
     s.append_range(2, step..step + 9);
     s.clear();

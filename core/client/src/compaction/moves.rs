@@ -9,11 +9,12 @@ use crate::join::join_all;
 use crate::{Caller, ClientRequest, ClientResponse, FileEdit, concatenate};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ExtentPlan, FilePlan, LivePart};
 use cairn_core_types::payload::BLOCK_BYTES;
 
 /// The most extents in one call. The client may have to split some, and merges calls into records of 1,000 moves.
-const MAX_MOVES_PER_CALL: usize = 250;
+const MAX_MOVES_PER_CALL: Limit<usize> = Limit::new("compactor.moves_per_call", 250, 1);
 
 /// An extent with its data.
 pub(super) struct ExtentCopy {
@@ -121,7 +122,7 @@ pub(super) async fn commit_all<C: Caller>(
         |ExtentCopy { part, .. }: &ExtentCopy| (part.place.file, part.chunk, part.replication, part.pack_key);
     let mut calls: Vec<&[ExtentCopy]> = Vec::new();
     for run in copies.chunk_by(|previous, next| key(previous) == key(next)) {
-        calls.extend(run.chunks(MAX_MOVES_PER_CALL));
+        calls.extend(run.chunks(MAX_MOVES_PER_CALL.get()));
     }
     let moves: Vec<_> = calls.iter().map(|call| commit_moves(caller, call, keep)).collect();
     for (result, call) in join_all(moves.into_iter()).await.into_iter().zip(calls) {

@@ -19,6 +19,7 @@ use super::queue::Entry;
 use crate::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{
     DelegatedChange, Delegation, FileStatus, Identity, MasterReply, MasterRequest, Step, StepTimes,
     StorageOptions,
@@ -28,8 +29,8 @@ use cairn_core_types::path::split_numbered;
 use cairn_core_types::time::UnixNs;
 
 /// The delegations are returned when either limit is reached.
-const MAX_NODES: usize = 100_000;
-const MAX_DELEGATIONS: usize = 256;
+const MAX_NODES: Limit<usize> = Limit::new("delegation.nodes", 100_000, 4);
+const MAX_DELEGATIONS: Limit<usize> = Limit::new("delegation.directories", 256, 2);
 
 #[derive(Debug)]
 struct Node {
@@ -202,8 +203,8 @@ impl Memory {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.nodes.len().max(self.preexisting.len()) >= MAX_NODES
-            || self.delegations.values().map(BTreeMap::len).sum::<usize>() >= MAX_DELEGATIONS
+        self.nodes.len().max(self.preexisting.len()) >= MAX_NODES.get()
+            || self.delegations.values().map(BTreeMap::len).sum::<usize>() >= MAX_DELEGATIONS.get()
     }
 
     /// Returns whether a step may refer to the file or content with this id.

@@ -8,17 +8,18 @@ use super::{Job, Pack, PackScope, PackSettings};
 use crate::FileEdit;
 use crate::action::{Origin, raise_alarm};
 use crate::machine::{Client, ClientEffects};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{MasterRequest, PackKey};
 use cairn_core_types::violation;
 
 /// A file counts as large if one edit writes this much: a full batch of 8 MiB, minus a write that did not
 /// fit.
-const LARGE_EDIT_BYTES: u64 = 7 << 20;
-const MAX_IDLE_PACKS: usize = 2;
+const LARGE_EDIT_BYTES: Limit<u64> = Limit::new("edits.large_bytes", 7 << 20, 4_096);
+const MAX_IDLE_PACKS: Limit<usize> = Limit::new("edits.idle_packs", 2, 1);
 
 fn is_large(job: &Job) -> bool {
     job.changes.iter().any(|change| {
-        matches!(change, FileEdit::Write { data, .. } | FileEdit::Append { data } if data.len() as u64 >= LARGE_EDIT_BYTES)
+        matches!(change, FileEdit::Write { data, .. } | FileEdit::Append { data } if data.len() as u64 >= LARGE_EDIT_BYTES.get())
     })
 }
 
@@ -68,10 +69,10 @@ impl Client {
         let is_idle = |pack: &Pack| {
             pack.scope.only_file.is_some()
                 && pack.jobs.is_empty()
-                && pack.open.is_some_and(|open| open.appended >= LARGE_EDIT_BYTES)
+                && pack.open.is_some_and(|open| open.appended >= LARGE_EDIT_BYTES.get())
         };
         let idle_packs = self.packs.packs.iter().rev().filter(|(_, pack)| is_idle(pack));
-        for number in idle_packs.skip(MAX_IDLE_PACKS).map(|(number, _)| *number).collect::<Vec<u64>>() {
+        for number in idle_packs.skip(MAX_IDLE_PACKS.get()).map(|(number, _)| *number).collect::<Vec<u64>>() {
             self.packs.packs.entry(number).and_modify(|pack| pack.is_full = true);
             self.maintain_pack(number, effects);
         }

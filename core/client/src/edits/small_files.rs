@@ -16,12 +16,13 @@ use crate::machine::{Client, ClientEffects, unexpected};
 use crate::{ClientResponse, FileEdit, SmallFile};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, Durability, FileId, HandleId, UploadId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest, PackKey, StorageOptions};
 use cairn_core_types::reached;
 use cairn_core_types::violation;
 
 /// Files below this length are packed.
-const MAX_SMALL_FILE_BYTES: u64 = 1 << 20;
+const MAX_SMALL_FILE_BYTES: Limit<u64> = Limit::new("edits.small_file_bytes", 1 << 20, 1_024);
 
 /// The arguments of [`crate::ClientRequest::Create`].
 #[derive(Clone, Debug)]
@@ -77,7 +78,7 @@ impl Client {
         let upload_threshold = packs
             .filter_map(|pack| pack.open)
             .map(|open| open.record_bytes)
-            .fold(MAX_SMALL_FILE_BYTES, u64::min);
+            .fold(MAX_SMALL_FILE_BYTES.get(), u64::min);
         let draft = Draft {
             identity: requester.identity.clone(),
             file: file.clone(),
@@ -111,8 +112,8 @@ impl Client {
         let settings = PackSettings { identity: requester.identity.clone(), options: target.options };
         let pack = self.find_pack(&settings, None, PackScope::default());
         let open = pack.and_then(|number| self.packs.packs.get(&number)?.open);
-        let fits =
-            open.is_some_and(|open| (file.data.len() as u64) < open.record_bytes.min(MAX_SMALL_FILE_BYTES));
+        let fits = open
+            .is_some_and(|open| (file.data.len() as u64) < open.record_bytes.min(MAX_SMALL_FILE_BYTES.get()));
         if !fits || self.now < self.packs.separate_packs_until {
             return effects.reply(requester.call, Ok(ClientResponse::Done));
         }

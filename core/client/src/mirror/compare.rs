@@ -131,9 +131,10 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
             == (copy.length, copy.modified_at(), 0, 0);
         if let Some(crc) = file.known_crc().filter(|_| looks_equal && depth == Depth::Checksum) {
             let mut hasher = crc32fast::Hasher::new();
-            for offset in (0..copy.length).step_by(PIECE_BYTES as usize) {
-                hasher
-                    .update(&target.read(copy_reader, offset, PIECE_BYTES.min(copy.length - offset)).await?);
+            for offset in (0..copy.length).step_by(PIECE_BYTES.get() as usize) {
+                hasher.update(
+                    &target.read(copy_reader, offset, PIECE_BYTES.get().min(copy.length - offset)).await?,
+                );
             }
             if hasher.finalize() == crc {
                 return Ok(Vec::new());
@@ -148,8 +149,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
             let mut ranges = Vec::new();
             for candidate in candidates {
                 let shared_end = candidate.end.min(copy.length).max(candidate.start);
-                for start in (candidate.start..shared_end).step_by(PIECE_BYTES as usize) {
-                    let length = PIECE_BYTES.min(shared_end - start);
+                for start in (candidate.start..shared_end).step_by(PIECE_BYTES.get() as usize) {
+                    let length = PIECE_BYTES.get().min(shared_end - start);
                     let (wanted, found) = (
                         source.read(reader, start, length).await?,
                         target.read(copy_reader, start, length).await?,

@@ -145,9 +145,12 @@ impl<'a, S: Caller, T: Caller> Cursor<'a, S, T> {
             page.retain(|name, _| end.as_ref().is_none_or(|end| name <= end));
             frame.has_more = end.is_some();
         } else {
-            let names =
-                self.changes.names_after(&frame.directory.path, frame.last_name.as_deref(), CONCURRENCY);
-            frame.has_more = names.len() == CONCURRENCY;
+            let names = self.changes.names_after(
+                &frame.directory.path,
+                frame.last_name.as_deref(),
+                CONCURRENCY.get(),
+            );
+            frame.has_more = names.len() == CONCURRENCY.get();
             let mut lookups = Vec::new();
             for name in &names {
                 lookups.push(async move {

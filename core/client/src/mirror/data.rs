@@ -14,18 +14,18 @@ use crate::join::join_all;
 use crate::{Caller, ClientRequest, ClientResponse, FileEdit, concatenate};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{ChunkId, HandleId};
-use cairn_core_types::limits::SIMULATED;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, StorageOptions};
 use cairn_core_types::reached;
 
 /// The most data in one read, write or call of edits.
-pub(super) const PIECE_BYTES: u64 = 4 << 20;
+pub(super) const PIECE_BYTES: Limit<u64> = Limit::new("mirror.piece_bytes", 4 << 20, 4_096);
 /// The most edits in one call.
-const MAX_EDITS: usize = 32;
+const MAX_EDITS: Limit<usize> = Limit::new("mirror.edits_per_call", 32, 1);
 /// The longest hole in one edit, which bounds the work of a master that stores a hole as many extents.
 const MAX_HOLE_BYTES: u64 = 16 << 30;
 /// A file of at least this size gets chunks of its own, instead of a place in a pack.
-const MIN_UPLOAD_BYTES: u64 = if SIMULATED { 16 << 10 } else { 1 << 20 };
+const MIN_UPLOAD_BYTES: Limit<u64> = Limit::new("mirror.min_upload_bytes", 1 << 20, 1_024);
 
 /// A range of a file.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -106,7 +106,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
             }
             Err(error) => return Err(error),
         }
-        if source.holes == 0 && source.length >= MIN_UPLOAD_BYTES {
+        if source.holes == 0 && source.length >= MIN_UPLOAD_BYTES.get() {
             return Ok((self.upload(entry).await?, source.length));
         }
         let ranges = match source.holes {
@@ -221,14 +221,14 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     async fn send_pieces(self, reader: HandleId, copy: &FileStatus, ranges: &[Range]) -> Result<u64> {
         let (mut pieces, mut bytes, mut sent) = (Vec::new(), 0, 0);
         for (index, range) in ranges.iter().enumerate() {
-            let step = if range.is_hole { MAX_HOLE_BYTES } else { PIECE_BYTES };
+            let step = if range.is_hole { MAX_HOLE_BYTES } else { PIECE_BYTES.get() };
             let mut start = range.start;
             while start < range.end {
                 let end = range.end.min(start.saturating_add(step));
                 pieces.push(self.edit_for(reader, Range { start, end, ..*range }));
                 bytes += if range.is_hole { 0 } else { end - start };
                 let is_last = index + 1 == ranges.len() && end == range.end;
-                if is_last || bytes >= PIECE_BYTES || pieces.len() == MAX_EDITS {
+                if is_last || bytes >= PIECE_BYTES.get() || pieces.len() == MAX_EDITS.get() {
                     let edits = join_all(core::mem::take(&mut pieces).into_iter()).await;
                     self.edit(copy, edits.into_iter().collect::<Result<_>>()?).await?;
                     sent += core::mem::take(&mut bytes);
@@ -276,10 +276,10 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
             other => return Err(target.unexpected(&other)),
         };
         let length = entry.source.length;
-        for offset in (0..length).step_by(PIECE_BYTES as usize) {
+        for offset in (0..length).step_by(PIECE_BYTES.get() as usize) {
             // A write returns as soon as it is in the window, so the next read overlaps with it.
             let written =
-                match self.mirror.source.read(reader, offset, PIECE_BYTES.min(length - offset)).await {
+                match self.mirror.source.read(reader, offset, PIECE_BYTES.get().min(length - offset)).await {
                     Ok(data) => target.call(ClientRequest::Write { handle, data }).await,
                     Err(error) => Err(error),
                 };

@@ -97,7 +97,7 @@ pub async fn verify<S: Caller, T: Caller>(
     let mut verifier = Verifier {
         report: VerifyReport::default(),
         finished_path: String::new(),
-        batch_entries: CONCURRENCY,
+        batch_entries: CONCURRENCY.get(),
         on_mismatch,
     };
     let (mut failure, mut stalls) = (None, 0);

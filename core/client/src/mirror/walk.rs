@@ -17,6 +17,7 @@ use crate::Caller;
 use crate::join::join_all;
 use cairn_core_types::error::Reason;
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{MirrorProgress, StandbyAction};
 
 /// A batch ends once its files have this size, so that a restart repeats little.
@@ -27,7 +28,7 @@ const MAX_REPAIR_PASSES: usize = 3;
 /// Precedes the finished path while a repair pass runs.
 const REPAIR_MARKER: &str = "/";
 /// Bounds the memory that remembers the anchors of hard-linked files. A forgotten one is looked up again.
-const MAX_ANCHORS: usize = 100_000;
+const MAX_ANCHORS: Limit<usize> = Limit::new("mirror.anchors", 100_000, 1);
 
 /// Work that has been found, in the order in which it must be done.
 #[derive(Default)]
@@ -241,7 +242,7 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
         if entry.source.names > 1 && !self.anchors.contains_key(&file) {
             let mut names = self.versions.names_in_scope(file).await?;
             names.sort_by(|a, b| compare_paths(a, b));
-            if self.anchors.len() >= MAX_ANCHORS {
+            if self.anchors.len() >= MAX_ANCHORS.get() {
                 self.anchors.clear();
             }
             let anchor = names.iter().find(|name| changes.is_untouched(name)).or(names.first());
@@ -252,7 +253,7 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
 
     async fn finish(&mut self, batch: Batch, pass: Pass<'_>) -> Result<()> {
         let versions = self.versions;
-        for files in batch.files.chunks(CONCURRENCY) {
+        for files in batch.files.chunks(CONCURRENCY.get()) {
             let mut copies = Vec::new();
             for (file, is_complete) in files {
                 copies.push(async move {
@@ -269,7 +270,7 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
                 }
             }
         }
-        for links in batch.links.chunks(CONCURRENCY) {
+        for links in batch.links.chunks(CONCURRENCY.get()) {
             let calls = Vec::from_iter(links.iter().map(|(link, anchor)| versions.link(link, anchor)));
             for ((link, _), linked) in links.iter().zip(join_all(calls.into_iter()).await) {
                 let linked = match linked {
@@ -280,7 +281,7 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
             }
         }
         // Last, because each new entry changes its directory's time.
-        for directories in batch.directories.chunks(CONCURRENCY) {
+        for directories in batch.directories.chunks(CONCURRENCY.get()) {
             let calls =
                 Vec::from_iter(directories.iter().map(|directory| versions.finish_directory(directory)));
             for (directory, finished) in directories.iter().zip(join_all(calls.into_iter()).await) {

@@ -7,12 +7,13 @@ use core::ops::Range;
 
 use super::LOCATE_BYTES;
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ExtentPlan, FilePlan};
 
 /// How many bytes the first request for the locations of contents that this client has just edited covers.
-const FIRST_LOOKAHEAD_BYTES: u64 = 16 << 10;
+const FIRST_LOOKAHEAD_BYTES: Limit<u64> = Limit::new("reader.first_lookahead_bytes", 16 << 10, 512);
 /// The number of such contents that are remembered.
-const MAX_EDITED: usize = 1_024;
+const MAX_EDITED: Limit<usize> = Limit::new("reader.edited_contents", 1_024, 1);
 
 /// A content id and the file offset at which an extent starts. The bytes under one id never change, but
 /// entries can still become outdated: compaction moves extents, and a file may have grown differently after
@@ -40,8 +41,8 @@ impl LocationCache {
     /// Records that an edit of this client has produced a content id. The next edit will probably replace it
     /// before most of its locations are used.
     pub(crate) fn on_edited(&mut self, content: FileId) {
-        self.edited.entry(content).or_insert(FIRST_LOOKAHEAD_BYTES);
-        if self.edited.len() > MAX_EDITED {
+        self.edited.entry(content).or_insert(FIRST_LOOKAHEAD_BYTES.get());
+        if self.edited.len() > MAX_EDITED.get() {
             self.edited.pop_first();
         }
     }
@@ -158,7 +159,7 @@ mod tests {
     #[test]
     fn lookahead_of_edited_contents_starts_small_and_doubles_up_to_the_usual_one() {
         let mut cache = LocationCache::new(9);
-        (1..=MAX_EDITED as u64 + 1).for_each(|content| cache.on_edited(FileId(content)));
+        (1..=MAX_EDITED.get() as u64 + 1).for_each(|content| cache.on_edited(FileId(content)));
         assert_eq!(cache.next_lookahead(FileId(1)), LOCATE_BYTES, "the oldest is forgotten");
         let lengths: Vec<u64> = (0..100).map(|_| cache.next_lookahead(FileId(2))).collect();
         assert_eq!([lengths[0], lengths[1], lengths[99]], [16 << 10, 32 << 10, LOCATE_BYTES]);

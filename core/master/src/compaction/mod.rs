@@ -18,13 +18,14 @@ use cairn_core_catalog::{Chunk, Finder, Uses};
 use cairn_core_types::config::ms;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::{ChunkId, ClientId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::LivePart;
 use cairn_core_types::time::{Span, Time};
 
 /// In a nearly full cluster a stripe is emptied as a whole if this much of it is dead, and one of its shards is selected.
 const FULL_STRIPE_DEAD_PERCENT: u8 = 20;
 /// The most stripes that are written and not encoded yet.
-const MAX_STRIPES_IN_PROGRESS: usize = 4;
+const MAX_STRIPES_IN_PROGRESS: Limit<usize> = Limit::new("compaction.stripes_in_progress", 4, 1);
 /// A chunk that is still mixed after this many compactions is left alone for [`SEPARATION_RETRY_INTERVAL`].
 const MAX_SEPARATION_ATTEMPTS: u8 = 3;
 const SEPARATION_RETRY_INTERVAL: Span = Span::from_ms(600_000);
@@ -239,7 +240,7 @@ impl Compaction {
         let needed = step.bytes.saturating_mul(u64::from(cx.config.replication) + 1);
         if stripes > 0 {
             let fits = needed.saturating_mul(stripes as u64 + 1) <= capacity.spare / 2;
-            let may_overlap = fits && stripes < MAX_STRIPES_IN_PROGRESS && !capacity.is_nearly_full();
+            let may_overlap = fits && stripes < MAX_STRIPES_IN_PROGRESS.get() && !capacity.is_nearly_full();
             return if may_overlap { Pace::Continue } else { Pace::Wait };
         }
         if capacity.is_nearly_full() && !self.was_nearly_full {

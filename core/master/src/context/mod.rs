@@ -18,12 +18,13 @@ use cairn_core_catalog::Catalog;
 use cairn_core_types::config::{MasterConfig, ms};
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{Address, ChunkId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of entries in one page.
-pub(super) const MAX_PAGE: u32 = 1_000;
+pub(super) const MAX_PAGE: Limit<u32> = Limit::new("reads.page_entries", 1_000, 1);
 /// The maximum number of extents in one response.
-pub(super) const MAX_EXTENTS: usize = 1_000;
+pub(super) const MAX_EXTENTS: Limit<usize> = Limit::new("reads.page_extents", 1_000, 1);
 /// The error text for a full log disk.
 pub(super) const NO_SPACE: &str = "no space for the operation log; free some on the master's disk";
 /// Chunkservers reconnect to a new or restarted leader within this time.

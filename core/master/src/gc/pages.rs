@@ -53,7 +53,7 @@ impl GarbageCollector {
         }
         cluster.record_compactor(cx, caller.key.client);
         self.last_page_request = cx.now;
-        let limit = limit.clamp(1, MAX_PAGE) as usize;
+        let limit = limit.clamp(1, MAX_PAGE.get()) as usize;
         let subject = ScanQuery::Parts { dead_percent, limit };
         let after = match after {
             Some(SEARCHING) => self.start_of_list(caller.key.client, &subject),

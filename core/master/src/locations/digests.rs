@@ -11,13 +11,13 @@ use core::ops::RangeInclusive;
 use super::Replica;
 use super::rows::Row;
 use cairn_core_types::id::{ChunkId, ServerId};
-use cairn_core_types::limits::{REPLICAS_PER_REPORT_PAGE, SIMULATED};
+use cairn_core_types::limits::{Limit, REPLICAS_PER_REPORT_PAGE};
 use cairn_core_types::message::{END_OF_REPORT, RangeDigest, ReplicaState};
 
 /// The maximum number of ranges in one request, which bounds the chunkserver's work for it.
-const MAX_RANGES_PER_REQUEST: usize = if SIMULATED { 3 } else { 128 };
-/// A range that has grown beyond this number of replicas is listed again, which splits it.
-const MAX_RANGE_REPLICAS: usize = 4 * REPLICAS_PER_REPORT_PAGE;
+const MAX_RANGES_PER_REQUEST: Limit<usize> = Limit::new("reports.ranges_per_request", 128, 1);
+/// A range that has grown beyond this number of pages is listed again, which splits it.
+const MAX_RANGE_PAGES: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 struct Range {
@@ -107,7 +107,7 @@ impl Digests {
             match merged.last_mut() {
                 Some((_, previous))
                     if previous.last.0 + 1 == first.0
-                        && previous.replicas + range.replicas <= REPLICAS_PER_REPORT_PAGE =>
+                        && previous.replicas + range.replicas <= REPLICAS_PER_REPORT_PAGE.get() =>
                 {
                     previous.last = range.last;
                     previous.replicas += range.replicas;
@@ -126,12 +126,16 @@ impl Digests {
             let next = match start == first {
                 true => RangeDigest {
                     last: range.last,
-                    digest: (range.replicas <= MAX_RANGE_REPLICAS).then_some(range.digest),
+                    digest: (range.replicas <= MAX_RANGE_PAGES * REPLICAS_PER_REPORT_PAGE.get())
+                        .then_some(range.digest),
                 },
                 false => RangeDigest { last: ChunkId(start.0 - 1), digest: None },
             };
             list.push(next);
-            if next.digest.is_none() || next.last == END_OF_REPORT || list.len() == MAX_RANGES_PER_REQUEST {
+            if next.digest.is_none()
+                || next.last == END_OF_REPORT
+                || list.len() == MAX_RANGES_PER_REQUEST.get()
+            {
                 return list;
             }
             first = ChunkId(next.last.0 + 1);

@@ -7,11 +7,12 @@ use core::ops::RangeInclusive;
 use super::rows::{Replicas, Row};
 use super::{Expected, Locations, Replica, ReportProgress};
 use cairn_core_types::id::{ChunkId, ServerId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{END_OF_REPORT, RangeDigest, ReplicaReport, digest_of};
 use cairn_core_types::reached;
 
 /// The maximum number of replicas that one page removes by omitting them, which bounds the time for a page.
-pub(super) const MAX_OMISSIONS: usize = 10_000;
+pub(super) const MAX_OMISSIONS: Limit<usize> = Limit::new("reports.omissions", 10_000, 1);
 
 /// The message in which a server has named replicas.
 #[derive(Clone, Copy)]
@@ -126,7 +127,7 @@ impl Locations {
         let mut outcome = PageOutcome::default();
         if !ids.is_empty() {
             let mut omitted = self.omitted(server, &ids, &replicas);
-            if omitted.len() > MAX_OMISSIONS {
+            if omitted.len() > MAX_OMISSIONS.get() {
                 self.server_died(server);
                 omitted.clear();
                 outcome.needs_new_report = true;
@@ -173,7 +174,11 @@ impl Locations {
                 && self.rows.get(*chunk).replicas.iter().any(|replica| replica.server == server)
         };
         let known = self.by_server.get(&server).into_iter().flat_map(|chunks| chunks.from(*ids.start()));
-        known.take_while(|chunk| chunk <= ids.end()).filter(is_omitted).take(MAX_OMISSIONS + 1).collect()
+        known
+            .take_while(|chunk| chunk <= ids.end())
+            .filter(is_omitted)
+            .take(MAX_OMISSIONS.get() + 1)
+            .collect()
     }
 
     /// Records a server's replicas of one chunk. Returns whether the chunk may need action.

@@ -22,6 +22,7 @@ use cairn_core_catalog::tree::image::{ImageReader, ImageWriter};
 use cairn_core_types::config::MasterConfig;
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::{ClusterId, OpId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::log::number_in;
 use cairn_core_types::machine::Level;
 use cairn_core_types::time::{Span, Time};
@@ -37,7 +38,7 @@ pub(super) const NEW_FILE_NAME: &str = "checkpoint.new";
 /// Temporary name of the checkpoint being received from another master.
 pub const COPY: &str = "checkpoint.copy";
 /// Bytes serialized and written per step. This bounds how long requests are delayed.
-pub(crate) const PIECE: usize = 256 * 1024;
+pub(crate) const PIECE: Limit<usize> = Limit::new("checkpoint.piece_bytes", 256 * 1024, 512);
 /// Delay before the next attempt after an error.
 pub(crate) const RETRY_AFTER: Span = Span::from_ms(60_000);
 /// Disk operation ids below this belong to other components, such as the log.
@@ -153,7 +154,7 @@ pub fn write_directory<E>(
     let name = name(index);
     write(&name, &header(catalog.image_version(), cluster, index))?;
     let mut writer = ImageWriter::new(HEADER_BYTES as u64, catalog.image());
-    while let Some(piece) = writer.next_piece(PIECE) {
+    while let Some(piece) = writer.next_piece(PIECE.get()) {
         write(&name, &piece)?;
     }
     write(&segment_name(index + 1), &segment_header(cluster, index + 1))?;
@@ -229,7 +230,7 @@ impl Checkpoints {
         effects: &mut MasterEffects,
     ) {
         let offset = if data.is_empty() { writer.offset() } else { 0 };
-        match writer.next_piece(PIECE) {
+        match writer.next_piece(PIECE.get()) {
             Some(piece) => {
                 data.push(Bytes::from(piece));
                 let write = DiskRequest::Write { path: path(NEW_FILE_NAME), offset, data, create: true };

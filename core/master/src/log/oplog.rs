@@ -507,7 +507,7 @@ impl Oplog {
         while let Some(record) = self.queue.front() {
             let more = record.payload.len() + RECORD_OVERHEAD;
             let follows = record.index == first + batch.records();
-            if !batch.is_empty() && batch.len() + more > LOG_BATCH_BYTES || !follows {
+            if !batch.is_empty() && batch.len() + more > LOG_BATCH_BYTES.get() || !follows {
                 break;
             }
             let Some(record) = self.queue.pop_front() else { break };

@@ -81,7 +81,7 @@ impl Salvage {
             return Some(write(0, header, true));
         }
         let offset = self.writer.offset();
-        let piece = self.writer.next_piece(PIECE);
+        let piece = self.writer.next_piece(PIECE.get());
         piece.map(|piece| write(offset, piece.into(), false)).or_else(|| self.last_steps.pop_front())
     }
 }

@@ -33,7 +33,7 @@ impl Master {
         let now = self.cx.now;
         match body {
             MasterRequest::List { path, after, limit } => {
-                let limit = limit.clamp(1, MAX_PAGE);
+                let limit = limit.clamp(1, MAX_PAGE.get());
                 let (entries, more) = self.cx.catalog.list(identity, &path, after.as_deref(), limit)?;
                 Ok(MasterReply::Entries { entries, more })
             }
@@ -51,7 +51,7 @@ impl Master {
                 let (entries, more) = self.cx.catalog.list_trash(
                     identity,
                     after,
-                    limit.clamp(1, MAX_PAGE),
+                    limit.clamp(1, MAX_PAGE.get()),
                     self.cx.config.undelete_ms,
                 );
                 Ok(MasterReply::Trash { entries, more })
@@ -78,15 +78,16 @@ impl Master {
                 self.cx.catalog.writable_upload(identity, upload).map(|_| MasterReply::Done)
             }
             MasterRequest::Locate { path, offset, length } => {
-                let plan = self.cx.catalog.plan(identity, &path, offset, length, MAX_EXTENTS)?;
+                let plan = self.cx.catalog.plan(identity, &path, offset, length, MAX_EXTENTS.get())?;
                 self.add_locations(identity, plan, offset).map(MasterReply::Located)
             }
             MasterRequest::LocateFile { file, offset, length } => {
-                let plan = self.cx.catalog.plan_by_content_id(identity, file, offset, length, MAX_EXTENTS)?;
+                let plan =
+                    self.cx.catalog.plan_by_content_id(identity, file, offset, length, MAX_EXTENTS.get())?;
                 self.add_locations(identity, plan, offset).map(MasterReply::Located)
             }
             MasterRequest::ListExtents { file, offset } => {
-                let plan = self.cx.catalog.list_extents(identity, file, offset, MAX_EXTENTS)?;
+                let plan = self.cx.catalog.list_extents(identity, file, offset, MAX_EXTENTS.get())?;
                 let plan = reads::add_replicas(self.locate_env(&plan), identity, plan, offset)?;
                 Ok(MasterReply::Located(reads::unsigned(&self.cx, plan)))
             }
@@ -206,7 +207,7 @@ impl Master {
             }
             MasterRequest::ListMembers { after, limit } => {
                 let at = self.cx.wall.at(now);
-                let limit = limit.clamp(1, MAX_PAGE) as usize;
+                let limit = limit.clamp(1, MAX_PAGE.get()) as usize;
                 Ok(list_members(&self.cx.catalog, at, identity, after.as_deref(), limit))
             }
             MasterRequest::FeatureLevel => {
@@ -255,7 +256,8 @@ impl Master {
         }
         // For an erasure-coded extent, every chunkserver is named once for each shard.
         let shards = if self.cx.catalog.has_cold() { Code::MOST.width() } else { 1 };
-        let extents = (MAX_PLACES / shards / self.cx.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS);
+        let extents =
+            (MAX_PLACES / shards / self.cx.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS.get());
         let reply = match &body {
             MasterRequest::Locate { path, offset, length } => stale::list_all_servers(
                 &self.cx,
@@ -268,7 +270,7 @@ impl Master {
                 self.cx.catalog.plan_by_content_id(identity, *file, *offset, *length, extents)?,
             )?,
             MasterRequest::ListExtents { file, offset } => {
-                let plan = self.cx.catalog.list_extents(identity, *file, *offset, MAX_EXTENTS)?;
+                let plan = self.cx.catalog.list_extents(identity, *file, *offset, MAX_EXTENTS.get())?;
                 MasterReply::Located(reads::unsigned(&self.cx, plan))
             }
             _ => self.read_catalog(identity, body.clone())?,

@@ -29,6 +29,7 @@ use cairn_core_types::id::{Address, ChunkId, ClientId, TrashId};
 use cairn_core_types::message::{
     CompactionReport, CompactionTask, MasterReply, MasterRequest, StandbyAction,
 };
+use cairn_core_types::reached;
 use cairn_core_types::requests::Source;
 use cairn_core_types::time::UnixNs;
 use cairn_core_types::{levels, reached};
@@ -246,6 +247,7 @@ impl Master {
                 let args = OpenTailArgs { file: self.cx.catalog.file_of(file), term, avoid };
                 if caller.repeats_open_tail && grants::may_clear_set_id(&self.cx, &self.raft, identity, &args)
                 {
+                    reached!("requests.duplicate_would_clear_set_id");
                     // It may be a late duplicate. After this error, an appender of any release sends a new request.
                     let error = MasterError::NotEnoughServers { needed: 0, live: 0 };
                     return self.respond(&caller, Err(error), effects);

@@ -23,6 +23,7 @@ use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Owner, ServerLocation};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{
     CHECKS_BYTE_RANGES, CONFIRMS_RUNS, DECODES, DropReason, END_OF_REPORT, FromServer, PAGED_REPORTS, PROBES,
@@ -33,7 +34,7 @@ use cairn_core_types::reached;
 /// The maximum number of volume paths stored per server, which is more than a chunkserver can have.
 const MAX_PATHS: usize = 1_000;
 /// The maximum number of servers that one step declares dead. The rest of a failed rack follows in the next steps.
-const MAX_DEATHS_PER_STEP: usize = 4;
+const MAX_DEATHS_PER_STEP: Limit<usize> = Limit::new("sessions.deaths_per_step", 4, 1);
 
 impl Master {
     pub(super) fn on_server_message(&mut self, from: Peer, message: FromServer, effects: &mut MasterEffects) {
@@ -533,7 +534,7 @@ impl Master {
         // Process draining servers last, so that replicas on the other dead servers no longer count when
         // their drain is evaluated.
         dead.sort_by_key(|server| !self.cluster.remains_in_cluster(*server));
-        dead.truncate(MAX_DEATHS_PER_STEP);
+        dead.truncate(MAX_DEATHS_PER_STEP.get());
         for &server in &dead {
             self.cluster.servers.declare_dead(server);
             self.cluster.update_roster(server);

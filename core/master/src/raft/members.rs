@@ -17,6 +17,7 @@ use cairn_core_catalog::{Catalog, MasterEntry, Rules};
 use cairn_core_types::consensus::Ballot;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::Address;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{MasterReply, MasterStatus};
 use cairn_core_types::time::{Span, Time};
 use cairn_core_types::{levels, reached};
@@ -26,7 +27,7 @@ pub(super) const PEER_TIMEOUT: Span = Span::from_ms(2_000);
 /// How long an invited master has to respond.
 const INVITE_TIMEOUT: Span = Span::from_ms(10_000);
 /// A learner has caught up once it lags by at most this many records.
-const MAX_PROMOTION_LAG: u64 = 1_000;
+const MAX_PROMOTION_LAG: Limit<u64> = Limit::new("raft.promotion_lag", 1_000, 2);
 
 /// The time of a master's latest message, and the feature level that it supports.
 #[derive(Clone, Debug, Hash)]
@@ -152,7 +153,7 @@ impl RaftNode {
         let promotable = |(master, match_index): &(u64, u64)| {
             let seat = masters.get(master).filter(|seat| seat.role == Role::Joins)?;
             // A learner without any records does not respond to Raft messages, so it could not vote.
-            let has_all = *match_index > 0 && match_index + MAX_PROMOTION_LAG >= newest;
+            let has_all = *match_index > 0 && match_index + MAX_PROMOTION_LAG.get() >= newest;
             (has_all && self.is_recently_heard(view.now, *master)).then(|| (*master, seat.address.clone()))
         };
         let Some((master, address)) = progress.iter().find_map(promotable) else {

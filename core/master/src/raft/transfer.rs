@@ -175,7 +175,7 @@ impl RaftNode {
         if offset == sending.offset + sending.piece.len() as u64 {
             let piece = match sending.head.take() {
                 Some(head) => head,
-                None => sending.writer.next_piece(PIECE).unwrap_or_default().into(),
+                None => sending.writer.next_piece(PIECE.get()).unwrap_or_default().into(),
             };
             sending.offset = offset;
             sending.piece = piece;

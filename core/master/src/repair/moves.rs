@@ -11,12 +11,13 @@ use crate::locations::small_sort::sort_few;
 use crate::locations::{Quality, Replica};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::{Address, ChunkId, ServerId, VolumeId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{SealedChunk, ToServer};
 use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of moves in flight, unless the cluster allows more of any size. The main limit is on their
 /// bytes, which lets many small chunks move at once.
-const MAX_MOVES: usize = 256;
+const MAX_MOVES: Limit<usize> = Limit::new("repair.moves", 256, 1);
 /// The number of heartbeats after which a disk's reported usage reflects a dropped replica.
 const USAGE_LAG_HEARTBEATS: u64 = 2;
 
@@ -155,7 +156,7 @@ impl Repair {
     pub(crate) fn has_room_for_moves(&self, cx: &Context, cluster: &Cluster) -> bool {
         let Moves { moves, moving_bytes, .. } = &self.moves;
         moves.len() < (max_repairs(cx, cluster) / 4).max(1)
-            || moves.len() < MAX_MOVES && *moving_bytes < cx.config.background_bytes_per_second
+            || moves.len() < MAX_MOVES.get() && *moving_bytes < cx.config.background_bytes_per_second
     }
 
     pub(crate) fn begin_move(

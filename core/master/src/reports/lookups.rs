@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::locations::Quality;
 use cairn_core_types::id::{ChunkId, ServerId};
-use cairn_core_types::limits::SIMULATED;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{FilePlan, ToServer};
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
@@ -20,8 +20,8 @@ pub(crate) const BATCH_INTERVAL: Span = Span::from_ms(250);
 /// The maximum number of chunks in a batch. A reader whose chunk does not fit retries anyway.
 const MAX_BATCH: usize = 1_024;
 /// The later extents of a read plan join only a smaller batch, so that they leave room for readers that are waiting.
-const MAX_BATCH_FOR_LATER_EXTENTS: usize = 256;
-const SERVERS_PER_STEP: usize = if SIMULATED { 2 } else { 128 };
+const MAX_BATCH_FOR_LATER_EXTENTS: Limit<usize> = Limit::new("lookups.later_extents", 256, 1);
+const SERVERS_PER_STEP: Limit<usize> = Limit::new("lookups.servers_per_step", 128, 1);
 
 /// A batch that is being sent.
 #[derive(Clone, Debug, Hash)]
@@ -56,7 +56,7 @@ impl Lookups {
             return;
         }
         for (index, extent) in plan.extents.iter().enumerate() {
-            let limit = if index == 0 { MAX_BATCH } else { MAX_BATCH_FOR_LATER_EXTENTS };
+            let limit = if index == 0 { MAX_BATCH } else { MAX_BATCH_FOR_LATER_EXTENTS.get() };
             if self.wanted.len() >= limit {
                 return;
             }
@@ -97,7 +97,7 @@ impl Lookups {
         });
         let mut servers = self.unreported.range((sent_to.map_or(Unbounded, Excluded), Unbounded));
         let mut last = None;
-        for &server in servers.by_ref().take(SERVERS_PER_STEP) {
+        for &server in servers.by_ref().take(SERVERS_PER_STEP.get()) {
             cluster.servers.send(server, ToServer::FindReplicas { chunks: chunks.clone() }, out);
             last = Some(server);
         }

@@ -13,13 +13,13 @@ use crate::context::outbox::Outbox;
 use crate::context::timers::Timers;
 use crate::locations::Locations;
 use cairn_core_types::id::{ChunkId, ServerId};
-use cairn_core_types::limits::SIMULATED;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{END_OF_REPORT, ToServer};
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of outstanding page requests. Several are needed to hide the round trip.
-pub(crate) const MAX_PAGES_IN_FLIGHT: usize = if SIMULATED { 2 } else { 8 };
+pub(crate) const MAX_PAGES_IN_FLIGHT: Limit<usize> = Limit::new("reports.pages_in_flight", 8, 1);
 /// An older request no longer counts towards that limit, so that stalled chunkservers cannot hold up the others.
 pub(crate) const PAGE_TIMEOUT: Span = Span::from_ms(250);
 
@@ -97,13 +97,17 @@ impl ReportFetches {
     /// Returns when the next page can be requested, if a server waits for its turn.
     pub(crate) fn next_wake(&self) -> Option<Time> {
         self.turns.front()?;
-        if self.in_flight.len() < MAX_PAGES_IN_FLIGHT { Some(Time::ZERO) } else { self.in_flight.earliest() }
+        if self.in_flight.len() < MAX_PAGES_IN_FLIGHT.get() {
+            Some(Time::ZERO)
+        } else {
+            self.in_flight.earliest()
+        }
     }
 
     /// Requests pages up to the limit.
     pub(crate) fn request_pages(&mut self, now: Time, cluster: &Cluster, out: &mut Outbox) {
         while self.next_wake().is_some_and(|at| at <= now) {
-            if self.in_flight.len() >= MAX_PAGES_IN_FLIGHT {
+            if self.in_flight.len() >= MAX_PAGES_IN_FLIGHT.get() {
                 reached!("reports.page_late");
                 let late = self.in_flight.due(|at| at <= now).next();
                 late.into_iter().for_each(|server| self.in_flight.remove(server));

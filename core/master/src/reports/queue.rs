@@ -7,10 +7,11 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::FromServer;
 
 /// Beyond this many held messages and replicas in them, sessions stop reading. That is about 160 MB.
-const MAX_HELD: usize = 4_000_000;
+const MAX_HELD: Limit<usize> = Limit::new("reports.held", 4_000_000, 4);
 
 /// The messages that wait in front of the master's mailbox. `K` identifies a connection.
 ///
@@ -103,7 +104,7 @@ impl<K: Clone + Ord> SessionQueue<K> {
     /// Returns whether the runtime must stop reading a connection until `release` returns it. Only chunkservers that
     /// send whole reports unasked can fill the queue.
     pub fn is_full(&self, connection: &K) -> bool {
-        self.held > MAX_HELD && self.backlogs.contains_key(connection)
+        self.held > MAX_HELD.get() && self.backlogs.contains_key(connection)
     }
 
     /// Discards the messages of a connection that has ended. The chunkserver reports again in its next session.

@@ -22,6 +22,7 @@ use cairn_core_catalog::{Catalog, as_root};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{FileId, Peer, UploadId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest, PACK_TIMEOUT};
 use cairn_core_types::reached;
 use cairn_core_types::requests::Rules;
@@ -31,7 +32,7 @@ use cairn_core_types::time::{Time, UnixNs};
 const MAX_BACKLOG: usize = 10_000;
 
 /// Most changes are proposed at once, so few times are needed for long. A change that waits for longer gets the time of the master.
-const MAX_CLIENT_TIMES: usize = 256;
+const MAX_CLIENT_TIMES: Limit<usize> = Limit::new("requests.client_times", 256, 1);
 
 /// Volatile state about clients: waiting requests and liveness.
 #[derive(Clone, Debug)]
@@ -76,7 +77,7 @@ impl Clients {
     /// Remembers the time that a client sent with a change.
     pub(crate) fn remember_time(&mut self, key: RequestKey, time: Option<UnixNs>) {
         self.client_times.extend(time.map(|time| (key, time)));
-        if self.client_times.len() > MAX_CLIENT_TIMES {
+        if self.client_times.len() > MAX_CLIENT_TIMES.get() {
             self.client_times.pop_front();
         }
     }

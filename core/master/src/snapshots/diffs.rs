@@ -10,12 +10,13 @@ use crate::context::{Context, MAX_PAGE};
 use cairn_core_catalog::Diff;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::invariant;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{DiffPlace, Difference, Identity, MasterReply};
 use cairn_core_types::time::{Span, Time};
 
 /// The number of entries that one step compares, as a multiple of `step_budget`.
-const ENTRIES_PER_BUDGET_UNIT: usize = 16;
-const MIN_ENTRIES: usize = 1_000;
+const ENTRIES_PER_BUDGET_UNIT: Limit<usize> = Limit::new("diffs.entries_per_budget", 16, 1);
+const MIN_ENTRIES: Limit<usize> = Limit::new("diffs.min_entries_per_step", 1_000, 1);
 /// The maximum number of cached diffs. `MAX_DIFFERENCES` limits their total number of differences.
 const MAX_DIFFS: usize = 32;
 const MAX_DIFFERENCES: usize = 4_000_000;
@@ -113,8 +114,9 @@ impl Diffs {
                 "the comparison of {path}, which has expired on the master"
             )));
         };
-        let budget =
-            (cx.config.step_budget as usize).saturating_mul(ENTRIES_PER_BUDGET_UNIT).max(MIN_ENTRIES);
+        let budget = (cx.config.step_budget as usize)
+            .saturating_mul(ENTRIES_PER_BUDGET_UNIT.get())
+            .max(MIN_ENTRIES.get());
         if let Some(mut diff) = cached.diff.take() {
             match diff.step(budget)? {
                 true => cached.differences_found = diff.finish(),
@@ -129,7 +131,7 @@ impl Diffs {
         };
         let rest = cached.differences_found.get(first..).unwrap_or_default();
         let differences: Vec<Difference> =
-            rest.iter().take(MAX_PAGE as usize).take_while(fits).cloned().collect();
+            rest.iter().take(MAX_PAGE.get() as usize).take_while(fits).cloned().collect();
         cached.last_requested = cx.now;
         cached.is_fully_sent = cached.diff.is_none() && differences.len() == rest.len();
         let next = if cached.is_fully_sent {

@@ -18,6 +18,7 @@ use crate::seal::Seals;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::machine::Level;
 use cairn_core_types::time::{Span, Time, UnixMs};
 use cairn_core_types::{invariant, reached};
@@ -25,7 +26,7 @@ use cairn_core_types::{invariant, reached};
 /// The interval between checks of the schedules.
 pub(super) const SCHEDULE_INTERVAL: Span = Span::from_ms(10_000);
 /// The maximum number of scheduled snapshots that are created or deleted at once.
-const MAX_DUE: usize = 100;
+const MAX_DUE: Limit<usize> = Limit::new("snapshots.due_per_step", 100, 1);
 /// Appenders are blocked until no tail has been sealed for this long.
 const HOLD: Span = Span::from_ms(1_000);
 /// The longest time for which appenders are blocked, however many tails there are.
@@ -184,7 +185,7 @@ impl SnapshotJobs {
         self.next_due = cx.now + SCHEDULE_INTERVAL;
         let mut rejection = None;
         let mut awaited_tail = None;
-        let mut budget = MAX_DUE;
+        let mut budget = MAX_DUE.get();
         for change in cx.catalog.due_snapshots(cx.wall.at(cx.now)) {
             if let Err(error) = cx.catalog.check(&change) {
                 rejection.get_or_insert_with(|| error.to_string());

@@ -11,22 +11,24 @@ use crate::stripes::shards;
 use cairn_core_catalog::Chunk;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{
     Finding, GroupProblem, Identity, Keeping, MasterReply, Problem, ReplicaReport, Stray,
 };
 
 /// The maximum number of chunks examined for one page of findings. Each may need a path lookup, and other
 /// requests wait meanwhile.
-pub(super) const MAX_FSCK_PAGE: u32 = 500;
+pub(super) const MAX_FSCK_PAGE: Limit<u32> = Limit::new("fsck.page_chunks", 500, 1);
 /// `fsck` checks files after all chunks. Its cursor is then a file id plus this value, which no chunk id
 /// reaches.
 const FILE_CURSOR_BASE: u64 = 1 << 63;
 /// The names and extents that are examined for one page of lost files.
-const LOST_FILES_BUDGET: usize = if cfg!(test) { 4 } else { 50_000 };
+const LOST_FILES_BUDGET: Limit<usize> =
+    Limit::new("fsck.lost_files_budget", if cfg!(test) { 4 } else { 50_000 }, 1);
 
 impl Report<'_> {
     pub(crate) fn fsck(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
-        let limit = limit.clamp(1, MAX_FSCK_PAGE) as usize;
+        let limit = limit.clamp(1, MAX_FSCK_PAGE.get()) as usize;
         let mut findings = Vec::new();
         let first = after.and_then(|after| after.0.checked_sub(FILE_CURSOR_BASE));
         if first.is_none() {
@@ -85,7 +87,8 @@ impl Report<'_> {
             self.is_available(chunk, entry)
                 && (!has_absent_server || entry.open().is_some() || is_reachable(chunk))
         };
-        let page = self.cx.catalog.lost_files(identity, path, (after, LOST_FILES_BUDGET), is_available)?;
+        let page =
+            self.cx.catalog.lost_files(identity, path, (after, LOST_FILES_BUDGET.get()), is_available)?;
         if !page.0.is_empty() && (has_absent_server || cluster.awaits_reports(self.cx)) {
             return Err(self.cx.awaiting_reports());
         }
@@ -94,7 +97,7 @@ impl Report<'_> {
 
     /// Returns a page of replicas whose chunk ids this log did not issue.
     pub(crate) fn strays(&self, after: Option<ChunkId>, limit: u32) -> MasterReply {
-        let limit = limit.clamp(1, MAX_FSCK_PAGE) as usize;
+        let limit = limit.clamp(1, MAX_FSCK_PAGE.get()) as usize;
         let chunks: Vec<ChunkId> = self.cluster.locations.chunks_after(after).take(limit).collect();
         let next = if chunks.len() == limit { chunks.last().copied() } else { None };
         let stray = |(_, replica): &(_, Replica)| {

@@ -74,7 +74,7 @@ impl Report<'_> {
         if self.repair.in_flight() > 0 || !self.cx.grace_is_over() {
             return None;
         }
-        let endangered = self.cluster.locations.index().endangered().take(MAX_FSCK_PAGE as usize);
+        let endangered = self.cluster.locations.index().endangered().take(MAX_FSCK_PAGE.get() as usize);
         let below = endangered.filter_map(|chunk| {
             let expected = self.cx.expected(chunk);
             let (_, goal) = expected?;

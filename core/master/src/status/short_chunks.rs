@@ -34,7 +34,8 @@ impl ShortChunks {
             }
         }
         let first = self.cursor.unwrap_or_default();
-        let (files, next) = cx.catalog.files_with_missing_data(first, MAX_FSCK_PAGE as usize, |_, _| true);
+        let (files, next) =
+            cx.catalog.files_with_missing_data(first, MAX_FSCK_PAGE.get() as usize, |_, _| true);
         self.found.extend(files.into_iter().map(|(_, chunk)| chunk));
         self.cursor = next;
         if next.is_none() {

@@ -19,13 +19,14 @@ use crate::repair::Repair;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ColdStatus, FaultTolerance, GroupProblem};
 use cairn_core_types::time::Time;
 
 /// The repair priority of stripes that are not urgent, or that have already lost data. It sorts last.
 const LOWEST_PRIORITY: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
 /// The maximum number of shards that are queued for reconstruction on behalf of readers.
-const MAX_REQUESTED_SHARDS: usize = 256;
+const MAX_REQUESTED_SHARDS: Limit<usize> = Limit::new("stripes.requested_shards", 256, 1);
 
 /// Counts of the problems of one stripe, or their sum over all stripes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -128,7 +129,7 @@ impl Health {
 
     /// Records that a reader needs a shard whose server is unreachable.
     pub(crate) fn request_reconstruction(&mut self, chunk: ChunkId) {
-        if self.requested_shards.len() < MAX_REQUESTED_SHARDS {
+        if self.requested_shards.len() < MAX_REQUESTED_SHARDS.get() {
             self.requested_shards.insert(chunk);
         }
     }
@@ -277,7 +278,7 @@ impl Stripes {
         cx: &Context,
     ) -> impl Iterator<Item = (StripeAssessment, Code, Vec<StripeShard>)> {
         let Health { order, flagged, .. } = &self.health;
-        order.iter().take(STRIPES_PER_STEP).filter_map(|(_, stripe_id)| {
+        order.iter().take(STRIPES_PER_STEP.get()).filter_map(|(_, stripe_id)| {
             let flagged = flagged
                 .get(stripe_id)
                 .filter(|flagged| flagged.problems.degraded + flagged.problems.at_risk > 0)?;
@@ -288,7 +289,7 @@ impl Stripes {
     /// Returns the number of servers needed by the most endangered stripes whose shards share a server.
     pub(crate) fn servers_needed_by_stripes(&self, cx: &Context) -> Option<u8> {
         let Health { order, flagged, .. } = &self.health;
-        let shares_server = order.iter().take(STRIPES_PER_STEP).filter(|(_, stripe_id)| {
+        let shares_server = order.iter().take(STRIPES_PER_STEP.get()).filter(|(_, stripe_id)| {
             flagged.get(stripe_id).is_some_and(|assessment| assessment.problems.shared > 0)
         });
         shares_server

@@ -8,12 +8,13 @@ use super::restore::{self, SAFE_TOLERANCE};
 use super::{Stripes, shards};
 use crate::repair::Position;
 use cairn_core_types::id::ChunkId;
+use cairn_core_types::limits::Limit;
 
 /// Stripes, each with the number of server failures that it survives. The most endangered comes last.
 type StripeQueue = Vec<(u8, ChunkId)>;
 
 /// A background step examines this many of the most endangered stripes, and as many others in rotation.
-pub(super) const STRIPES_PER_STEP: usize = 32;
+pub(super) const STRIPES_PER_STEP: Limit<usize> = Limit::new("stripes.per_step", 32, 1);
 /// The same for a finished copy.
 const STRIPES_PER_COPY: usize = 2;
 
@@ -26,7 +27,7 @@ impl Stripes {
         if !env.repair.has_reports() {
             return;
         }
-        let mut stripes = self.health.round(STRIPES_PER_STEP);
+        let mut stripes = self.health.round(STRIPES_PER_STEP.get());
         if !stripes.is_empty() {
             self.health.absence = (cx.now, restore::latest_absence(cx, env.cluster));
         }

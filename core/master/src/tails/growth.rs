@@ -8,10 +8,11 @@ use crate::context::outbox::Outbox;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Chunk, Owner};
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::time::{Span, Time};
 
 const POLL_INTERVAL: Span = Span::from_ms(2_000);
-const MAX_FILES_PER_RECORD: usize = 1_000;
+const MAX_FILES_PER_RECORD: Limit<usize> = Limit::new("tails.files_per_record", 1_000, 1);
 
 /// A new leader knows no lengths, so it reports each tail that has data, and no growth is lost in a failover.
 #[derive(Clone, Debug, Default, Hash)]
@@ -44,7 +45,7 @@ impl Growth {
         self.next_poll = cx.now + POLL_INTERVAL;
         if !cx.log.is_full() {
             let files = Vec::from_iter(core::mem::take(&mut self.unreported));
-            for files in files.chunks(MAX_FILES_PER_RECORD) {
+            for files in files.chunks(MAX_FILES_PER_RECORD.get()) {
                 out.propose(Change::ReportGrowth { files: files.into() });
             }
         }

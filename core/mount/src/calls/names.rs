@@ -7,6 +7,7 @@ use cairn_core_types::access::acl::WRITE;
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileKind, FileStatus, MasterReply, MasterRequest, StorageOptions};
+use cairn_core_types::reached;
 use cairn_core_types::time::Span;
 
 use super::{
@@ -174,6 +175,7 @@ impl<R: Runtime> Call<'_, R> {
         };
         let Some(number) = removed else { return Ok(()) };
         if entry.0 != 0 && retention == Retention::UntilClosed {
+            reached!("mount.purge_waits_for_close");
             self.runtime.purge_after_close(number, &client, entry);
         }
         // If this fails, the file's unstored data is kept.

@@ -10,6 +10,7 @@ use alloc::string::String;
 use cairn_core_types::access::acl::{EXECUTE, READ, WRITE};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::message::{FileKind, FileStatus, MasterRequest};
+use cairn_core_types::reached;
 
 use super::failure::is_invalid_path;
 use super::{Call, EntryName, Failure, Result, Runtime, SystemCallKind, is_missing, surely_allows};
@@ -73,6 +74,7 @@ impl<R: Runtime> Call<'_, R> {
         let route = self.route(number);
         let status = self.follow(&route).await?;
         if status.is_none() || self.is_ambiguous(&route) {
+            reached!("mount.cached_route_outdated");
             self.require_fresh_walk(number)?;
         }
         match status {

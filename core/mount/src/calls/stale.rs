@@ -7,6 +7,7 @@ use alloc::string::String;
 
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
+use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
 use super::{Call, Failure, Runtime, is_gone};
@@ -97,6 +98,7 @@ impl<R: Runtime> Call<'_, R> {
     pub(super) fn is_open_retry(&self, file: FileId) -> bool {
         // A walk that has met a missing name opens nothing, so this is a later call with the same arguments.
         if self.stale_reply(StaleReply::has_missed) == Some(true) {
+            reached!("mount.later_open_is_no_retry");
             self.on_call_finished();
         }
         self.check_retry(file, Some(Lookup::Found(file)), None)

@@ -85,8 +85,8 @@ impl DataSet {
         }
         assert!(self.prefetcher.unread_bytes < MAX_UNREAD_BYTES + SmallFiles::MAX_BYTES);
         assert!(
-            self.prefetcher.files.len() <= MAX_FILES
-                && self.prefetcher.fetched_directories.len() <= MAX_DIRECTORIES + 1
+            self.prefetcher.files.len() <= MAX_FILES.get()
+                && self.prefetcher.fetched_directories.len() <= MAX_DIRECTORIES.get() + 1
         );
     }
 }

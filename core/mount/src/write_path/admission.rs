@@ -8,11 +8,12 @@ use super::inode::{Inode, PartialWrite};
 use super::{Target, Write, WriteKind, WritePath};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::FileStatus;
 use cairn_core_types::time::Span;
 
 /// Programs can keep writing to a file while a batch is in flight, until this many batches are buffered.
-const MAX_BATCHES: usize = 3;
+const MAX_BATCHES: Limit<usize> = Limit::new("write_buffer.batches", 3, 1);
 /// A file whose request has been in flight for this long counts as stalled.
 pub(super) const STALL_TIMEOUT: Span = Span::from_ms(2_000);
 
@@ -85,7 +86,7 @@ impl WritePath {
         if inode.buffer.has_spilled() {
             return if must_not_wait { Admission::Spill } else { Admission::WaitForFlush };
         }
-        let is_backlogged = inode.failure.is_some() || inode.buffer.weight() >= MAX_BATCHES;
+        let is_backlogged = inode.failure.is_some() || inode.buffer.weight() >= MAX_BATCHES.get();
         if is_backlogged && !is_remainder && !must_not_wait {
             return Admission::Wait;
         }

@@ -16,6 +16,7 @@ use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core_types::error::ClientError;
 use cairn_core_types::id::{CallId, FileId};
 use cairn_core_types::message::{Lock, LockKind, MasterReply, MasterRequest};
+use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time, UnixNs};
 use cairn_core_types::violation;
 
@@ -135,6 +136,9 @@ impl Task {
     fn detach(&mut self) {
         let in_flight = if self.sent.is_some() { self.steps.pop_front() } else { None };
         let has_unlock = self.steps.iter().any(Step::is_unlock);
+        if has_unlock {
+            reached!("mount.unlock_outlives_its_call");
+        }
         self.steps.retain(|step| has_unlock && (step.is_unlock() || matches!(step, Step::Await(_))));
         self.prepend(in_flight.into_iter().collect());
         self.reply = None;

@@ -14,6 +14,7 @@ use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::{CallId, FileId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest};
+use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 use cairn_core_types::violation;
 
@@ -129,6 +130,9 @@ impl WritePath {
     fn send_batch(&mut self, inode: &mut Inode) {
         let data = inode.buffer.batch(inode.stored.1);
         let session = inode.expired_session.or(self.locks.guard(inode.file));
+        if session.is_some() {
+            reached!("mount.batch_guarded_by_lock");
+        }
         let mut edits: Vec<_> = self.preamble(&data, true, session);
         let writer = inode.writer.clone();
         if inode.failure.as_ref().is_some_and(|failure| failure.needs_probe) {
@@ -173,10 +177,12 @@ impl WritePath {
             (InFlight::Batch(sent), Err(error))
                 if sent.has_appends() && error.reason() == Some(Reason::OutcomeUnknown) =>
             {
+                reached!("mount.uncertain_append_not_repeated");
                 self.lose_changes(inode, error);
             }
             (_, Err(error)) if is_permanent(&error) => self.lose_changes(inode, error),
             (_, Err(error)) => {
+                reached!("mount.failed_batch_kept");
                 inode.buffer.complete(0);
                 self.record_failure(inode, id, error);
             }

@@ -18,6 +18,7 @@ use cairn_core_client::{ClientResponse, ClientResult};
 use cairn_core_types::error::{ClientError, MasterError, Reason};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Identity, MasterReply};
+use cairn_core_types::reached;
 
 /// A loss that no `fsync` has reported and no operator has acknowledged.
 #[derive(Debug)]
@@ -192,6 +193,7 @@ impl WritePath {
         if !is_reported {
             inode.loss.get_or_insert(LossMark { blocks_io }).blocks_io |= blocks_io;
         }
+        reached!("mount.unsent_data_rescued");
         self.lost.push(LostFile { file: inode.file, cause, unsent });
     }
 }

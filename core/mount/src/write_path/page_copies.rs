@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use cairn_core_types::id::FileId;
+use cairn_core_types::limits::Limit;
 
 use super::calls::Step;
 use super::{Resize, Write, WriteKind};
@@ -24,7 +25,7 @@ const MIN_BLOCKS_TO_WRITE_BACK: usize = 1_024;
 /// Each changed range becomes an extent. Beyond this number in a block, the closest ones are joined.
 const MAX_RANGES_PER_BLOCK: usize = 64;
 /// A read that overlaps more changes than this leaves no copies.
-const MAX_RECENT_CHANGES: usize = 1_024;
+const MAX_RECENT_CHANGES: Limit<usize> = Limit::new("page_copies.recent_changes", 1_024, 1);
 
 /// A point in the order of reads and changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -237,7 +238,7 @@ impl PageCopies {
         let now = self.advance();
         let Some(copies) = self.files.get_mut(&file) else { return };
         copies.changes.push_back((now, blocks));
-        if copies.changes.len() > MAX_RECENT_CHANGES
+        if copies.changes.len() > MAX_RECENT_CHANGES.get()
             && let Some((at, _)) = copies.changes.pop_front()
         {
             copies.complete_since = at;

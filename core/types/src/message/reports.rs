@@ -81,7 +81,7 @@ fn list_page(
     range: RangeInclusive<ChunkId>,
     mut held: impl Iterator<Item = ReplicaReport>,
 ) -> FromServer {
-    let replicas: Vec<ReplicaReport> = held.by_ref().take(REPLICAS_PER_REPORT_PAGE).collect();
+    let replicas: Vec<ReplicaReport> = held.by_ref().take(REPLICAS_PER_REPORT_PAGE.get()).collect();
     let last = held.next().and(replicas.last()).map_or(*range.end(), |replica| replica.chunk);
     FromServer::ReportPage { report, first: Some(*range.start()), last, replicas }
 }
@@ -131,7 +131,7 @@ mod tests {
         let digest = |ids: RangeInclusive<u64>| Some(digest_of(ids.map(replica)));
         assert_eq!(answer(4, &[(2, digest(1..=2)), (9, digest(3..=4))]), (None, 9, 0));
         assert_eq!(answer(4, &[(2, digest(1..=2)), (9, digest(3..=5)), (20, None)]), (Some(3), 9, 2));
-        let page = REPLICAS_PER_REPORT_PAGE;
+        let page = REPLICAS_PER_REPORT_PAGE.get();
         assert_eq!(answer(page as u64, &[(u64::MAX, None)]), (Some(1), u64::MAX, page));
         assert_eq!(answer(page as u64 + 1, &[(u64::MAX, None)]), (Some(1), page as u64, page));
     }

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use anyhow::Context as _;
+use cairn_core::coverage::{COVERAGE_MARKS, Mark};
 use cairn_core::id::ChunkId;
 use runtime_sim::TraceMode;
 use scenarios::explain::Run;
@@ -21,6 +22,9 @@ pub(crate) struct Arguments {
     /// Print the whole trace, instead of the faults and the last events that concern a violation.
     #[arg(long)]
     full: bool,
+    /// Also print the coverage marks that the run reached.
+    #[arg(long)]
+    marks: bool,
     #[command(flatten)]
     filter: TraceFilters,
 }
@@ -77,6 +81,10 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
         commit(),
         report.trace_hash
     )?;
+    if args.marks {
+        let reached = COVERAGE_MARKS.iter().copied().filter(|name| report.marks.contains(&Mark::new(name)));
+        writeln!(out, "marks reached: {}", Vec::from_iter(reached).join(", "))?;
+    }
     for violation in &report.violations {
         writeln!(out, "invariant violated: {violation}")?;
     }

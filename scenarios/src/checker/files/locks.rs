@@ -39,7 +39,7 @@ const ALL_BYTES: LockPlace = LockPlace { whole: false, from: 0, to: u64::MAX };
 const WHOLE_FILE: LockPlace = LockPlace { whole: true, from: 0, to: u64::MAX };
 
 /// The running programs of a run.
-type Programs = Vec<Box<dyn Future<Output = ()> + Send + Unpin>>;
+pub type Programs = Vec<Box<dyn Future<Output = ()> + Send + Unpin>>;
 
 /// Returns how long a pack lives while the master hears nothing from its client.
 fn pack_lifetime_ms(cluster: &Cluster) -> u64 {
@@ -128,7 +128,7 @@ impl Program {
         let owner = 1 + self.rng.below(2);
         let process = self.number;
         let lock = |kind, range| Lock { owner, process, kind, place: range };
-        match self.rng.below(8) {
+        match self.cluster.shape.mix.roll(&mut self.rng, 8) {
             _ if must_write => self.write(holder, file, replicas).await,
             0 => self.write(holder, file, replicas).await,
             1 | 2 => {

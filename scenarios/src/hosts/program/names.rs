@@ -31,7 +31,7 @@ impl Hosts {
             let is_directory = self.rng.chance(if directory.tag == TOP { 3 } else { 1 }, 4);
             return self.make(host, directory, name, is_directory).await.map(drop);
         };
-        match self.rng.below(8) {
+        match self.cluster.shape.mix.roll(&mut self.rng, 8) {
             0 if !node.is_directory() && self.rng.chance(1, 3) => {
                 self.delete_after_loss(host, node, (directory, name)).await
             }

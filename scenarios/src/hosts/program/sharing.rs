@@ -7,7 +7,7 @@ impl Hosts {
         let Some(handle) = self.hosts[host].handles.last().copied().filter(|_| self.rng.chance(5, 6)) else {
             return self.open_shared_file(host).await;
         };
-        match self.rng.below(8) {
+        match self.cluster.shape.mix.roll(&mut self.rng, 8) {
             0 if self.write_back[host] => self.change_under_delegation(host, handle).await,
             1 | 2 => self.write_and_flush(host, handle.tag).await.map(drop),
             _ => self.use_file(host, handle).await,

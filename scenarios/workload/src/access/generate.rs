@@ -5,11 +5,12 @@ use cairn_core::rng::Rng;
 use super::model::{Acl, SET_GROUP_ID, STICKY};
 use super::{AccessOp, Action, Creation, GROUPS, USERS, Use};
 use crate::generate::{Step, WorkloadParams};
+use crate::mix::Mix;
 use crate::operation::Operation;
 
 pub fn steps(rng: &mut Rng, workload_params: &WorkloadParams) -> Vec<Step> {
     let step = |_| {
-        let action = action(rng);
+        let action = action(rng, workload_params.mix);
         // Only the owner and root may change rights, and the owner is not known yet.
         let changes_rights = matches!(
             action,
@@ -39,9 +40,9 @@ fn mode(rng: &mut Rng) -> u16 {
     if rng.chance(1, 2) { 0o777 } else { rng.below(0o1000) as u16 }
 }
 
-fn action(rng: &mut Rng) -> Action {
+fn action(rng: &mut Rng, mix: Mix) -> Action {
     use Creation::*;
-    match rng.below(100) {
+    match mix.roll(rng, 100) {
         0..26 => {
             let how = one_of(
                 rng,

@@ -6,6 +6,7 @@ use cairn_core::rng::Rng;
 use super::{EditStep, EmptyNode, HELD_PREFIX, MISSING_PREFIX, PosixOp};
 use crate::content::Content;
 use crate::generate::{Step, WorkloadParams};
+use crate::mix::Mix;
 use crate::operation::Operation;
 
 /// In the escaped form of a name, this character and two hexadecimal digits stand for one byte.
@@ -39,6 +40,7 @@ pub fn focused_steps(
     let mut generator = Generator {
         rng,
         restores: workload_params.restores,
+        mix: workload_params.mix,
         has_quotas,
         last_content_number: (user as u32 + 1) << 20,
     };
@@ -54,6 +56,7 @@ pub fn focused_steps(
 struct Generator<'a> {
     rng: &'a mut Rng,
     restores: bool,
+    mix: Mix,
     has_quotas: bool,
     last_content_number: u32,
 }
@@ -94,7 +97,7 @@ impl Generator<'_> {
     }
 
     fn posix_op(&mut self) -> PosixOp {
-        match self.rng.below(100) {
+        match self.mix.roll(self.rng, 100) {
             0..7 if self.has_quotas => self.quota(),
             7..9 => PosixOp::Usage { directory: self.directory() },
             9..25 => self.held_file_op(),
@@ -120,7 +123,7 @@ impl Generator<'_> {
     }
 
     fn basic_op(&mut self) -> PosixOp {
-        match self.rng.below(108) {
+        match self.mix.roll(self.rng, 108) {
             100..104 => PosixOp::Exchange { first: self.any_path(), second: self.any_path() },
             104..108 => self.touch(),
             0..30 => PosixOp::Edit { file: self.file(), strokes: self.strokes() },
@@ -150,7 +153,7 @@ impl Generator<'_> {
     /// Returns an operation that holds a file, or that acts on a held one.
     fn held_file_op(&mut self) -> PosixOp {
         let file = format!("{HELD_PREFIX}{}", self.rng.below(100));
-        match self.rng.below(20) {
+        match self.mix.roll(self.rng, 20) {
             0..4 => PosixOp::Hold { file: self.file() },
             4..6 => PosixOp::MakeUnnamed { directory: self.directory() },
             6..9 => PosixOp::Unlink { path: file, kept: self.rng.chance(3, 4), mistaken: false },
@@ -186,7 +189,7 @@ impl Generator<'_> {
 
     /// Returns an operation on a file that is open.
     fn open_file_op(&mut self, file: &str) -> PosixOp {
-        match self.rng.below(10) {
+        match self.mix.roll(self.rng, 10) {
             0..3 => PosixOp::Edit { file: file.into(), strokes: self.strokes() },
             3..6 => self.unlink(Some(file.into())),
             6 => PosixOp::Store { path: file.into(), content: self.content(3_000), replace: true },
@@ -201,7 +204,7 @@ impl Generator<'_> {
     }
 
     fn edit_step(&mut self) -> EditStep {
-        match self.rng.below(45) {
+        match self.mix.roll(self.rng, 45) {
             39..44 => {
                 let at = self.rng.below(1 << 20) as u32;
                 let length = self.hole_length();
@@ -294,7 +297,7 @@ impl Generator<'_> {
         if self.rng.chance(1, 60) {
             MISSING_PREFIX.into()
         } else {
-            format!("{}/{}", self.directory(), FILES[self.rng.below(4) as usize])
+            format!("{}/{}", self.directory(), FILES[self.mix.roll(self.rng, 4) as usize])
         }
     }
 
@@ -305,7 +308,7 @@ impl Generator<'_> {
     /// Returns a path at which something can be created or replaced.
     fn target_path(&mut self) -> String {
         let directory = self.directory();
-        let number = self.rng.below(4) as usize;
+        let number = self.mix.roll(self.rng, 4) as usize;
         if self.rng.chance(1, 6) {
             format!("{directory}/d{number}")
         } else {

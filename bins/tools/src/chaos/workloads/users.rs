@@ -4,6 +4,7 @@
 use cairn_core::error::ClientError;
 use cairn_core::rng::Rng;
 use workload::generate::{Step, WorkloadParams, steps};
+use workload::mix::Mix;
 use workload::model::Model;
 use workload::operation::{Operation, Outcome, Storage};
 use workload::violation::Violations;
@@ -74,6 +75,7 @@ pub(in crate::chaos) fn workload_params(seed: u64, servers: u16, restores: bool)
         .collect();
     WorkloadParams {
         operations: 2_000,
+        mix: Mix::default(),
         pause_ms: 50 + rng.below(250),
         file_bytes: (1 << 20) + rng.below(3 << 20) as u32,
         storages,

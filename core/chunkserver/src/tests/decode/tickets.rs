@@ -173,7 +173,7 @@ fn undecodable_requests_are_bounded_and_all_fail_in_time() {
     stripe.world.pass(100);
     let admitted = ChunkserverConfig::default().reads_per_connection as usize;
     assert_eq!((stripe.table_size("degraded reads"), stripe.replies().len()), (admitted, 100 - admitted));
-    assert_eq!(stripe.table_size("shard reads"), 2 * MAX_ACTIVE);
+    assert_eq!(stripe.table_size("shard reads"), 2 * MAX_ACTIVE.get());
     stripe.world.pass(25_000);
     let replies = stripe.replies();
     assert!(replies.len() == admitted && replies.iter().all(Result::is_err), "{replies:?}");
@@ -188,7 +188,7 @@ fn requests_that_wait_for_hung_sources_make_room_for_others() {
     let mut stripe = Stripe::new();
     let healthy = stripe.request(FILE.start, 10);
     (1..3).for_each(|node| stripe.hang(node));
-    (0..MAX_ACTIVE).for_each(|_| stripe.world.send_as_client(0, stripe.request(FILE.start, 5)));
+    (0..MAX_ACTIVE.get()).for_each(|_| stripe.world.send_as_client(0, stripe.request(FILE.start, 5)));
     stripe.world.send_as_client(0, healthy);
     stripe.world.pass(3_100);
     assert!(stripe.replies().contains(&Ok(10)));

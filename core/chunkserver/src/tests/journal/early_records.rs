@@ -90,10 +90,10 @@ fn restart_does_not_need_to_write_a_record_whose_write_failed() {
 
 #[test]
 fn failed_write_of_a_record_that_fills_a_journal_batch_leaves_the_replica_intact() {
-    let mut s = Server::with(|config| config.small_write_bytes = 2 * JOURNAL_BATCH_BYTES as u64);
+    let mut s = Server::with(|config| config.small_write_bytes = 2 * JOURNAL_BATCH_BYTES.get() as u64);
     s.write_alone(5, Durability::Sync, b"first");
     s.hold_only(&[CHUNK_WRITE, JOURNAL_SYNC]);
-    s.append(5, 2, 5, &[7; JOURNAL_BATCH_BYTES]);
+    s.append(5, 2, 5, &vec![7; JOURNAL_BATCH_BYTES.get()]);
     s.fail_held(CHUNK_WRITE, io_error());
     s.release_if_any();
     assert_recovers(s, b"first");

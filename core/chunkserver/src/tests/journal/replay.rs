@@ -76,7 +76,7 @@ fn journaled_data_joins_a_file_only_without_a_hole() {
 
 #[test]
 fn journal_file_is_split_into_bounded_writes() {
-    let half = cairn_core_types::limits::JOURNAL_BATCH_BYTES as u64 / 2;
+    let half = cairn_core_types::limits::JOURNAL_BATCH_BYTES.get() as u64 / 2;
     let (pieces, end) = encode_journal_file(VolumeId(1), BootId(1), 7, &vec![bytes(V1, 0..half); 3]);
     let batches: Vec<_> = pieces[1..].iter().map(|piece| trace::records_in(piece).len()).collect();
     assert_eq!(batches, [3, 1, 0]);

@@ -67,7 +67,7 @@ fn records_that_arrive_during_a_batch_share_the_next_one() {
 
 #[test]
 fn batch_is_closed_at_its_size_limit() {
-    let size = cairn_core_types::limits::JOURNAL_BATCH_BYTES as u64;
+    let size = cairn_core_types::limits::JOURNAL_BATCH_BYTES.get() as u64;
     let mut s = Server::with(|config| config.small_write_bytes = size);
     s.hold_only(&["sync journal"]);
     s.write(5, 1, Durability::Sync);

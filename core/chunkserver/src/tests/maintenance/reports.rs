@@ -150,7 +150,7 @@ fn one_scan_runs_at_a_time_and_omits_a_replica_that_is_being_dropped() {
 #[test]
 fn long_report_is_split_into_pages_of_which_only_the_last_says_so() {
     let mut s = Server::new();
-    let page = REPLICAS_PER_REPORT_PAGE;
+    let page = REPLICAS_PER_REPORT_PAGE.get();
     for chunk in 1..=page as u64 + 1 {
         let name = crate::chunk_path(CLUSTER, ChunkId(chunk << 8)) + ".meta";
         s.disk.write(&DiskPath::new(0, &name), 0, b"");
@@ -166,12 +166,12 @@ fn long_report_is_split_into_pages_of_which_only_the_last_says_so() {
 #[test]
 fn scan_lists_few_directories_at_a_time() {
     let mut s = Server::new();
-    let dirs = 2 * MAX_DIRS_IN_FLIGHT;
+    let dirs = 2 * MAX_DIRS_IN_FLIGHT.get();
     (1..=dirs as u64).for_each(|chunk| s.store(chunk, b"bytes"));
     s.clear();
     s.hold("stamp");
     s.order(ToServer::RequestReport);
-    assert_eq!(s.take(&["stamp"]).len(), MAX_DIRS_IN_FLIGHT);
+    assert_eq!(s.take(&["stamp"]).len(), MAX_DIRS_IN_FLIGHT.get());
     s.release();
     assert_eq!(s.take(&["list chunks/"]).len(), dirs);
 }

@@ -145,7 +145,7 @@ fn flush_starts_after_its_delay_and_does_not_read_the_data() {
 
 #[test]
 fn flush_of_an_earlier_process_rewrites_every_piece_and_that_of_an_earlier_boot_none() {
-    let piece = SCAN_READ_BYTES as usize;
+    let piece = SCAN_READ_BYTES.get() as usize;
     let end = piece + 10;
     let bytes = pattern(end);
     let rewrite = format!(

@@ -199,7 +199,7 @@ fn duplicate_open_is_rejected_after_the_replica_was_dropped() {
 #[test]
 #[ignore = "slow"]
 fn only_the_newest_upload_chunks_are_remembered() {
-    let limit = crate::pipeline::REMEMBERED_UPLOAD_CHUNKS;
+    let limit = crate::pipeline::REMEMBERED_UPLOAD_CHUNKS.get();
     let mut world = World::new();
     for chunk in 1..limit as u64 + 3 {
         world.open_chunk(chunk, Durability::Sync);

@@ -68,7 +68,7 @@ fn sixteen_listings_or_sidecar_reads_are_in_flight_at_a_time() {
 
 #[test]
 fn long_unsealed_replica_is_verified_in_pieces_up_to_its_first_bad_block() {
-    let piece = SCAN_READ_BYTES as usize;
+    let piece = SCAN_READ_BYTES.get() as usize;
     let reads = [format!("read data5 0..{piece}"), format!("read data5 {piece}..{}", piece + 10)];
     for (corrupt, count) in [(None, 2), (Some(piece), 2), (Some(0), 1)] {
         let mut s = Server::new();
@@ -174,7 +174,7 @@ fn journal_of_several_pieces_is_replayed_in_full_and_kept_on_a_full_disk() {
     let bytes = pattern(530_000);
     (1..=2).for_each(|chunk| _ = s.write_alone(chunk, Durability::Sync, &bytes));
     let length = s.disk.contents(&s.path("journal")).len();
-    let pieces = length.div_ceil(cairn_core_types::limits::LOG_PIECE as usize);
+    let pieces = length.div_ceil(cairn_core_types::limits::LOG_PIECE.get() as usize);
     assert!(pieces > 1);
     s.fail_next("create journal.new", DiskError::NoSpace);
     s.power_cycle();

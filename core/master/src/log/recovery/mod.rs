@@ -353,7 +353,7 @@ impl Recovery {
 
     fn read_checkpoint(&mut self, reader: Box<CheckpointReader>, index: u64, offset: u64) -> Step {
         let path = path(&checkpoint::name(index));
-        let request = DiskRequest::Read { path, offset, length: LOG_PIECE };
+        let request = DiskRequest::Read { path, offset, length: LOG_PIECE.get() };
         self.request_disk(State::Checkpoint { index, reader, offset }, request)
     }
 
@@ -368,7 +368,7 @@ impl Recovery {
         if let Err(reason) = reader.feed(bytes) {
             return self.bad_checkpoint(index, &reason);
         }
-        if bytes.len() as u64 == u64::from(LOG_PIECE) {
+        if bytes.len() as u64 == u64::from(LOG_PIECE.get()) {
             return self.read_checkpoint(reader, index, offset + bytes.len() as u64);
         }
         match reader.finish() {

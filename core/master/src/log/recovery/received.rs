@@ -33,7 +33,7 @@ impl Recovery {
         offset: u64,
     ) -> Step {
         let path = path(&checkpoint::received_name(index));
-        let request = DiskRequest::Read { path, offset, length: LOG_PIECE };
+        let request = DiskRequest::Read { path, offset, length: LOG_PIECE.get() };
         self.request_disk(State::ReadingReceived { index, reader, offset }, request)
     }
 
@@ -53,7 +53,7 @@ impl Recovery {
         if reader.feed(bytes).is_err() {
             return self.on_received_read(index, None);
         }
-        if bytes.len() as u64 == u64::from(LOG_PIECE) {
+        if bytes.len() as u64 == u64::from(LOG_PIECE.get()) {
             return self.read_received_piece(index, Some(reader), offset + bytes.len() as u64);
         }
         let catalog = reader.finish().ok();

@@ -53,7 +53,7 @@ impl Recovery {
     }
 
     fn read(&mut self, scan: Option<Scan>, offset: u64) -> Step {
-        let request = DiskRequest::Read { path: self.segment.path.clone(), offset, length: LOG_PIECE };
+        let request = DiskRequest::Read { path: self.segment.path.clone(), offset, length: LOG_PIECE.get() };
         self.request_disk(State::Read { scan, offset }, request)
     }
 
@@ -73,7 +73,7 @@ impl Recovery {
         };
         scan.feed(body);
         self.take_records(&mut scan);
-        if bytes.len() as u64 == u64::from(LOG_PIECE) {
+        if bytes.len() as u64 == u64::from(LOG_PIECE.get()) {
             return self.read(Some(scan), offset + bytes.len() as u64);
         }
         self.end_of_segment(scan)
@@ -162,7 +162,7 @@ impl Recovery {
         }
         reached!("oplog.written_again");
         let path = self.segment.path.clone();
-        let length = left.min(u64::from(LOG_PIECE)) as u32;
+        let length = left.min(u64::from(LOG_PIECE.get())) as u32;
         self.request_disk(State::Reread { from }, DiskRequest::Read { path, offset: from, length })
     }
 

@@ -77,7 +77,7 @@ fn next_report_reveals_a_replica_that_was_lost_or_rolled_back_silently() {
         let mut held = sealed_on(1, &chunks);
         report(&mut rig, 1, &held);
         change(&mut held);
-        assert!(report(&mut rig, 1, &held) <= REPLICAS_PER_REPORT_PAGE);
+        assert!(report(&mut rig, 1, &held) <= REPLICAS_PER_REPORT_PAGE.get());
         let without_replica = chunks.iter().filter(|sealed| rig.master.good_replicas(sealed.chunk) == 0);
         assert_eq!(without_replica.collect::<Vec<_>>(), [&chunks[10]]);
     }
@@ -112,20 +112,20 @@ fn replica_that_needs_action_is_listed_in_every_report() {
 
 #[test]
 fn few_pages_are_requested_at_once_and_a_stalled_server_loses_its_place() {
-    let servers = 3 * MAX_PAGES_IN_FLIGHT as u64;
+    let servers = 3 * MAX_PAGES_IN_FLIGHT.get() as u64;
     let (mut rig, _) = after_restart(0, servers);
     (1..=servers).for_each(|server| rig.message(conn(server), FromServer::ReportReady));
     let requested = |rig: &mut Rig| -> Vec<(u64, FromServer)> {
         (1..=servers).filter_map(|server| Some((server, next_page(rig, server, &[])?))).collect()
     };
     let mut first = requested(&mut rig);
-    assert_eq!(first.len(), MAX_PAGES_IN_FLIGHT);
+    assert_eq!(first.len(), MAX_PAGES_IN_FLIGHT.get());
     let (server, page) = first.remove(0);
     rig.message(conn(server), page);
     assert_eq!(requested(&mut rig).len(), 1);
     assert!(rig.master.next_wake().is_some_and(|(at, _)| at <= rig.now + PAGE_TIMEOUT));
     rig.advance(PAGE_TIMEOUT.as_ms(), &[]);
-    assert_eq!(requested(&mut rig).len(), MAX_PAGES_IN_FLIGHT);
+    assert_eq!(requested(&mut rig).len(), MAX_PAGES_IN_FLIGHT.get());
     let (late, page) = first.remove(0);
     rig.message(conn(late), page);
     assert!(has_reported(&rig, late));

@@ -149,7 +149,7 @@ impl Fixture {
         let index = catalog.applied();
         let (head, mut writer) = files::begin(catalog);
         let mut data = vec![head];
-        data.extend(core::iter::from_fn(|| writer.next_piece(files::PIECE)).map(Bytes::from));
+        data.extend(core::iter::from_fn(|| writer.next_piece(files::PIECE.get())).map(Bytes::from));
         self.disk
             .perform(&DiskRequest::Write { path: path(&name(index)), offset: 0, data, create: true })
             .unwrap();

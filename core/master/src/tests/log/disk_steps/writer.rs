@@ -57,7 +57,8 @@ fn a_segment_is_rotated_when_it_is_full_and_the_counters_follow() {
 
 #[test]
 fn a_batch_ends_at_its_size_limit_or_at_a_replaced_record() {
-    let room = LOG_BATCH_BYTES - BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 1).len() - 2 * RECORD_OVERHEAD;
+    let room =
+        LOG_BATCH_BYTES.get() - BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 1).len() - 2 * RECORD_OVERHEAD;
     for (second, bytes, batches) in [(4, room - 10, 1), (4, room - 9, 2), (3, 10, 2)] {
         let mut fixture = Fixture::with_records(2, ONE_SEGMENT);
         fixture.append(3..4, 10);
