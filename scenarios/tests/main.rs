@@ -2,6 +2,7 @@
 //! replays one seed with its trace.
 
 mod command_line;
+mod coverage_gate;
 mod determinism;
 mod directed;
 mod explain;

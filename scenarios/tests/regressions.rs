@@ -1,5 +1,8 @@
 //! Replays every plan in `scenarios/regressions/`. Each must pass on the production code, and still expose
-//! the mutant that it names.
+//! the mutant or reach the coverage mark that it names.
+
+use cairn_core::coverage::Mark;
+use scenarios::run::Report;
 
 use super::*;
 
@@ -14,9 +17,23 @@ fn files() -> Vec<PathBuf> {
     files
 }
 
-fn violations(plan: &Plan, world: u64, defect: Option<Defect>) -> Vec<Violation> {
+fn run_in_world(plan: &Plan, world: u64, defect: Option<Defect>) -> Report {
     let plan = Plan { seed: plan.seed.wrapping_add(world), ..plan.clone() };
-    run(&plan, defect, TraceMode::Off).violations
+    run(&plan, defect, TraceMode::Off)
+}
+
+fn violations(plan: &Plan, world: u64, defect: Option<Defect>) -> Vec<Violation> {
+    run_in_world(plan, world, defect).violations
+}
+
+/// Returns the problem with a plan file that names no mutant, if any.
+fn find_problem_with_mark(file: &PlanFile) -> Option<String> {
+    let Some(name) = &file.mark else {
+        return Some("names neither a mutant nor a coverage mark; see `cairn-sim replay --marks`".into());
+    };
+    let reaches_mark = |world| run_in_world(&file.plan, world, None).marks.contains(&Mark::new(name));
+    (!(0..FINAL_PLAN_WORLDS).any(reaches_mark))
+        .then(|| format!("reaches {name} in none of {FINAL_PLAN_WORLDS} worlds"))
 }
 
 /// Returns the problem with a plan file, if any.
@@ -28,8 +45,8 @@ fn find_problem(path: &Path) -> Option<String> {
     if let Some(violation) = violations(&file.plan, 0, None).first() {
         return Some(format!("the plan fails without a mutant: {violation}"));
     }
-    let (defect, checker) = (file.defect()?, file.checker.as_deref());
-    let Some(checker) = checker else {
+    let Some(defect) = file.defect() else { return find_problem_with_mark(&file) };
+    let Some(checker) = file.checker.as_deref() else {
         return Some("names a mutant, but no checker that detects it".into());
     };
     if !HAS_MUTANTS {
@@ -52,6 +69,14 @@ fn regression_plans_pass_and_expose_their_mutants() {
         .filter_map(|path| Some(format!("{}: {}", path.display(), find_problem(path)?)))
         .collect();
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+#[test]
+fn plan_without_a_mutant_must_name_a_mark_that_it_reaches() {
+    let mut file = PlanFile::new(Plan::tiny(1));
+    assert!(find_problem_with_mark(&file).unwrap().starts_with("names neither"));
+    file.mark = Some("raft.leader_diverged".into());
+    assert_eq!(find_problem_with_mark(&file).unwrap(), "reaches raft.leader_diverged in none of 20 worlds");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::io::Write as _;
 
 use scenarios::explain::Run;
-use scenarios::sweep::replay_command;
+use scenarios::sweep::{Summary, replay_command};
 
 use super::*;
 
@@ -18,7 +18,8 @@ fn share(profile: Profile, total: u64) -> u64 {
     if profile == Profile::All { total.div_ceil(2) } else { (total / 2).div_ceil(kinds) }
 }
 
-fn run_profile(profile: Profile, seeds: u64) {
+/// Returns the summary, unless the environment has selected other seeds.
+fn run_profile(profile: Profile, seeds: u64) -> Option<Summary> {
     if let Some(seed) = number_from_env("SEED") {
         let run = Run::of(&Plan::draw(seed, profile), None);
         let violations: Vec<String> = run.report.violations.iter().map(ToString::to_string).collect();
@@ -29,7 +30,7 @@ fn run_profile(profile: Profile, seeds: u64) {
             commit(),
             violations.join("\n")
         );
-        return;
+        return None;
     }
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let settings = Sweep {
@@ -68,6 +69,7 @@ fn run_profile(profile: Profile, seeds: u64) {
         .collect();
     assert!(failing.is_empty(), "{} of {} seeds failed\n{}", failing.len(), summary.runs, failing.join("\n"));
     assert!(summary.done > 0, "no operation succeeded in {} runs", summary.runs);
+    (summary.runs == seeds).then_some(summary)
 }
 
 #[test]
@@ -122,7 +124,10 @@ fn old_disks() {
 
 #[test]
 fn short() {
-    run_profile(Profile::Small, 3_000);
+    if let Some(summary) = run_profile(Profile::Small, 3_000) {
+        let problems = coverage_gate::problems(&summary.seeds_by_mark, coverage_gate::RARE_MARKS);
+        assert!(problems.is_empty(), "{}", problems.join("\n"));
+    }
 }
 
 #[test]
