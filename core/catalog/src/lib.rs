@@ -35,6 +35,7 @@ mod mounts;
 mod names;
 mod posix_rules;
 mod principals;
+mod promises;
 mod quotas;
 mod read;
 mod read_plan;

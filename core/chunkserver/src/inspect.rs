@@ -130,13 +130,6 @@ impl Chunkserver {
             .as_ref()
             .filter(|unsealed| unsealed.fence_logged)
             .and_then(|unsealed| unsealed.fence);
-        // While a job is running, the latest bytes that it added may not be acknowledged yet.
-        let has_job = replica.unsealed.is_some() && self.jobs.is_running(chunk);
-        let promised = match (stream, &replica.unsealed) {
-            (Some(stream), Some(unsealed)) => stream.ready_lengths[usize::from(unsealed.position)],
-            _ if has_job => 0,
-            _ => replica.length,
-        };
         ReplicaView {
             chunk,
             version: replica.version,
@@ -144,7 +137,7 @@ impl Chunkserver {
             staged: replica.staged(),
             ready: replica.length,
             committed,
-            promised,
+            promised: replica.reported_length(self.jobs.is_running(chunk)),
             fence,
             is_durable: match &replica.unsealed {
                 Some(unsealed) => unsealed.grant.durability == Durability::Sync,

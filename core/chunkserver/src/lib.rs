@@ -37,6 +37,8 @@ mod metrics;
 mod orders;
 mod out;
 mod pipeline;
+#[doc(hidden)]
+pub mod promises;
 mod quarantine;
 mod read;
 mod recovery;

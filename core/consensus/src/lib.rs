@@ -13,7 +13,9 @@ mod validate;
 use std::hash::Hasher;
 
 use bytes::Bytes;
-use cairn_core_types::consensus::{Consensus, Entry, RaftStatus, SingleMaster, Start, Trust, Work};
+use cairn_core_types::consensus::{
+    Consensus, Entry, PersistentState, RaftStatus, SingleMaster, Start, Trust, Work,
+};
 use raft::eraftpb::MessageType;
 
 use self::raft_node::RaftNode;
@@ -169,6 +171,10 @@ impl Consensus for Member {
 
     fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
         self.inner_mut().on_checkpoint_sent(master, done);
+    }
+
+    fn persistent_state(&self) -> PersistentState {
+        self.inner().persistent_state()
     }
 
     fn has(&self, index: u64, term: u64) -> bool {

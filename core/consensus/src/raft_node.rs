@@ -4,7 +4,7 @@ use std::hash::Hasher;
 
 use bytes::Bytes;
 use cairn_core_types::consensus::{
-    Ballot, Consensus, DivergedLeader, Entry, RaftMessage, RaftStatus, Start, Trust, Work,
+    Ballot, Consensus, DivergedLeader, Entry, PersistentState, RaftMessage, RaftStatus, Start, Trust, Work,
 };
 use cairn_core_types::rng::Rng;
 use raft::eraftpb::{HardState, Message, MessageType};
@@ -340,6 +340,31 @@ impl Consensus for RaftNode {
     fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
         let status = if done { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.report_snapshot(master, status);
+    }
+
+    fn persistent_state(&self) -> PersistentState {
+        let RaftNode {
+            node,
+            // Volatile: a restarted master learns all of this again from the other masters.
+            seed: _,
+            committed: _,
+            pending_writes: _,
+            confirmed: _,
+            has_lost_entries: _,
+            is_confirmed: _,
+            trust: _,
+            silent_ticks: _,
+            diverged_leader: _,
+            withheld: _,
+        } = self;
+        // The catalog holds the members and everything up to `applied`. `hard_state` is only the state at startup.
+        let LogTail { entries, applied, compacted: _, hard_state: _, members: _ } = node.store();
+        let unapplied = entries.iter().filter(|entry| entry.index > applied.0);
+        PersistentState {
+            me: node.raft.id,
+            ballot: Ballot { term: node.raft.term, vote: node.raft.vote },
+            unapplied: unapplied.map(record::from_raft_entry).collect(),
+        }
     }
 
     fn has(&self, index: u64, term: u64) -> bool {

@@ -59,7 +59,11 @@ pub use self::log::recovery::{SegmentError, check_segment, read_record, segment_
 pub use self::log::{checkpoint, identity};
 pub use self::machine::background::{Background, CopyView, ReportedReplica, ServerView};
 use self::machine::leader::LeaderState;
+#[doc(hidden)]
+pub use self::machine::promises::MasterPromises;
 pub use self::raft::messages as peer_messages;
+#[doc(hidden)]
+pub use self::raft::promises::RaftPromises;
 use self::raft::{Membership, RaftNode};
 pub use self::reports::queue::SessionQueue;
 use self::requests::Clients;
@@ -199,6 +203,12 @@ impl Master {
     /// Returns the catalog as applied so far.
     pub fn catalog(&self) -> &Catalog {
         &self.cx.catalog
+    }
+
+    /// Returns what the master must remember across a crash, or `None` if it has halted or has no usable log yet.
+    #[doc(hidden)]
+    pub fn promises(&self) -> Option<MasterPromises> {
+        machine::promises::promises_of(self)
     }
 
     /// Returns whether the master has recovered its log and is serving requests.

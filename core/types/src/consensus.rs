@@ -33,6 +33,16 @@ pub struct Ballot {
     pub vote: u64,
 }
 
+/// What a master stores for Raft, apart from the records that it has applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PersistentState {
+    /// This master's id, or 0 if it does not run Raft.
+    pub me: u64,
+    pub ballot: Ballot,
+    /// The records that were handed out as [`Work`], and not yet as committed.
+    pub unapplied: Vec<Entry>,
+}
+
 /// An encoded Raft message for another master.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RaftMessage {
@@ -203,6 +213,9 @@ pub trait Consensus: Debug + Send + Sync {
     /// Reports whether sending a checkpoint to a lagging master succeeded.
     fn on_checkpoint_sent(&mut self, master: u64, done: bool);
 
+    /// Returns the state that [`Consensus::begin`] must restore after a crash. Its writes may still be in flight.
+    fn persistent_state(&self) -> PersistentState;
+
     /// Returns whether the log has a record with this index and term.
     fn has(&self, index: u64, term: u64) -> bool;
 
@@ -298,6 +311,12 @@ impl Consensus for SingleMaster {
     fn campaign(&mut self) {}
 
     fn on_checkpoint_sent(&mut self, _: u64, _: bool) {}
+
+    fn persistent_state(&self) -> PersistentState {
+        let SingleMaster { last: _, entries, handed_out, durable: _ } = self;
+        let unapplied = entries.iter().take(*handed_out).cloned().collect();
+        PersistentState { unapplied, ..PersistentState::default() }
+    }
 
     fn has(&self, index: u64, _: u64) -> bool {
         index <= self.last

@@ -51,7 +51,27 @@ struct Written {
     volume: u16,
 }
 
+/// What a chunkserver knows of the last leader, and how much of that it has confirmed as durable.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeaderPromises {
+    /// The position and lineage that it reports when it registers.
+    pub position: Option<LogPosition>,
+    pub lineage: Option<Lineage>,
+    /// The position that it has made durable, and the volume that holds it.
+    pub written: Option<(LogPosition, u16)>,
+}
+
 impl LastKnownLeader {
+    pub(super) fn promises(&self) -> LeaderPromises {
+        // The last three are volatile: they describe a write that is not confirmed yet.
+        let LastKnownLeader { position, lineage, written, next_write: _, writing: _, failures: _ } = *self;
+        LeaderPromises {
+            position,
+            lineage,
+            written: written.map(|Written { position, volume }| (position, volume)),
+        }
+    }
+
     pub(crate) fn position(&self) -> Option<LogPosition> {
         self.position
     }

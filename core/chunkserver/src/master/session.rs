@@ -4,6 +4,8 @@
 //! chunkserver therefore keeps its session with a silent master while it tries the others in parallel, and
 //! switches to the first one that accepts its registration.
 
+mod promises;
+
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;

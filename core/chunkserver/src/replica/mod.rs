@@ -4,6 +4,7 @@ pub(super) mod blocks;
 pub(super) mod changes;
 pub(super) mod checksum_cache;
 pub(super) mod locks;
+pub(super) mod promises;
 pub(super) mod records;
 pub(super) mod replicas;
 pub mod sidecar;

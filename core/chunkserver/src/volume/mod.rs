@@ -3,6 +3,7 @@
 mod directories;
 pub(super) mod identity;
 pub(super) mod names;
+pub(super) mod promises;
 pub(super) mod script;
 
 use alloc::collections::BTreeSet;

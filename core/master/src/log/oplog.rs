@@ -309,6 +309,12 @@ impl Oplog {
         self.written
     }
 
+    /// Returns the index up to which the records are durable, and are not being replaced.
+    pub(crate) fn durable_index(&self) -> u64 {
+        let first_in_flight = self.next_index - self.in_flight;
+        self.queue.iter().map(|entry| entry.index).fold(first_in_flight, u64::min) - 1
+    }
+
     /// Starts closing the log: writes the queued records and the end marker, then reports
     /// [`Outcome::closed`].
     pub(crate) fn close(&mut self) {

@@ -5,8 +5,8 @@ mod apply;
 pub(super) mod background;
 mod events;
 pub(super) mod leader;
+pub(super) mod promises;
 mod reads;
-
 mod requests;
 mod roles;
 mod sessions;

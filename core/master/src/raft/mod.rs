@@ -20,6 +20,7 @@ mod members;
 pub mod messages;
 mod moves;
 mod peers;
+pub(super) mod promises;
 pub(super) mod proposal;
 mod read_barrier;
 mod recovery;

@@ -1,14 +1,19 @@
-//! The crash-recovery check for masters: one that crashed or lost power now would start again, with every record
-//! that it has applied (invariant 83).
+//! The crash-recovery check for masters: one that crashed or lost power now would start again, with everything
+//! that it has acknowledged (invariant 83).
+
+mod comparison;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use cairn_core::disk::DiskRequest;
-use cairn_core::master::Master;
+use cairn_core::machine::{Effects, Input, Machine, WakeReason};
+use cairn_core::master::{Master, MasterCall, MasterCallReply, MasterPromises};
 use cairn_core::rng::Rng;
+use cairn_core::time::Time;
 use runtime_sim::{Crash, SecondCrash};
 
+use self::comparison::{Broken, compare};
 use crate::cluster::Cluster;
 use crate::masters::is_master;
 use crate::per_node::PerNode;
@@ -52,7 +57,31 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
+/// A restarted master, and its promises at the end of its recovery. It goes on to log records of its own, which the
+/// live master does not have.
+struct Restarted {
+    master: Master,
+    recovered: Option<MasterPromises>,
+}
+
+impl Machine for Restarted {
+    type Request = MasterCall;
+    type Response = MasterCallReply;
+
+    fn handle(&mut self, now: Time, input: Input<MasterCall>, effects: &mut Effects<MasterCallReply>) {
+        self.master.handle(now, input, effects);
+        if self.recovered.is_none() {
+            self.recovered = self.master.promises();
+        }
+    }
+
+    fn next_wake(&self) -> Option<(Time, WakeReason)> {
+        self.master.next_wake()
+    }
+}
+
 fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Result<(), String> {
+    let Some(live) = master.promises() else { return Ok(()) };
     let world = &cluster.world;
     let second_crash = rng.chance(1, 4).then(|| SecondCrash {
         after: rng.below(20),
@@ -62,26 +91,18 @@ fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Resul
     });
     let crash = Crash { power: rng.chance(3, 4), during_recovery: second_crash };
     let factory = world.master_factory(cluster.shape.master.clone(), false, Vec::new());
-    let recovered = world.recovery_check(name, crash.clone(), rng, factory);
-    let (applied, restarted) = (master.applied_index(), &recovered.machine);
-    let last_index = restarted.applied_index().max(restarted.raft_status().end.1);
-    let problem = match &recovered.halted {
-        Some(reason) => format!("halt: {reason}"),
-        None if last_index < applied => {
-            format!(
-                "have {last_index} records, but has applied {applied}; its alarms: {:?}",
-                recovered.alarms
-            )
-        }
-        None if restarted.applied_index() == applied
-            && restarted.catalog().digest() != master.catalog().digest() =>
-        {
-            // Damage can shorten a log, but must never change what its records say.
-            return Err(format!(
-                "after {crash:?}, {name} would have a different catalog at record {applied}"
-            ));
-        }
-        None => return Ok(()),
+    let restart = |params: &_| Restarted { master: factory(params), recovered: None };
+    let recovered = world.recovery_check(name, crash.clone(), rng, restart);
+    let result = match (&recovered.halted, &recovered.machine.recovered) {
+        (Some(reason), _) => Err(Broken::Lost(format!("halt: {reason}"))),
+        (None, None) => Err(Broken::Lost("not finish its recovery".into())),
+        (None, Some(promises)) => compare(&live, promises),
+    };
+    let problem = match result {
+        Ok(()) => return Ok(()),
+        // Damage can shorten a log, but must never change what its records say.
+        Err(Broken::Changed(problem)) => return Err(format!("after {crash:?}, {name} would {problem}")),
+        Err(Broken::Lost(problem)) => problem,
     };
     let is_damaged = !recovered.damaged.is_empty() || !world.remaining_damage_at(name).is_empty();
     if cluster.exempts("damaged disk", is_damaged)
@@ -89,5 +110,5 @@ fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Resul
     {
         return Ok(());
     }
-    Err(format!("after {crash:?}, {name} would {problem}"))
+    Err(format!("after {crash:?}, {name} would {problem}; its alarms: {:?}", recovered.alarms))
 }

@@ -5,21 +5,26 @@
 //! hundreds of times per run. It does so most often right after an acknowledgement, when data that must
 //! already be durable might not be.
 
+mod comparison;
 mod cues;
 mod second_crash;
 
 use std::collections::BTreeSet;
 
+use cairn_core::chunkserver::promises::{ChunkserverPromises, Contents};
 use cairn_core::chunkserver::{Chunkserver, ReplicaView};
 use cairn_core::id::ChunkId;
 use cairn_core::message::{Medium, ReplicaState};
 use cairn_core::rng::Rng;
 use runtime_sim::{Crash, Damage, DamageKind, RecoveryCheck, SecondCrash};
 
+use self::comparison::{Subject, broken_promises};
 use self::cues::{Server, watch_cues};
 use self::second_crash::{draw_second_crash, duplicated_chunk};
 use super::known_damage::KnownDamage;
-use crate::cluster::{Cluster, SIDECAR, chunk_of_any, chunk_path, is_journal, is_quarantined, lock};
+use crate::cluster::{
+    Cluster, SIDECAR, chunk_of_any, chunk_of_data_or_sidecar, chunk_path, is_journal, is_quarantined, lock,
+};
 use crate::plan::Plan;
 use crate::profile::Profile;
 use crate::violation::Violations;
@@ -173,32 +178,46 @@ fn check(
         damaged_chunks.extend(world.files(node, *volume).iter().filter_map(|(path, _)| chunk_of_any(path)));
     }
     let alarms = recovery.alarms.join("; ");
-    for running in machine.replicas() {
-        if unchecked.contains(&running.volume_index)
-            || running.is_moving
-            || cluster.exempts("damaged replica", damaged_chunks.contains(&running.chunk))
-        {
-            continue;
-        }
-        let recovered = recovery.machine.replica(running.chunk);
-        let voted = knowledge.server.votes.get(&running.chunk).map_or(0, |(_, length)| *length);
-        // A replica that was considered damaged and is good again, without being a copy, recovers as damaged
-        // until the journal has recorded the change. An unsealed one must not vote before that.
+    if let Some(open) = recovery.machine.replicas().find(|recovered| recovered.state == ReplicaState::Open) {
+        return violation(format!("would continue writing {} {}", open.chunk, open.version));
+    }
+    let keeps_volume = |volume| !unchecked.contains(&volume) && !is_erased(volume);
+    // A replica that was considered damaged and is good again, without being a copy, recovers as damaged
+    // until the journal has recorded the change. An unsealed one must not vote before that.
+    let was_cleared = |running: &ReplicaView| {
         let is_restored = running.state == ReplicaState::Fenced
-            && voted == 0
+            && knowledge.server.voted_length(running.chunk) == 0
             && knowledge.server.reported_damaged.contains(&running.chunk);
-        let was_cleared = (running.state == ReplicaState::Sealed || is_restored)
-            && recovered.is_some_and(|recovered| recovered.state == ReplicaState::Damaged)
+        (running.state == ReplicaState::Sealed || is_restored)
+            && recovery
+                .machine
+                .replica(running.chunk)
+                .is_some_and(|recovered| recovered.state == ReplicaState::Damaged)
             && !knowledge.server.copies.is_copy(running.chunk)
-            && !machine.is_journaled();
-        let survives = !was_cleared && (!power || running.is_durable) && !is_erased(running.volume_index);
-        let was_ordered_to_seal = knowledge.server.ordered_to_seal.contains(&running.chunk);
-        let promised = if was_ordered_to_seal { voted } else { running.promised.max(voted) };
-        if let Some(text) = broken_promise(&running, promised, voted, recovered, survives)
-            && !is_resurrected(cluster, node, machine, &running)
-        {
-            return violation(format!("would {text}; its alarms: [{alarms}]"));
-        }
+            && !machine.is_journaled()
+    };
+    let at_rest = |chunk| {
+        machine.replica(chunk).filter(|running| keeps_volume(running.volume_index) && !running.is_moving)
+    };
+    let must_survive = |subject: Subject| match subject {
+        Subject::Volume(volume) => keeps_volume(volume),
+        Subject::Replica(chunk) => at_rest(chunk).is_some_and(|running| {
+            (!power || running.is_durable)
+                && !cluster.exempts("damaged replica", damaged_chunks.contains(&chunk))
+                && !was_cleared(&running)
+                && !is_resurrected(cluster, node, machine, &running)
+        }),
+        // A server returns a replica to service once it has verified it, so only damage that is still there must be known.
+        Subject::Damage(chunk) => at_rest(chunk).is_some_and(|running| {
+            let is_in_replica = |damage: &Damage| {
+                damage.volume == running.volume_index && chunk_of_data_or_sidecar(&damage.path) == Some(chunk)
+            };
+            world.remaining_damage_at(node).iter().any(is_in_replica)
+        }),
+    };
+    let broken = broken_promises(&live_promises(machine, knowledge.server), &recovery.machine.promises());
+    if let Some((_, text)) = broken.into_iter().find(|(subject, _)| must_survive(*subject)) {
+        return violation(format!("would {text}; its alarms: [{alarms}]"));
     }
     if let Some(text) = knowledge.damage.forgotten(cluster, node, &recovery.machine) {
         return violation(format!("would forget known damage: it {text}"));
@@ -298,50 +317,17 @@ fn is_resurrected(cluster: &Cluster, node: &str, machine: &Chunkserver, running:
         && files.iter().any(|(path, _)| path.starts_with(&quarantine_prefix))
 }
 
-/// Describes how the recovered replica `recovered` would break the acknowledgements of the replica `running`.
-/// `survives` means that this kind of crash must lose no acknowledged data.
-fn broken_promise(
-    running: &ReplicaView,
-    promised: u64,
-    voted: u64,
-    recovered: Option<ReplicaView>,
-    survives: bool,
-) -> Option<String> {
-    let (chunk, version) = (running.chunk, running.version);
-    let state = recovered.map(|recovered| recovered.state);
-    if state == Some(ReplicaState::Open) {
-        return Some(format!("continue writing {chunk} {version}"));
-    }
-    match running.state {
-        ReplicaState::Sealed => {
-            let is_same = |recovered: ReplicaView| {
-                (recovered.state, recovered.version, recovered.ready, recovered.crc)
-                    == (running.state, version, running.ready, running.crc)
-            };
-            (survives && !recovered.is_some_and(is_same))
-                .then(|| format!("have {state:?} of {chunk} {version}, which is sealed"))
+/// Returns a server's promises, with the votes that the checker has seen it send.
+fn live_promises(machine: &Chunkserver, server: &Server) -> ChunkserverPromises {
+    let mut promises = machine.promises();
+    for (chunk, replica) in &mut promises.replicas {
+        if let Contents::Unsealed(prefix) = &mut replica.contents {
+            let voted = server.voted_length(*chunk);
+            let was_ordered_to_seal = server.ordered_to_seal.contains(chunk);
+            prefix.acknowledged = if was_ordered_to_seal { voted } else { prefix.acknowledged.max(voted) };
         }
-        ReplicaState::Open | ReplicaState::Fenced => {
-            let keeps_promise = |recovered: ReplicaView| match recovered.state {
-                ReplicaState::Fenced => {
-                    recovered.version == version
-                        && recovered.ready >= promised
-                        && (voted == 0 || recovered.fence == running.fence)
-                }
-                ReplicaState::Sealed => recovered.version > version,
-                _ => false,
-            };
-            if survives && promised > 0 && !recovered.is_some_and(keeps_promise) {
-                let ready = recovered.map_or(0, |recovered| recovered.ready);
-                return Some(format!(
-                    "have {ready} bytes ({state:?}) of {chunk} {version}, but acknowledged {promised}"
-                ));
-            }
-            (survives && state == Some(ReplicaState::Damaged))
-                .then(|| format!("find {chunk} {version} corrupt, although no damage was injected"))
-        }
-        ReplicaState::Damaged | ReplicaState::Gone => None,
     }
+    promises
 }
 
 /// Returns whether the recovered server has a sealed replica's bytes.

@@ -4,6 +4,7 @@ use core::hash::Hasher;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::*;
+use cairn_core_types::consensus::PersistentState;
 
 #[derive(Debug, Default)]
 pub(super) struct Script {
@@ -144,6 +145,12 @@ impl Consensus for Scripted {
 
     fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
         self.log(format!("supplied {master}: {done}"));
+    }
+
+    fn persistent_state(&self) -> PersistentState {
+        let script = self.get();
+        let unapplied = script.uncommitted.iter().cloned().collect();
+        PersistentState { me: script.start.me, ballot: script.start.ballot, unapplied }
     }
 
     fn has(&self, index: u64, term: u64) -> bool {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::*;
-use cairn_core_types::consensus::{Consensus, Entry, RaftStatus, Start, Trust, Work};
+use cairn_core_types::consensus::{Consensus, Entry, PersistentState, RaftStatus, Start, Trust, Work};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Mode {
@@ -82,6 +82,10 @@ impl Consensus for Controlled {
 
     fn confirmed(&self) -> u64 {
         self.inner.confirmed()
+    }
+
+    fn persistent_state(&self) -> PersistentState {
+        self.inner.persistent_state()
     }
 
     fn has(&self, index: u64, term: u64) -> bool {

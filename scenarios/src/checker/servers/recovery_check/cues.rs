@@ -99,7 +99,7 @@ pub(super) struct State {
 /// The state tracked for one server.
 #[derive(Default)]
 pub(super) struct Server {
-    pub(super) votes: Votes,
+    votes: Votes,
     /// Replicas that it has reported as damaged.
     pub(super) reported_damaged: BTreeSet<ChunkId>,
     pub(super) copies: Copies,
@@ -259,6 +259,11 @@ fn one_in(cue: Cue, check_counts: &BTreeMap<Cue, u64>, frequency_factor: u64) ->
 }
 
 impl Server {
+    /// Returns the length of its vote on a chunk, or 0 if it has none.
+    pub(super) fn voted_length(&self, chunk: ChunkId) -> u64 {
+        self.votes.get(&chunk).map_or(0, |(_, length)| *length)
+    }
+
     fn on_send(&mut self, message: &Message) {
         let cue_and_chunk = match message {
             Message::FromServer(FromServer::Vote { chunk, version, vote, .. }) => {
