@@ -1,5 +1,6 @@
 //! A cluster in a simulated world: starts the nodes that a shape describes, and answers queries about its topology.
 
+mod chunk_history;
 mod exemptions;
 mod fault_history;
 mod files;
@@ -18,7 +19,7 @@ use cairn_core::message::{Identity, Medium};
 use cairn_core::time::Span;
 use runtime_sim::{ClientHandle, DiskFaults, Link, Options, ProcessParams, TokenOptions, World};
 
-pub(crate) use self::exemptions::Exemptions;
+pub(crate) use self::exemptions::{Exemption, Exemptions};
 pub use self::files::*;
 use crate::checker::changes::ServerChanges;
 use crate::checker::classes::RequestedClasses;
@@ -72,6 +73,7 @@ struct SharedState {
     /// Clients that serve mounts.
     hosts: Vec<String>,
     roles: roles::Roles,
+    chunks: chunk_history::ChunkHistory,
     faults: fault_history::FaultHistory,
     masters: master_history::MasterHistory,
     lasting: lasting::Lasting,
@@ -124,6 +126,7 @@ impl Cluster {
         let clients = (0..shape.clients).map(client).collect();
         let shared = Arc::new(Mutex::new(SharedState::default()));
         roles::watch_grants(world, shared.clone());
+        chunk_history::watch(world, shared.clone());
         master_history::watch_removed_segments(world, shared.clone());
         Cluster {
             world: world.clone(),

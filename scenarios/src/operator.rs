@@ -6,7 +6,7 @@ use cairn_core::master::{Background, Master};
 use cairn_core::message::{MasterReply, MasterRequest};
 use cairn_core::time::{Span, Time};
 
-use crate::cluster::{Cluster, REQUEST_TIMEOUT, root};
+use crate::cluster::{Cluster, Exemption, REQUEST_TIMEOUT, root};
 use crate::workload::perform::{master, trash};
 
 /// The interval between two looks at the status. A log is recovered if both list it.
@@ -14,7 +14,7 @@ const STATUS_INTERVAL: Span = Span::from_ms(3_000);
 const POLL_INTERVAL: Span = Span::from_ms(200);
 
 /// Recovers the logs that stay stuck. Only disk errors can cost a tail more replicas than the guarantees
-/// allow, so in any other run the master must manage alone. The `stopped` nodes count as lost, but will return.
+/// allow, so the master must manage alone with any other tail. The `stopped` nodes count as lost, but will return.
 pub(crate) async fn recover_stuck_logs(cluster: Cluster, stopped: Vec<String>) {
     let mut previous = Vec::new();
     let connected =
@@ -25,7 +25,10 @@ pub(crate) async fn recover_stuck_logs(cluster: Cluster, stopped: Vec<String>) {
         let is_waiting = cluster.master(connected).unwrap_or(0) < cluster.server_count()
             || stopped.iter().any(|node| cluster.is_lost(node));
         for tail in stuck.iter().filter(|tail| !is_waiting && previous.contains(*tail)) {
-            cluster.world.within(REQUEST_TIMEOUT, recover_log(&cluster, tail.chunk)).await;
+            let had_errors = !cluster.servers_given(tail.chunk).is_disjoint(&cluster.disk_errors());
+            if cluster.exempts(Exemption::StuckLog, had_errors) {
+                cluster.world.within(REQUEST_TIMEOUT, recover_log(&cluster, tail.chunk)).await;
+            }
         }
         previous = stuck;
         cluster.world.sleep(STATUS_INTERVAL).await;
@@ -62,6 +65,7 @@ pub(crate) async fn restore_write_quorum(cluster: &Cluster) {
         .filter(|draining_servers| cluster.server_count() < needed + draining_servers.len())
         .unwrap_or_default()
     {
+        cluster.count_exemption(Exemption::TooFewServers);
         // If the request fails, the checkers report what the drain blocks.
         let _ = master(client, MasterRequest::Drain { server, draining: false }).await;
     }

@@ -20,7 +20,7 @@ use crate::checker::{
     shared_file, slow_server, slow_writer, snapshots, stale_reads, stripes, survivors, trash, unwitnessed,
     usage,
 };
-use crate::cluster::{self, Cluster, Exemptions};
+use crate::cluster::{self, Cluster, Exemption, Exemptions};
 use crate::defects::{Defect, switch};
 use crate::nemesis::{Fault, Injected};
 use crate::plan::{Feature, Injection, Phase, Plan};
@@ -56,7 +56,8 @@ pub fn run_watched(
     let owned_plan = plan.clone();
     let violations = Violations::default();
     let violations_handle = violations.clone();
-    let (injected, exemptions) = (Injected::default(), Exemptions::default());
+    let injected = Injected::default();
+    let exemptions = Exemptions::new(&violations);
     let injected_handle = injected.clone();
     let exemptions_handle = exemptions.clone();
     let outcome = runtime_sim::run(plan.seed, options, async move |world| {
@@ -127,7 +128,7 @@ async fn execute_plan(
     let known_damage = known_damage::watch(&cluster, &violations);
     let frequency = recovery_check::frequency_factor(&plan);
     recovery_check::watch(&cluster, frequency, known_damage, &violations);
-    let unwitnessed = unwitnessed::watch(&cluster, &plan, &violations);
+    let unwitnessed = unwitnessed::watch(&cluster, &plan);
     if !cluster.until_ready(STARTUP_TIMEOUT).await {
         violations.add(progress::NAME, format!("not ready after {} s", STARTUP_TIMEOUT.as_ms() / 1000));
         return Figures::default();
@@ -137,10 +138,6 @@ async fn execute_plan(
         violations.add_err(checker::stalls::NAME, checker::stalls::check_compaction(&cluster).await);
         once::check(&cluster, &violations);
         return Figures { done: 1, ..Figures::default() };
-    }
-    if plan.may_fork_history() {
-        // If no running node remembers the earlier history, users may legitimately see older state.
-        violations.restrict_to_checker(&[committed::NAME]);
     }
     if plan.ordinary_users {
         make_common_directories(&cluster, &violations).await;
@@ -345,7 +342,8 @@ async fn execute_plan(
             None
         };
         cluster.announce("full restart".into());
-        if !restart_whole_cluster(&cluster, plan.shape.is_relaxed()).await {
+        let only_kills = cluster.exempts(Exemption::PowerCut, plan.shape.is_relaxed());
+        if !restart_whole_cluster(&cluster, only_kills).await {
             violations.add(progress::NAME, "the cluster is not ready again after a full outage");
         }
         let restarted_at = cluster.world.now();

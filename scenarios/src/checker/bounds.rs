@@ -91,7 +91,9 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
 /// Checks that no client retains any read state once all users have received their last response.
 pub fn check_clients(cluster: &Cluster, violations: &Violations) {
     for client in &cluster.clients {
-        let sizes = cluster.world.inspect(client.name(), Client::table_sizes).unwrap_or_default();
+        let Some(sizes) = cluster.world.inspect(client.name(), Client::table_sizes) else {
+            return violations.add(NAME, format!("{} is down", client.name()));
+        };
         for (table, size) in sizes {
             if READ_TABLES.contains(&table) {
                 violations.add_err(NAME, check_size(client.name(), table, size, 0));

@@ -113,7 +113,14 @@ impl Term {
                     .cluster
                     .was_damaged(name, |damage| !damage.path.is_empty() && may_affect(&damage.path, chunk))
             };
-            if samples > KNOWLEDGE_LAG_SAMPLES && !sample.disks.keys().any(is_hidden_loss) {
+            if samples > KNOWLEDGE_LAG_SAMPLES
+                && !sample
+                    .cluster
+                    .servers_given(chunk)
+                    .iter()
+                    .filter(|name| sample.disks.contains_key(*name))
+                    .any(is_hidden_loss)
+            {
                 return Err(format!(
                     "the leader claims {claimed} replicas of {chunk}, but running servers have {stored}"
                 ));

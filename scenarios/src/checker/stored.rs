@@ -10,8 +10,9 @@ pub(super) fn root() -> Identity {
     Identity { user: "root".into(), groups: Vec::new() }
 }
 
-pub(super) fn snapshots(catalog: &Catalog) -> Vec<SnapshotStatus> {
-    catalog.list_snapshots(&root(), None, &BTreeMap::new()).unwrap_or_default().0
+pub(super) fn snapshots(catalog: &Catalog) -> Result<Vec<SnapshotStatus>, String> {
+    let listed = catalog.list_snapshots(&root(), None, &BTreeMap::new());
+    listed.map(|(snapshots, _)| snapshots).map_err(|error| format!("cannot list the snapshots: {error}"))
 }
 
 /// Returns the path of a snapshot's directory.
@@ -19,25 +20,50 @@ pub(super) fn snapshot_path(snapshot: &SnapshotStatus) -> String {
     format!("{}/.snapshot/{}", snapshot.path.trim_end_matches('/'), snapshot.name)
 }
 
-/// Returns the path, attributes and extents of each regular file below a directory. The root is the empty string.
-pub(super) fn files_below(catalog: &Catalog, top: String) -> Vec<(String, FileStatus, Vec<ExtentPlan>)> {
-    let root = root();
+/// Returns the path and attributes of each regular file below a directory. The root is the empty string.
+pub(super) fn regular_files(catalog: &Catalog, top: String) -> Result<Vec<(String, FileStatus)>, String> {
     let mut pending = vec![top];
     let mut files = Vec::new();
     while let Some(directory) = pending.pop() {
-        let listed_path = if directory.is_empty() { "/" } else { &directory };
-        for status in catalog.list(&root, listed_path, None, u32::MAX).map_or(Vec::new(), |(page, _)| page) {
+        for status in entries(catalog, if directory.is_empty() { "/" } else { &directory })? {
             let path = format!("{directory}/{}", status.path);
             if status.directory {
                 pending.push(path);
-                continue;
+            } else if status.kind == FileKind::Regular {
+                files.push((path, status));
             }
-            if status.kind != FileKind::Regular {
-                continue;
-            }
-            let extents = catalog.referenced_ranges(status.id);
-            files.push((path, status, extents));
         }
     }
-    files
+    Ok(files)
+}
+
+/// Like [`regular_files`], with the extents of each file.
+pub(super) fn files_below(
+    catalog: &Catalog,
+    top: String,
+) -> Result<Vec<(String, FileStatus, Vec<ExtentPlan>)>, String> {
+    let with_extents = |(path, status): (String, FileStatus)| {
+        // `referenced_ranges` returns no extents for a file that it cannot find.
+        catalog
+            .list_extents(&root(), status.id, 0, 0)
+            .map_err(|error| format!("cannot locate {path}: {error}"))?;
+        let extents = catalog.referenced_ranges(status.id);
+        Ok((path, status, extents))
+    };
+    regular_files(catalog, top)?.into_iter().map(with_extents).collect()
+}
+
+/// Returns all pages of a directory.
+fn entries(catalog: &Catalog, path: &str) -> Result<Vec<FileStatus>, String> {
+    let mut entries: Vec<FileStatus> = Vec::new();
+    loop {
+        let after = entries.last().map(|entry| entry.path.as_str());
+        let (page, has_more) = catalog
+            .list(&root(), path, after, u32::MAX)
+            .map_err(|error| format!("cannot list {path}: {error}"))?;
+        entries.extend(page);
+        if !has_more {
+            return Ok(entries);
+        }
+    }
 }

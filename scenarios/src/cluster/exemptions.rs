@@ -1,4 +1,6 @@
-//! The faults that exempt a node from a check. Each use is counted, so that a sweep shows what it did not verify.
+//! Counts the checks that a run skips and the faults that it withholds, so that a sweep shows what it did not verify.
+
+mod causes;
 
 use std::collections::BTreeMap;
 use std::panic::Location;
@@ -9,47 +11,82 @@ use cairn_core::id::ChunkId;
 use cairn_core::time::Time;
 use runtime_sim::{Damage, IoError};
 
+pub(crate) use self::causes::Exemption;
 use super::{Cluster, chunk_of_any, lock};
+use crate::checker::{
+    alarms, batch_headers, claims, hung_disks, journals, known_damage, quarantine, scrubbing,
+};
+use crate::violation::Violations;
 
-/// The number of skipped checks, by the checker's source file and the cause.
+/// The checkers that compare one chunkserver with its own disks, whatever the masters' history and the other disks.
+const LOCAL_CHECKERS: [&str; 8] = [
+    alarms::NAME,
+    batch_headers::NAME,
+    claims::NAME,
+    hung_disks::NAME,
+    journals::NAME,
+    known_damage::NAME,
+    quarantine::NAME,
+    scrubbing::NAME,
+];
+
 #[derive(Clone, Default)]
-pub(crate) struct Exemptions(Arc<Mutex<BTreeMap<(&'static str, &'static str), u64>>>);
+pub(crate) struct Exemptions {
+    /// The number of uses, by the caller's source file and the exemption.
+    uses: Arc<Mutex<BTreeMap<(&'static str, Exemption), u64>>>,
+    violations: Violations,
+}
 
 impl Exemptions {
+    pub(crate) fn new(violations: &Violations) -> Exemptions {
+        Exemptions { uses: Arc::default(), violations: violations.clone() }
+    }
+
     pub(crate) fn counts(&self) -> BTreeMap<String, u64> {
-        let name =
-            |file, cause| format!("{}: {cause}", Path::new(file).file_stem().unwrap_or_default().display());
-        lock(&self.0).iter().map(|((file, cause), count)| (name(*file, *cause), *count)).collect()
+        let mut counts = BTreeMap::new();
+        for ((file, exemption), count) in lock(&self.uses).iter() {
+            let file = Path::new(file.strip_suffix("/mod.rs").unwrap_or(file));
+            let caller = file.file_stem().unwrap_or_default().display();
+            *counts.entry(format!("{caller}: {}", exemption.name())).or_default() += count;
+        }
+        counts
     }
 }
 
 impl Cluster {
-    /// Returns `applies`, and counts a skipped check of the calling checker if it is true.
+    /// Returns `applies`, and counts a use by the calling file if it is true. Call it last, once the check has failed,
+    /// so that an exemption that no run needs has no count.
     #[track_caller]
-    pub(crate) fn exempts(&self, cause: &'static str, applies: bool) -> bool {
+    pub(crate) fn exempts(&self, exemption: Exemption, applies: bool) -> bool {
         if applies {
-            *lock(&self.exemptions.0).entry((Location::caller().file(), cause)).or_default() += 1;
+            self.count_exemption(exemption);
         }
         applies
+    }
+
+    #[track_caller]
+    pub(crate) fn count_exemption(&self, exemption: Exemption) {
+        *lock(&self.exemptions.uses).entry((Location::caller().file(), exemption)).or_default() += 1;
+    }
+
+    /// For the rest of the run, ignores all checkers except `checkers` and those of a single chunkserver.
+    #[track_caller]
+    pub(crate) fn restrict_checkers(&self, exemption: Exemption, checkers: &[&'static str]) {
+        self.count_exemption(exemption);
+        self.exemptions.violations.restrict_to_checkers([checkers, &LOCAL_CHECKERS].concat());
     }
 
     /// Returns whether damage that matches `predicate` was ever injected into a node's disks.
     #[track_caller]
     pub(crate) fn was_damaged(&self, node: &str, predicate: impl Fn(&Damage) -> bool) -> bool {
         let matches = |damage: &Damage| damage.node == node && predicate(damage);
-        self.exempts("damaged disk", self.world.damage_injected().iter().any(matches))
+        self.exempts(Exemption::DamagedDisk, self.world.damage_injected().iter().any(matches))
     }
 
     /// Returns whether an injected error that matches `predicate` ever failed a node's disk operation.
     #[track_caller]
     pub(crate) fn had_io_error(&self, node: &str, predicate: impl Fn(&IoError) -> bool) -> bool {
-        self.exempts("I/O error", self.world.has_io_error(node, predicate))
-    }
-
-    /// Returns whether a node may have lost `async` data in a power cut at or after `since`.
-    #[track_caller]
-    pub(crate) fn lost_page_cache(&self, node: &str, since: Time) -> bool {
-        self.exempts("power cut", self.shape.is_relaxed() && self.power_cut_at(node) >= Some(since))
+        self.exempts(Exemption::IoError, self.world.has_io_error(node, predicate))
     }
 
     /// Returns whether a node may have lost `async` data of `chunk` in a power cut.
@@ -57,15 +94,15 @@ impl Cluster {
     pub(crate) fn lost_cached_chunk(&self, node: &str, chunk: ChunkId) -> bool {
         let is_of_chunk = |path: &str| chunk_of_any(path) == Some(chunk);
         self.exempts(
-            "power cut",
-            self.shape.is_relaxed() && self.world.had_file_at_power_cut(node, is_of_chunk),
+            Exemption::PowerCut,
+            self.is_async(chunk) && self.world.had_file_at_power_cut(node, is_of_chunk),
         )
     }
 
     /// Returns whether a fault set a node's clock ahead at or after `since`.
     #[track_caller]
     pub(crate) fn clock_jumped(&self, node: &str, since: Time) -> bool {
-        self.exempts("clock jump", lock(&self.shared).faults.jumps.get(node) >= Some(&since))
+        self.exempts(Exemption::ClockJump, lock(&self.shared).faults.jumps.get(node) >= Some(&since))
     }
 
     /// Returns whether a bit of a node's journal was flipped after `since`, so close to the end that it is
@@ -74,7 +111,7 @@ impl Cluster {
     pub(crate) fn is_journal_torn(&self, node: &str, since: Time) -> bool {
         let torn = lock(&self.shared).faults.torn_journals.get(node).copied();
         self.exempts(
-            "torn journal",
+            Exemption::TornJournal,
             torn.is_some_and(|(at, boot)| at >= since && boot != Some(self.world.boot(node))),
         )
     }

@@ -27,7 +27,7 @@ use cairn_core::client::ClientRequest;
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Exemption};
 
 impl Fault {
     /// Injects the fault, and returns the action that ends it.
@@ -168,7 +168,7 @@ pub fn heal(cluster: &Cluster) {
     }
     // A volume that had an error stays out of service until its server restarts.
     for server in cluster.server_names().into_iter().chain(cluster.masters()) {
-        if disk::had_errors(cluster, &server) {
+        if cluster.exempts(Exemption::FailedVolume, disk::had_errors(cluster, &server)) {
             disk::force_restart(cluster, &server);
         }
     }

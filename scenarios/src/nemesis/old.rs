@@ -10,9 +10,9 @@ use runtime_sim::NodeState;
 
 use super::{Fault, Undo, on_end, restart_on_end};
 use crate::checker::halts::ADOPTION_REFUSED;
-use crate::checker::health;
 use crate::checker::older_log::DiskImage;
-use crate::cluster::{Cluster, MASTER};
+use crate::checker::{committed, health};
+use crate::cluster::{Cluster, Exemption, MASTER};
 use crate::masters::finish_restore;
 
 /// The directory whose changes fill the log.
@@ -65,10 +65,13 @@ fn roll_back_disks(cluster: &Cluster, mut masters: Disks, count: usize, servers:
     // The continuous checkers report any violation that this finds.
     let _ = cluster.committed_log.update(cluster);
     if !servers.is_empty() {
+        // If no running node remembers the earlier history, users may legitimately see older state.
+        cluster.restrict_checkers(Exemption::RolledBackDisks, &[committed::NAME]);
         cluster.committed_log.close();
     }
     rng.shuffle(&mut masters);
     let is_minority = count * 2 < masters.len();
+    cluster.count_exemption(Exemption::LastIntactLog);
     if is_minority {
         let leader = cluster.leader();
         masters.retain(|(name, _)| *name != leader && world.state(name) != NodeState::Paused);
@@ -120,6 +123,7 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
     let mut rng: Rng = world.rng(&format!("given up at {}", world.now().0));
     rng.shuffle(&mut masters);
     let Some(survivor) = masters.iter().position(|name| cluster.committed_log.is_on(&world, name)) else {
+        cluster.count_exemption(Exemption::LastIntactLog);
         return restart_on_end(masters);
     };
     let survivor = masters.remove(survivor);

@@ -7,7 +7,7 @@ use cairn_core::rng::Rng;
 
 use super::{Fault, Undo, on_end, process, restart_on_end};
 use crate::cluster::{
-    Cluster, MASTER, chunk_of_data_or_sidecar, is_journal, is_log_segment, log_segments, sidecar,
+    Cluster, Exemption, MASTER, chunk_of_data_or_sidecar, is_journal, is_log_segment, log_segments, sidecar,
 };
 use crate::reread::{declared_durable_end, ending, records};
 
@@ -127,13 +127,15 @@ fn files_of(cluster: &Cluster, node: &str, choose: fn(&str, u64) -> bool) -> Vec
     (0..cluster.volumes(node)).flat_map(files_on).filter(|(_, path, length)| choose(path, *length)).collect()
 }
 
-/// Flips a bit of a master's log. The end of the last segment is spared, because a flip there is
+/// Flips a bit of a master's log. A single master keeps the end of its last segment, because a flip there is
 /// indistinguishable from a torn write. Everything before it is eligible, including the segment's header if
 /// anything follows it.
 fn rot_log(cluster: &Cluster, master: &str, rng: &mut Rng) {
     let world = &cluster.world;
     let mut logs = log_segments(world, master);
-    if let Some((path, length)) = logs.last_mut() {
+    if let Some((path, length)) = logs.last_mut()
+        && cluster.exempts(Exemption::TornLog, cluster.shape.masters == 1)
+    {
         *length = world.with_file(master, 0, path, declared_durable_end).unwrap_or(0);
     }
     logs.retain(|(_, length)| *length > 0);
@@ -177,10 +179,13 @@ fn record_if_torn(cluster: &Cluster, node: &str, volume: u16, path: &str) {
     }
 }
 
-/// Restores the master's log from a backup if it is corrupt, as an operator would.
+/// Restores a single master's log from a backup if it is corrupt, as an operator would.
 pub(super) fn restore_log(cluster: &Cluster) {
     let world = &cluster.world;
-    if world.remaining_damage().iter().any(|damage| damage.node == MASTER) {
+    let is_only_copy = cluster.shape.masters == 1;
+    if cluster
+        .exempts(Exemption::LastIntactLog, is_only_copy && !world.remaining_damage_at(MASTER).is_empty())
+    {
         world.kill(MASTER);
         world.repair_files(MASTER);
         world.restart(MASTER);

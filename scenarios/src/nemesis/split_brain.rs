@@ -11,7 +11,7 @@ use cairn_core::time::Span;
 use runtime_sim::{ClientHandle, NodeState};
 
 use crate::checker::{classes, committed, namespace};
-use crate::cluster::{Cluster, root};
+use crate::cluster::{Cluster, Exemption, root};
 use crate::masters::{finish_restore, master_name, readd_abandoned_masters};
 use crate::violation::Violations;
 use crate::workload::checker::logs;
@@ -44,7 +44,7 @@ const PATH: &str = "/majority-file";
 const CONTENT: Content = Content { number: u32::MAX - 4_095, length: 20_000 };
 
 pub(crate) async fn run(cluster: &Cluster, seed: u64, violations: &Violations) {
-    violations.restrict_to_checker(CHECKERS);
+    cluster.restrict_checkers(Exemption::AcceptedBackup, CHECKERS);
     violations.add_err(committed::NAME, cluster.committed_log.update(cluster));
     cluster.committed_log.close();
     cluster.record_injection();

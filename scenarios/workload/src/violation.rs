@@ -45,7 +45,7 @@ struct Collected {
     waker: Option<Waker>,
     listener: Option<Listener>,
     /// The checkers whose violations count, or `None` for all.
-    enabled_checkers: Option<&'static [&'static str]>,
+    enabled_checkers: Option<Vec<&'static str>>,
 }
 
 type Listener = Box<dyn FnMut(&Violation) + Send>;
@@ -59,7 +59,7 @@ impl fmt::Debug for Collected {
 impl Violations {
     pub fn add(&self, checker: &str, text: impl Into<String>) {
         let mut collected = self.lock();
-        if collected.enabled_checkers.is_some_and(|enabled_checkers| !enabled_checkers.contains(&checker)) {
+        if collected.enabled_checkers.as_ref().is_some_and(|enabled| !enabled.contains(&checker)) {
             return;
         }
         if collected.violations.len() < MAX_VIOLATIONS {
@@ -87,7 +87,7 @@ impl Violations {
     }
 
     /// Ignores all other checkers from now on.
-    pub fn restrict_to_checker(&self, checkers: &'static [&'static str]) {
+    pub fn restrict_to_checkers(&self, checkers: Vec<&'static str>) {
         self.lock().enabled_checkers = Some(checkers);
     }
 

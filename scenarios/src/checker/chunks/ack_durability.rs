@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cairn_core::id::{ChunkId, ChunkUuid, ChunkVersion, Durability};
+use cairn_core::id::{ChunkId, ChunkVersion, Durability};
 use cairn_core::message::{AppendMessage, Grant, MasterRequest, Message, ReadMessage, ToServer, WriterMark};
 use cairn_core::time::Span;
 use runtime_sim::{Damage, DamageKind};
 
 use super::grants::{grant_in, remember_grant};
-use crate::cluster::{Cluster, chunk_path, is_journal};
+use crate::cluster::{Cluster, Exemption, chunk_of_any, chunk_path, is_journal};
 use crate::journaled::durable_bytes;
 use crate::violation::Violations;
 
@@ -108,39 +108,9 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     if grant.durability == Durability::Sync && !with_journals {
         return check(cluster, grant, end, true);
     }
-    let chunk_uuid = ChunkUuid::new(grant.cluster, grant.chunk).to_string();
-    let now = cluster.world.now();
-    // A file that is removed during a write is noticed only by the next write to it.
-    let is_loss = |damage: &Damage| match damage.kind {
-        DamageKind::Wipe => true,
-        DamageKind::HandEdit => damage.path.contains(&chunk_uuid),
-        _ => false,
-    };
-    let injected = cluster.world.damage_injected();
-    let nodes_with_loss: Vec<String> = injected
-        .iter()
-        .filter(|damage| is_loss(damage) && now.since(damage.at) < RECENT_LOSS_WINDOW)
-        .map(|damage| damage.node.clone())
-        .collect();
-    // The acknowledged length of an open chunk is in the journal, and the checker cannot parse a journal past
-    // a corruption.
-    let mut damaged: BTreeSet<String> = cluster
-        .world
-        .remaining_damage()
-        .into_iter()
-        .filter(|damage| damage.path.contains(&chunk_uuid) || is_journal(&damage.path))
-        .map(|damage| damage.node)
-        .collect();
-    damaged.extend(nodes_with_loss);
-    let is_recent_journal_damage =
-        |damage: &&Damage| is_journal(&damage.path) && now.since(damage.at) < RECENT_LOSS_WINDOW;
-    damaged.extend(injected.iter().filter(is_recent_journal_damage).map(|damage| damage.node.clone()));
-    if grant.durability == Durability::Async {
-        let lost_power_recently =
-            |node: &str| cluster.power_cut_at(node).is_some_and(|at| now.since(at) < RECENT_LOSS_WINDOW);
-        damaged.extend(grant.addresses.iter().filter(|a| lost_power_recently(&a.0)).map(|a| a.0.to_string()));
-    }
-    damaged.retain(|node| grant.addresses.iter().any(|a| *a.0 == **node));
+    let addresses = grant.addresses.iter().map(|address| address.0.to_string());
+    let damaged: BTreeSet<String> =
+        addresses.filter(|node| may_have_lost(cluster, node, grant, &path)).collect();
     // It is unknown which of the differing versions is correct, so accept any that only damaged replicas
     // contradict.
     let agree_except_damaged = |candidate: &[u8]| {
@@ -149,7 +119,7 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
             >= usize::from(grant.quorum)
     };
     if cluster.exempts(
-        "damaged replica",
+        Exemption::DamagedReplica,
         agree_except_damaged(&[]) || tails.iter().any(|(_, tail)| agree_except_damaged(tail)),
     ) {
         return Ok(());
@@ -160,6 +130,32 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
             agree among {holders:?}",
         grant.chunk, grant.version, grant.durability, grant.quorum, grant.addresses,
     ))
+}
+
+/// Returns whether a fault may have destroyed acknowledged bytes of the replica at `path`.
+fn may_have_lost(cluster: &Cluster, node: &str, grant: &Grant, path: &str) -> bool {
+    let world = &cluster.world;
+    let has_file = |volume| world.with_file(node, volume, path, |_| ()).is_some();
+    let is_on_its_volume = |damage: &Damage| {
+        damage.node == node && (has_file(damage.volume) || !(0..cluster.volumes(node)).any(has_file))
+    };
+    let is_in_replica = |damage: &Damage| chunk_of_any(&damage.path) == Some(grant.chunk);
+    let is_recent = |at| world.now().since(at) < RECENT_LOSS_WINDOW;
+    // The acknowledged length of an open chunk is in the journal, and the checker cannot parse a journal past a
+    // corruption.
+    let is_corruption = |damage: &Damage| is_in_replica(damage) || is_journal(&damage.path);
+    // A file that is removed during a write is noticed only by the next write to it.
+    let is_loss = |damage: &Damage| {
+        damage.kind == DamageKind::Wipe
+            || is_journal(&damage.path)
+            || damage.kind == DamageKind::HandEdit && is_in_replica(damage)
+    };
+    world.remaining_damage_at(node).iter().any(|damage| is_corruption(damage) && is_on_its_volume(damage))
+        || world
+            .damage_injected()
+            .iter()
+            .any(|damage| is_recent(damage.at) && is_loss(damage) && is_on_its_volume(damage))
+        || grant.durability == Durability::Async && cluster.power_cut_at(node).is_some_and(is_recent)
 }
 
 /// Returns the bytes `start..start + length` that `node` would have after the failure that `durability` must

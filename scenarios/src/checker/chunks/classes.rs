@@ -14,7 +14,7 @@ use cairn_core::message::{ClusterStatus, Keeping, MasterReply, MasterRequest, Me
 use cairn_core::time::{Span, Time, UnixMs};
 
 use crate::checker::stored;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::{Cluster, Exemption, lock};
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Storage, is_definite};
 use crate::workload::perform::{master, perform};
@@ -35,21 +35,23 @@ pub(crate) struct RequestedClasses {
     changes: Arc<Mutex<Vec<ClassChange>>>,
     /// The class that each chunk of a snapshot had when it was first seen.
     snapshot_classes: Arc<Mutex<SnapshotClasses>>,
+    /// Why the snapshots could not be read then. The next check reports it.
+    error: Arc<Mutex<Option<String>>>,
 }
 
 /// The storage class of each snapshot's chunks. A snapshot is identified by its path and time.
 type SnapshotClasses = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
 
-fn snapshot_classes(catalog: &Catalog) -> SnapshotClasses {
+fn snapshot_classes(catalog: &Catalog) -> Result<SnapshotClasses, String> {
     let mut classes = SnapshotClasses::new();
-    for snapshot in stored::snapshots(catalog) {
+    for snapshot in stored::snapshots(catalog)? {
         let path = stored::snapshot_path(&snapshot);
-        for part in stored::files_below(catalog, path.clone()).into_iter().flat_map(|(.., parts)| parts) {
+        for part in stored::files_below(catalog, path.clone())?.into_iter().flat_map(|(.., parts)| parts) {
             let id = part.chunk.chunk;
             classes.extend(catalog.chunk(id).map(|chunk| ((id, path.clone(), snapshot.at), chunk.keeping())));
         }
     }
-    classes
+    Ok(classes)
 }
 
 #[derive(Clone, Debug)]
@@ -67,8 +69,14 @@ struct ClassChange {
 
 /// Requests a storage class for a directory or file, and records the request.
 pub fn set_class(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_after_ms: Option<u64>) {
-    for (key, keeping) in cluster.catalog(snapshot_classes).unwrap_or_default() {
-        lock(&cluster.requested_classes.snapshot_classes).entry(key).or_insert(keeping);
+    match cluster.catalog(snapshot_classes) {
+        Some(Ok(classes)) => {
+            for (key, keeping) in classes {
+                lock(&cluster.requested_classes.snapshot_classes).entry(key).or_insert(keeping);
+            }
+        }
+        Some(Err(text)) => *lock(&cluster.requested_classes.error) = Some(text),
+        None => cluster.count_exemption(Exemption::LeaderChange),
     }
     cluster.world.spawn(request_class(cluster, path, keeping, cold_after_ms));
 }
@@ -196,10 +204,13 @@ fn is_permanent_path(path: &str) -> bool {
 
 /// Returns the first violation.
 pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
+    if let Some(text) = lock(&cluster.requested_classes.error).clone() {
+        return Err(text);
+    }
     if status.classes_pending {
         return Err("the master is still scanning for files that do not match their storage class".into());
     }
-    let (settings, mut requirements) = cluster.catalog(Requirement::of).ok_or("the master is down")?;
+    let (settings, mut requirements) = cluster.catalog(Requirement::of).ok_or("the master is down")??;
     let paths: BTreeSet<String> =
         lock(&cluster.requested_classes.changes).iter().map(|change| change.path.clone()).collect();
     for path in paths.iter().chain(settings.keys()) {
@@ -218,7 +229,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     let current_classes = if paths.is_empty() {
         SnapshotClasses::new()
     } else {
-        cluster.catalog(snapshot_classes).unwrap_or_default()
+        cluster.catalog(snapshot_classes).ok_or("the master is down")??
     };
     for (key @ (chunk, snapshot, _), current) in &current_classes {
         // Every erasure code tolerates at least as many failures as three replicas.
@@ -252,6 +263,9 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         .try_for_each(|(chunk, requirement)| requirement.check(cluster, locations_of(chunk), *chunk))
 }
 
+/// The explicit settings of directories and files, by path.
+type Settings = BTreeMap<String, Keeping>;
+
 /// What the most demanding of its files requires of a chunk.
 struct Requirement {
     keeping: Keeping,
@@ -264,18 +278,18 @@ struct Requirement {
 
 impl Requirement {
     /// Returns the explicit settings of directories and files, and the resulting requirements for all chunks.
-    fn of(catalog: &Catalog) -> (BTreeMap<String, Keeping>, BTreeMap<ChunkId, Requirement>) {
+    fn of(catalog: &Catalog) -> Result<(Settings, BTreeMap<ChunkId, Requirement>), String> {
         let mut by_chunk: BTreeMap<ChunkId, (Requirement, u64, u64)> = BTreeMap::new();
-        let settings: BTreeMap<String, Keeping> = catalog
+        let settings: Settings = catalog
             .all_classes(&stored::root())
             .into_iter()
             .map(|setting| (setting.from, setting.keeping))
             .collect();
         if !catalog.has_classes() {
-            return (settings, BTreeMap::new());
+            return Ok((settings, BTreeMap::new()));
         }
         let mut counted = BTreeSet::new();
-        for (path, status, parts) in stored::files_below(catalog, String::new()) {
+        for (path, status, parts) in stored::files_below(catalog, String::new())? {
             // A file references its chunks once, however many names it has.
             let is_first_name = counted.insert(status.node);
             // A name without a class requires the file's original replication, whatever its other names have
@@ -316,7 +330,7 @@ impl Requirement {
             requirement.is_encoded = chunk.is_encoded();
             Some((id, requirement))
         });
-        (settings, requirements.collect())
+        Ok((settings, requirements.collect()))
     }
 
     fn check(&self, cluster: &Cluster, locations: &[(String, u16)], chunk: ChunkId) -> Result<(), String> {

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use cairn_core::id::{ChunkId, ProcessId, VolumeId};
+use cairn_core::master::catalog::Catalog;
 use cairn_core::message::{DropReason, FromServer, Message, ToServer};
 use cairn_core::time::Time;
 use runtime_sim::{Damage, DamageKind};
 
-use crate::cluster::{Cluster, chunk_path, lock};
+use crate::cluster::{Cluster, Exemption, chunk_path, lock};
 use crate::journaled::durable_bytes_on;
 use crate::violation::Violations;
 
@@ -44,19 +45,22 @@ struct State {
 }
 
 impl State {
-    /// Returns the servers that may have lost replicas that `master` still counts.
-    fn unreported_losses(&self, cluster: &Cluster, master: &str) -> BTreeSet<String> {
+    /// Returns the servers that may have lost a replica of `chunk` that `master` still counts.
+    fn unreported_losses(&self, cluster: &Cluster, master: &str, chunk: ChunkId) -> BTreeSet<String> {
         let registrations = self.registrations_by_master.get(master).into_iter().flatten();
-        let lost = registrations.filter(|(server, at)| lost_since(cluster, server, **at));
+        let lost = registrations.filter(|(server, at)| lost_since(cluster, server, chunk, **at));
         lost.map(|(server, _)| server.clone()).collect()
     }
 }
 
-/// Returns whether a server lost replicas after `since` in a way that its next process will detect: by a
+/// Returns whether a server may have lost `chunk` after `since` in a way that its next process will detect: by a
 /// power loss that discarded unsynced data, or by a volume wipe.
-fn lost_since(cluster: &Cluster, server: &str, since: Time) -> bool {
-    let lost_power = cluster.lost_page_cache(server, since);
-    lost_power || cluster.was_damaged(server, |damage| damage.kind == DamageKind::Wipe && damage.at > since)
+fn lost_since(cluster: &Cluster, server: &str, chunk: ChunkId, since: Time) -> bool {
+    let is_wipe =
+        |damage: &Damage| damage.node == server && damage.kind == DamageKind::Wipe && damage.at > since;
+    let lost_power = cluster.is_async(chunk) && cluster.power_cut_at(server) >= Some(since);
+    (lost_power || cluster.world.damage_injected().iter().any(is_wipe))
+        && cluster.servers_given(chunk).contains(server)
 }
 
 /// Counts the good replicas on the disks whenever a server reports a drop.
@@ -77,7 +81,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 let order = Order {
                     at: now,
                     target: None,
-                    unreported_losses: state.unreported_losses(&cluster_handle, from),
+                    unreported_losses: state.unreported_losses(&cluster_handle, from, *chunk),
                     freed_by,
                 };
                 state.sent.insert((*chunk, *volume), order);
@@ -124,21 +128,17 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Result<(), String> {
-    // The master that would be consulted may not have the record that freed the chunk yet.
-    if order.freed_by.as_ref().is_some_and(|master| *master != cluster.leader()) {
-        return Ok(());
-    }
-    let sealed = cluster.master(|master| {
-        // A master that is replaying its log still has chunks that later records remove.
-        let catalog = master.is_ready().then(|| master.catalog())?;
+    let entry = |catalog: &Catalog| {
         Some((catalog.sealed(chunk)?, catalog.chunk(chunk)?.replicas(), catalog.cluster()))
-    });
-    // The order may have been in flight when the replication target was raised.
-    if cluster.requested_classes.has_recent_change(cluster.world.now()) {
+    };
+    // A master that is replaying its log still has chunks that later records remove.
+    let Some(sealed) = cluster.master(|master| master.is_ready().then(|| entry(master.catalog()))).flatten()
+    else {
+        cluster.count_exemption(Exemption::LeaderChange);
         return Ok(());
-    }
+    };
     // An unreferenced chunk loses all its replicas.
-    let Some(Some((sealed, target, cluster_id))) = sealed else { return Ok(()) };
+    let Some((sealed, target, cluster_id)) = sealed else { return Ok(()) };
     if sealed.length == 0 {
         return Ok(());
     }
@@ -168,11 +168,19 @@ fn check(cluster: &Cluster, dropper: &str, chunk: ChunkId, order: &Order) -> Res
     let damaged_servers: BTreeSet<&str> =
         injected.iter().filter(affects_chunk).map(|damage| damage.node.as_str()).collect();
     let is_excused = |server: &String| {
-        let lost = order.unreported_losses.contains(server) || lost_since(cluster, server, order.at);
+        let lost = order.unreported_losses.contains(server) || lost_since(cluster, server, chunk, order.at);
         server != dropper && (lost || damaged_servers.contains(server.as_str()))
     };
-    let excused = servers.iter().filter(|server| !is_good(server) && is_excused(server)).count();
-    if cluster.exempts("unreported loss", good + excused >= usize::from(target)) {
+    let excused =
+        cluster.servers_given(chunk).iter().filter(|server| !is_good(server) && is_excused(server)).count();
+    // The current leader may not have the record that freed the chunk yet.
+    let is_freed_elsewhere = order.freed_by.as_ref().is_some_and(|master| *master != cluster.leader());
+    // The order may have been in flight when the replication target was raised.
+    let is_target_changing = cluster.requested_classes.has_recent_change(cluster.world.now());
+    if cluster.exempts(Exemption::UnreportedLoss, good + excused >= usize::from(target))
+        || cluster.exempts(Exemption::LeaderChange, is_freed_elsewhere)
+        || cluster.exempts(Exemption::ClassChange, is_target_changing)
+    {
         return Ok(());
     }
     Err(format!("only {good} of {target} good replicas remain"))

@@ -12,7 +12,7 @@ use cairn_core::message::{FromServer, Grant, MasterReply, MasterRequest, Medium,
 
 use super::classes;
 use super::registered::Registrations;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::{Cluster, Exemption, lock};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
@@ -178,14 +178,14 @@ fn check(cluster: &Cluster, grant: &Grant, avoids_servers: bool) -> Result<(), S
     if members < usize::from(grant.quorum) {
         return Err("they are fewer than its quorum".into());
     }
-    // The master correctly skips servers that are unreachable, slow or full.
-    if avoids_servers || cluster.exempts("any fault", cluster.any_fault_injected()) {
-        return Ok(());
-    }
     let racks = cluster.shape.racks();
     let used: BTreeSet<&str> =
         grant.addresses.iter().filter_map(|address| cluster.rack_of(&address.0)).collect();
-    if used.len() < racks.len().min(members) {
+    // The master correctly skips servers that are unreachable, slow or full.
+    if used.len() < racks.len().min(members)
+        && !cluster.exempts(Exemption::AvoidedServer, avoids_servers)
+        && !cluster.exempts(Exemption::AnyFault, cluster.any_fault_injected())
+    {
         return Err(format!("they are in {} of {} racks", used.len(), racks.len()));
     }
     Ok(())

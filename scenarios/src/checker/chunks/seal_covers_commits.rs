@@ -66,7 +66,10 @@ impl State {
         let Some(sealed) = self.sealed.get(&chunk) else { return };
         let earlier_versions = (chunk, ChunkVersion(0))..(chunk, sealed.version);
         for ((_, version), Committed { end, server, since, .. }) in self.committed.range(earlier_versions) {
-            if *end > sealed.length && !self.may_have_torn_journal(*since) && !self.is_rest_unused(chunk) {
+            if *end > sealed.length
+                && !self.is_rest_unused(chunk)
+                && !self.may_have_torn_journal(chunk, *since)
+            {
                 self.violations.add(
                     NAME,
                     format!(
@@ -92,8 +95,8 @@ impl State {
 
     /// Returns whether undetectable journal corruption may have made a replica vote for less than it had
     /// acknowledged.
-    fn may_have_torn_journal(&self, since: Time) -> bool {
-        self.cluster.all_server_names().iter().any(|server| self.cluster.is_journal_torn(server, since))
+    fn may_have_torn_journal(&self, chunk: ChunkId, since: Time) -> bool {
+        self.cluster.servers_given(chunk).iter().any(|server| self.cluster.is_journal_torn(server, since))
     }
 }
 

@@ -20,7 +20,7 @@ use cairn_core::message::{
 use cairn_core::time::{Span, Time};
 
 use super::decode_tickets::Tickets;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::{Cluster, Exemption, lock};
 use crate::violation::Violations;
 
 const NAME: &str = "tokens";
@@ -163,8 +163,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 }
                 for (token, access, address) in issued_tokens(message, state.uses_ranges) {
                     // After a clock jump, whole key periods have elapsed at once.
-                    if !cluster_handle.clock_jumped(from, oldest_key_time(now, period))
-                        && let Err(reason) = state.keys.check(now, period, &token, &address)
+                    if let Err(reason) = state.keys.check(now, period, &token, &address)
+                        && !cluster_handle.clock_jumped(from, oldest_key_time(now, period))
                     {
                         violations_handle
                             .add(NAME, format!("{from} signs for {address} with a key that {reason}"));
@@ -220,10 +220,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && token.key().is_some_and(|key| state.keys.received.contains(&(to.to_owned(), process, key)))
             && state.keys.servers.get(to) == Some(&token.server())
             && state.keys.stall_ended.get(to).is_none_or(|at| world.now().since(*at) > renewal)
+            && !token.is_private()
             && !cluster_handle.clock_jumped(to, oldest_key_time(world.now(), period))
             // A jump of the master's clock shortens the lifetime with which it sends the token's key again.
-            && cluster_handle.masters_jumped_at().is_none_or(|at| world.now().since(at).0 > age.0)
-            && !token.is_private()
+            && !cluster_handle.exempts(Exemption::ClockJump, cluster_handle.masters_jumped_at().is_some_and(|at| world.now().since(at).0 <= age.0))
         {
             state.valid_reads.insert((to.to_owned(), peer.clone(), *read));
         }

@@ -29,34 +29,39 @@ const DEAD_PERCENT: u8 = 20;
 /// Compacts until nothing is left to do, and then checks the master's space accounting. No client may be
 /// writing.
 pub async fn check(cluster: &Cluster, violations: &Violations) {
+    violations.add_err(NAME, compact_and_compare(cluster).await);
+}
+
+async fn compact_and_compare(cluster: &Cluster) -> Result<(), String> {
     let until = cluster.world.now() + WITHIN;
-    while let Some((chunk, path)) =
-        cluster.catalog(|catalog| SpaceModel::of(catalog).chunk_to_compact()).flatten()
-    {
+    while let Some((chunk, path)) = current_model(cluster).await?.chunk_to_compact() {
         if cluster.world.now() > until {
             let users = master(&cluster.clients[0], MasterRequest::FindUsers { chunk }).await;
             let entry = cluster.catalog(|catalog| catalog.chunk(chunk)).flatten();
-            return violations.add(
-                NAME,
-                format!(
-                    "{path} has an extent in {chunk}, and a minute of compaction has not reclaimed the rest \
+            return Err(format!(
+                "{path} has an extent in {chunk}, and a minute of compaction has not reclaimed the rest \
             or separated its storage classes; the master reports: {users:?}; {entry:?}"
-                ),
-            );
+            ));
         }
         // Anything that cannot be moved now is moved in the next round.
         let _ = clean(&cluster.clients[0], DEAD_PERCENT, u64::MAX, false).await;
         cluster.world.sleep(STEP).await;
     }
     let until = cluster.world.now() + WITHIN;
-    while let Some(model) = cluster.catalog(SpaceModel::of) {
+    loop {
+        let model = current_model(cluster).await?;
         let result = check_reported_space(cluster, &model).await;
         // A query can take seconds, during which the chunks that compaction has just written are sealed.
-        let is_outdated = || cluster.catalog(SpaceModel::of).is_some_and(|now| now != model);
-        if result.is_ok() || !is_outdated() || cluster.world.now() > until {
-            return violations.add_err(NAME, result);
+        if result.is_ok() || current_model(cluster).await? == model || cluster.world.now() > until {
+            return result;
         }
     }
+}
+
+/// Builds the model from the leader's catalog, after waiting for a leader if necessary.
+async fn current_model(cluster: &Cluster) -> Result<SpaceModel, String> {
+    cluster.world.eventually(WITHIN, || cluster.master(|_| ()).is_some()).await;
+    cluster.catalog(SpaceModel::of).ok_or("no master leads")?
 }
 
 /// Checks the reported live bytes of the first and the last chunk, and the reclaimable space of the oldest
@@ -72,7 +77,8 @@ async fn check_reported_space(cluster: &Cluster, model: &SpaceModel) -> Result<(
                     usage.bytes(None)
                 ));
             }
-            _ => {}
+            Ok(_) => {}
+            Err(error) => return Err(format!("cannot find the users of {chunk}: {error}")),
         }
     }
     let Some(SnapshotStatus { path, name, .. }) = model.snapshots.first().cloned() else { return Ok(()) };
@@ -88,7 +94,8 @@ async fn check_reported_space(cluster: &Cluster, model: &SpaceModel) -> Result<(
                 "snapshot {name} of {path} is reported to retain {bytes} bytes, instead of {reclaimable}"
             ))
         }
-        _ => Ok(()),
+        Ok(_) => Ok(()),
+        Err(error) => Err(format!("cannot estimate what snapshot {name} of {path} retains: {error}")),
     }
 }
 
@@ -147,14 +154,14 @@ struct SpaceModel {
 }
 
 impl SpaceModel {
-    fn of(catalog: &Catalog) -> SpaceModel {
-        let snapshots = stored::snapshots(catalog);
+    fn of(catalog: &Catalog) -> Result<SpaceModel, String> {
+        let snapshots = stored::snapshots(catalog)?;
         let mut chunks: BTreeMap<ChunkId, ChunkUsage> = BTreeMap::new();
         let mut references: BTreeMap<ChunkId, u64> = BTreeMap::new();
         let tops = snapshots.iter().map(stored::snapshot_path);
         for (number, top) in std::iter::once(String::new()).chain(tops).enumerate() {
             let mut visited = BTreeSet::new();
-            for (path, status, parts) in stored::files_below(catalog, top) {
+            for (path, status, parts) in stored::files_below(catalog, top)? {
                 // A file may have several hard links.
                 if !visited.insert(status.node) {
                     continue;
@@ -192,7 +199,7 @@ impl SpaceModel {
             let refs = catalog.chunk(*chunk).map_or(0, |entry| entry.refs);
             usage.has_unnamed_users = refs > references.get(chunk).copied().unwrap_or(0);
         }
-        SpaceModel { chunks, snapshots }
+        Ok(SpaceModel { chunks, snapshots })
     }
 
     /// Returns a chunk that still needs compaction, with a path that references it. Files without a name hold

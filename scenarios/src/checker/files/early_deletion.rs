@@ -62,8 +62,9 @@ impl LiveRanges {
         }
     }
 
-    fn add_tree(&mut self, catalog: &Catalog, top: String) {
-        stored::files_below(catalog, top).into_iter().for_each(|(.., extents)| self.add(extents));
+    fn add_tree(&mut self, catalog: &Catalog, top: String) -> Result<(), String> {
+        stored::files_below(catalog, top)?.into_iter().for_each(|(.., extents)| self.add(extents));
+        Ok(())
     }
 
     fn bytes(&self, chunk: ChunkId) -> u64 {
@@ -95,7 +96,7 @@ fn check_deletion(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) 
         return Err("the leader deletes restorable data while it retains extents for backups".into());
     }
     let (mut permanent, mut in_snapshots) = <(LiveRanges, LiveRanges)>::default();
-    permanent.add_tree(catalog, String::new());
+    permanent.add_tree(catalog, String::new())?;
     let standbys = catalog.list_standbys(catalog.latest());
     let is_history = |snapshot: &cairn_core::message::SnapshotStatus| {
         let is_unneeded = |standby: &cairn_core::message::StandbyStatus| {
@@ -107,10 +108,10 @@ fn check_deletion(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) 
         snapshot.name.starts_with(cairn_core::message::MIRROR_SNAPSHOT_PREFIX)
             && standbys.iter().any(is_unneeded)
     };
-    for snapshot in stored::snapshots(catalog) {
-        in_snapshots.add_tree(catalog, stored::snapshot_path(&snapshot));
+    for snapshot in stored::snapshots(catalog)? {
+        in_snapshots.add_tree(catalog, stored::snapshot_path(&snapshot))?;
         if !(snapshot.by_schedule || is_history(&snapshot)) || !shape.master.snapshots_yield {
-            permanent.add_tree(catalog, stored::snapshot_path(&snapshot));
+            permanent.add_tree(catalog, stored::snapshot_path(&snapshot))?;
         }
     }
     // These keep their reservations.

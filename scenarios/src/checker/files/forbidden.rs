@@ -169,9 +169,10 @@ async fn try_all(cluster: &Cluster, guest_rights: &GuestRights) -> RequestResult
     if !guest_rights.allows(READ) {
         let copies = [in_snapshot.id].into_iter().chain(keeps_trash.then_some(deleted.id));
         requests.extend(copies.map(|file| R::LocateFile { file, offset: 0, length: 1 }));
-        let file_status = status(guest, "Stat", R::Stat { path: FILE.into() }).await;
-        if file_status.is_ok_and(|file_status| file_status.crc != 0) {
-            allowed.push("the file's checksum".to_owned());
+        match status(guest, "Stat", R::Stat { path: FILE.into() }).await {
+            Ok(file_status) if file_status.crc != 0 => allowed.push("the file's checksum".to_owned()),
+            Ok(_) | Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {}
+            Err(error) => return Err(error),
         }
     }
     requests.extend(root_only_requests(cluster));

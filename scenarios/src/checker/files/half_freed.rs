@@ -6,10 +6,11 @@ use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
+use super::trash::entries_below;
 use crate::cluster::Cluster;
 use crate::violation::Violations;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{master, perform, trash};
+use crate::workload::perform::{master, perform};
 
 const NAME: &str = "half-freed";
 
@@ -34,7 +35,11 @@ pub async fn watch(cluster: &Cluster, violations: &Violations) {
     if Span::from_ms(master.undelete_ms) > MAX_RETENTION || master.step_budget as usize >= DEPTH {
         return;
     }
-    let Some(entry) = delete(&cluster.clients[0]).await else { return };
+    let entry = match delete(&cluster.clients[0]).await {
+        Ok(Some(entry)) => entry,
+        Ok(None) => return,
+        Err(text) => return violations.add(NAME, text),
+    };
     let deadline = cluster.world.now() + Span::from_ms(master.undelete_ms) + SLACK;
     let (cluster, violations) = (cluster.clone(), violations.clone());
     let world = cluster.world.clone();
@@ -48,16 +53,18 @@ pub async fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-async fn delete(client: &ClientHandle) -> Option<TrashId> {
+/// Creates and deletes the tree. Returns its trash entry, unless that has already expired.
+async fn delete(client: &ClientHandle) -> Result<Option<TrashId>, String> {
     let path = format!("{TREE}{}", "/d".repeat(DEPTH));
     let mkdir = Operation::Mkdir { path, parents: true };
     let delete = Operation::Delete { path: TREE.to_owned(), recursive: true };
     for operation in [mkdir, delete] {
-        if perform(client, &operation).await != Outcome::Done {
-            return None;
+        let outcome = perform(client, &operation).await;
+        if outcome != Outcome::Done {
+            return Err(format!("{} returned {}", operation.brief(), outcome.brief()));
         }
     }
-    trash(client).await.ok()?.into_iter().find(|entry| entry.path == TREE).map(|entry| entry.id)
+    Ok(entries_below(client, TREE).await?.into_iter().find(|entry| entry.path == TREE).map(|entry| entry.id))
 }
 
 async fn expect_restore_to_fail(client: &ClientHandle, entry: TrashId, violations: &Violations) {

@@ -1,11 +1,12 @@
 //! Checks that the master frees a deleted file once no client holds it open (invariant 69). The POSIX workload
 //! itself checks that the file is usable until then.
 
+use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
 use cairn_core::message::{FileKind, Hold, MasterRequest};
 use cairn_core::time::Span;
 
-use crate::cluster::{Cluster, root};
+use crate::cluster::{Cluster, Exemption, root};
 use crate::violation::Violations;
 use crate::workload::perform::{RequestResult, master, status};
 use crate::workload::posix::execute::held::{Released, begin_lease, hold_files};
@@ -22,9 +23,13 @@ const COLLECTION_TIMEOUT: Span = Span::from_ms(2_000);
 pub async fn check(cluster: &Cluster, seed: u64, mut released: Vec<Released>, violations: &Violations) {
     released.retain(|released| !released.is_unnamed || seed.is_multiple_of(8));
     if seed.is_multiple_of(4) {
-        // A request may fail legitimately, for example in a full cluster.
-        let file = hold_through_collection(cluster, violations).await.ok();
-        released.extend(file.map(|file| Released { file, is_unnamed: false }));
+        match hold_through_collection(cluster, violations).await {
+            Ok(file) => released.push(Released { file, is_unnamed: false }),
+            Err(ClientError::Master(MasterError::UploadGone(_))) => {
+                cluster.count_exemption(Exemption::ExpiredHold)
+            }
+            Err(error) => violations.add(NAME, format!("cannot hold and delete a file: {error}")),
+        }
     }
     let find_unfreed = || released.iter().find(|released| !is_freed(cluster, released.file));
     if !cluster.world.eventually(WITHIN, || find_unfreed().is_none()).await {

@@ -17,7 +17,7 @@ use cairn_core::time::{Span, Time};
 use runtime_sim::{ClientHandle, World};
 
 use self::ledger::{BYTES, Ledger, LockRequest, excludes};
-use crate::cluster::{Cluster, lock};
+use crate::cluster::{Cluster, Exemption, lock};
 use crate::nemesis::Fault;
 use crate::plan::Plan;
 use crate::violation::Violations;
@@ -177,7 +177,10 @@ impl Program {
     /// Locks the ledger, and updates it with the masters' last clock jump.
     fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
         let mut ledger = lock(&self.ledger);
-        ledger.last_clock_jump = self.cluster.masters_jumped_at();
+        let jumped_at = self.cluster.masters_jumped_at();
+        if self.cluster.exempts(Exemption::ClockJump, jumped_at != ledger.last_clock_jump) {
+            ledger.last_clock_jump = jumped_at;
+        }
         ledger
     }
 

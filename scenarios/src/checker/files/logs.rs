@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cairn_core::error::{ClientError, MasterError};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
@@ -86,7 +87,7 @@ pub async fn check(cluster: &Cluster, ledger: &Ledger, violations: &Violations) 
         let result = match read_log(client, &path).await {
             Ok((_, bytes)) => ledger.check_file(&path, &bytes),
             // No writer may have got as far as creating the file.
-            Err(_) if ledger.is_blank(&path) => Ok(0),
+            Err(ClientError::Master(MasterError::NotFound(_))) if ledger.is_blank(&path) => Ok(0),
             Err(error) => Err(format!("{path} can't be read: {error}")),
         };
         match result {

@@ -40,13 +40,18 @@ struct LimitedDirectory {
 }
 
 pub fn check(cluster: &Cluster, violations: &Violations) {
-    let applied = cluster.master(Master::applied_index).unwrap_or(0);
+    let applied_by = |name: &String| cluster.inspect_master(name, Master::applied_index);
+    let Some(applied) = cluster.masters().iter().filter_map(applied_by).max() else {
+        return violations.add(NAME, "all masters are down");
+    };
     // A master that received a checkpoint has no log before it.
     let mut records = Records::new();
     cluster.masters().iter().for_each(|name| records.append(&mut cluster.records(name)));
     let mut replay = Replay::default();
     for (index, (op, payload)) in replayable(records, applied) {
-        let Ok(command) = Command::decode(op, &payload) else { return };
+        let Ok(command) = Command::decode(op, &payload) else {
+            return violations.add(NAME, format!("record {index} cannot be decoded"));
+        };
         if let Err(text) = replay.apply(&command) {
             let mut change = format!("{:?}", command.change);
             change.truncate(change.floor_char_boundary(300));

@@ -2,15 +2,17 @@
 //! file that is held open (invariant 89). A user would notice a missing chunk only by reading that file after its
 //! replicas are gone. Also checks that each hole is one extent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use cairn_core::error::MasterError;
 use cairn_core::id::FileId;
 use cairn_core::master::Master;
 use cairn_core::master::catalog::Catalog;
-use cairn_core::message::{FileKind, MasterRequest, Message};
+use cairn_core::message::{MasterRequest, Message};
 
-use crate::cluster::{Cluster, lock, root};
+use crate::checker::stored;
+use crate::cluster::{Cluster, Exemption, lock, root};
 use crate::violation::Violations;
 
 const NAME: &str = "references";
@@ -28,13 +30,15 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             lock(&ever_held_handle).extend(hold.iter().map(|hold| hold.file));
         }
     });
-    let (violations, mut next_index) = (violations.clone(), 0);
+    let cluster_handle = cluster.clone();
+    let violations = violations.clone();
+    let mut next_index = 0;
     cluster.world.observe_master(move |_, master: &Master| {
         let index = master.applied_index();
         if index < next_index {
             return;
         }
-        let mut walk = Walk { catalog: master.catalog(), visited: 0 };
+        let mut walk = Walk { cluster: &cluster_handle, catalog: master.catalog(), visited: 0 };
         let result = walk.check_all(&lock(&ever_held));
         violations.add_err(NAME, result.map_err(|text| format!("after record {index}, {text}")));
         next_index = index + 1 + walk.visited / VISITS_PER_RECORD;
@@ -42,6 +46,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 }
 
 struct Walk<'a> {
+    cluster: &'a Cluster,
     catalog: &'a Catalog,
     visited: u64,
 }
@@ -57,13 +62,10 @@ impl Walk<'_> {
                 catalog.stat_file(&root(), *file).map_err(|error| format!("{file} is held, but {error}"))?;
             self.check_file(status.id, false)?;
         }
-        let (snapshots, _) = catalog.list_snapshots(&root(), None, &BTreeMap::new()).unwrap_or_default();
-        for snapshot in snapshots {
-            self.check_snapshot(&format!(
-                "{}/.snapshot/{}",
-                snapshot.path.trim_end_matches('/'),
-                snapshot.name
-            ))?;
+        for snapshot in stored::snapshots(catalog)? {
+            for (path, status) in stored::regular_files(catalog, stored::snapshot_path(&snapshot))? {
+                self.check_file(status.id, true).map_err(|text| format!("in {path}, {text}"))?;
+            }
         }
         Ok(())
     }
@@ -78,48 +80,37 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn check_snapshot(&mut self, path: &str) -> Result<(), String> {
-        let (entries, _) = self.catalog.list(&root(), path, None, u32::MAX).unwrap_or_default();
-        for entry in entries {
-            let name = entry.path.rsplit('/').next().unwrap_or_default();
-            if entry.directory {
-                self.check_snapshot(&format!("{path}/{name}"))?;
-            } else if entry.kind == FileKind::Regular {
-                self.check_file(entry.id, true).map_err(|text| format!("in {path}, {text}"))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// A run goes from a level without marked holes straight to the latest, so it has no split ones.
-    fn check_holes(&self, content: FileId) -> Result<(), String> {
-        let listed = self.catalog.list_extents(&root(), content, 0, usize::MAX);
-        let extents = listed.map_or(Vec::new(), |plan| plan.extents);
-        match extents.windows(2).find(|pair| pair[0].is_hole && pair[1].is_hole) {
-            Some(pair) => {
-                Err(format!("the hole at {} of {content} consists of several extents", pair[0].file_offset))
-            }
-            None => Ok(()),
-        }
-    }
-
-    fn check_file(&mut self, content: FileId, is_in_snapshot: bool) -> Result<(), String> {
+    /// Checks the file that has this node id, content id or hard link.
+    fn check_file(&mut self, id: FileId, is_in_snapshot: bool) -> Result<(), String> {
         let catalog = self.catalog;
-        // Symbolic links and special files have no plan.
-        let Ok(plan) = catalog.plan_by_content_id(&root(), content, 0, u64::MAX, usize::MAX) else {
-            return Ok(());
+        let listed = match catalog.list_extents(&root(), catalog.resolve_hard_link(id), 0, usize::MAX) {
+            Ok(listed) => listed,
+            // Symbolic links and special files have no data.
+            Err(MasterError::InvalidArgument(_)) => return Ok(()),
+            Err(error) => return Err(format!("cannot list the extents of {id}: {error}")),
         };
+        let content = listed.file;
+        // A run goes from a level without marked holes straight to the latest, so it has no split ones.
+        if let Some(pair) = listed.extents.windows(2).find(|pair| pair[0].is_hole && pair[1].is_hole) {
+            return Err(format!(
+                "the hole at {} of {content} consists of several extents",
+                pair[0].file_offset
+            ));
+        }
+        let plan = catalog
+            .plan_by_content_id(&root(), content, 0, u64::MAX, usize::MAX)
+            .map_err(|error| format!("cannot locate {content}: {error}"))?;
         self.visited += 1 + plan.extents.len() as u64;
         let covered: u64 = plan.extents.iter().map(|extent| extent.length).sum();
         if covered != plan.length {
             return Err(format!("{content} has {} bytes, but chunks for only {covered}", plan.length));
         }
-        self.check_holes(content)?;
         for extent in plan.extents.iter().filter(|extent| !extent.is_hole) {
             let chunk = extent.chunk.chunk;
             let end = extent.chunk_offset + extent.length;
             // The log that a backup replaced may have had a longer seal.
-            if catalog.sealed(chunk).is_some_and(|sealed| sealed.length < end) && catalog.adopted().is_none()
+            if catalog.sealed(chunk).is_some_and(|sealed| sealed.length < end)
+                && !self.cluster.exempts(Exemption::AcceptedBackup, catalog.adopted().is_some())
             {
                 return Err(format!("{content} needs {end} bytes of {chunk}, which is sealed with fewer"));
             }

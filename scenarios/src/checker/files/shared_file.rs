@@ -18,7 +18,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time, UnixNs};
 use runtime_sim::ClientHandle;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Exemption};
 use crate::violation::Violations;
 use crate::workload::perform::{RequestResult, has_latest_level, master, read_bytes_by_id, status};
 use crate::write_path::SimWrites;
@@ -48,7 +48,11 @@ struct User {
 
 pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
     let (world, root) = (&cluster.world, &cluster.clients[0]);
-    let Ok(Some(file)) = create(root).await else { return };
+    let file = match create(root).await {
+        Ok(Some(file)) => file,
+        Ok(None) => return,
+        Err(_) => return cluster.count_exemption(Exemption::FailedRequest),
+    };
     let newcomer = cluster.start_host("newcomer", crate::cluster::root());
     let has_outage = world.rng(NAME).chance(1, 4) && outage(&cluster) < MAX_OUTAGE;
     let until = if has_outage { until.max(world.now() + outage(&cluster)) } else { until };

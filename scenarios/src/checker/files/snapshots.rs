@@ -10,7 +10,7 @@ use runtime_sim::ClientHandle;
 
 use super::schedules;
 use crate::checker::health;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::{Cluster, Exemption, lock};
 use crate::nemesis::Fault;
 use crate::plan::Plan;
 use crate::violation::Violations;
@@ -49,6 +49,7 @@ pub fn start_snapshots(
         let at = Span::from_ms(injection.at_ms);
         let client = cluster.clients[number % cluster.clients.len()].clone();
         let recorder = recorder.clone();
+        let cluster_handle = cluster.clone();
         let snapshots_handle = snapshots.clone();
         let reads = final_reads(names);
         tasks.push(cluster.world.spawn(async move {
@@ -58,7 +59,7 @@ pub fn start_snapshots(
             let calls: Vec<_> =
                 reads.iter().map(|read| recorder.record_invocation("snapshot", read, world.now())).collect();
             let request = MasterRequest::CreateSnapshot { path: "/".into(), name: name.clone() };
-            if master(&client, request).await.is_err() {
+            if cluster_handle.exempts(Exemption::FailedRequest, master(&client, request).await.is_err()) {
                 return;
             }
             let mut results = Vec::new();

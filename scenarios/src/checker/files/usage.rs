@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "usage";
+pub(crate) const NAME: &str = "usage";
 
 /// The average number of nodes that the walks may visit for each log record.
 const VISITS_PER_RECORD: u64 = 12;

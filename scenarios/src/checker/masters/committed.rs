@@ -9,10 +9,10 @@ use cairn_core::id::ClusterId;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::{Master, checkpoint, segment_index};
 use cairn_core::time::{Span, UnixMs};
-use runtime_sim::World;
+use runtime_sim::{DamageKind, World};
 
 use crate::checker::health;
-use crate::cluster::{Cluster, REQUEST_TIMEOUT, lock, log_segments};
+use crate::cluster::{Cluster, REQUEST_TIMEOUT, is_log_segment, lock, log_segments};
 use crate::masters::{Records, read_records};
 use crate::violation::Violations;
 
@@ -109,7 +109,12 @@ impl CommittedLog {
             let (log, is_corrupt) = log_after(&cluster.world, &name, examined);
             if is_corrupt {
                 // The unreadable part may replace readable records, which the master then never applied.
-                continue;
+                if cluster.was_damaged(&name, |damage| {
+                    damage.kind == DamageKind::SyncFailed || is_log_segment(&damage.path)
+                }) {
+                    continue;
+                }
+                return Err(format!("the log of {name} is corrupt, although no damage was injected"));
             }
             for (index, record) in log.range(..=applied) {
                 let first = history.records.entry(*index).or_insert_with(|| record.clone());

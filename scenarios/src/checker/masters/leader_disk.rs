@@ -6,7 +6,7 @@ use cairn_core::master::command::Role;
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Exemption};
 use crate::violation::Violations;
 use crate::workload::perform::master;
 
@@ -83,7 +83,9 @@ async fn find_stuck_leader(cluster: &Cluster, number: u64) -> Option<String> {
         let is_excused = loop {
             let outcome = world.within(POLL_INTERVAL, request.as_mut()).await;
             match outcome {
-                _ if cluster.exempts("another fault", !is_only_fault(cluster, &leader)) => break true,
+                _ if cluster.exempts(Exemption::AnotherFault, !is_only_fault(cluster, &leader)) => {
+                    break true;
+                }
                 Some(result) => break result.is_some_and(|result| result.is_ok()),
                 None => {}
             }

@@ -8,12 +8,12 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::Command;
 use cairn_core::master::{Master, checkpoint};
 
-use crate::cluster::{Cluster, is_log_segment, lock};
+use crate::cluster::{Cluster, Exemption, is_log_segment, lock};
 use crate::masters::{Records, replayable};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "log-agreement";
+pub(crate) const NAME: &str = "log-agreement";
 
 thread_local! {
     /// The latest replay. Each run has its own thread.
@@ -107,7 +107,7 @@ fn compare(cluster: &Cluster, name: &str, state: AppliedState) -> Result<(), Str
     let is_empty_after_checkpoint =
         last < applied && cluster.world.files(name, 0).iter().any(is_applied_checkpoint);
     let is_complete = last == records.len() as u64 && !is_empty_after_checkpoint;
-    if !is_complete && cluster.shape.masters > 1 {
+    if cluster.exempts(Exemption::ReceivedCheckpoint, !is_complete && cluster.shape.masters > 1) {
         // The master received a checkpoint from another and has no log before it. `one_log` compares the
         // masters with each other.
         return Ok(());

@@ -9,7 +9,7 @@ use cairn_core::master::Master;
 use cairn_core::rng::Rng;
 use runtime_sim::{Crash, SecondCrash};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Exemption};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
@@ -84,8 +84,8 @@ fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Resul
         None => return Ok(()),
     };
     let is_damaged = !recovered.damaged.is_empty() || !world.remaining_damage_at(name).is_empty();
-    if cluster.exempts("damaged disk", is_damaged)
-        || cluster.exempts("full disk", !recovered.unwritten.is_empty())
+    if cluster.exempts(Exemption::DamagedDisk, is_damaged)
+        || cluster.exempts(Exemption::FullDisk, !recovered.unwritten.is_empty())
     {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
 use crate::checker::{health, namespace};
-use crate::cluster::{Cluster, MASTER};
+use crate::cluster::{Cluster, Exemption, MASTER};
 use crate::violation::Violations;
 use crate::workload::perform::master;
 
@@ -61,7 +61,7 @@ pub fn prepare(cluster: &Cluster, seed: u64) -> Option<DiskImage> {
 /// runs accept a copy instead.
 pub async fn check(cluster: &Cluster, older: &DiskImage, ready_within: Span, violations: &Violations) {
     // The other checkers assume a single log, and now there are two.
-    violations.restrict_to_checker(&[NAME, namespace::NAME]);
+    cluster.restrict_checkers(Exemption::RolledBackDisks, &[NAME, namespace::NAME]);
     let world = &cluster.world;
     let mut rng = Rng::stream(world.seed(), "accepted copy");
     if rng.chance(1, 2) {

@@ -11,7 +11,7 @@ use cairn_core::master::{Master, levels};
 use cairn_core::message::{DelegatedChange, Step};
 
 use crate::census;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Exemption};
 use crate::violation::Violations;
 
 const NAME: &str = "once";
@@ -38,7 +38,9 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     for name in cluster.masters() {
         for (index, (op, payload)) in cluster.records(&name).range(..=applied) {
             census::record(*op);
-            let Ok(Command { origin, change, .. }) = Command::decode(*op, payload) else { continue };
+            let Ok(Command { origin, change, .. }) = Command::decode(*op, payload) else {
+                return violations.add(NAME, format!("record {index} of {name} cannot be decoded"));
+            };
             if matches!(change, Change::Raise { level, .. } if level >= levels::DURABILITY) {
                 strict_from = strict_from.min(*index);
             }
@@ -69,7 +71,9 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             clients.range(first..second).map(|(_, other)| other).filter(|other| **other != client).collect();
         let is_remembered =
             first > strict_from || others.len() < cluster.shape.master.remembered_clients as usize;
-        if !was_rejected && is_remembered {
+        if !cluster.exempts(Exemption::RejectedRequest, was_rejected)
+            && !cluster.exempts(Exemption::EvictedClient, !is_remembered)
+        {
             let text =
                 format!("{request} of {client} is in the log as record {first}, and again as {second}");
             violations.add(NAME, text);

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::masters::{Term, term_of};
 use crate::violation::Violations;
 
-const NAME: &str = "one-leader";
+pub(crate) const NAME: &str = "one-leader";
 
 /// Inspects each master after each input.
 pub fn watch(cluster: &Cluster, violations: &Violations) {

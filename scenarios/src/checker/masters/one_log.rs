@@ -63,7 +63,9 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
         let seconds = WITHIN.as_ms() / 1000;
         return violations.add(NAME, format!("after {seconds} s {masters:?} have {:x?}", states()));
     }
-    let applied = cluster.master(Master::applied_index).unwrap_or_default();
+    let Some((applied, _)) = state(&masters[0]) else {
+        return violations.add(NAME, format!("{} is down", masters[0]));
+    };
     // A master that received a checkpoint has no log before it.
     let mut all_records = Records::new();
     for name in &masters {

@@ -20,7 +20,7 @@ use crate::cluster::{Cluster, is_log_segment, lock};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "quorums";
+pub(crate) const NAME: &str = "quorums";
 
 /// What one master has received and decided. Other masters are identified by their ids.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use crate::masters::{Term, term_of};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "serves-all";
+pub(crate) const NAME: &str = "serves-all";
 
 /// Inspects each master when it starts serving.
 pub fn watch(cluster: &Cluster, violations: &Violations) {

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, lock};
 use crate::masters::{Term, is_master, term_of};
 use crate::violation::Violations;
 
-const NAME: &str = "old-news";
+pub(crate) const NAME: &str = "old-news";
 
 #[derive(Debug, Default)]
 struct State {

@@ -8,9 +8,10 @@ use cairn_core::message::MasterRequest;
 use cairn_core::time::{Span, Time};
 use runtime_sim::ClientHandle;
 
-use crate::cluster::{Cluster, root};
+use crate::cluster::{Cluster, Exemption, root};
 use crate::masters::master_name;
 use crate::violation::Violations;
+use crate::workload::operation::is_definite;
 use crate::workload::perform::{PAGE, list, master};
 
 const NAME: &str = "stale-reads";
@@ -61,8 +62,11 @@ async fn check(
     let listed = match list(reader, DIRECTORY, PAGE).await {
         Ok(listed) => listed,
         Err(ClientError::Master(MasterError::NotFound(_))) => Vec::new(),
+        Err(ClientError::Master(error)) if is_definite(&error) => {
+            return Err(format!("cannot list {DIRECTORY}: {error}"));
+        }
         Err(_) => {
-            cluster.exempts("failed listing", true);
+            cluster.count_exemption(Exemption::FailedListing);
             return Ok(());
         }
     };
@@ -71,7 +75,7 @@ async fn check(
     };
     let Some((name, visible_from)) = names.iter().find(is_missing) else { return Ok(()) };
     let reports_age = matches!(reader.call(ClientRequest::Age).await, Ok(ClientResponse::Age(Some(_))));
-    if cluster.exempts("no leader", reports_age) {
+    if cluster.exempts(Exemption::NoLeader, reports_age) {
         // A client keeps reporting that, which would excuse all later reads.
         cluster.world.kill_and_restart(reader.name());
         names.clear();

@@ -10,11 +10,10 @@ use cairn_core::master::Master;
 use cairn_core::message::{Message, ToServer};
 
 use super::committed;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::{Cluster, Exemption, lock};
 use crate::nemesis::Fault;
 use crate::per_node::PerNode;
 use crate::plan::Plan;
-use crate::violation::Violations;
 
 /// Records whether the exception has applied in this run.
 #[derive(Clone, Default)]
@@ -28,7 +27,7 @@ impl Unwitnessed {
 }
 
 /// Compares the log of each new leader with the positions that the chunkservers have received.
-pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitnessed {
+pub fn watch(cluster: &Cluster, plan: &Plan) -> Unwitnessed {
     let unwitnessed = Unwitnessed::default();
     if !plan.injections.iter().any(|injection| matches!(injection.fault, Fault::OldDisks { .. })) {
         return unwitnessed;
@@ -41,7 +40,7 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
         }
     });
     let committed_log = cluster.committed_log.clone();
-    let violations = violations.clone();
+    let cluster_handle = cluster.clone();
     let forked = unwitnessed.0.clone();
     let mut leads: PerNode<bool> = PerNode::default();
     cluster.world.observe(move |_, name, master: &Master| {
@@ -59,7 +58,7 @@ pub fn watch(cluster: &Cluster, plan: &Plan, violations: &Violations) -> Unwitne
         let is_unknown = positions.values().filter(|index| **index <= inherited).count() >= needed;
         if is_unknown && inherited < committed_log.unreachable() {
             committed_log.close();
-            violations.restrict_to_checker(&[committed::NAME]);
+            cluster_handle.restrict_checkers(Exemption::RolledBackDisks, &[committed::NAME]);
             forked.store(true, Ordering::Relaxed);
         }
     });

@@ -3,16 +3,17 @@
 use std::collections::BTreeSet;
 
 use cairn_core::chunkserver::Chunkserver;
+use cairn_core::chunkserver::sidecar::Sidecar;
 use cairn_core::disk::DiskRequest;
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 use runtime_sim::{Damage, DamageKind, IoError};
 
-use crate::cluster::{Cluster, is_journal, may_affect};
+use crate::cluster::{Cluster, Exemption, chunk_of, chunk_of_any, is_journal, may_affect, sidecar};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "alarms";
+pub(crate) const NAME: &str = "alarms";
 
 /// A server's state at the last inspection.
 #[derive(Default)]
@@ -95,43 +96,47 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// Returns whether any injected fault may have damaged one of the node's journals.
 fn journal_has_cause(cluster: &Cluster, node: &str) -> bool {
     cluster.had_io_error(node, |error| is_journal(error.path()))
-        || cluster.was_damaged(node, |damage| is_journal(&damage.path) || is_widespread_kind(damage.kind))
-}
-
-/// Returns whether this kind of damage affects more than the file that it was injected into.
-fn is_widespread_kind(kind: DamageKind) -> bool {
-    matches!(kind, DamageKind::Wipe | DamageKind::SyncFailed)
+        || cluster
+            .was_damaged(node, |damage| is_journal(&damage.path) || damage.kind == DamageKind::SyncFailed)
 }
 
 /// Returns whether any injected fault may have damaged the node's replica of `chunk`.
 fn has_cause(cluster: &Cluster, node: &str, machine: &Chunkserver, chunk: ChunkId) -> bool {
-    let volume = machine.replica(chunk).map(|replica| replica.volume_index);
-    let is_replicas_volume = |other: u16| volume.is_none_or(|volume| volume == other);
-    if cluster.lost_cached_chunk(node, chunk)
-        || cluster
-            .exempts("failed volume", machine.failed_volumes().any(|(failed, _)| is_replicas_volume(failed)))
-    {
-        return true;
-    }
+    let Some(volume) = machine.replica(chunk).map(|replica| replica.volume_index) else { return false };
     let is_cause = |error: &IoError| {
         let is_harmless = matches!(error.request, DiskRequest::List(_) | DiskRequest::SyncAll { .. });
-        !is_harmless && is_replicas_volume(error.volume) && may_affect(error.path(), chunk)
+        !is_harmless && error.volume == volume && may_affect(error.path(), chunk)
     };
-    if cluster.had_io_error(node, is_cause) {
-        return true;
-    }
-    let affects_replica = |damage: &Damage| {
-        let is_widespread = is_widespread_kind(damage.kind);
-        damage.node == node
-            && (is_widespread || may_affect(&damage.path, chunk))
-            && (is_widespread || is_replicas_volume(damage.volume))
+    let is_in_replica =
+        |damage: &Damage| damage.volume == volume && chunk_of_any(&damage.path) == Some(chunk);
+    // Other damage to a replica ends when a good copy replaces it.
+    let is_lasting = |damage: &Damage| match damage.kind {
+        DamageKind::SyncFailed => damage.volume == volume,
+        DamageKind::HandEdit => is_in_replica(damage),
+        _ => false,
     };
-    // Damage to a replica ends when a good copy replaces it.
-    let ends_with_repair = |damage: &Damage| {
-        damage.path.contains("/chunk-")
-            && !is_widespread_kind(damage.kind)
-            && damage.kind != DamageKind::HandEdit
-    };
-    cluster.exempts("damaged disk", cluster.world.remaining_damage().iter().any(affects_replica))
-        || cluster.was_damaged(node, |damage| !ends_with_repair(damage) && affects_replica(damage))
+    let is_in_journal =
+        |damage: &Damage| damage.node == node && damage.volume == volume && is_journal(&damage.path);
+    cluster.exempts(Exemption::DamagedDisk, cluster.world.remaining_damage_at(node).iter().any(is_in_replica))
+        || cluster.lost_cached_chunk(node, chunk)
+        || cluster.had_io_error(node, is_cause)
+        || cluster.was_damaged(node, is_lasting)
+        || cluster.exempts(
+            Exemption::DamagedJournal,
+            cluster.world.damage_injected().iter().any(is_in_journal)
+                && !is_sealed_on_disk(cluster, node, volume, chunk),
+        )
+}
+
+/// Returns whether a replica's data matches its sidecar, so that it needs nothing from the journal.
+fn is_sealed_on_disk(cluster: &Cluster, node: &str, volume: u16, chunk: ChunkId) -> bool {
+    let world = &cluster.world;
+    world.files_where(node, volume, |path| chunk_of(path) == Some(chunk)).iter().any(|(path, _)| {
+        let checksum = world.file_checksum(node, volume, path);
+        let matches_data = |bytes: &[u8]| {
+            Sidecar::decode(bytes)
+                .is_ok_and(|Sidecar { sealed, .. }| checksum == Some((sealed.length, sealed.crc)))
+        };
+        world.with_file(node, volume, &sidecar(path), matches_data) == Some(true)
+    })
 }

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use cairn_core::disk::DiskRequest;
 use cairn_core::log::{HEADER_BYTES, batch_header};
 
-use crate::cluster::{Cluster, is_journal, is_log_segment};
+use crate::cluster::{Cluster, Exemption, is_journal, is_log_segment};
 use crate::violation::Violations;
 
-const NAME: &str = "group-ends";
+pub(crate) const NAME: &str = "group-ends";
 
 /// Compares each batch that is about to be written with the synced length of its file.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
@@ -35,7 +35,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         // A sync of the whole volume makes more durable than the file's own syncs, but no acknowledgement
         // depends on that.
         let is_understated = declared < synced && synced_whole.contains(&(node.to_owned(), path.volume));
-        if declared == synced || cluster_handle.exempts("volume sync", is_understated) {
+        if declared == synced || cluster_handle.exempts(Exemption::VolumeSync, is_understated) {
             return;
         }
         // A batch that recovery rewrites unchanged was correct when it was first written.

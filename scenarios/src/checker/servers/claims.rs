@@ -10,12 +10,14 @@ use cairn_core::message::ReplicaState;
 
 use runtime_sim::{Damage, DamageKind, IoError};
 
-use crate::cluster::{Cluster, chunk_of_data_or_sidecar, chunk_path, is_new, may_affect, sidecar};
+use crate::cluster::{
+    Cluster, Exemption, chunk_of_data_or_sidecar, chunk_path, is_journal, is_new, may_affect, sidecar,
+};
 use crate::journaled::durable_bytes_on;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "claims";
+pub(crate) const NAME: &str = "claims";
 
 /// Reads a server's disks whenever a new process of it has recovered and registered.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
@@ -23,13 +25,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations = violations.clone();
     let cluster_handle = cluster.clone();
     let mut checked: BTreeSet<String> = BTreeSet::new();
-    let mut lost_journal: BTreeSet<String> = BTreeSet::new();
     cluster.changes.observe(move |_, name, server| {
         if let Some(text) = claim_on_failed_volume(server) {
             violations.add(NAME, format!("{name} claims {text}"));
-        }
-        if server.damaged_journals() > 0 && !lost_journal.contains(name) {
-            lost_journal.insert(name.to_owned());
         }
         if checked.contains(name) {
             if is_new(server) {
@@ -37,7 +35,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
         } else if server.is_ready() {
             checked.insert(name.to_owned());
-            violations.add_err(NAME, check(&cluster_handle, name, server, lost_journal.contains(name)));
+            violations.add_err(NAME, check(&cluster_handle, name, server));
         }
     });
 }
@@ -91,8 +89,11 @@ fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
                     &(0..length),
                 )
                 .is_none_or(|bytes| crc32fast::hash(&bytes) != replica.crc);
-            let is_other_damage =
-                |damage: &Damage| damage.kind != DamageKind::SyncFailed && may_affect(&damage.path, chunk);
+            let is_other_damage = |damage: &Damage| {
+                damage.volume == replica.volume_index
+                    && !damage.path.is_empty()
+                    && may_affect(&damage.path, chunk)
+            };
             if is_lost && !cluster_handle.was_damaged(name, is_other_damage) {
                 violations.add(
                     NAME,
@@ -103,38 +104,46 @@ fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool) -> Result<(), String> {
+fn check(cluster: &Cluster, name: &str, server: &Chunkserver) -> Result<(), String> {
     let files: BTreeMap<(u16, ChunkId), String> = cluster
         .chunk_files(name)
         .into_iter()
         .map(|(volume, path, _, chunk)| ((volume, chunk), path))
         .collect();
-    let damaged_paths: Vec<String> =
-        cluster.world.remaining_damage_at(name).into_iter().map(|damage| damage.path).collect();
-    // A file that was removed after recovery found it is noticed by the next block report.
-    let is_manual_removal = |damage: &&Damage| damage.node == name && damage.kind == DamageKind::HandEdit;
-    let removed: BTreeSet<ChunkId> = cluster
-        .world
-        .damage_injected()
-        .iter()
-        .filter(is_manual_removal)
-        .filter_map(|damage| chunk_of_data_or_sidecar(&damage.path))
-        .collect();
+    let world = &cluster.world;
     for replica in server.replicas().filter(|r| r.state == ReplicaState::Sealed) {
-        let path = files.get(&(replica.volume_index, replica.chunk));
-        // With its journal, a volume lost the durable copy of small files that were not synced yet. They are
-        // in the page cache, and will be synced later.
-        let awaits_sync = cluster.exempts("damaged journal", !replica.is_durable && lost_journal);
-        let on_disk = path.and_then(|path| {
-            surviving_checksum(cluster, name, replica.volume_index, path, replica.ready, awaits_sync)
-        });
-        // Corruption after the write is the scrubber's job to find.
-        if cluster.exempts("damaged replica", path.is_some_and(|path| damaged_paths.contains(path)))
-            || cluster.exempts("removed file", on_disk.is_none() && removed.contains(&replica.chunk))
-        {
+        let volume = replica.volume_index;
+        let path = files.get(&(volume, replica.chunk));
+        let claimed = Some((replica.ready, replica.crc));
+        let cached = || world.file_checksum(name, volume, path?);
+        // Excess bytes are truncated at the next start.
+        let durable = |path: &String| {
+            world.durable_length(name, volume, &sidecar(path))?;
+            world.durable_checksum(name, volume, path, replica.ready)
+        };
+        let on_disk = if cluster.is_async(replica.chunk) { cached() } else { path.and_then(durable) };
+        if on_disk == claimed {
             continue;
         }
-        if on_disk != Some((replica.ready, replica.crc)) {
+        let is_awaiting_sync =
+            cached() == claimed && path.is_some_and(|path| may_await_sync(cluster, name, &replica, path));
+        // Corruption after the write is the scrubber's job to find.
+        let is_corruption = |damage: &Damage| damage.volume == volume && Some(&damage.path) == path;
+        // A file that was removed after recovery found it is noticed by the next block report.
+        let is_removal = |damage: &Damage| {
+            damage.node == name
+                && damage.volume == volume
+                && damage.kind == DamageKind::HandEdit
+                && chunk_of_data_or_sidecar(&damage.path) == Some(replica.chunk)
+        };
+        if !is_awaiting_sync
+            && !cluster
+                .exempts(Exemption::DamagedReplica, world.remaining_damage_at(name).iter().any(is_corruption))
+            && !cluster.exempts(
+                Exemption::RemovedFile,
+                on_disk.is_none() && world.damage_injected().iter().any(is_removal),
+            )
+        {
             return Err(format!(
                 "{name} restarted and claims {} {} with {} bytes and checksum {:08x}, but its disk \
             has {on_disk:x?}",
@@ -145,24 +154,20 @@ fn check(cluster: &Cluster, name: &str, server: &Chunkserver, lost_journal: bool
     Ok(())
 }
 
-/// Returns the length and checksum of what a power loss would leave of a sealed replica of `length` bytes or,
-/// in `async` mode, of what is in the page cache. Excess bytes are truncated at the next start.
-fn surviving_checksum(
-    cluster: &Cluster,
-    name: &str,
-    volume: u16,
-    path: &str,
-    length: u64,
-    awaits_sync: bool,
-) -> Option<(u64, u32)> {
-    let world = &cluster.world;
+/// Returns whether a fault explains why the replica at `path` is only in the page cache.
+fn may_await_sync(cluster: &Cluster, name: &str, replica: &ReplicaView, path: &str) -> bool {
+    let volume = replica.volume_index;
     // After a failed sync, pages that are marked clean may never reach the disk.
     let affects_file = |error: &IoError| {
         !error.is_read() && error.volume == volume && sidecar(path).starts_with(error.path())
     };
-    if cluster.shape.is_relaxed() || awaits_sync || cluster.had_io_error(name, affects_file) {
-        return world.file_checksum(name, volume, path);
-    }
-    world.durable_length(name, volume, &sidecar(path))?;
-    world.durable_checksum(name, volume, path, length)
+    // With its journal, a volume lost the durable copy of small files that were not synced yet.
+    let is_in_journal = |damage: &Damage| {
+        damage.node == name
+            && damage.volume == volume
+            && (is_journal(&damage.path) || damage.kind == DamageKind::SyncFailed)
+    };
+    let lost_journal = cluster.world.damage_injected().iter().any(is_in_journal);
+    cluster.had_io_error(name, affects_file)
+        || cluster.exempts(Exemption::DamagedJournal, !replica.is_durable && lost_journal)
 }

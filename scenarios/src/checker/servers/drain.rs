@@ -252,9 +252,12 @@ async fn wait_until_drained(
 /// Replays the log and checks that no grant names a draining server.
 fn check_log(cluster: &Cluster, violations: &Violations) {
     let records = replayable(cluster.records(&cluster.leader()), u64::MAX).into_iter();
-    let commands: Vec<(u64, Command)> = records
-        .filter_map(|(index, (op, payload))| Some((index, Command::decode(op, &payload).ok()?)))
-        .collect();
+    let decoded =
+        records.map(|(index, (op, payload))| Command::decode(op, &payload).map(|command| (index, command)));
+    let commands: Vec<(u64, Command)> = match decoded.collect() {
+        Ok(commands) => commands,
+        Err(error) => return violations.add(NAME, format!("a record cannot be decoded: {error}")),
+    };
     if !commands.iter().any(|(_, command)| matches!(command.change, Change::Drain { .. })) {
         return;
     }

@@ -3,7 +3,7 @@
 
 use cairn_core::time::Span;
 
-use crate::cluster::{Cluster, FileLocation, MASTER, is_journal, log_segments};
+use crate::cluster::{Cluster, Exemption, FileLocation, MASTER, is_journal, log_segments};
 use crate::reread::ending;
 use crate::violation::Violations;
 
@@ -65,7 +65,7 @@ fn unmarked(cluster: &Cluster) -> Vec<Log> {
     // The marker itself may have been corrupted.
     let is_undamaged = |(node, volume, path, _): &Log| {
         !cluster.exempts(
-            "damaged log",
+            Exemption::DamagedLog,
             injected
                 .iter()
                 .any(|damage| damage.node == *node && damage.volume == *volume && damage.path == *path),

@@ -9,8 +9,10 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
 use super::survivors::until_success;
-use crate::checker::health;
-use crate::cluster::{Cluster, REQUEST_TIMEOUT, is_journal};
+use crate::checker::{
+    committed, health, log_agreement, one_leader, one_log, quorums, serves_all, stale_leader, usage,
+};
+use crate::cluster::{Cluster, Exemption, REQUEST_TIMEOUT, is_journal};
 use crate::nemesis::bring_down;
 use crate::operator::recover_log;
 use crate::violation::Violations;
@@ -19,13 +21,25 @@ use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{PAGE, master, perform};
 
 const NAME: &str = "excess-damage";
+/// The other checkers assume that redundancy covers every fault.
+const CHECKERS: &[&str] = &[
+    NAME,
+    committed::NAME,
+    log_agreement::NAME,
+    one_leader::NAME,
+    one_log::NAME,
+    quorums::NAME,
+    serves_all::NAME,
+    stale_leader::NAME,
+    usage::NAME,
+];
+
 const LOG: &str = "/exposed-log";
 const WITHIN: Span = Span::from_ms(120_000);
 const POLL_INTERVAL: Span = Span::from_ms(1_000);
 
 pub(crate) async fn check(cluster: &Cluster, violations: &Violations) {
-    // The other checkers assume that redundancy covers every fault.
-    violations.restrict_to_checker(&[NAME]);
+    cluster.restrict_checkers(Exemption::ExcessDamage, CHECKERS);
     violations.add_err(NAME, run(cluster, &mut cluster.world.rng(NAME)).await);
 }
 

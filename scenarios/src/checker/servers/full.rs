@@ -206,7 +206,7 @@ async fn check_new_server(cluster: &Cluster) -> Result<(), String> {
 async fn until_copied(cluster: &Cluster, server: &str, path: &str) -> Result<(), String> {
     let mut arrived = BTreeSet::new();
     let mut until = cluster.world.now() + WITHIN;
-    while let Some(chunk) = missing_chunk(cluster, server, path) {
+    while let Some(chunk) = missing_chunk(cluster, server, path).await? {
         let before = arrived.len();
         arrived.extend(cluster.chunks_on(server));
         if arrived.len() > before {
@@ -227,7 +227,8 @@ async fn accepts_chunks(cluster: &Cluster, name: &str) -> bool {
 }
 
 /// Returns a chunk of the file at `path` that the server does not have.
-fn missing_chunk(cluster: &Cluster, server: &str, path: &str) -> Option<ChunkId> {
+async fn missing_chunk(cluster: &Cluster, server: &str, path: &str) -> Result<Option<ChunkId>, String> {
+    cluster.world.eventually(WITHIN, || cluster.master(|_| ()).is_some()).await;
     let other_racks = cluster.racks().len() - 1;
     let chunks = cluster.catalog(|catalog| {
         let is_of_file = |chunk: &_| catalog.chunk_path(*chunk).is_some_and(|owner_path| owner_path == path);
@@ -237,7 +238,7 @@ fn missing_chunk(cluster: &Cluster, server: &str, path: &str) -> Option<ChunkId>
         replicated.map(|(chunk, _)| chunk).filter(is_of_file).collect::<Vec<_>>()
     });
     let present = cluster.chunks_on(server);
-    chunks.into_iter().flatten().find(|chunk| !present.contains(chunk))
+    Ok(chunks.ok_or("no master leads")?.into_iter().find(|chunk| !present.contains(chunk)))
 }
 
 fn path(number: u32) -> String {

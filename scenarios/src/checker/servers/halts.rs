@@ -5,7 +5,7 @@ use cairn_core::master::checkpoint;
 use cairn_core::message::Medium;
 use runtime_sim::{Damage, DamageKind};
 
-use crate::cluster::{Cluster, chunk_of_any, is_journal};
+use crate::cluster::{Cluster, Exemption, chunk_of_any, is_journal};
 use crate::masters::is_master;
 use crate::violation::Violations;
 
@@ -42,7 +42,7 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, reason: &str) -> bool 
     // A power loss leaves a memory volume blank.
     let is_erased = cluster.medium(node, volume) == Medium::Ram && cluster.power_cut_at(node).is_some();
     let process = cluster.world.process(node);
-    cluster.exempts("erased memory volume", is_erased && failed_at_startup && is_full)
+    cluster.exempts(Exemption::ErasedMemoryVolume, is_erased && failed_at_startup && is_full)
         || cluster.had_io_error(node, |error| error.process == process && error.volume == volume)
         || cluster.was_damaged(node, is_severe)
 }
@@ -50,13 +50,9 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, reason: &str) -> bool 
 /// Checks every halt of a state machine at the end of fault injection, including those that have been
 /// restarted since.
 pub fn check(cluster: &Cluster, violations: &Violations) {
-    // A full disk cannot be formatted, and no master starts on a corrupt log. It does start without its
-    // newest checkpoint.
+    // No master starts on a corrupt log or a blank disk. It does start without its newest checkpoint.
     let has_excuse = |node: &str, process| {
-        let is_severe = |damage: &Damage| {
-            let is_log = is_master(node) && checkpoint::index(&damage.path).is_none();
-            damage.kind == DamageKind::Wipe || is_log
-        };
+        let is_severe = |damage: &Damage| is_master(node) && checkpoint::index(&damage.path).is_none();
         cluster.had_io_error(node, |error| error.process == process) || cluster.was_damaged(node, is_severe)
     };
     // Each failed volume was checked when it failed, and rejecting a harmful operator request is correct.

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "hung_disks";
+pub(crate) const NAME: &str = "hung_disks";
 
 /// The chunkserver examines its disks every second, and its timer may be late.
 const SLACK: Span = Span::from_ms(2_000);

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, is_journal, is_new, lock};
 use crate::reread::ending;
 use crate::violation::Violations;
 
-const NAME: &str = "journals";
+pub(crate) const NAME: &str = "journals";
 
 /// Compares what a starting chunkserver reads with what it concludes.
 pub fn watch(cluster: &Cluster, violations: &Violations) {

@@ -11,12 +11,12 @@ use cairn_core::message::ReplicaState;
 use runtime_sim::{Damage, DamageKind};
 
 use crate::cluster::{
-    Cluster, chunk_of_data_or_sidecar, is_journal, is_new, is_quarantined, lock, may_affect,
+    Cluster, Exemption, chunk_of_data_or_sidecar, is_journal, is_new, is_quarantined, lock, may_affect,
 };
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "known-damage";
+pub(crate) const NAME: &str = "known-damage";
 
 /// The size of a simulated sector in bytes.
 const SECTOR: u64 = 512;
@@ -162,7 +162,7 @@ fn forgotten(
     let mut good = journaled.iter().filter(is_good);
     let (volume, chunk) = good.find(|&&(volume, chunk)| {
         !is_excused(cluster, node, volume, chunk)
-            && !cluster.exempts("second fault", is_undone(cluster, node, volume, chunk))
+            && !cluster.exempts(Exemption::SecondFault, is_undone(cluster, node, volume, chunk))
     })?;
     Some(format!(
         "knew that its replica of {chunk} on volume {volume} was corrupt, but its next \

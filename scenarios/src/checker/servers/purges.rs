@@ -9,7 +9,7 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::id::ChunkId;
 use cairn_core::message::{AppendMessage, FromServer, Message, ReplicaState, ToServer, Vote};
 use cairn_core::time::Time;
-use runtime_sim::DamageKind;
+use runtime_sim::{Damage, DamageKind};
 
 use crate::cluster::{
     Cluster, chunk_of, chunk_of_data_or_sidecar, is_journal, is_new, is_purged, lock, sidecar,
@@ -204,16 +204,14 @@ fn is_excused(
     chunk: ChunkId,
     found_damaged: Option<Time>,
 ) -> bool {
-    let lost_power = cluster.lost_cached_chunk(node, chunk);
-    let is_damaged = cluster.was_damaged(node, |damage| match damage.kind {
-        DamageKind::HandEdit | DamageKind::SyncFailed => {
-            damage.path.is_empty() || chunk_of_data_or_sidecar(&damage.path) == Some(chunk)
-        }
+    let is_cause = |damage: &Damage| match damage.kind {
+        DamageKind::HandEdit => chunk_of_data_or_sidecar(&damage.path) == Some(chunk),
+        DamageKind::SyncFailed => damage.volume == volume,
         _ => {
             is_journal(&damage.path)
                 && damage.volume == volume
                 && found_damaged.is_none_or(|found_damaged| found_damaged < damage.at)
         }
-    });
-    lost_power || is_damaged
+    };
+    cluster.lost_cached_chunk(node, chunk) || cluster.was_damaged(node, is_cause)
 }

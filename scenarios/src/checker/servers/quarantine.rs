@@ -12,7 +12,7 @@ use cairn_core::time::{Span, Time};
 use crate::cluster::{Cluster, chunk_of_any, is_quarantined, lock};
 use crate::violation::Violations;
 
-const NAME: &str = "quarantine";
+pub(crate) const NAME: &str = "quarantine";
 
 /// Fast clocks reach a deadline early, by less than one part in this number.
 const DRIFT: u64 = 20;
@@ -67,7 +67,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             let is_ordered =
                 |at| purge_orders.get(node).is_some_and(|purge_orders| purge_orders.covers(at, &path.name));
             if let Some(at) = quarantined_at.filter(|at| {
-                now.since(*at) < min_retention && !cluster_handle.clock_jumped(node, *at) && !is_ordered(*at)
+                now.since(*at) < min_retention && !is_ordered(*at) && !cluster_handle.clock_jumped(node, *at)
             }) {
                 let ms = now.since(at).as_ms();
                 violations.add(NAME, format!("{node} removes {} after {ms} ms", path.name));

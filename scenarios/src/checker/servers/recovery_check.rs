@@ -19,7 +19,9 @@ use runtime_sim::{Crash, Damage, DamageKind, RecoveryCheck, SecondCrash};
 use self::cues::{Server, watch_cues};
 use self::second_crash::{draw_second_crash, duplicated_chunk};
 use super::known_damage::KnownDamage;
-use crate::cluster::{Cluster, SIDECAR, chunk_of_any, chunk_path, is_journal, is_quarantined, lock};
+use crate::cluster::{
+    Cluster, Exemption, SIDECAR, chunk_of_any, chunk_path, is_journal, is_quarantined, lock,
+};
 use crate::plan::Plan;
 use crate::profile::Profile;
 use crate::violation::Violations;
@@ -90,10 +92,10 @@ fn check(
     let is_unchecked = |&volume: &u16| {
         let is_its_journal = |damage: &Damage| damage.volume == volume && is_journal(&damage.path);
         machine.failed_volumes().any(|(failed, _)| failed == volume)
-            || cluster.exempts("damaged journal", known_damage.iter().any(is_its_journal))
+            || cluster.exempts(Exemption::DamagedJournal, known_damage.iter().any(is_its_journal))
             // Bytes that are only in a journal do not fit into their files now. A later start with free space
             // writes them.
-            || cluster.exempts("full disk", cluster.shape.chunkserver.small_write_bytes > 0 && is_full(volume))
+            || cluster.exempts(Exemption::FullDisk, cluster.shape.chunkserver.small_write_bytes > 0 && is_full(volume))
     };
     let unchecked: BTreeSet<u16> = (0..cluster.volumes(node)).filter(is_unchecked).collect();
     if unchecked.len() == usize::from(cluster.volumes(node)) {
@@ -176,7 +178,7 @@ fn check(
     for running in machine.replicas() {
         if unchecked.contains(&running.volume_index)
             || running.is_moving
-            || cluster.exempts("damaged replica", damaged_chunks.contains(&running.chunk))
+            || cluster.exempts(Exemption::DamagedReplica, damaged_chunks.contains(&running.chunk))
         {
             continue;
         }

@@ -6,7 +6,7 @@ use cairn_core::id::{ChunkId, ProcessId};
 use cairn_core::message::{FromServer, Message, ReplicaReport, ReplicaState};
 use runtime_sim::DamageKind;
 
-use crate::cluster::{Cluster, SIDECAR, chunk_of_data_or_sidecar};
+use crate::cluster::{Cluster, Exemption, SIDECAR, chunk_of_data_or_sidecar};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
@@ -17,6 +17,7 @@ const MAX_STALE_REPORTS: u32 = 2;
 
 #[derive(Debug)]
 struct Removed {
+    volume: u16,
     path: String,
     chunk: ChunkId,
     /// Whether the report in progress lists the replica as usable.
@@ -85,17 +86,16 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         }
         if last {
             server.removed.retain(|removed| removed.is_listed);
-            // A replica stays in use for as long as syncs hang, and a volume that cannot be listed is reported
-            // unchecked.
-            let mut faults = (0..cluster_handle.volumes(node))
-                .map(|volume| cluster_handle.world.disk_faults(node, volume));
-            let report_increment = u32::from(
-                !faults
-                    .any(|f| f.stuck_syncs || f.stuck_dir_syncs || f.hung || f.read_errors_per_million > 0),
-            );
             for removed in &mut server.removed {
+                // A replica stays in use for as long as syncs hang, and a volume that cannot be listed is reported
+                // unchecked.
+                let faults = cluster_handle.world.disk_faults(node, removed.volume);
+                let is_stalled = faults.stuck_syncs
+                    || faults.stuck_dir_syncs
+                    || faults.hung
+                    || faults.read_errors_per_million > 0;
                 removed.is_listed = false;
-                removed.reports += report_increment;
+                removed.reports += u32::from(!cluster_handle.exempts(Exemption::StalledDisk, is_stalled));
             }
         }
     });
@@ -130,7 +130,13 @@ impl Server {
                 && let Some(chunk) = chunk_of_data_or_sidecar(&damage.path)
             {
                 let path = damage.path.clone();
-                self.removed.push(Removed { path, chunk, is_listed: false, reports: 0 });
+                self.removed.push(Removed {
+                    volume: damage.volume,
+                    path,
+                    chunk,
+                    is_listed: false,
+                    reports: 0,
+                });
             }
         }
         self.examined = injected.len();

@@ -9,12 +9,13 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 use cairn_core::time::{Span, Time};
+use runtime_sim::IoError;
 
 use crate::cluster::{Cluster, lock};
 use crate::per_node::PerNode;
 use crate::violation::Violations;
 
-const NAME: &str = "scrubbing";
+pub(crate) const NAME: &str = "scrubbing";
 
 /// A pass that has lasted this long, and has then visited `MAX_UNSAVED_CHUNKS` more chunks, must have saved its position.
 const SAVE_TIMEOUT: Span = Span::from_ms(2_500);
@@ -85,8 +86,10 @@ impl Pass {
 
 fn check_resumed(cluster: &Cluster, node: &str, volume: u16, position: ScrubPosition) -> Result<(), String> {
     let stored = cluster.world.with_file(node, volume, ScrubPosition::FILE, ScrubPosition::decode).flatten();
+    let affects_file =
+        |error: &IoError| error.volume == volume && [ScrubPosition::FILE, ""].contains(&error.path());
     match stored.filter(|stored| *stored != position) {
-        Some(stored) if !cluster.had_io_error(node, |error| error.volume == volume) => {
+        Some(stored) if !cluster.had_io_error(node, affects_file) => {
             Err(format!("starts behind {}, although it had reached {}", position.cursor, stored.cursor))
         }
         _ => Ok(()),

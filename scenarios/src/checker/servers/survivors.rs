@@ -1,13 +1,15 @@
 //! Checks liveness without healing: while one chunkserver and a minority of the masters stay down, every kind of
 //! operation succeeds on the others (invariant 85).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_core::error::MasterError;
 use cairn_core::id::ChunkId;
+use cairn_core::master::catalog::{Catalog, Chunk};
 use cairn_core::time::Span;
 
 use crate::checker::stored::root;
-use crate::cluster::{Cluster, chunk_of_any};
+use crate::cluster::{Cluster, Exemption, chunk_of_any};
 use crate::nemesis::Target;
 use crate::plan::{Plan, victim};
 use crate::violation::Violations;
@@ -35,7 +37,11 @@ pub(crate) fn stop_minority(cluster: &Cluster, plan: &Plan) -> Vec<String> {
     stopped.retain(|node| !cluster.is_lost(node));
     for node in &stopped {
         // Without power, a machine does not even reset its connections.
-        crate::nemesis::bring_down(cluster, node, !shape.is_relaxed() && rng.chance(1, 2));
+        crate::nemesis::bring_down(
+            cluster,
+            node,
+            !cluster.exempts(Exemption::PowerCut, shape.is_relaxed()) && rng.chance(1, 2),
+        );
         cluster.record_lost_server(node);
     }
     stopped
@@ -45,14 +51,10 @@ pub(crate) fn stop_minority(cluster: &Cluster, plan: &Plan) -> Vec<String> {
 pub(crate) async fn check(
     cluster: &Cluster,
     stopped: &[String],
-    mut reads: Vec<Operation>,
+    reads: Vec<Operation>,
     violations: &Violations,
 ) {
-    if cluster.exempts("write quorum of 1", cluster.shape.max_victims() == 0) {
-        reads.clear();
-    }
     let endangered = chunks_on_failed_volumes(cluster, stopped);
-    reads.retain(|read| !cluster.exempts("I/O error", may_need(cluster, read, &endangered)));
     let storage = Storage { replication: 3, quorum: 2, ..cluster.shape.storage() };
     let path = "/survivor".to_owned();
     let log = "/survivor-log".to_owned();
@@ -68,7 +70,8 @@ pub(crate) async fn check(
     };
     let operations =
         [put(8), put(3), put(7), append, Operation::Get { path }, Operation::ReadLog { path: log }];
-    for operation in operations.iter().chain(&reads) {
+    let reads = reads.iter().filter(|read| !is_exempt(cluster, read, stopped, &endangered));
+    for operation in operations.iter().chain(reads) {
         let result = until_success(cluster, operation).await;
         violations.add_err(
             NAME,
@@ -95,17 +98,49 @@ fn chunks_on_failed_volumes(cluster: &Cluster, stopped: &[String]) -> BTreeSet<C
     chunks
 }
 
-/// Returns whether a read may need one of `chunks`. A file's plan names neither parity nor the open chunk of a log.
-fn may_need(cluster: &Cluster, read: &Operation, chunks: &BTreeSet<ChunkId>) -> bool {
-    let Operation::Get { path } = read else { return !chunks.is_empty() };
-    match cluster
-        .catalog(|catalog| (catalog.has_cold(), catalog.plan(&root(), path, 0, u64::MAX, usize::MAX)))
-    {
-        Some((false, Ok(plan))) => {
-            plan.extents.iter().chain(&plan.tail).any(|extent| chunks.contains(&extent.chunk.chunk))
+/// Returns whether a file needs a chunk that is not guaranteed to be available without the `stopped` nodes.
+fn is_exempt(
+    cluster: &Cluster,
+    read: &Operation,
+    stopped: &[String],
+    endangered: &BTreeSet<ChunkId>,
+) -> bool {
+    let (Operation::Get { path } | Operation::ReadLog { path }) = read else { return false };
+    let chunks = match cluster.catalog(|catalog| chunks_of(catalog, path)) {
+        Some(Ok(chunks)) => chunks,
+        // The read fails in the same way, and reports that.
+        Some(Err(_)) => return false,
+        None => return cluster.exempts(Exemption::LeaderChange, true),
+    };
+    let is_unreplicated = |(id, chunk): (&ChunkId, &Chunk)| {
+        (cluster.has_quorum_of_one(*id) || chunk.goal == 1)
+            && cluster.servers_given(*id).iter().any(|server| stopped.contains(server))
+    };
+    // A replica whose first write failed has no file.
+    let failed_to_write = |server: &String| {
+        !stopped.contains(server) && cluster.world.has_io_error(server, |error| !error.is_read())
+    };
+    let is_endangered = |(id, chunk): (&ChunkId, &Chunk)| {
+        endangered.contains(id)
+            || chunk.open().is_some() && cluster.servers_given(*id).iter().any(failed_to_write)
+    };
+    cluster.exempts(Exemption::WriteQuorumOfOne, chunks.iter().any(is_unreplicated))
+        || cluster.exempts(Exemption::IoError, chunks.iter().any(is_endangered))
+}
+
+/// Returns the chunks of a file, including its open tail and the other shards of its stripes.
+fn chunks_of(catalog: &Catalog, path: &str) -> Result<BTreeMap<ChunkId, Chunk>, MasterError> {
+    let plan = catalog.plan(&root(), path, 0, u64::MAX, usize::MAX)?;
+    let mut ids: Vec<ChunkId> = catalog.tail(plan.file).map(|(tail, ..)| tail).into_iter().collect();
+    for id in plan.extents.iter().map(|extent| extent.chunk.chunk) {
+        ids.push(id);
+        if let Some((stripe_id, _)) = catalog.chunk(id).and_then(|chunk| chunk.group)
+            && let Some(stripe) = catalog.group(stripe_id)
+        {
+            ids.extend(stripe.members(stripe_id));
         }
-        _ => !chunks.is_empty(),
     }
+    Ok(ids.into_iter().filter_map(|id| Some((id, catalog.chunk(id)?))).collect())
 }
 
 /// Repeats an operation until it succeeds.

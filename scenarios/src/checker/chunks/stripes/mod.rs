@@ -14,7 +14,7 @@ use cairn_core::master::Master;
 use cairn_core::master::catalog::{Catalog, Chunk, ShardRole, Stripe};
 use cairn_core::message::{ClusterStatus, FromServer, Message, ReplicaState, StorageClass};
 
-use crate::cluster::{Cluster, FileLocation, lock};
+use crate::cluster::{Cluster, Exemption, FileLocation, lock};
 use crate::violation::Violations;
 
 pub const NAME: &str = "groups";
@@ -53,11 +53,12 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         _ => {}
     });
     let violations = violations.clone();
+    let cluster_handle = cluster.clone();
     let mut applied = 0;
     let mut previous_stripes = BTreeMap::new();
     cluster.world.observe_master(move |_, master: &Master| {
         let catalog = master.catalog();
-        if !catalog.has_cold() || catalog.applied() <= applied || catalog.adopted().is_some() {
+        if !catalog.has_cold() || catalog.applied() <= applied {
             return;
         }
         applied = catalog.applied();
@@ -68,7 +69,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             .flat_map(|(name, stripe): (_, Stripe)| stripe.data.into_iter().map(move |chunk| (name, chunk)))
         {
             let replica_count = lock(&holders).get(&chunk).map_or(0, BTreeSet::len);
-            if catalog.chunk(chunk).is_some_and(|entry| entry.group.is_none()) && replica_count < 2 {
+            if catalog.chunk(chunk).is_some_and(|entry| entry.group.is_none())
+                && replica_count < 2
+                && !cluster_handle.exempts(Exemption::AcceptedBackup, catalog.adopted().is_some())
+            {
                 violations.add(
                     NAME,
                     format!("stripe {name} is dissolved while {chunk} has {replica_count} replicas"),
@@ -84,7 +88,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         let chunks = catalog.chunks_after(None);
         catalog.has_cold().then(|| (all_stripes(catalog), chunks.collect::<BTreeMap<ChunkId, Chunk>>()))
     };
-    let Some((stripes, chunks)) = cluster.catalog(read).flatten() else { return Ok(()) };
+    let Some((stripes, chunks)) = cluster.catalog(read).ok_or("the master is down")? else { return Ok(()) };
     let cold = status.cold.clone().unwrap_or_default();
     if cold.hurt > 0 || cold.making > 0 {
         return Err(format!("{} stripes are degraded, {} are being encoded", cold.hurt, cold.making));

@@ -83,7 +83,8 @@ impl User<'_> {
         let backup = DiskImage::of(cluster);
         let backed_up_files = self.files.clone();
         let logs = self.logs.clone();
-        let uploading = cluster.catalog(|catalog| upload_chunks(catalog, first_chunk)).unwrap_or_default();
+        let uploading =
+            cluster.catalog(|catalog| upload_chunks(catalog, first_chunk)).ok_or("the master is down")?;
         for _ in 0..self.rng.below(10) {
             self.change().await;
         }
