@@ -50,7 +50,8 @@ pub fn run_watched(
     let owned_plan = plan.clone();
     let violations = Violations::default();
     let violations_handle = violations.clone();
-    let (injected, exemptions) = (Injected::default(), Exemptions::default());
+    let injected = Injected::default();
+    let exemptions = Exemptions::new(&violations);
     let injected_handle = injected.clone();
     let exemptions_handle = exemptions.clone();
     let outcome = runtime_sim::run(plan.seed, options, async move |world| {
@@ -137,7 +138,7 @@ async fn execute_plan(
     let known_damage = known_damage::watch(&cluster, &violations);
     let frequency = recovery_check::frequency_factor(&plan);
     recovery_check::watch(&cluster, frequency, known_damage, &violations);
-    let unwitnessed = unwitnessed::watch(&cluster, &plan, &violations);
+    let unwitnessed = unwitnessed::watch(&cluster, &plan);
     if !cluster.until_ready(STARTUP_TIMEOUT).await {
         violations.add(progress::NAME, format!("not ready after {} s", STARTUP_TIMEOUT.as_ms() / 1000));
         return Figures::default();
@@ -147,10 +148,6 @@ async fn execute_plan(
         violations.add_err(checker::stalls::NAME, checker::stalls::check_compaction(&cluster).await);
         once::check(&cluster, &violations);
         return Figures { done: 1, ..Figures::default() };
-    }
-    if plan.may_fork_history() {
-        // If no running node remembers the earlier history, users may legitimately see older state.
-        violations.restrict_to_checker(&[committed::NAME]);
     }
 
     let mut run = Execution::new(cluster, plan, violations);

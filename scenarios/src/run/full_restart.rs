@@ -8,7 +8,7 @@ use super::{Execution, STARTUP_TIMEOUT};
 use crate::checker::{
     drain, full, half_freed, halts, older_log, permissions, progress, slow_server, slow_writer, trash,
 };
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Exemption};
 use crate::plan::{Feature, Phase};
 
 impl Execution {
@@ -50,7 +50,8 @@ impl Execution {
         }
 
         cluster.announce("full restart".into());
-        if !restart_whole_cluster(cluster, self.plan.shape.is_relaxed()).await {
+        let only_kills = cluster.exempts(Exemption::PowerCut, self.plan.shape.is_relaxed());
+        if !restart_whole_cluster(cluster, only_kills).await {
             violations.add(progress::NAME, "the cluster is not ready again after a full outage");
         }
         let restarted_at = cluster.world.now();

@@ -14,7 +14,7 @@ use cairn_core::time::Time;
 use runtime_sim::{Crash, SecondCrash};
 
 use self::comparison::{Broken, compare};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Exemption};
 use crate::masters::is_master;
 use crate::per_node::PerNode;
 use crate::violation::Violations;
@@ -105,8 +105,8 @@ fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Resul
         Err(Broken::Lost(problem)) => problem,
     };
     let is_damaged = !recovered.damaged.is_empty() || !world.remaining_damage_at(name).is_empty();
-    if cluster.exempts("damaged disk", is_damaged)
-        || cluster.exempts("full disk", !recovered.unwritten.is_empty())
+    if cluster.exempts(Exemption::DamagedDisk, is_damaged)
+        || cluster.exempts(Exemption::FullDisk, !recovered.unwritten.is_empty())
     {
         return Ok(());
     }
