@@ -29,7 +29,6 @@ use cairn_core_types::id::{Address, ChunkId, ClientId, TrashId};
 use cairn_core_types::message::{
     CompactionReport, CompactionTask, MasterReply, MasterRequest, StandbyAction,
 };
-use cairn_core_types::reached;
 use cairn_core_types::requests::Source;
 use cairn_core_types::time::UnixNs;
 use cairn_core_types::{levels, reached};
