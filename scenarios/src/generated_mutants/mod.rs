@@ -19,8 +19,8 @@ use crate::defects::cargo::{Built, STATE_MACHINES, compile};
 use crate::defects::copy::{mutate_sources, workspace};
 use crate::defects::inject::{Change, MutatedSource};
 
-/// Tests and formatting code are not mutated.
-const EXCLUDED_PATHS: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs"];
+/// Tests, formatting code and code that only checkers call are not mutated.
+const EXCLUDED_PATHS: &[&str] = &["tests", "tests.rs", "fuzz.rs", "display.rs", "promises.rs"];
 
 /// Maximum number of rounds of removing mutants that do not compile.
 const ROUNDS: usize = 12;

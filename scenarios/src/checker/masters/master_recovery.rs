@@ -81,7 +81,7 @@ impl Machine for Restarted {
 }
 
 fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Result<(), String> {
-    let Some(live) = master.promises() else { return Ok(()) };
+    let Some(mut live) = master.promises() else { return Ok(()) };
     let world = &cluster.world;
     let second_crash = rng.chance(1, 4).then(|| SecondCrash {
         after: rng.below(20),
@@ -89,6 +89,10 @@ fn check(cluster: &Cluster, name: &str, master: &Master, rng: &mut Rng) -> Resul
         power: true,
         unreadable: None,
     });
+    if second_crash.is_some() {
+        // The process between the two crashes may log its own records in place of those in flight.
+        live.raft.state.unapplied.retain(|entry| entry.index <= live.acknowledged_index);
+    }
     let crash = Crash { power: rng.chance(3, 4), during_recovery: second_crash };
     let factory = world.master_factory(cluster.shape.master.clone(), false, Vec::new());
     let restart = |params: &_| Restarted { master: factory(params), recovered: None };

@@ -201,6 +201,12 @@ fn check(
     };
     let must_survive = |subject: Subject| match subject {
         Subject::Volume(volume) => keeps_volume(volume),
+        // The successor of a corrupt journal has no tombstones: the volume's new id voids the old grants (rule 2).
+        Subject::Tombstone(volume) => {
+            let is_its_journal = |damage: &Damage| damage.volume == volume && is_journal(&damage.path);
+            keeps_volume(volume)
+                && !(machine.damaged_journals() > 0 && cluster.was_damaged(node, is_its_journal))
+        }
         Subject::Replica(chunk) => at_rest(chunk).is_some_and(|running| {
             (!power || running.is_durable)
                 && !cluster.exempts("damaged replica", damaged_chunks.contains(&chunk))

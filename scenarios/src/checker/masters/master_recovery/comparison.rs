@@ -38,7 +38,7 @@ pub(super) fn compare(live: &MasterPromises, recovered: &MasterPromises) -> Resu
         return Err(Broken::Lost(format!("lack record {} of term {}", entry.index, entry.term)));
     }
     if recovered.catalog.applied() > catalog.applied() {
-        // Only a checkpoint from another master takes a recovery beyond the records of the live master.
+        // A checkpoint from another master, or an interrupted start, takes a recovery beyond the live master's records.
         let Some(expected) = advance(live, &recovered.catalog)? else { return Ok(()) };
         return compare_catalogs(&expected, &recovered.catalog);
     }

@@ -11,8 +11,10 @@ use cairn_core::payload::BLOCK_BYTES;
 /// What a promise is about.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Subject {
-    /// A file or journal record of the volume with this index, which belongs to no replica.
+    /// The identity or the leader's position, on the volume with this index.
     Volume(u16),
+    /// A tombstone in the journal of the volume with this index.
+    Tombstone(u16),
     Replica(ChunkId),
     /// The knowledge that a replica is damaged.
     Damage(ChunkId),
@@ -47,7 +49,7 @@ pub(super) fn broken_promises(
     }
     for (chunk, &TombstonePromise { version, volume }) in tombstones {
         if recovered.tombstones.get(chunk).is_none_or(|found| found.version < version) {
-            broken.push((Subject::Volume(volume), format!("lose the tombstone of {chunk} {version}")));
+            broken.push((Subject::Tombstone(volume), format!("lose the tombstone of {chunk} {version}")));
         }
     }
     broken.extend(broken_leader(leader, &recovered.leader));
@@ -59,7 +61,8 @@ fn broken_replica(live: &ReplicaPromises, recovered: Option<&ReplicaPromises>) -
     let Some(found) = recovered else {
         return match contents {
             Contents::Sealed { .. } => Some("lose its sealed replica".into()),
-            Contents::Unsealed(prefix) if is_promised(prefix) => Some("lose its unsealed replica".into()),
+            // An absent replica votes like an empty one (chunk protocol, rule 3).
+            Contents::Unsealed(prefix) if prefix.acknowledged > 0 => Some("lose its unsealed replica".into()),
             _ => None,
         };
     };
@@ -224,7 +227,7 @@ mod tests {
         let cases: &[(Subject, Edit)] = &[
             (Subject::Volume(0), |server| server.volumes[0].volume = VolumeId(4)),
             (Subject::Volume(0), |server| server.volumes[0].cluster = ClusterId(0)),
-            (Subject::Volume(0), |server| server.tombstones.clear()),
+            (Subject::Tombstone(0), |server| server.tombstones.clear()),
             (Subject::Volume(0), |server| {
                 server.leader.position = Some(LogPosition { index: 8, ..POSITION })
             }),
