@@ -6,14 +6,15 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::disk::DiskRequest;
 use cairn_core::id::{ChunkId, Durability};
+use cairn_core::message::{Message, ToServer};
 use runtime_sim::World;
 
-use super::{Cluster, SharedState, chunk_of, lock};
+use super::{Cluster, SharedState, chunk_of_data_or_sidecar, lock};
 use crate::checker::grants::grant_in;
 
 #[derive(Default)]
 pub(super) struct ChunkHistory {
-    /// The servers that a grant has named, or that have completed a copy.
+    /// The servers that a grant or an order to complete the chunk has named, or that have stored a sealed replica.
     servers: BTreeMap<ChunkId, BTreeSet<String>>,
     asynchronous: BTreeSet<ChunkId>,
     with_quorum_of_one: BTreeSet<ChunkId>,
@@ -21,7 +22,10 @@ pub(super) struct ChunkHistory {
 
 pub(super) fn watch(world: &World, shared: Arc<Mutex<SharedState>>) {
     let shared_handle = shared.clone();
-    world.observe_messages(move |_, _, _, message| {
+    world.observe_messages(move |_, _, to, message| {
+        if let Message::ToServer(ToServer::Complete { chunk, .. }) = message {
+            lock(&shared_handle).chunks.servers.entry(*chunk).or_default().insert(to.to_owned());
+        }
         let Some(grant) = grant_in(message) else { return };
         let chunks = &mut lock(&shared_handle).chunks;
         let servers = grant.addresses.iter().map(|address| address.0.to_string());
@@ -31,7 +35,7 @@ pub(super) fn watch(world: &World, shared: Arc<Mutex<SharedState>>) {
     });
     world.observe_disks(move |_, node, request| {
         if let DiskRequest::Rename { to, .. } = request
-            && let Some(chunk) = chunk_of(&to.name)
+            && let Some(chunk) = chunk_of_data_or_sidecar(&to.name)
         {
             lock(&shared).chunks.servers.entry(chunk).or_default().insert(node.to_owned());
         }

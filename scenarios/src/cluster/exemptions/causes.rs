@@ -56,10 +56,10 @@ exemptions! {
     FullDisk, "full disk", "A failure can make data unavailable without losing it.";
     IoError, "I/O error", "servers may crash, stall or lose disks";
     LastIntactLog, "last intact log", "Metadata survives the loss of a master's disk only if you run";
-    NoLeader, "no leader",
-        "the client waits 1.5 seconds and then uses the newest state that any master has, however old it is.";
     LeaderChange, "leader change",
         "When the leader fails, requests to the master wait for a new leader and then succeed.";
+    NoLeader, "no leader",
+        "the client waits 1.5 seconds and then uses the newest state that any master has, however old it is.";
     PowerCut, "power cut", "| Power loss on all machines at once | Survives | May be lost | Lost |";
     ReceivedCheckpoint, "received checkpoint", "A master with peers fetches the missing records from them.";
     RejectedRequest, "rejected request", "If the master rejects an operation, nothing has changed.";
