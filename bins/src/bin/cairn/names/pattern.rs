@@ -185,6 +185,8 @@ impl Excluded {
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::name;
+
     use super::*;
 
     #[test]
