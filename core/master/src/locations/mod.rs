@@ -229,6 +229,7 @@ impl Locations {
             *progress = ReportProgress {
                 number: progress.number,
                 began_before_death: true,
+                is_paged: progress.is_paged,
                 ..ReportProgress::default()
             };
         }

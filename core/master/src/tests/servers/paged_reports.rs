@@ -224,3 +224,15 @@ fn first_report_retracts_a_replica_that_was_reported_before_it() {
     report(&mut rig, 1, &[]);
     assert_eq!(rig.master.good_replicas(chunks[0].chunk), 0);
 }
+
+#[test]
+fn first_report_after_a_false_death_retracts_a_replica_that_was_reported_before_it() {
+    let (mut rig, chunks) = after_restart(1, 3);
+    report(&mut rig, 1, &[]);
+    rig.advance(rig.master.cx.config.dead_after_ms + 100, &[2, 3]);
+    rig.advance(100, &[1, 2, 3]);
+    rig.report_sealed(1, chunks[0]);
+    assert_eq!(rig.master.good_replicas(chunks[0].chunk), 1);
+    report(&mut rig, 1, &[]);
+    assert_eq!(rig.master.good_replicas(chunks[0].chunk), 0);
+}
