@@ -57,7 +57,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// A restarted master, and its promises at the end of its recovery. It goes on to log records of its own, which the
+/// A restarted master, and its promises at the end of its recovery. It then logs records of its own, which the
 /// live master does not have.
 struct Restarted {
     master: Master,
