@@ -277,7 +277,7 @@ impl Cluster {
 }
 
 /// Locks a mutex and ignores poisoning, because the panic that caused it already fails the run.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

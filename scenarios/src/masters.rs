@@ -37,7 +37,7 @@ pub fn master_name(i: usize) -> String {
 }
 
 /// Whether a node is a master.
-pub(crate) fn is_master(node: &str) -> bool {
+pub fn is_master(node: &str) -> bool {
     node.starts_with(MASTER)
 }
 

@@ -8,7 +8,7 @@ use crate::cluster::lock;
 ///
 /// # Panics
 /// If `work` panics.
-pub(crate) fn each<T, R: Send>(
+pub fn each<T, R: Send>(
     items: impl IntoIterator<Item = T, IntoIter: Send>,
     jobs: usize,
     work: impl Fn(T) -> R + Sync,

@@ -28,7 +28,7 @@ use crate::violation::{Violation, Violations};
 use crate::workload::checker::logs::Ledger;
 use crate::workload::linearizability::history::Recorder;
 use crate::workload::operation::Operation;
-use crate::workload::{access, posix, shared};
+use crate::workload::{file_system, shared};
 use crate::{census, masters, memory, nemesis, operator, space};
 
 /// A new cluster must be serving within this time.
@@ -47,7 +47,8 @@ pub fn run_watched(
 ) -> Report {
     memory::retain_between_runs();
     let options = runtime_sim::Options { trace, ..cluster::options(&plan.shape) };
-    let owned_plan = plan.clone();
+    let mut owned_plan = plan.clone();
+    owned_plan.convert_mirror();
     let violations = Violations::default();
     let violations_handle = violations.clone();
     let injected = Injected::default();
@@ -236,7 +237,7 @@ impl Execution {
     }
 
     async fn check_survivors(&self, stopped_nodes: &[String]) {
-        let files = self.models.iter().flat_map(|(model, ..)| model.certain_files());
+        let files = self.models.iter().flat_map(|models| models.home.certain_files());
         let logs = self.ledger.paths().into_iter().filter(|path| !self.ledger.is_blank(path));
         let reads = files
             .map(|(path, _)| Operation::Get { path })
@@ -247,10 +248,9 @@ impl Execution {
     /// Reads all files and compares them with the models.
     async fn verify_files(&mut self) {
         let Some(client) = self.cluster.clients.first() else { return };
-        for (user, (model, editor, team)) in self.models.iter_mut().enumerate() {
-            namespace::check(client, user, model, &self.violations).await;
-            self.violations.add_err(posix::NAME, editor.settle(client).await);
-            self.violations.add_err(access::NAME, team.settle(client).await);
+        for (user, models) in self.models.iter_mut().enumerate() {
+            namespace::check(client, user, &mut models.home, &self.violations).await;
+            self.violations.add_err(file_system::NAME, models.session.settle().await);
         }
     }
 }

@@ -125,7 +125,7 @@ impl Shape {
     }
 
     /// Returns the racks of the initial servers.
-    pub(crate) fn racks(&self) -> BTreeSet<&str> {
+    pub fn racks(&self) -> BTreeSet<&str> {
         self.servers.iter().map(|server| &*server.rack).collect()
     }
 

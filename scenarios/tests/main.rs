@@ -1,12 +1,11 @@
 //! Directed tests and simulation runs on simulated clusters. `SEEDS=500` widens the sweep, and `SEED=7`
 //! replays one seed with its trace.
 
-mod command_line;
+#![cfg(test)]
+
 mod coverage_gate;
 mod determinism;
 mod directed;
-mod explain;
-mod explore;
 mod plans;
 mod regressions;
 mod snapshots;
@@ -22,10 +21,10 @@ use runtime_sim::TraceMode;
 use runtime_sim::record::EventDetails;
 use scenarios::defects::{Defect, HAS_MUTANTS};
 use scenarios::nemesis::{Fault, Target};
+use scenarios::plan::FINAL_PLAN_WORLDS;
 use scenarios::plan::{Injection, Phase, Plan, PlanFile};
 use scenarios::profile::Profile;
 use scenarios::run::{run, run_watched};
-use scenarios::shrink::FINAL_PLAN_WORLDS;
 use scenarios::sweep::{Sweep, commit, sweep, sweep_traced};
 use scenarios::violation::Violation;
 use scenarios::workload::operation::Operation;

@@ -3,10 +3,13 @@
 
 use std::io::Write as _;
 
-use scenarios::explain::Run;
 use scenarios::sweep::{Summary, replay_command};
+use scenarios::workload::file_system::requests::{Generator, REQUESTS};
 
 use super::*;
+
+/// A failing `SEED` prints this many lines from the end of its trace.
+const TRACE_LINES: usize = 200;
 
 fn number_from_env(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
@@ -21,14 +24,16 @@ fn share(profile: Profile, total: u64) -> u64 {
 /// Returns the summary, unless the environment has selected other seeds.
 fn run_profile(profile: Profile, seeds: u64) -> Option<Summary> {
     if let Some(seed) = number_from_env("SEED") {
-        let run = Run::of(&Plan::draw(seed, profile), None);
-        let violations: Vec<String> = run.report.violations.iter().map(ToString::to_string).collect();
-        let (digest, replay) = (run.digest(), replay_command(seed, profile));
+        let report = run(&Plan::draw(seed, profile), None, TraceMode::Full);
+        let violations: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
+        let lines: Vec<&str> = report.trace.lines().collect();
         assert!(
             violations.is_empty(),
-            "{digest}seed {seed}, commit {}:\n{}\n{replay} --full",
+            "{}\nseed {seed}, commit {}:\n{}\n{} --full",
+            lines[lines.len().saturating_sub(TRACE_LINES)..].join("\n"),
             commit(),
-            violations.join("\n")
+            violations.join("\n"),
+            replay_command(seed, profile)
         );
         return None;
     }
@@ -127,6 +132,10 @@ fn short() {
     if let Some(summary) = run_profile(Profile::Small, 3_000) {
         let problems = coverage_gate::problems(&summary.seeds_by_mark, coverage_gate::RARE_MARKS);
         assert!(problems.is_empty(), "{}", problems.join("\n"));
+        let of_model = REQUESTS.iter().filter(|(_, generator)| matches!(generator, Generator::Model(_)));
+        let is_unsent = |name: &&&str| summary.marks[&format!("request.{name}")] == 0;
+        let unsent = Vec::from_iter(of_model.flat_map(|(names, _)| *names).filter(is_unsent));
+        assert!(unsent.is_empty(), "the model never sends {unsent:?}");
     }
 }
 

@@ -20,7 +20,7 @@ pub use self::masters::*;
 pub use self::servers::*;
 use crate::cluster::Cluster;
 use crate::violation::Violations;
-pub use crate::workload::checker::{durability, health, namespace, permissions};
+pub use crate::workload::checker::{durability, health, namespace};
 
 /// Starts the checkers that observe a whole run and need nothing but the cluster.
 pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {

@@ -65,6 +65,12 @@ pub async fn check_findings(cluster: &Cluster, client: &ClientHandle) -> Result<
 
 /// Compares the numbers of files and directories with what listings show.
 pub async fn check_names(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
+    // During a cycle, the status counts a standby's working tree, which no listing shows.
+    if let Ok(MasterReply::Standbys { standbys, .. }) = master(client, MasterRequest::ListStandbys).await
+        && standbys.iter().any(|standby| standby.cycle.is_some())
+    {
+        return Ok(());
+    }
     let (mut files, mut directories) = (0, 0);
     let mut pending = vec![String::new()];
     while let Some(directory) = pending.pop() {

@@ -12,7 +12,7 @@ use super::Cluster;
 pub(crate) type FileLocation = (String, u16, String);
 
 /// The suffix that turns a chunk file's path into its sidecar's path.
-pub(crate) const SIDECAR: &str = ".meta";
+pub const SIDECAR: &str = ".meta";
 
 impl Cluster {
     /// All chunk files in use on a server: `(volume, path, length, chunk)`.

@@ -29,6 +29,7 @@ use runtime_sim::ClientHandle;
 
 use self::faults::ExitedClients;
 use self::model::{Call, CallResult, TOP, Tag};
+pub(crate) use self::mount::SharedMount;
 use self::mount::{Mount, MountOptions};
 use self::oracle::TreeOracle;
 use self::program::{Claim, Host, NAMES, NAMES_WITH_ESCAPE, Node, ROOT_NODE};

@@ -4,6 +4,7 @@
 mod files;
 mod locks;
 mod names;
+mod programs;
 mod runtime;
 mod walk;
 
@@ -11,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use cairn_core::access::Privilege;
 use cairn_core::client::ClientRequest;
-use cairn_core::error::{ClientError, Denial, MasterError};
+use cairn_core::error::{ClientError, Denial, MasterError, Reason};
 use cairn_core::master::levels;
 use cairn_core::message::{FileStatus, Identity, MasterReply, MasterRequest};
 use cairn_core::mount::calls::{
@@ -23,6 +24,7 @@ use cairn_core::time::{Span, Time, UnixNs};
 use runtime_sim::ClientHandle;
 
 pub(super) use self::names::Page;
+pub(crate) use self::programs::SharedMount;
 use self::runtime::{Process, SimHandle, SimMount};
 pub(super) use self::walk::Opened;
 use super::kernel::Kernel;
@@ -46,6 +48,8 @@ pub(super) struct MountOptions {
 
 pub(super) struct Mount {
     runtime: Arc<SimMount>,
+    /// The user whose programs make the calls.
+    user: Identity,
     /// The wall-clock time at which the client's clock started.
     at_zero: UnixNs,
     /// The client has been given that time.
@@ -72,6 +76,7 @@ fn error_of(failure: Failure) -> ClientError {
         Failure::Cluster(error) => error,
         Failure::NotFound => MasterError::NotFound(String::new()).into(),
         Failure::Denied => MasterError::denied(String::new(), Denial::OpenReadOnlyFile).into(),
+        Failure::ReadOnly | Failure::CrossDevice => MasterError::invalid(Reason::ReadOnlySnapshot, "").into(),
         Failure::Stale => ClientError::Stale("the kernel's retry got ESTALE too".into()),
         other => ClientError::Timeout(format!("{other:?}")),
     }
@@ -149,7 +154,7 @@ impl Mount {
         });
         let keepalive_interval = Span::from_ms((cluster.shape.master.upload_expiry_ms / 4).min(5_000));
         cluster.world.spawn(maintain_holds(Arc::downgrade(&runtime), keepalive_interval, options.until));
-        Mount { runtime, at_zero, has_clock: false, losses: 0 }
+        Mount { runtime, user: options.identity.clone(), at_zero, has_clock: false, losses: 0 }
     }
 
     /// Sets the client's clock, and finds out whether the masters have been upgraded.
@@ -197,10 +202,10 @@ impl Mount {
         Call::new(&self.runtime, process)
     }
 
-    /// Returns a thread of the user who mounted, in a system call with these arguments.
+    /// Returns a thread of the current user, in a system call with these arguments.
     fn process(&self, kind: SystemCallKind, arguments: impl std::fmt::Debug) -> Process {
         Process {
-            identity: self.runtime.identity.clone(),
+            identity: self.user.clone(),
             call: format!("{kind:?} {arguments:?}"),
             kind,
             signal_at: None,

@@ -11,10 +11,16 @@ pub(super) fn identity(user: &str) -> Identity {
     Identity { user: user.into(), groups: vec![user.into()] }
 }
 
+/// The users and groups that the hosts know. A name's index is its local id.
+const NAMES: [&str; 8] = ["root", "worker", "ann", "bob", "eve", "staff", "ops", "guests"];
+
 /// Returns the local id of a user or group.
 pub(super) fn id_of(name: &str) -> u32 {
-    let index = ["root", "worker"].into_iter().chain(GUESTS).position(|other| other == name);
-    index.map_or(u32::MAX, |index| index as u32)
+    NAMES.iter().position(|other| *other == name).map_or(u32::MAX, |index| index as u32)
+}
+
+pub(super) fn name_of(id: u32) -> &'static str {
+    NAMES.get(id as usize).unwrap_or(&"nobody")
 }
 
 /// Returns whether a guest has the permission bits `needs` on a file with this owner, mode and ACL.

@@ -16,16 +16,16 @@ use crate::masters::{finish_restore, master_name, readd_abandoned_masters};
 use crate::violation::Violations;
 use crate::workload::checker::logs;
 use crate::workload::content::Content;
+use crate::workload::file_system;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{PAGE, RequestResult, list, master, perform};
-use crate::workload::posix;
 
 /// The checkers that judge what the majority stores and returns. The others follow a single log across all
 /// masters, and there are two from the acceptance on.
 const CHECKERS: &[&str] = &[
     committed::NAME,
     namespace::NAME,
-    posix::NAME,
+    file_system::NAME,
     logs::NAME,
     "ack-durability",
     "durability",

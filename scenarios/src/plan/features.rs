@@ -9,8 +9,8 @@ use super::Plan;
 use crate::nemesis::{Fault, Target};
 use crate::profile::Profile;
 use crate::workload::appending::is_log;
+use crate::workload::file_system::{Attempt, Call};
 use crate::workload::operation::Operation;
-use crate::workload::posix::PosixOp;
 
 /// A property of the cluster or of its workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +34,7 @@ pub enum Feature {
     StorageClasses,
     Locks,
     AppendLogs,
+    /// Users make the attempts of the file system's model.
     PosixWorkload,
     /// Directories have limits, which change while the users work.
     Quotas,
@@ -46,7 +47,7 @@ pub enum Feature {
     SharedFile,
     /// The servers and clients have the default timeouts, which are far longer than those of other runs.
     ShippedTimeouts,
-    /// A mirror and a change feed.
+    /// The attempts include mirrors.
     Mirror,
 }
 
@@ -97,6 +98,7 @@ pub enum Phase {
     Compaction,
     EndMarker,
     Held,
+    /// Does nothing. Plans of release 0.3 name it, and the file system's model has taken over its checks.
     Permissions,
     SlowWriter,
     Full,
@@ -155,6 +157,10 @@ impl Plan {
         self.users.iter().flatten().any(|step| predicate(&step.operation))
     }
 
+    fn has_attempt(&self, predicate: impl Fn(&Attempt) -> bool) -> bool {
+        self.has_operation(|operation| operation.attempt().is_some_and(|attempt| predicate(&attempt)))
+    }
+
     /// Returns the features that the plan uses. They are derived from its contents, so they stay correct when
     /// the plan is edited or shrunk.
     pub fn features(&self) -> BTreeSet<Feature> {
@@ -188,20 +194,24 @@ impl Plan {
             Feature::StorageClasses => self.shape.servers.iter().any(|server| !server.media.is_empty()),
             Feature::Locks => self.has_fault(|fault| *fault == Fault::Locks),
             Feature::AppendLogs => self.has_operation(is_log),
-            Feature::PosixWorkload => {
-                self.has_operation(|operation| matches!(operation, Operation::PosixOp(_)))
+            Feature::PosixWorkload => self.has_attempt(|_| true),
+            Feature::Quotas => {
+                self.has_operation(|operation| matches!(operation, Operation::SetQuota { .. }))
+                    || self.has_attempt(|attempt| matches!(attempt.call, Call::Quota { .. }))
             }
-            Feature::Quotas => self.has_operation(|operation| {
-                matches!(operation, Operation::SetQuota { .. } | Operation::PosixOp(PosixOp::Quota { .. }))
-            }),
             Feature::StaleReads => self.has_fault(|fault| *fault == Fault::StaleReads),
             Feature::SharedFile => self.has_fault(|fault| *fault == Fault::SharedFile),
-            Feature::Mirror => self.has_fault(|fault| *fault == Fault::Mirror),
+            Feature::Mirror => {
+                self.has_fault(|fault| *fault == Fault::Mirror)
+                    || self.has_attempt(|attempt| matches!(attempt.call, Call::Mirror { .. }))
+            }
             Feature::ShippedTimeouts => {
                 self.shape.master.heartbeat_ms == MasterConfig::default().heartbeat_ms
             }
             Feature::Upgrade => self.upgrade_ms.is_some(),
-            Feature::Acls => self.has_operation(|operation| matches!(operation, Operation::Access(_))),
+            Feature::Acls => self.has_attempt(|attempt| {
+                matches!(attempt.call, Call::SetAccessAcl { .. } | Call::SetDefaultAcl { .. })
+            }),
         }
     }
 }

@@ -5,11 +5,11 @@ mod classes;
 mod cold;
 mod features;
 mod file;
+mod file_system;
 mod hosts;
 mod incidents;
 mod limits;
 mod locks;
-mod posix;
 mod regressions;
 mod security;
 mod sharing;
@@ -22,6 +22,7 @@ mod validity;
 mod volume;
 mod weights;
 
+pub use self::regressions::FINAL_PLAN_WORLDS;
 pub use features::{Feature, Phase};
 pub use file::{PlanError, PlanFile, VERSION};
 
@@ -40,7 +41,6 @@ use crate::workload::content::Content;
 use crate::workload::generate::{Lengths, Step, WorkloadParams, home, steps_with};
 use crate::workload::mix::Mix;
 use crate::workload::operation::{Operation, Storage};
-use crate::workload::posix::generate::Focus;
 use crate::workload::shared::{self, Sharing};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ pub struct Plan {
     pub profile: Profile,
     pub shape: Shape,
     /// Each user's steps: first the users of home directories, then the users of the shared directory, and
-    /// last those of the POSIX, quota and access workloads.
+    /// last those of the file system's model and of quotas.
     pub users: Vec<Vec<Step>>,
     /// The faults, ordered by time.
     #[serde(rename = "strikes")]
@@ -195,9 +195,8 @@ fn draw_shape(seed: u64, choices: &Choices) -> Shape {
     shape
 }
 
-/// Generates the users of home directories, of the shared directory and of append logs. Also returns the
-/// habits for further users.
-fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, WorkloadParams) {
+/// Generates the users of home directories, of the shared directory and of append logs.
+fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> Vec<Vec<Step>> {
     let stream = |name: &str| Rng::stream(seed, name);
     let scaled = |operations: u32| operations * choices.length_percent() as u32 / 100;
     let mut rng = stream("habits");
@@ -232,7 +231,7 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape) -> (Vec<Vec<Step>>, W
     if !choices.is_bulky {
         volume::shorten_records(&mut stream("records"), &mut users);
     }
-    (users, append_habits)
+    users
 }
 
 impl Plan {
@@ -251,7 +250,7 @@ impl Plan {
         }
         let choices = Choices::draw(seed, profile);
         let mut shape = draw_shape(seed, &choices);
-        let (mut users, workload_params) = draw_users(seed, &choices, &shape);
+        let mut users = draw_users(seed, &choices, &shape);
         let mut chaos_ms = match profile {
             // These cost little, and need time for delegations to expire or for disk copies to age.
             Profile::Hosts | Profile::OldDisks => CHAOS_MS,
@@ -279,18 +278,17 @@ impl Plan {
             // These add clients. The retry of a client that the master has evicted does not get its outcome.
             shape.master.remembered_clients *= 4;
         }
-        if choices.has(Feature::PosixWorkload) {
-            let mut rng = stream("desks");
-            let operations = ((80 + rng.below(40)) * choices.length_percent() / 100) as u32;
-            let workload_params =
-                WorkloadParams { operations, pause_ms: 50 + rng.below(250), ..workload_params.clone() };
-            posix::draw(seed, &[Focus::Everything; 2], &choices, &workload_params, &mut users);
+        if [Feature::PosixWorkload, Feature::Acls, Feature::Mirror]
+            .iter()
+            .any(|feature| choices.has(*feature))
+        {
+            let attempts = stream("attempts").between(120, 200) * choices.length_percent() / 100;
+            let interfaces = file_system::draw_interfaces(seed);
+            shape.master.remembered_clients *= 4;
+            file_system::draw(seed, &choices, interfaces, (attempts, 2 * chaos_ms), &mut users);
         }
         if choices.has(Feature::Quotas) {
             sharing::draw_quotas(&mut stream("quotas"), &mut users, chaos_ms);
-        }
-        if choices.has(Feature::Acls) {
-            sharing::draw_acls(&mut stream("acls"), &workload_params, &mut users, chaos_ms);
         }
         let shares = users.iter().flatten().any(|step| shared::is_shared(&step.operation));
         if choices.has(Feature::Snapshots) && !shares {
@@ -349,14 +347,6 @@ impl Plan {
                 Feature::NearlyFullDisks => space::draw_nearly_full(rng, injections, chaos_ms),
                 Feature::StorageClasses => classes::draw(rng, choices, shape, injections, chaos_ms),
                 Feature::Locks => locks::draw(rng, injections, chaos_ms),
-                Feature::Mirror => {
-                    // It adds four clients, and restarts them often.
-                    shape.master.remembered_clients *= 4;
-                    insert(
-                        injections,
-                        Injection { at_ms: 0, cue: None, for_ms: chaos_ms - 1, fault: Fault::Mirror },
-                    );
-                }
                 Feature::Upgrade => self.upgrade_ms = Some(upgrade::draw(rng, shape, injections, chaos_ms)),
                 // The other features are part of the shape or of the users, or are mount modes.
                 _ => {}

@@ -8,7 +8,9 @@ use cairn_core::rng::Rng;
 
 use super::{Plan, PlanFile};
 use crate::profile::{Profile, extra_pattern};
-use crate::shrink::FINAL_PLAN_WORLDS;
+
+/// The number of worlds in which a shrunk plan is tried.
+pub const FINAL_PLAN_WORLDS: u64 = 20;
 
 include!(concat!(env!("OUT_DIR"), "/kept.rs"));
 

@@ -1,10 +1,10 @@
-//! Adds the users of quotas and of ACLs.
+//! Adds the administrator of quotas.
 
 use cairn_core::rng::Rng;
 
 use crate::workload::appending::is_log;
-use crate::workload::generate::{Step, WorkloadParams};
-use crate::workload::{access, quotas, shared};
+use crate::workload::generate::Step;
+use crate::workload::{quotas, shared};
 
 /// The directory of the append logs in runs with quotas.
 const LOGS: &str = "/limited";
@@ -23,20 +23,4 @@ pub(super) fn draw_quotas(rng: &mut Rng, users: &mut Vec<Vec<Step>>, chaos_ms: u
     }
     let count = 3 + chaos_ms / 2_000 + rng.below(6);
     users.push(quotas::steps(rng, &directories, count, chaos_ms));
-}
-
-/// Adds the users of the access workload, who take turns.
-pub(super) fn draw_acls(
-    rng: &mut Rng,
-    workload_params: &WorkloadParams,
-    users: &mut Vec<Vec<Step>>,
-    chaos_ms: u64,
-) {
-    let operations = 20 + chaos_ms / 300;
-    let workload_params = WorkloadParams {
-        operations: operations as u32,
-        pause_ms: chaos_ms / operations,
-        ..workload_params.clone()
-    };
-    users.push(access::generate::steps(rng, &workload_params));
 }

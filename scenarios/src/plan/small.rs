@@ -9,16 +9,16 @@ use cairn_core::rng::Rng;
 use super::incidents::{self, Incident};
 use super::weights::Choices;
 use super::{
-    Feature, Injection, Phase, Plan, cold, idle_scrubber_sometimes, insert, keeps_trash, limits, posix,
+    Feature, Injection, Phase, Plan, cold, file_system, idle_scrubber_sometimes, insert, keeps_trash, limits,
     sharing, volume,
 };
 use crate::nemesis::{Fault, Target};
 use crate::profile::{Profile, suit_old_disks};
 use crate::shape::{ServerShape, Shape};
 use crate::workload::appending;
+use crate::workload::file_system::Interface;
 use crate::workload::generate::{Step, WorkloadParams, steps};
 use crate::workload::mix::Mix;
-use crate::workload::posix::generate::Focus;
 use crate::workload::shared::{self, Sharing};
 
 /// Relative frequencies. Cheap features and those with much code are frequent.
@@ -56,15 +56,14 @@ const INCIDENTS: [(Option<Incident>, u64); 7] = [
     (Some(Incident::ServerLoss), 3),
     (Some(Incident::RackChanges), 3),
 ];
-const PHASES: [(Option<Phase>, u64); 17] = [
-    (None, 48),
+const PHASES: [(Option<Phase>, u64); 16] = [
+    (None, 52),
     (Some(Phase::Survivors), 6),
-    (Some(Phase::ExcessDamage), 3),
+    (Some(Phase::ExcessDamage), 4),
     (Some(Phase::Forbidden), 8),
     (Some(Phase::Compaction), 3),
     (Some(Phase::EndMarker), 3),
     (Some(Phase::Held), 4),
-    (Some(Phase::Permissions), 4),
     (Some(Phase::SlowWriter), 1),
     (Some(Phase::Full), 3),
     (Some(Phase::Trash), 3),
@@ -77,7 +76,7 @@ const PHASES: [(Option<Phase>, u64); 17] = [
 ];
 
 /// A mirror is drawn in addition to the other features, so that it meets each pair of them.
-const MIRROR_PERCENT: u64 = 6;
+const MIRROR_PERCENT: u64 = 8;
 const MAX_FILE_BYTES: u32 = 32 << 10;
 /// The faults begin within this time.
 const WINDOW_MS: u64 = 1_500;
@@ -87,9 +86,7 @@ const EXPIRY_WINDOW_MS: u64 = 16_000;
 const SHIPPED_TIME_FACTOR: u64 = 8;
 
 fn weighted<T: Copy>(rng: &mut Rng, table: &[(T, u64)]) -> T {
-    let mut roll = rng.below(table.iter().map(|(_, weight)| weight).sum());
-    let hit = table.iter().find(|(_, weight)| roll.checked_sub(*weight).map(|rest| roll = rest).is_none());
-    hit.expect("the roll is below the sum of the weights").0
+    crate::workload::mix::weighted(rng, table.iter().copied())
 }
 
 fn draw_choices(rng: &mut Rng) -> Choices {
@@ -109,15 +106,14 @@ fn draw_choices(rng: &mut Rng) -> Choices {
         _ if has_any(&[ShippedTimeouts]) => false,
         Phase::StripeLosses | Phase::Shrinking => has_any(&[ErasureCoding]),
         Phase::SplitBrain => masters > 1,
-        // The simulated operator deletes only files and trash.
-        Phase::ExcessDamage => !has_any(&[Snapshots, SnapshotSchedules, PosixWorkload, Acls, Compaction]),
+        Phase::ExcessDamage => !has_any(&[SnapshotSchedules]),
         _ => true,
     });
     let incidents = weighted(rng, &INCIDENTS).into_iter().collect();
     Choices { masters, is_bulky: false, features, incidents, phases: phase.into_iter().collect() }
 }
 
-fn draw_shape(rng: &mut Rng, choices: &Choices) -> Shape {
+fn draw_shape(rng: &mut Rng, choices: &Choices, has_mounts: bool) -> Shape {
     let mut shape = Shape { masters: choices.masters, users: 2, ..Shape::draw(rng) };
     let servers = match choices.has(Feature::ErasureCoding) {
         true => rng.between(5, 7),
@@ -131,13 +127,13 @@ fn draw_shape(rng: &mut Rng, choices: &Choices) -> Shape {
     master.chunk_bytes = master.chunk_bytes.min(8_192 << rng.below(4));
     master.log_segment_bytes = master.log_segment_bytes.min(2_048 << rng.below(2));
     (master.checkpoint_bytes, master.upload_expiry_ms) = (master.log_segment_bytes, 4_000);
-    master.remembered_clients *= if rng.chance(1, 2) || has_hosts(choices) { 4 } else { 1 };
+    master.remembered_clients *= if rng.chance(1, 2) || has_mounts { 4 } else { 1 };
     for storage in &mut shape.storages {
         (storage.replication, storage.quorum) = (storage.replication.min(3), storage.quorum.min(3));
         storage.chunk_bytes = master.chunk_bytes;
     }
     // The run cannot end before the uploads and packs of its dead clients have expired.
-    if !has_hosts(choices) {
+    if !has_mounts {
         (shape.master.upload_expiry_ms, shape.client.keep_upload_ms) =
             (2_000, shape.client.keep_upload_ms / 2);
     }
@@ -157,6 +153,12 @@ fn draw_shape(rng: &mut Rng, choices: &Choices) -> Shape {
         incidents::add_spare_server(&mut shape);
     }
     shape
+}
+
+/// Returns the interfaces of the file system's model.
+fn interfaces(seed: u64, choices: &Choices) -> &'static [Interface] {
+    let allows_mounts = file_system::is_wanted(choices) && !reclaims_at_once(choices);
+    if allows_mounts { file_system::draw_interfaces(seed) } else { &[Interface::Library] }
 }
 
 fn has_hosts(choices: &Choices) -> bool {
@@ -233,9 +235,8 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape, chaos_ms: u64) -> Vec
         mix: shape.mix,
     };
     let shares_names = choices.has(Snapshots) || choices.has(Quotas) || rng.chance(1, 6);
-    let has_other_work = shares_names
-        || has_hosts(choices)
-        || [AppendLogs, PosixWorkload, Acls, Compaction].into_iter().any(|feature| choices.has(feature));
+    let has_other_work =
+        shares_names || has_hosts(choices) || choices.has(AppendLogs) || file_system::is_wanted(choices);
     let operations = match (choices.has(ErasureCoding), has_other_work) {
         (true, _) => 16,
         (false, true) => 2,
@@ -253,20 +254,18 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape, chaos_ms: u64) -> Vec
         );
         volume::shorten_records(rng, &mut users);
     }
-    if reclaims_at_once(choices) {
-        let focus =
-            [Focus::Snapshots, Focus::Snapshots, Focus::Overwrites, Focus::Sharing][rng.below(4) as usize];
-        let workload_params =
-            WorkloadParams { pause_ms: rng.between(10, 100), ..workload_params(rng.between(20, 40)) };
-        posix::draw(seed, &[focus], choices, &workload_params, &mut users);
-    } else if choices.has(PosixWorkload) {
-        posix::draw(seed, &[Focus::Everything], choices, &workload_params(rng.between(10, 30)), &mut users);
+    if file_system::is_wanted(choices) {
+        let attempts = rng.between(30, 70);
+        file_system::draw(
+            seed,
+            choices,
+            interfaces(seed, choices),
+            (attempts, chaos_ms.min(2 * WINDOW_MS) * 2),
+            &mut users,
+        );
     }
     if choices.has(Quotas) {
         sharing::draw_quotas(rng, &mut users, chaos_ms);
-    }
-    if choices.has(Acls) {
-        sharing::draw_acls(rng, &workload_params(0), &mut users, chaos_ms);
     }
     users
 }
@@ -277,7 +276,12 @@ pub(super) fn draw(seed: u64) -> Plan {
     if stream("has mirror").chance(MIRROR_PERCENT, 100) {
         choices.features.insert(Feature::Mirror);
     }
-    let mut shape = draw_shape(&mut stream("shape"), &choices);
+    if file_system::is_wanted(&choices) {
+        // The simulated operator deletes only files and trash.
+        choices.phases.remove(&Phase::ExcessDamage);
+    }
+    let has_mounts = has_hosts(&choices) || interfaces(seed, &choices).len() > 1;
+    let mut shape = draw_shape(&mut stream("shape"), &choices, has_mounts);
     shape.limits = limits::draw(seed);
     shape.mix = Mix::draw(seed);
     let (mut injections, chaos_ms) = draw_faults(&mut stream("faults"), &choices, &shape);

@@ -7,7 +7,6 @@ use crate::checker::{
     linearizability, log_agreement, logs, once, one_log, quotas, snapshots, stripes, usage,
 };
 use crate::plan::{Feature, Phase};
-use crate::workload::posix;
 use crate::{hosts, nemesis};
 
 impl Execution {
@@ -25,7 +24,7 @@ impl Execution {
         // In half of the runs the users' snapshots are retained, and are read again after the full outage.
         let drops_all_snapshots = self.plan.seed.is_multiple_of(2);
         if drops_all_snapshots {
-            self.drop_snapshots().await;
+            self.models.iter_mut().for_each(|models| models.session.forget_snapshots());
         }
         let Execution { cluster, plan, violations, .. } = &*self;
         snapshots::check(cluster, plan, snapshots, drops_all_snapshots, violations).await;
@@ -44,15 +43,6 @@ impl Execution {
         identical::check(&self.cluster, &self.violations);
     }
 
-    /// Deletes every user's snapshots.
-    async fn drop_snapshots(&mut self) {
-        let Some(client) = self.cluster.clients.first() else { return };
-        for (_, editor, team) in &mut self.models {
-            team.forget_snapshot();
-            self.violations.add_err(posix::NAME, editor.drop_snapshots(client).await);
-        }
-    }
-
     /// Checks the masters' logs and the catalog's accounting.
     pub(super) async fn check_converged_metadata(&self) {
         let Execution { cluster, plan, violations, .. } = self;
@@ -66,7 +56,7 @@ impl Execution {
             quotas::check(cluster, violations);
         }
         if self.begin_phase(Phase::Held) {
-            let released = self.models.iter().flat_map(|(_, editor, _)| editor.released()).copied().collect();
+            let released = self.models.iter().flat_map(|models| models.session.released()).collect();
             held::check(cluster, plan.seed, released, violations).await;
         }
         linearizability::read_all(cluster, &self.shared_names, &self.recorder).await;

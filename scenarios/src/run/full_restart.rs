@@ -1,37 +1,19 @@
 //! Checks that everything acknowledged survives a simultaneous outage of all nodes, and runs the phases that
 //! surround that outage.
 
-use cairn_core::rng::Rng;
+use cairn_core::message::Identity;
 use cairn_core::time::Span;
 
 use super::{Execution, STARTUP_TIMEOUT};
-use crate::checker::{
-    drain, full, half_freed, halts, older_log, permissions, progress, slow_server, slow_writer, trash,
-};
+use crate::checker::{drain, full, half_freed, halts, older_log, progress, slow_server, slow_writer, trash};
 use crate::cluster::{Cluster, Exemption};
-use crate::plan::{Feature, Phase};
+use crate::plan::Phase;
 
 impl Execution {
     pub(super) async fn check_full_restart(&mut self) {
         let cluster = &self.cluster.clone();
         let violations = &self.violations.clone();
         let seed = self.plan.seed;
-        let unprivileged = cluster.start_unprivileged_client(permissions::unprivileged());
-        let mut guarded = None;
-        if self.begin_phase(Phase::Permissions) {
-            let rng = &mut Rng::stream(seed, permissions::NAME);
-            let keeps_trash = self.plan.keeps_trash();
-            let has_acls = self.plan.features().contains(&Feature::Acls);
-            guarded = permissions::prepare(
-                &cluster.clients[0],
-                &unprivileged,
-                rng,
-                keeps_trash,
-                has_acls,
-                violations,
-            )
-            .await;
-        }
         if self.begin_phase(Phase::SlowWriter) {
             slow_writer::check(cluster, seed, violations).await;
         }
@@ -58,10 +40,9 @@ impl Execution {
 
         halts::check(cluster, violations);
         self.verify_all_data().await;
-        if let Some(guarded) = guarded {
-            permissions::check(&cluster.clients[0], &unprivileged, &guarded, violations).await;
-        }
         if let Some(trashed) = trashed {
+            let stranger = Identity { user: "stranger".into(), groups: vec!["stranger".into()] };
+            let unprivileged = cluster.start_unprivileged_client(stranger);
             trash::check(cluster, &unprivileged, &trashed, restarted_at, violations).await;
         }
         self.check_master_logs().await;

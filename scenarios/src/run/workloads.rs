@@ -12,6 +12,7 @@ use crate::checker::early_deletion::PurgedPaths;
 use crate::checker::snapshots::Snapshots;
 use crate::checker::{bounds, locks, logs, progress, shared_file, snapshots, stale_reads};
 use crate::cluster::Cluster;
+use crate::file_system::SimEnvironment;
 use crate::hosts::Hosts;
 use crate::nemesis::Fault;
 use crate::plan::Injection;
@@ -20,10 +21,10 @@ use crate::violation::Violations;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{PARTS, master, perform};
 use crate::workload::shared;
-use crate::{hosts, mirroring, nemesis, operator, writers};
+use crate::{hosts, nemesis, operator, writers};
 
-/// The POSIX workload continues for this long after fault injection ends.
-const POSIX_WORKLOAD_OVERTIME: Span = Span::from_ms(2_000);
+/// The attempts of the file system's model continue for this long after fault injection ends.
+const ATTEMPTS_OVERTIME: Span = Span::from_ms(2_000);
 
 /// The result of a task that is already running.
 type Pending<T> = Pin<Box<dyn Future<Output = T>>>;
@@ -96,8 +97,8 @@ impl Execution {
             violations: self.violations.clone(),
             keeps_trash: plan.keeps_trash(),
             purged: purged.clone(),
-            storage: plan.shape.storages[number % plan.shape.storages.len()],
-            quiescent_from: world.now() + Span::from_ms(plan.chaos_ms) + POSIX_WORKLOAD_OVERTIME,
+            environment: SimEnvironment::new(cluster, plan, number, purged).into(),
+            quiescent_from: world.now() + Span::from_ms(plan.chaos_ms) + ATTEMPTS_OVERTIME,
         };
         let task = world.spawn(user(world.clone(), account, plan.users[number].clone(), context));
         Box::pin(async { task.await.map_err(|error| error.to_string()) })
@@ -120,6 +121,9 @@ impl Execution {
 
     /// Waits for the other workloads and checks their results. Returns the snapshots that were taken.
     pub(super) async fn finish_workloads(&mut self, background: Background) -> Snapshots {
+        for models in &mut self.models {
+            models.finish().await;
+        }
         let Execution { cluster, violations, .. } = &*self;
         for task in background.tasks {
             task.await;
@@ -154,7 +158,6 @@ fn start_task(cluster: &Cluster, injection: &Injection, violations: &Violations)
         Fault::StaleReads => world.spawn(stale_reads::run(cluster, until, violations)),
         Fault::Reclaim => world.spawn(operator::reclaim_space(cluster, until)),
         Fault::SharedFile => world.spawn(shared_file::run(cluster, until, violations)),
-        Fault::Mirror => world.spawn(mirroring::run(cluster, until, violations)),
         _ => return None,
     };
     // A panic has already ended the run.

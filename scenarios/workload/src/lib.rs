@@ -3,14 +3,14 @@
 //!
 //! [`generate::steps`] generates a user's operations, [`perform::perform`] executes them through any
 //! [`perform::Caller`], [`model::Model`] checks each outcome, and the [`checker`]s inspect the final state.
-//! Concurrent operations on [`shared`] names are checked for [`linearizability`]. The POSIX workload,
-//! [`posix`], and the [`access`] workload have their own models.
+//! Concurrent operations on [`shared`] names are checked for [`linearizability`]. That workload moves
+//! much data through faults. Everything else that users see is checked against the model of the [`file_system`].
 
-pub mod access;
 pub mod appending;
 pub mod checker;
 pub mod content;
 pub mod contents;
+pub mod file_system;
 pub mod generate;
 pub mod invariant;
 pub mod linearizability;
@@ -18,7 +18,6 @@ pub mod mix;
 pub mod model;
 pub mod operation;
 pub mod perform;
-pub mod posix;
 pub mod printable;
 pub mod quotas;
 pub mod shared;

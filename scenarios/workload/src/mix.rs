@@ -35,15 +35,16 @@ impl Mix {
         ends.sort_unstable();
         let factors: [u64; BANDS] =
             std::array::from_fn(|_| FACTORS[shape.below(FACTORS.len() as u64) as usize]);
-        let weight = |value: u64| factors[ends.partition_point(|end| *end <= value)];
-        let total: u64 = (0..bound).map(weight).sum();
-        if total == 0 {
-            return rng.below(bound);
-        }
-        let mut rest = rng.below(total);
-        let is_hit = |value: &u64| rest.checked_sub(weight(*value)).map(|less| rest = less).is_none();
-        (0..bound).find(is_hit).expect("the roll is below the sum of the weights")
+        let weights = (0..bound).map(|value| (value, factors[ends.partition_point(|end| *end <= value)]));
+        if weights.clone().all(|(_, weight)| weight == 0) { rng.below(bound) } else { weighted(rng, weights) }
     }
+}
+
+/// Draws one of `choices`, each with a likelihood in proportion to its weight. Some weight must not be zero.
+pub fn weighted<T>(rng: &mut Rng, mut choices: impl Iterator<Item = (T, u64)> + Clone) -> T {
+    let mut roll = rng.below(choices.clone().map(|(_, weight)| weight).sum());
+    let hit = choices.find(|(_, weight)| roll.checked_sub(*weight).map(|rest| roll = rest).is_none());
+    hit.expect("the roll is below the sum of the weights").0
 }
 
 #[cfg(test)]

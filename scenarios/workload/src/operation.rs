@@ -1,12 +1,14 @@
 //! The operations of a user, and their outcomes.
 
+use std::borrow::Cow;
+
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::Durability;
 use serde::{Deserialize, Serialize};
 
-use crate::access::AccessOp;
 use crate::content::Content;
-use crate::posix::PosixOp;
+use crate::file_system::legacy::{self, AccessOp};
+use crate::file_system::{Attempt, Call};
 
 /// How a file is to be stored; zeros take the cluster's defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -132,10 +134,12 @@ pub enum Operation {
     Restore {
         path: String,
     },
-    /// An operation of the POSIX workload, which only an [`PosixUser`](crate::posix::execute::Editor) can perform.
+    /// An attempt of the file system's model, which only a [`Session`](crate::file_system::Session) can make.
+    Attempt(Box<Attempt>),
+    /// A call of root, as plans of release 0.3 store it.
     #[serde(rename = "deed")]
-    PosixOp(PosixOp),
-    /// An operation of the access workload, which only a [`AccessWorkload`](crate::access::execute::Team) can perform.
+    PosixCall(Call),
+    /// An attempt, as plans of release 0.3 store it.
     Access(AccessOp),
     /// Replaces the limits of a directory, as root. The directory is created if it is missing.
     SetQuota {
@@ -151,7 +155,17 @@ impl Operation {
         Operation::Put { path: path.to_owned(), content, replace, piece, storage }
     }
 
-    /// Returns the paths that the operation names; none for the POSIX, access and quota workloads.
+    /// Returns the attempt of the file system's model that the operation stands for.
+    pub fn attempt(&self) -> Option<Cow<'_, Attempt>> {
+        match self {
+            Operation::Attempt(attempt) => Some(Cow::Borrowed(attempt)),
+            Operation::PosixCall(call) => Some(Cow::Owned(legacy::of_posix_call(call))),
+            Operation::Access(access_op) => Some(Cow::Owned(access_op.to_attempt())),
+            _ => None,
+        }
+    }
+
+    /// Returns the paths that the operation names; none for attempts and quotas.
     pub fn paths(&self) -> Vec<&str> {
         match self {
             Operation::Rename { from, to, .. } | Operation::Copy { from, to, .. } => vec![from, to],
@@ -168,7 +182,10 @@ impl Operation {
             | Operation::Append { path, .. }
             | Operation::ReadLog { path }
             | Operation::Restore { path } => vec![path],
-            Operation::PosixOp(_) | Operation::Access(_) | Operation::SetQuota { .. } => Vec::new(),
+            Operation::Attempt(_)
+            | Operation::PosixCall(_)
+            | Operation::Access(_)
+            | Operation::SetQuota { .. } => Vec::new(),
         }
     }
 
@@ -189,7 +206,10 @@ impl Operation {
             | Operation::Append { path, .. }
             | Operation::ReadLog { path }
             | Operation::Restore { path } => vec![path],
-            Operation::PosixOp(_) | Operation::Access(_) | Operation::SetQuota { .. } => Vec::new(),
+            Operation::Attempt(_)
+            | Operation::PosixCall(_)
+            | Operation::Access(_)
+            | Operation::SetQuota { .. } => Vec::new(),
         }
     }
 
@@ -223,8 +243,9 @@ impl Operation {
             }
             Operation::ReadLog { path } => format!("ReadLog {path}"),
             Operation::Restore { path } => format!("Restore {path}"),
-            Operation::PosixOp(posix_op) => posix_op.brief(),
-            Operation::Access(access_op) => format!("{access_op:?}"),
+            Operation::Attempt(_) | Operation::PosixCall(_) | Operation::Access(_) => {
+                self.attempt().map(|attempt| attempt.brief()).unwrap_or_default()
+            }
             Operation::SetQuota { path, bytes, inodes } => format!("SetQuota {path} {bytes:?} {inodes:?}"),
         }
     }

@@ -127,11 +127,9 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
             outcome_of_change(master(client, request).await)
         }
         Operation::DeleteSeen { path } => delete_seen(client, path).await,
-        // The result depends on the state of the user's working directory.
-        Operation::PosixOp(_) => {
-            Outcome::Broken("a POSIX operation needs the model of its working directory".into())
+        Operation::Attempt(_) | Operation::PosixCall(_) | Operation::Access(_) => {
+            Outcome::Broken("an attempt needs a session".into())
         }
-        Operation::Access(_) => Outcome::Broken("an access operation needs the model of its tree".into()),
         Operation::SetQuota { path, bytes, inodes } => quotas::set(client, path, *bytes, *inodes).await,
         Operation::Restore { path } => {
             let request = MasterRequest::Restore { entry: None, path: path.clone(), to: None };

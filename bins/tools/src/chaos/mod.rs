@@ -26,7 +26,7 @@ mod transport;
 mod volume;
 mod workloads;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -50,6 +50,7 @@ use self::switch::Switch;
 use self::transport::Transport;
 use self::workloads::cold_files::ColdWorkload;
 use self::workloads::editors::{EDITORS, EditedFiles, Editors};
+use self::workloads::file_system::{self, FileSystemWorkload};
 use self::workloads::fill_up::FillWorkload;
 use self::workloads::mounts::{MountHistory, MountWorkload};
 use self::workloads::shared_dir::{SharedDirHistory, SharedDirWorkload};
@@ -74,6 +75,9 @@ const SMALL_LOG_BYTES: u64 = 16 * 1024;
 const UNDELETE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
 
 pub(crate) async fn run(out: Output, args: ChaosArgs) -> Result<()> {
+    if args.reentry.system_call {
+        return file_system::system_call::serve();
+    }
     if !(args.minutes > 0.0 && args.minutes <= 24.0 * 60.0) {
         return Err(usage("--minutes must be greater than 0 and at most 1440"));
     }
@@ -146,6 +150,9 @@ async fn run_cluster(
             .mount_small_disks(args.chunkservers)
             .map_err(|error| usage(format!("--fill-up needs small disks: {error}")))?;
     }
+    if args.mount {
+        file_system::add_accounts(run_dir.dir())?;
+    }
     let transport = build_transport(isolation, args, run_dir).await?;
     let network = transport.name();
     log.announce(&format!("{} in {}", command_line(args, network), run_dir.dir().display()))?;
@@ -184,7 +191,8 @@ async fn run_cluster(
         logs: Vec::new(),
         edited_files: Vec::new(),
         shared_history: None,
-        mount_parent: args.mount.then(|| run_dir.dir().to_owned()),
+        run_dir: run_dir.dir(),
+        model_workload: None,
         mount_history: None,
         violations: Violations::default(),
         report: Report { network, ..Report::default() },
@@ -266,8 +274,9 @@ struct ChaosRun<'a> {
     edited_files: Vec<EditedFiles>,
     /// The last round's history of the shared directory, until it is checked.
     shared_history: Option<SharedDirHistory>,
-    /// The parent directory of the mounts, if `--mount` is given.
-    mount_parent: Option<PathBuf>,
+    run_dir: &'a Path,
+    /// The last round's workload of the file system's model, until it is checked.
+    model_workload: Option<FileSystemWorkload>,
     mount_history: Option<MountHistory>,
     violations: Violations,
     report: Report,
@@ -310,10 +319,14 @@ impl ChaosRun<'_> {
         self.log.announce(&format!("round {round}"))?;
         let (workload_params, violations) = (&self.workload_params, &self.violations);
         let round = Round { access: cluster.access(), seed, number: round, workload_params, violations };
-        let mounts = match &self.mount_parent {
-            Some(parent) => Some(MountWorkload::start(&round, parent).await?),
-            None => None,
+        let mounts =
+            if self.args.mount { Some(MountWorkload::start(&round, self.run_dir).await?) } else { None };
+        let options = file_system::Options {
+            run_dir: self.run_dir,
+            has_mounts: self.args.mount,
+            has_holds: self.args.minutes > 1.0,
         };
+        let mut model_workload = FileSystemWorkload::start(&round, options).await?;
         let file_workload = FileWorkload::start(&round);
         let shared_dir = SharedDirWorkload::start(&round).await;
         let writers = Writers::start(&round);
@@ -344,6 +357,8 @@ impl ChaosRun<'_> {
         let (edited, edits) = editors.stop(&self.violations).await;
         self.edited_files.push(edited);
         self.report.edits.add(edits);
+        model_workload.stop(&self.violations).await;
+        self.model_workload = Some(model_workload);
         if let Some(cold_task) = cold_task {
             self.cold_workload = Some(cold_task.await?);
         }
@@ -395,6 +410,11 @@ impl ChaosRun<'_> {
         self.report.checked.add(checked);
         if let Some(shared_history) = self.shared_history.take() {
             self.report.linearized_calls += shared_history.verify(&cluster.client(), &self.violations).await;
+        }
+        if let Some(model_workload) = self.model_workload.take() {
+            for (name, count) in model_workload.verify(&self.violations).await {
+                *self.report.model.entry(name).or_default() += count;
+            }
         }
         if let Some(history) = self.mount_history.take() {
             self.log.announce(&history.verify(&cluster.client()).await)?;

@@ -41,6 +41,9 @@ pub(crate) struct Reentry {
     /// Only check whether the required operations are permitted.
     #[arg(long, hide = true, requires = "outside")]
     trial: bool,
+    /// Only make the system call that standard input describes.
+    #[arg(long, hide = true)]
+    pub(super) system_call: bool,
 }
 
 /// Which private namespaces this run has.

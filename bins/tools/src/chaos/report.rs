@@ -10,6 +10,7 @@ use super::check::CheckStats;
 use super::log::Log;
 use super::workloads::cold_files::ColdStats;
 use super::workloads::editors::EditStats;
+use super::workloads::file_system::Counts;
 use super::workloads::users::OperationStats;
 use super::workloads::writers::AppendStats;
 
@@ -25,6 +26,7 @@ pub(super) struct Report {
     pub(super) stats: OperationStats,
     pub(super) records: AppendStats,
     pub(super) edits: EditStats,
+    pub(super) model: Counts,
     pub(super) cold: Option<ColdStats>,
     /// Totals over all checks, and the longest convergence time.
     pub(super) checked: CheckStats,
@@ -71,6 +73,10 @@ impl Report {
             self.edits.unknown,
             self.edits.checked,
         );
+        if !self.model.is_empty() {
+            let counts = self.model.iter().map(|(name, count)| format!("{count} {}", name.replace('_', " ")));
+            text.push_str(&format!("\n  model of the file system: {}", Vec::from_iter(counts).join(", ")));
+        }
         if self.checked.stripe_count > 0 {
             let encoded = output::size(self.checked.coded_bytes);
             let stripe_count = self.checked.stripe_count;
@@ -133,7 +139,7 @@ impl Report {
             "checked_groups": self.checked.stripe_count, "checked_coded_bytes": self.checked.coded_bytes,
             "read_around": self.cold.map(|cold| cold.degraded_reads), "derived": self.cold.map(|cold| cold.derived),
             "failover_ms": milliseconds(&self.failovers), "vanished_ms": milliseconds(&self.vanished),
-            "violations": violations, "clean": self.is_clean(),
+            "model": self.model, "violations": violations, "clean": self.is_clean(),
         })
     }
 }

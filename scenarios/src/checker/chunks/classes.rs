@@ -146,6 +146,18 @@ pub async fn link_into_fewer_replicas(cluster: &Cluster) {
 }
 
 impl RequestedClasses {
+    /// Records a request for a path that the file system's model follows itself.
+    pub(crate) fn record_elsewhere(&self, keeping: Keeping, now: Time) {
+        lock(&self.changes).push(ClassChange {
+            path: String::new(),
+            keeping: Some(keeping),
+            requested_at: now,
+            confirmed_at: None,
+            is_rejected: false,
+            ended_at: Some(now),
+        });
+    }
+
     /// Returns the settings that may be in effect on a path that always names the same directory.
     fn possible_classes(&self, path: &str) -> Vec<Option<Keeping>> {
         let changes = lock(&self.changes);
@@ -199,7 +211,7 @@ pub(crate) fn effective_storage(cluster: &Cluster) -> (Storage, StorageClass) {
 
 /// Returns whether a path is never renamed, replaced or deleted: the root and the users' home directories.
 fn is_permanent_path(path: &str) -> bool {
-    path.rfind('/') == Some(0)
+    path.rfind('/') == Some(0) && !path.starts_with(crate::file_system::HOME)
 }
 
 /// Returns the first violation.

@@ -16,11 +16,11 @@ use cairn_core::time::{UnixMs, UnixNs};
 
 use crate::cluster::Cluster;
 use crate::violation::Violations;
-use crate::workload::access::model::{Acl, READ, Rights, SEARCH, STICKY, WRITE};
 use crate::workload::content::Content;
+use crate::workload::file_system::model::rights::{Acl, READ, Rights, SEARCH, STICKY, WRITE};
+use crate::workload::file_system::{begin_lease, hold_files};
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{ClientAsUser, RequestResult, master, perform, status, trash};
-use crate::workload::posix::execute::held::{begin_lease, hold_files};
 
 const NAME: &str = "forbidden";
 

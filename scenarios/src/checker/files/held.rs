@@ -1,4 +1,4 @@
-//! Checks that the master frees a deleted file once no client holds it open (invariant 69). The POSIX workload
+//! Checks that the master frees a deleted file once no client holds it open (invariant 69). The file system's model
 //! itself checks that the file is usable until then.
 
 use cairn_core::error::{ClientError, MasterError};
@@ -8,8 +8,8 @@ use cairn_core::time::Span;
 
 use crate::cluster::{Cluster, Exemption, root};
 use crate::violation::Violations;
+use crate::workload::file_system::{Released, begin_lease, hold_files};
 use crate::workload::perform::{RequestResult, master, status};
-use crate::workload::posix::execute::held::{Released, begin_lease, hold_files};
 
 const NAME: &str = "held";
 

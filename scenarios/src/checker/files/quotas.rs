@@ -127,7 +127,8 @@ impl LimitedDirectory {
             if used[resource] < limit {
                 self.delegated.values_mut().for_each(|added| added[resource] = 0);
             }
-            if excess == 0 {
+            // A standby is created, and returns to a snapshot, whatever the limits are.
+            if excess == 0 || matches!(change, Change::Standby { .. }) {
                 continue;
             }
             let allowed = if let Change::Changes { holder, .. } = change {

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use cairn_core::message::{MasterRequest, SnapshotStatus};
+use cairn_core::message::{MasterReply, MasterRequest, SnapshotStatus, StandbyAction};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
@@ -121,6 +121,9 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, owns_all: bool) ->
         let status = health::status(client).await?;
         if status.snapshots > 0 {
             until = until.max(cluster.world.now() + WITHIN + gc_time(cluster, status.snapshots));
+            if owns_all {
+                promote_standbys(client).await;
+            }
             let existing = schedules::list(client).await?;
             for SnapshotStatus { path, name, .. } in
                 existing.into_iter().filter(|snapshot| owns_all || snapshot.path == "/")
@@ -139,6 +142,17 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, owns_all: bool) ->
             ));
         }
         cluster.world.sleep(STEP).await;
+    }
+}
+
+/// A standby needs its snapshots. A request that fails is retried in the next round.
+async fn promote_standbys(client: &ClientHandle) {
+    if let Ok(MasterReply::Standbys { standbys, .. }) = master(client, MasterRequest::ListStandbys).await {
+        for standby in standbys {
+            let _ =
+                master(client, MasterRequest::Standby { path: standby.path, action: StandbyAction::Promote })
+                    .await;
+        }
     }
 }
 

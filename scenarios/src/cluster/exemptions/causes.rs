@@ -58,6 +58,7 @@ exemptions! {
     LastIntactLog, "last intact log", "Metadata survives the loss of a master's disk only if you run";
     LeaderChange, "leader change",
         "When the leader fails, requests to the master wait for a new leader and then succeed.";
+    LostQueue, "lost write-back queue", "In write-back mode, a crash or a revoked delegation";
     NoLeader, "no leader",
         "the client waits 1.5 seconds and then uses the newest state that any master has, however old it is.";
     PowerCut, "power cut", "| Power loss on all machines at once | Survives | May be lost | Lost |";

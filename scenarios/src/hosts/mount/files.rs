@@ -93,11 +93,21 @@ impl Mount {
         target: Target,
         write: &model::Write,
     ) -> RequestResult<Reply> {
+        self.write(target, write).await?;
+        self.call(target, FileCall::Flush).await
+    }
+
+    pub(super) async fn write(&self, target: Target, write: &model::Write) -> RequestResult<()> {
         let (offset, bytes, modified) = write;
         let write = Write { offset: *offset, modified: *modified, kind: WriteKind::Whole };
         self.call(target, FileCall::Write(write, Bytes::copy_from_slice(bytes))).await?;
         self.cache_write(target.file.0, *offset, bytes);
-        self.call(target, FileCall::Flush).await
+        Ok(())
+    }
+
+    /// Drops a file's pages, as the kernel does for a hole.
+    pub(super) fn drop_pages(&self, number: u64) {
+        self.kernel().inode(number).pages.drop_from(0);
     }
 
     /// Appends bypass the kernel's page cache.

@@ -120,8 +120,16 @@ impl Mount {
     }
 
     pub(in crate::hosts) async fn rename(&self, old: EntryName<'_>, new: EntryName<'_>) -> RequestResult<()> {
+        self.rename_with(old, new, RenameOptions { replace: true, leaves_whiteout: false }).await
+    }
+
+    pub(super) async fn rename_with(
+        &self,
+        old: EntryName<'_>,
+        new: EntryName<'_>,
+        options: RenameOptions,
+    ) -> RequestResult<()> {
         let process = self.process(SystemCallKind::Other, ("rename", old, new));
-        let options = RenameOptions { replace: true, leaves_whiteout: false };
         with_retry(|| async { self.request(&process).rename(old, new, options).await }).await?;
         self.kernel().rename(old, new);
         Ok(())
@@ -162,7 +170,12 @@ impl Mount {
                 Step::Expired => unreachable!("this listing never seeks back"),
                 Step::Ask(after) => {
                     let path = self.caches().path(directory).map_err(error_of)?;
-                    match master(&self.runtime.client, MasterRequest::List { path, after, limit }).await? {
+                    match master(
+                        &self.runtime.client_as(&self.user),
+                        MasterRequest::List { path, after, limit },
+                    )
+                    .await?
+                    {
                         MasterReply::Entries { entries, more } => listing.take(entries, more),
                         other => unexpected(other),
                     }
@@ -222,7 +235,11 @@ impl Mount {
             true => MasterRequest::SetAttributes { file, mode, owner, group, modified: Some(at.to_ms()) },
             false => MasterRequest::SetAttributesNs { file, mode, owner, group, modified: at },
         };
-        let changed = status(&self.runtime.client, "SetAttributes", request).await?;
+        self.set_attributes(number, request).await
+    }
+
+    pub(super) async fn set_attributes(&self, number: u64, request: MasterRequest) -> RequestResult<()> {
+        let changed = status(&self.runtime.client_as(&self.user), "SetAttributes", request).await?;
         let seen = self.caches().record_status(number, &changed).await;
         let known = self.caches().refresh(number, seen, Occasion::Stat).await;
         self.runtime.nodes().on_attributes_reported(number);

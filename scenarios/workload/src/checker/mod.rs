@@ -5,4 +5,3 @@ pub mod durability;
 pub mod health;
 pub mod logs;
 pub mod namespace;
-pub mod permissions;

@@ -2,6 +2,7 @@
 
 pub(super) mod cold_files;
 pub(super) mod editors;
+pub(super) mod file_system;
 pub(super) mod fill_up;
 pub(super) mod mounts;
 pub(super) mod shared_dir;

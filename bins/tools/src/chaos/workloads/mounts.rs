@@ -101,7 +101,7 @@ pub(in crate::chaos) struct MountHistory {
 }
 
 /// A mount point. It is unmounted on drop, before its directory is removed.
-struct MountPoint(PathBuf);
+pub(super) struct MountPoint(pub(super) PathBuf);
 
 impl Drop for MountPoint {
     fn drop(&mut self) {

@@ -1,0 +1,4 @@
+//! Tests of the tools.
+
+mod explain;
+mod explore;

@@ -1,0 +1,578 @@
+//! What a user attempts. Plans store these types, so fields and variants keep their serialized names.
+//!
+//! Paths are relative to the workload's directory and begin with `/`. The empty path is that directory.
+
+use cairn_core::message::Identity;
+use serde::{Deserialize, Serialize};
+
+use super::model::rights::Acl;
+use crate::content::Content;
+
+/// The users, with their groups. The first group is the primary one.
+pub const USERS: [(&str, &[&str]); 4] =
+    [("root", &["root"]), ("ann", &["staff"]), ("bob", &["ops", "staff"]), ("eve", &["guests", "ops"])];
+pub const GROUPS: [&str; 3] = ["staff", "ops", "guests"];
+
+/// Begins a path that never exists. Most other missing paths are replaced by existing ones when the call is made.
+pub(super) const MISSING_PREFIX: &str = "/nothing";
+/// Begins a path that stands for a file that is held open, or for one of its names.
+pub(super) const HELD_PREFIX: &str = "/held";
+/// Begins a path that stands for one in a snapshot.
+pub(super) const PAST_PREFIX: &str = "/past";
+/// In the escaped form of a name, this character and two hexadecimal digits stand for one byte.
+pub(super) const ESCAPE: char = '\u{91}';
+
+/// Returns the identity of a user. One that the workload does not know has no groups.
+pub fn identity(user: &str) -> Identity {
+    let groups = USERS.iter().filter(|(name, _)| *name == user).flat_map(|(_, groups)| *groups);
+    Identity { user: user.into(), groups: groups.map(|group| (*group).into()).collect() }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// A call, and who makes it how.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Attempt {
+    pub user: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub host: u8,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub interface: Interface,
+    pub call: Call,
+    /// The mode that a new node asks for. The default is 755 for a directory, and 644 otherwise.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mode: Option<u16>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub umask: u16,
+    /// Selects one of the requests that can express the call.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub variant: u8,
+    /// The paths are used as they are, even if they are missing or of the wrong type.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_literal: bool,
+    /// No comparison follows, which would make a write-back mount send its queue.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub defers_comparison: bool,
+    /// What others do while an [`Call::Open`], a [`Call::Store`] or a [`Call::Mirror`] is unfinished. Any other call
+    /// races with the first of these.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub meanwhile: Vec<Attempt>,
+}
+
+/// How a call reaches the cluster. If the interface cannot express it, the library does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Interface {
+    #[default]
+    Library,
+    Mount,
+    WriteBackMount,
+    S3,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Call {
+    /// Modifies a file in one request.
+    Edit {
+        file: String,
+        #[serde(rename = "strokes")]
+        steps: Vec<EditStep>,
+    },
+    /// Appends a record, if the file has the expected length.
+    Append {
+        file: String,
+        content: Content,
+        /// Expect a wrong length, so that nothing may be appended.
+        mistaken: bool,
+    },
+    /// Stores a whole file.
+    Store {
+        path: String,
+        content: Content,
+        replace: bool,
+        /// A replaced file passes on its attributes, and its permissions decide instead of its directory's.
+        #[serde(default, skip_serializing_if = "is_default")]
+        overwrite: bool,
+        /// Object metadata.
+        #[serde(default, skip_serializing_if = "is_default")]
+        metadata: Option<String>,
+    },
+    /// Concatenates files into a new one.
+    Concat {
+        sources: Vec<String>,
+        /// Take the first source from a snapshot, if there is one.
+        past: bool,
+        to: String,
+        replace: bool,
+        /// As in [`Call::Store`].
+        #[serde(default, skip_serializing_if = "is_default")]
+        overwrite: bool,
+    },
+    Make {
+        path: String,
+        what: EmptyNode,
+    },
+    /// Creates a directory with its missing ancestors.
+    MakeAll {
+        path: String,
+    },
+    /// Creates a hard link.
+    Link {
+        file: String,
+        to: String,
+    },
+    /// Removes a name, as `unlink` and `rmdir` do.
+    Unlink {
+        path: String,
+        /// Bypass the trash, but keep the file readable through open handles.
+        kept: bool,
+        /// Use `unlink` on a directory or `rmdir` on a file.
+        mistaken: bool,
+    },
+    /// Moves a file or a tree to the trash.
+    Delete {
+        path: String,
+        recursive: bool,
+    },
+    /// Like `Delete`, and deletes the snapshots in the tree permanently.
+    DeleteWithSnapshots {
+        path: String,
+        recursive: bool,
+    },
+    /// Moves several files to the trash, each on its own condition.
+    DeleteFiles {
+        files: Vec<(String, Precondition)>,
+    },
+    /// Renames with POSIX semantics.
+    Move {
+        from: String,
+        to: String,
+        replace: bool,
+        /// As in [`Call::Unlink`], for the replaced target.
+        kept: bool,
+        /// Leave a whiteout under the old name.
+        #[serde(default)]
+        whiteout: bool,
+    },
+    /// Renames with the library's semantics, which replace only files.
+    Rename {
+        from: String,
+        to: String,
+        replace: bool,
+    },
+    /// Swaps two names atomically.
+    Exchange {
+        first: String,
+        second: String,
+    },
+    /// Renames a file unless the paths are equal, and sets its object metadata.
+    Publish {
+        from: String,
+        to: String,
+        precondition: Precondition,
+        metadata: String,
+        /// The file gets the group, mode and ACL of a new one.
+        as_new: bool,
+    },
+    /// Restores what was most recently deleted from a path.
+    Restore {
+        path: String,
+        #[serde(default, skip_serializing_if = "is_default")]
+        to: Option<String>,
+    },
+    /// Permanently deletes what was most recently deleted from a path.
+    Purge {
+        path: String,
+    },
+    Mode {
+        path: String,
+        mode: u16,
+    },
+    Chown {
+        path: String,
+        owner: Option<String>,
+        group: Option<String>,
+    },
+    /// Sets the modification time.
+    Touch {
+        path: String,
+        /// Seconds since 1970, possibly negative.
+        seconds: i64,
+        nanos: u32,
+    },
+    /// Sets or removes an extended attribute.
+    Xattr {
+        path: String,
+        name: String,
+        value: Option<String>,
+        /// If given, whether the attribute must already exist.
+        exists: Option<bool>,
+    },
+    SetAccessAcl {
+        path: String,
+        acl: Acl,
+        /// Expect other ACLs than the node has.
+        mistaken: bool,
+    },
+    SetDefaultAcl {
+        path: String,
+        acl: Option<Acl>,
+    },
+    Snapshot {
+        directory: String,
+        name: String,
+    },
+    DropSnapshot {
+        directory: String,
+        name: String,
+    },
+    RenameSnapshot {
+        directory: String,
+        name: String,
+        to: String,
+    },
+    RestoreSnapshot {
+        directory: String,
+        name: String,
+        /// The name of a new snapshot that preserves the current state.
+        keep_as: String,
+    },
+    /// Sets the limits of a directory. Each is relative to the current usage.
+    Quota {
+        directory: String,
+        bytes: Option<i32>,
+        inodes: Option<i32>,
+        snapshots: Option<i32>,
+        /// A limit that is `None` keeps its value.
+        #[serde(default, skip_serializing_if = "is_default")]
+        merge: bool,
+    },
+    /// Sets or removes a storage class. The number selects one of those that the cluster can satisfy.
+    Class {
+        path: String,
+        class: Option<u8>,
+    },
+    /// Enables a change feed of this size, or disables it.
+    Feed {
+        directory: String,
+        bytes: Option<u64>,
+        /// The group that may read it.
+        group: Option<String>,
+    },
+    /// Runs one cycle of a mirror.
+    Mirror {
+        source: String,
+        target: String,
+        settings: MirrorSettings,
+    },
+    Promote {
+        directory: String,
+        force: bool,
+    },
+    Demote {
+        directory: String,
+    },
+    /// Opens a file, lets others work, and then reads through the handle.
+    Open {
+        file: String,
+        /// What the same user does meanwhile, in plans of release 0.3.
+        #[serde(default, skip_serializing_if = "is_default")]
+        then: Vec<Call>,
+    },
+    /// Holds a file open, as a mount does.
+    Hold {
+        file: String,
+        #[serde(default, skip_serializing_if = "is_default")]
+        is_read_only: bool,
+    },
+    /// Creates and holds a file without a name, as `O_TMPFILE` does.
+    MakeUnnamed {
+        directory: String,
+    },
+    /// Reads a held file, and then releases it if `release` is set.
+    ReadHeld {
+        file: String,
+        release: bool,
+    },
+    /// Takes, converts or releases an advisory lock.
+    Lock {
+        file: String,
+        owner: u8,
+        /// `None` releases the lock.
+        is_exclusive: Option<bool>,
+        /// The first and the last byte. `None` is an `flock`.
+        range: Option<(u8, u8)>,
+    },
+    /// Gives up the user's holds and locks.
+    EndLease {
+        /// Unused: a lease expires only at the end of the workload.
+        #[serde(default, skip_serializing)]
+        politely: bool,
+    },
+    /// Runs defragmentation and compaction, which must change nothing that users see.
+    Clean {
+        /// Keep the old chunks for a while.
+        keep: bool,
+    },
+    /// Compares the whole tree and all its snapshots with the model.
+    Look,
+    /// Asks what `du`, `quota list` and `df` ask.
+    Usage {
+        directory: String,
+    },
+    Query {
+        path: String,
+        what: Query,
+    },
+}
+
+/// A call that changes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Query {
+    Stat,
+    List,
+    Read,
+    Xattrs,
+    /// The small files of a directory, as a mount prefetches them.
+    SmallFiles,
+    Class,
+    Trash,
+    Snapshots,
+    /// The differences between a snapshot and the directory, or a later snapshot.
+    Diff,
+    /// The new events of the feed at or above the path.
+    Feed,
+    /// What `cairn mirror verify` reports about a standby.
+    Verify,
+}
+
+/// A node without data.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum EmptyNode {
+    Directory,
+    File,
+    /// A symbolic link with this target.
+    Link(String),
+    Fifo,
+    /// A block device, which only root may create.
+    Device,
+}
+
+/// One modification within an edit. Offsets wrap around if the file is shorter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum EditStep {
+    /// Writes within the file or at its end.
+    Write {
+        at: u32,
+        content: Content,
+    },
+    /// Writes beyond the end. A mount leaves a gap. In the library, this and all later steps must be rejected.
+    Beyond {
+        content: Content,
+    },
+    Append {
+        content: Content,
+    },
+    /// Extends the file by `by` zeros.
+    Grow {
+        by: u32,
+    },
+    /// Truncates the file to `to` bytes.
+    Cut {
+        to: u32,
+    },
+    /// Replaces a range by zeros. Punching a hole stops at the end of the file; zeroing a range `extends` it.
+    Hole {
+        at: u32,
+        length: u32,
+        extends: bool,
+    },
+}
+
+/// What a conditional request expects at a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Precondition {
+    Anything,
+    Nothing,
+    CurrentContent,
+    OtherContent,
+}
+
+/// The options of a cycle. Those without a description are the flags of `cairn mirror run`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MirrorSettings {
+    pub keep: u8,
+    pub rewind: bool,
+    pub resync: bool,
+    pub restart: bool,
+    pub allow_empty: bool,
+    pub spares_history: bool,
+    pub batch_entries: u8,
+    /// A name to leave out at every depth, or `*`.
+    pub exclude: Option<String>,
+    /// The mirror pauses after this many calls of its client, while the attempts in [`Attempt::meanwhile`] are made.
+    pub pause_after: Option<u16>,
+    /// The paused mirror never continues.
+    pub is_killed: bool,
+}
+
+/// What a call needs at one of its paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    File,
+    /// A file, or the handle of a held one.
+    OpenFile,
+    Directory,
+    AnyNode,
+    /// A name that the call creates or replaces.
+    Target,
+}
+
+impl Call {
+    /// Returns the paths of existing or new nodes. Those of trash entries and of snapshots' directories are omitted.
+    pub(super) fn paths_mut(&mut self) -> Vec<(&mut String, Role)> {
+        use Role::*;
+        match self {
+            Call::Edit { file, .. } | Call::ReadHeld { file, .. } | Call::Lock { file, .. } => {
+                vec![(file, OpenFile)]
+            }
+            Call::Append { file, .. }
+            | Call::Open { file, .. }
+            | Call::Hold { file, .. }
+            | Call::Query { path: file, what: Query::Read } => vec![(file, File)],
+            Call::Store { path, .. } | Call::Make { path, .. } => vec![(path, Target)],
+            Call::Concat { sources, to, .. } => {
+                sources.iter_mut().map(|source| (source, File)).chain([(to, Target)]).collect()
+            }
+            Call::Link { file, to } => vec![(file, OpenFile), (to, Target)],
+            Call::DeleteFiles { files } => files.iter_mut().map(|(path, _)| (path, File)).collect(),
+            Call::Move { from, to, .. } | Call::Rename { from, to, .. } => {
+                vec![(from, AnyNode), (to, Target)]
+            }
+            Call::Publish { from, to, .. } => vec![(from, File), (to, Target)],
+            Call::Exchange { first, second } => vec![(first, AnyNode), (second, AnyNode)],
+            Call::Restore { to, .. } => to.iter_mut().map(|to| (to, Target)).collect(),
+            Call::SetDefaultAcl { path: directory, .. }
+            | Call::Snapshot { directory, .. }
+            | Call::Quota { directory, .. }
+            | Call::Feed { directory, .. }
+            | Call::MakeUnnamed { directory }
+            | Call::Usage { directory }
+            | Call::Promote { directory, .. }
+            | Call::Demote { directory }
+            | Call::Mirror { source: directory, .. }
+            | Call::Query { path: directory, what: Query::List | Query::SmallFiles } => {
+                vec![(directory, Directory)]
+            }
+            Call::Unlink { path, .. }
+            | Call::Delete { path, .. }
+            | Call::DeleteWithSnapshots { path, .. }
+            | Call::Mode { path, .. }
+            | Call::Chown { path, .. }
+            | Call::Touch { path, .. }
+            | Call::Xattr { path, .. }
+            | Call::SetAccessAcl { path, .. }
+            | Call::Class { path, .. }
+            | Call::Query { path, .. } => vec![(path, AnyNode)],
+            Call::MakeAll { .. }
+            | Call::Purge { .. }
+            | Call::DropSnapshot { .. }
+            | Call::RenameSnapshot { .. }
+            | Call::RestoreSnapshot { .. }
+            | Call::EndLease { .. }
+            | Call::Clean { .. }
+            | Call::Look => Vec::new(),
+        }
+    }
+
+    pub(super) fn paths(&self) -> Vec<String> {
+        self.clone().paths_mut().into_iter().map(|(path, _)| std::mem::take(path)).collect()
+    }
+
+    /// Returns whether the masters of the oldest release support the call, with the same result.
+    pub(super) fn works_at_any_level(&self) -> bool {
+        let is_supported = match self {
+            Call::Edit { steps, .. } => !steps.iter().any(|step| matches!(step, EditStep::Hole { .. })),
+            Call::Store { overwrite, metadata, .. } => !overwrite && metadata.is_none(),
+            Call::Concat { overwrite, .. } => !overwrite,
+            Call::Move { whiteout, .. } => !whiteout,
+            Call::Xattr { name, .. } => name.starts_with("user."),
+            Call::Mode { mode, .. } => *mode <= 0o777,
+            Call::Query { what, .. } => matches!(what, Query::Stat | Query::List | Query::Read),
+            Call::Append { .. }
+            | Call::Make { .. }
+            | Call::Link { .. }
+            | Call::Unlink { .. }
+            | Call::Delete { .. }
+            | Call::DeleteWithSnapshots { .. }
+            | Call::Rename { .. }
+            | Call::Restore { .. }
+            | Call::Snapshot { .. }
+            | Call::DropSnapshot { .. }
+            | Call::RenameSnapshot { .. }
+            | Call::RestoreSnapshot { .. }
+            | Call::Open { .. }
+            | Call::Clean { .. }
+            | Call::Look => true,
+            _ => false,
+        };
+        is_supported && !self.paths().iter().any(|path| path.contains(ESCAPE))
+    }
+}
+
+impl Attempt {
+    /// Returns a call that `user` makes through the library.
+    pub fn by(user: &str, call: Call) -> Attempt {
+        Attempt {
+            user: user.into(),
+            host: 0,
+            interface: Interface::Library,
+            call,
+            mode: None,
+            umask: 0,
+            variant: 0,
+            is_literal: false,
+            defers_comparison: false,
+            meanwhile: Vec::new(),
+        }
+    }
+
+    pub fn identity(&self) -> Identity {
+        identity(&self.user)
+    }
+
+    pub(super) fn is_native(&self) -> bool {
+        self.interface != Interface::Library
+    }
+
+    /// Returns whether a call that can name its file either way uses the id instead of the path.
+    pub(super) fn is_by_id(&self) -> bool {
+        !self.is_native() && self.variant % 2 == 1
+    }
+
+    pub(super) fn file_mode(&self) -> u16 {
+        self.mode.unwrap_or(0o644)
+    }
+
+    /// Linux does not pass the set-ID bits of `mkdir` on to a file system.
+    pub(super) fn directory_mode(&self) -> u16 {
+        self.mode.unwrap_or(0o755) & if self.is_native() { 0o1777 } else { 0o7777 }
+    }
+
+    /// Returns a short description.
+    pub fn brief(&self) -> String {
+        let Attempt { user, host, interface, call, variant, .. } = self;
+        let mut text = format!("{user} on host {host} ({interface:?}, variant {variant}): {call:?}");
+        text.truncate(text.floor_char_boundary(400));
+        text
+    }
+}

@@ -1,0 +1,152 @@
+//! Adapts a generated attempt to the state, so that most calls act on nodes that exist.
+
+use super::leases::Leases;
+use super::{Node, SNAPSHOTS, State, is_handle, is_in_snapshot, parent};
+use crate::file_system::call::{HELD_PREFIX, MISSING_PREFIX, PAST_PREFIX, Role};
+use crate::file_system::{Attempt, Call, Query};
+
+/// Returns one of `candidates`, selected by the hash of `key`, unless that is meant not to exist.
+fn choose<T>(key: &str, salt: u8, candidates: impl IntoIterator<Item = T>) -> Option<T> {
+    let mut candidates: Vec<T> = candidates.into_iter().collect();
+    let hash = crc32fast::hash(key.as_bytes()) as usize + usize::from(salt / 2);
+    let index = hash.checked_rem(candidates.len()).filter(|_| !key.starts_with(MISSING_PREFIX))?;
+    Some(candidates.swap_remove(index))
+}
+
+impl Role {
+    fn fits(self, node: &Node) -> bool {
+        match self {
+            Role::File | Role::OpenFile => node.file().is_some(),
+            Role::Directory => node.is_directory(),
+            Role::AnyNode | Role::Target => true,
+        }
+    }
+}
+
+impl State {
+    pub(in crate::file_system) fn adapt(&self, attempt: &Attempt) -> Attempt {
+        let mut attempt = attempt.clone();
+        let salt = attempt.variant;
+        if let Call::Concat { sources, past: true, .. } = &mut attempt.call
+            && let Some(first) = sources.first_mut()
+        {
+            first.insert_str(0, PAST_PREFIX);
+        }
+        let is_in_place = matches!(&attempt.call, Call::Publish { from, to, .. } if from == to);
+        for (path, role) in attempt.call.paths_mut() {
+            if let Some(adapted) = self.adapt_path(path, role, salt, attempt.is_literal) {
+                *path = adapted;
+            }
+        }
+        if !attempt.is_literal {
+            self.adapt_call(&mut attempt.call, salt);
+        }
+        match &mut attempt.call {
+            Call::Publish { from, to, .. } if is_in_place => to.clone_from(from),
+            Call::DeleteFiles { files } => {
+                files.sort();
+                files.dedup_by(|a, b| a.0 == b.0);
+            }
+            // A request by path has only milliseconds since 1970.
+            Call::Touch { seconds, nanos, .. } if *seconds < 0 || !nanos.is_multiple_of(1_000_000) => {
+                attempt.variant |= 1
+            }
+            _ => {}
+        }
+        // How long a deleted file outlives its holders depends on the clock, so only they use its handle.
+        if let Some(file) =
+            attempt.call.paths().iter().find(|path| is_handle(path)).and_then(|path| self.id(path))
+            && !self.leases.grants(&attempt.identity(), file, 0)
+            && let Some((_, holder)) = self.leases.holds().find(|(held, _)| *held == file)
+        {
+            attempt.user = holder.into();
+        }
+        attempt
+    }
+
+    fn adapt_path(&self, path: &str, role: Role, salt: u8, is_literal: bool) -> Option<String> {
+        let existing = || {
+            // The workload's directory stays open to everyone, or few calls would get past it.
+            let names = self.names.iter().filter(|(name, _)| !name.is_empty() || role == Role::Directory);
+            choose(
+                path,
+                salt,
+                names.filter(|(_, id)| role.fits(&self.nodes[id])).map(|(name, _)| name.clone()),
+            )
+        };
+        if path.starts_with(PAST_PREFIX) {
+            return choose(path, salt, self.paths_in_snapshots(role)).or_else(existing);
+        }
+        if path.starts_with(HELD_PREFIX) {
+            let file = choose(path, salt, self.leases.holds().map(|(file, _)| file));
+            let held = if role == Role::OpenFile {
+                file.map(Leases::handle)
+            } else {
+                file.and_then(|file| self.names_of(file).next().cloned())
+            };
+            return held.or_else(existing);
+        }
+        match role {
+            _ if is_literal => None,
+            Role::Target if self.is_directory(parent(path)) => None,
+            Role::Target => Some(path[parent(path).len()..].to_owned()),
+            _ if self.node(path).is_some_and(|node| role.fits(node)) => None,
+            _ => existing(),
+        }
+    }
+
+    fn paths_in_snapshots(&self, role: Role) -> Vec<String> {
+        let mut paths = Vec::new();
+        for (directory, name) in self.all_snapshots() {
+            let tree = self.snapshots[&self.names[&directory]][&name].iter();
+            let fitting = tree.filter(|(_, entry)| role.fits(&entry.node));
+            paths.extend(fitting.map(|(below, _)| format!("{directory}{SNAPSHOTS}{name}{below}")));
+        }
+        paths
+    }
+
+    /// Selects the snapshots, trash entries and standbys of a call.
+    fn adapt_call(&self, call: &mut Call, salt: u8) {
+        let path_of = |id: &u32| self.names_of(*id).next().cloned();
+        match call {
+            Call::Restore { path, .. } | Call::Purge { path } => {
+                let deleted = self.trash.entries().iter().map(|entry| entry.path.clone());
+                *path = choose(path, salt, deleted).unwrap_or(path.clone());
+            }
+            Call::DropSnapshot { directory, name }
+            | Call::RenameSnapshot { directory, name, .. }
+            | Call::RestoreSnapshot { directory, name, .. } => {
+                if let Some(chosen) = choose(name, salt, self.all_snapshots()) {
+                    (*directory, *name) = chosen;
+                }
+            }
+            // Sometimes rename onto another hard link of the same file, which is a special case.
+            Call::Move { from, to, .. } | Call::Rename { from, to, .. }
+                if salt % 4 == 2 && !is_in_snapshot(from) =>
+            {
+                let other = self.id(from).and_then(|id| self.names_of(id).find(|name| *name != from));
+                other.inspect(|other| to.clone_from(other));
+            }
+            Call::Promote { directory, .. } | Call::Query { path: directory, what: Query::Verify } => {
+                *directory = choose(directory, salt, self.standbys.keys().filter_map(path_of))
+                    .unwrap_or(directory.clone());
+            }
+            // Usually a switchover or a failback.
+            Call::Demote { directory } if salt % 8 != 0 => {
+                let sources =
+                    self.pairs.iter().map(|(source, _)| source).filter(|id| !self.standbys.contains_key(id));
+                *directory =
+                    choose(directory, salt, sources.filter_map(path_of)).unwrap_or(directory.clone());
+            }
+            Call::Mirror { source, target, .. } => {
+                let directed = self.pairs.iter().flat_map(|(one, other)| [(one, other), (other, one)]);
+                let usable = directed.filter(|(_, target)| self.standbys.contains_key(target));
+                let known = usable.filter_map(|(source, target)| path_of(source).zip(path_of(target)));
+                if let Some(pair) = choose(source, salt, known).filter(|_| salt % 8 != 0) {
+                    (*source, *target) = pair;
+                }
+            }
+            _ => {}
+        }
+    }
+}

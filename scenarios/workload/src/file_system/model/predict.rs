@@ -1,0 +1,292 @@
+//! Applies the rule of each call, and collects the states that each kind of result implies.
+
+use cairn_core::time::UnixNs;
+
+use super::data::{Existing, data_changes};
+use super::names::{Removal, Semantics};
+use super::quotas::QuotaVerdict;
+use super::{Allowed, File, Refusal, State, is_in_snapshot, lock_of, require};
+use crate::content::Content;
+use crate::file_system::{Attempt, Call, EditStep};
+
+/// The name that an unnamed file has while its quota is judged.
+const UNNAMED: &str = "/unnamed";
+
+/// What a call may do. A kind of result without a state is a violation.
+#[derive(Debug, Default)]
+pub(in crate::file_system) struct Prediction {
+    pub(in crate::file_system) succeeded: Option<State>,
+    pub(in crate::file_system) refused: Vec<State>,
+    pub(in crate::file_system) over_quota: Vec<State>,
+    /// Every state in which a failure may leave the call, in chronological order.
+    pub(in crate::file_system) interrupted: Vec<State>,
+    /// Why the call cannot succeed.
+    pub(in crate::file_system) obstacle: String,
+}
+
+impl Prediction {
+    /// Adds a step that leads from `before` to `after`. Returns whether the call can go on.
+    fn step(&mut self, before: &State, after: Allowed<&State>, verdict: QuotaVerdict) -> bool {
+        self.interrupted.push(before.clone());
+        if verdict != QuotaVerdict::Fits {
+            self.over_quota.push(before.clone());
+        }
+        match after {
+            Err(refusal) => self.obstacle = format!("{refusal:?}"),
+            Ok(_) if verdict == QuotaVerdict::Exceeds => self.obstacle = "it exceeds a quota".into(),
+            Ok(_) => {}
+        }
+        if after.map_or(true, |after| after.may_be_refused) {
+            self.refused.push(before.clone());
+        }
+        self.obstacle.is_empty()
+    }
+
+    /// Adds a step that must be rejected. If it is also too large, either reason may be given.
+    fn refuse(mut self, before: &State, refusal: Refusal) -> Prediction {
+        self.step(
+            before,
+            Err(refusal),
+            if before.has_quotas() { QuotaVerdict::Uncertain } else { QuotaVerdict::Fits },
+        );
+        self
+    }
+
+    fn finish(mut self, after: State) -> Prediction {
+        self.interrupted.push(after.clone());
+        Prediction { succeeded: Some(after), ..self }
+    }
+}
+
+impl State {
+    pub(in crate::file_system) fn predict(&self, attempt: &Attempt) -> Prediction {
+        let before = &State { new_names: Vec::new(), may_be_refused: false, ..self.clone() };
+        match &attempt.call {
+            Call::Edit { file, steps } => return before.predict_edit(attempt, file, steps),
+            Call::Append { file, content, mistaken } => {
+                return before.predict_append(attempt, file, *content, *mistaken);
+            }
+            _ => {}
+        }
+        let mut prediction = Prediction::default();
+        let mut after = before.clone();
+        if let Err(refusal) = after.apply(attempt) {
+            return prediction.refuse(before, refusal);
+        }
+        let takes_snapshot = matches!(attempt.call, Call::Snapshot { .. } | Call::RestoreSnapshot { .. });
+        let verdict = match attempt.call {
+            // A promotion must work whatever the limits are.
+            Call::Promote { .. } | Call::Demote { .. } => QuotaVerdict::Fits,
+            _ => before.quota_verdict(&after, takes_snapshot),
+        };
+        after.names.retain(|path, _| !path.ends_with(UNNAMED));
+        if prediction.step(before, Ok(&after), verdict) { prediction.finish(after) } else { prediction }
+    }
+
+    /// The master seals the tail first, and then applies the changes up to the first one that it rejects.
+    fn predict_edit(&self, attempt: &Attempt, path: &str, steps: &[EditStep]) -> Prediction {
+        let mut prediction = Prediction::default();
+        let id = match self.editable(attempt, path) {
+            Ok(id) => id,
+            Err(refusal) => return prediction.refuse(self, refusal),
+        };
+        prediction.interrupted.push(self.clone());
+        let changes = data_changes(attempt, steps, self.nodes[&id].length());
+        let mut state = self.clone();
+        if !changes.is_empty() {
+            state.node_mut(id).seal();
+        }
+        for change in &changes {
+            let mut after = state.clone();
+            if let Err(refusal) = after.change_data(attempt, id, change) {
+                return prediction.refuse(&state, refusal);
+            }
+            if !prediction.step(&state, Ok(&after), state.quota_verdict_for_file(&after, id)) {
+                return prediction;
+            }
+            state = after;
+        }
+        prediction.finish(state)
+    }
+
+    fn predict_append(
+        &self,
+        attempt: &Attempt,
+        path: &str,
+        record: Content,
+        is_mistaken: bool,
+    ) -> Prediction {
+        let mut prediction = Prediction::default();
+        let mut opened = self.clone();
+        let id = match opened.open_tail(&attempt.identity(), path) {
+            Ok(id) => id,
+            Err(refusal) => return prediction.refuse(self, refusal),
+        };
+        let can_open = prediction.step(self, Ok(&opened), self.quota_verdict_for_append(id));
+        if is_mistaken {
+            // The client may notice the mistake before it asks for a tail.
+            let mut unopened = self.clone();
+            unopened.node_mut(id).kind = opened.nodes[&id].kind.clone();
+            unopened.node_mut(id).modified = super::Time::Unknown;
+            prediction.refused.push(unopened);
+            return prediction.refuse(&opened, Refusal::PreconditionFails);
+        }
+        if !can_open {
+            return prediction;
+        }
+        prediction.interrupted.push(opened.clone());
+        opened.append_record(id, record);
+        prediction.finish(opened)
+    }
+
+    /// Applies a call that takes effect in one step. After an error, the state may be partly changed.
+    pub(super) fn apply(&mut self, attempt: &Attempt) -> Allowed {
+        let user = &attempt.identity();
+        match &attempt.call {
+            Call::Store { path, content, replace, overwrite, metadata } => {
+                let file = File { data: content.all(), ..File::default() };
+                let id = self.store(attempt, path, file, Existing::of(*replace, *overwrite))?;
+                self.node_mut(id).metadata =
+                    (!attempt.is_native()).then(|| metadata.clone().unwrap_or_default());
+                Ok(())
+            }
+            Call::Concat { sources, to, replace, overwrite, .. } => {
+                let file = self.concatenate(user, sources)?;
+                self.store(attempt, to, file, Existing::of(*replace, *overwrite)).map(drop)
+            }
+            Call::Make { path, what } => self.make(attempt, path, what),
+            Call::MakeAll { path } => self.make_all(attempt, path),
+            Call::Link { file, to } => self.link(attempt, file, to),
+            Call::Unlink { path, kept, mistaken } => {
+                require(!mistaken, Refusal::WrongType)?;
+                self.unlink(user, path, Removal::of(attempt, *kept))
+            }
+            Call::Delete { path, recursive } => self.delete(user, path, *recursive),
+            Call::DeleteWithSnapshots { path, recursive } => {
+                self.delete_with_snapshots(user, path, *recursive)
+            }
+            Call::DeleteFiles { files } => self.delete_files(user, files),
+            Call::Move { from, to, replace, kept, whiteout } => {
+                self.rename(user, (from, to), *replace, Semantics::Posix(Removal::of(attempt, *kept)))?;
+                if *whiteout {
+                    self.leave_whiteout(user, from);
+                }
+                Ok(())
+            }
+            Call::Rename { from, to, replace } => self.rename(user, (from, to), *replace, Semantics::Library),
+            Call::Exchange { first, second } => self.exchange(user, first, second),
+            Call::Publish { from, to, precondition, metadata, as_new } => {
+                let id = self.publish(user, (from, to), *precondition, metadata)?;
+                if *as_new {
+                    require(from != to, Refusal::Invalid("a file is renewed only by a move"))?;
+                    self.renew_rights(attempt, id, to)?;
+                }
+                Ok(())
+            }
+            Call::Restore { path, to } => {
+                self.restore(user, path, to.as_ref().unwrap_or(path), attempt.is_by_id())
+            }
+            Call::Purge { path } => self.purge(user, path),
+            Call::Mode { path, mode } => self.chmod(attempt, path, *mode),
+            Call::Chown { path, owner, group } => {
+                self.chown(attempt, path, owner.as_deref(), group.as_deref())
+            }
+            Call::Touch { path, seconds, nanos } => {
+                self.touch(attempt, path, UnixNs { seconds: *seconds, nanos: *nanos })
+            }
+            Call::Xattr { path, name, value, exists } => {
+                self.set_xattr(user, path, (name, value.as_deref()), *exists)
+            }
+            Call::SetAccessAcl { path, acl, mistaken } => {
+                require(!mistaken, Refusal::PreconditionFails)?;
+                self.set_access_acl(user, path, acl)
+            }
+            Call::SetDefaultAcl { path, acl } => self.set_default_acl(user, path, acl.as_ref()),
+            Call::Snapshot { directory, name } => self.snapshot(user, directory, name),
+            Call::DropSnapshot { directory, name } => self.take_snapshot(user, directory, name).map(drop),
+            Call::RenameSnapshot { directory, name, to } => {
+                let (id, tree) = self.take_snapshot(user, directory, name)?;
+                self.add_snapshot(id, to, tree)
+            }
+            Call::RestoreSnapshot { directory, name, keep_as } => {
+                self.restore_snapshot(user, directory, name, keep_as)
+            }
+            Call::Quota { directory, bytes, inodes, snapshots, merge } => {
+                let limits = self.limits_with_headroom(directory, [*bytes, *inodes, *snapshots]);
+                self.set_quota(user, directory, limits, *merge)
+            }
+            Call::Class { path, .. } => self.check_class(user, path),
+            Call::Feed { directory, bytes, .. } => {
+                // The session knows the feeds, except those of directories that a restore may have kept.
+                self.may_be_refused = bytes.is_none();
+                self.directory_for_root(user, directory).map(drop)
+            }
+            Call::Promote { directory, force } => self.promote(user, directory, *force),
+            Call::Demote { directory } => self.demote(user, directory),
+            Call::Hold { file, is_read_only } => self.hold(user, file, *is_read_only),
+            Call::MakeUnnamed { directory } => self.make_unnamed(attempt, &format!("{directory}{UNNAMED}")),
+            Call::Lock { file, owner, is_exclusive, range } => {
+                self.lock(user, file, &lock_of(*owner, *is_exclusive, *range))
+            }
+            Call::Edit { .. } | Call::Append { .. } => unreachable!("these have several steps"),
+            // The session checks these itself.
+            Call::Mirror { .. }
+            | Call::Open { .. }
+            | Call::ReadHeld { .. }
+            | Call::EndLease { .. }
+            | Call::Clean { .. }
+            | Call::Look
+            | Call::Usage { .. }
+            | Call::Query { .. } => Ok(()),
+        }
+    }
+
+    /// Returns whether the manual and the model's knowledge determine the result of an attempt.
+    pub(in crate::file_system) fn can_predict(&self, attempt: &Attempt) -> bool {
+        let user = &attempt.identity();
+        // Such requests see the working tree of a standby.
+        let is_inside_standby = |path: &str| self.standby_above(path).is_some_and(|standby| standby != path);
+        let is_in_cycle =
+            |path: &str| self.standby_above(path).is_some_and(|standby| self.has_open_cycle_below(standby));
+        match &attempt.call {
+            Call::Restore { path, .. } => self.trash.is_predictable(user, path),
+            Call::Purge { path } => {
+                self.trash.is_predictable(user, path) && self.trash.latest(path).is_some()
+            }
+            Call::RestoreSnapshot { directory, .. } => !self.has_links_across(directory),
+            Call::Demote { directory } => {
+                let has_settings = self.below(directory).skip(1).any(|(path, _)| self.is_pinned(path));
+                !directory.is_empty() && !self.has_links_across(directory) && !has_settings
+            }
+            Call::Mirror { source, .. } => {
+                let has_nested_standby =
+                    self.below(source).skip(1).any(|(path, _)| self.standby(path).is_some());
+                !has_nested_standby && !is_inside_standby(source) && !is_in_snapshot(source)
+            }
+            Call::Quota { directory: path, .. } | Call::Feed { directory: path, .. } => {
+                !is_inside_standby(path)
+            }
+            Call::Class { path, .. } => !is_inside_standby(path) && !is_in_cycle(path),
+            Call::Snapshot { directory, .. }
+            | Call::DropSnapshot { directory, .. }
+            | Call::RenameSnapshot { directory, .. } => attempt.user == "root" || !is_in_cycle(directory),
+            // The library would follow the link.
+            Call::Append { file, .. } => !self.has_symlink(file),
+            Call::Hold { file, .. } | Call::Lock { file, .. } => {
+                !is_in_snapshot(file)
+                    && self.standby_above(file).is_none()
+                    && self.is_search_by_id_known(user, file)
+            }
+            _ => true,
+        }
+    }
+
+    /// A name in the trash can make a file reachable by its id, and the model does not know all of those.
+    pub(in crate::file_system) fn is_search_by_id_known(
+        &self,
+        user: &cairn_core::message::Identity,
+        path: &str,
+    ) -> bool {
+        self.node(path).is_none_or(|node| !node.was_linked) || self.look_up_id(user, path).is_ok()
+    }
+}
