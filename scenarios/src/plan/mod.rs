@@ -282,7 +282,7 @@ impl Plan {
             .iter()
             .any(|feature| choices.has(*feature))
         {
-            let attempts = stream("attempts").between(120, 200) * choices.length_percent() / 100;
+            let attempts = stream("attempts").between(200, 400) * choices.length_percent() / 100;
             let interfaces = file_system::draw_interfaces(seed);
             shape.master.remembered_clients *= 4;
             file_system::draw(seed, &choices, interfaces, (attempts, 2 * chaos_ms), &mut users);

@@ -255,12 +255,12 @@ fn draw_users(seed: u64, choices: &Choices, shape: &Shape, chaos_ms: u64) -> Vec
         volume::shorten_records(rng, &mut users);
     }
     if file_system::is_wanted(choices) {
-        let attempts = rng.between(30, 70);
+        let attempts = rng.between(70, 170);
         file_system::draw(
             seed,
             choices,
             interfaces(seed, choices),
-            (attempts, chaos_ms.min(2 * WINDOW_MS) * 2),
+            (attempts, chaos_ms.min(2 * WINDOW_MS)),
             &mut users,
         );
     }

@@ -12,12 +12,12 @@ use crate::file_system::{HOME, SimEnvironment};
 use crate::user::Account;
 use crate::violation::Violations;
 use crate::workload::appending::is_log;
-use crate::workload::checker::logs::Ledger;
+use crate::workload::checker::logs::{Appender, Ledger};
 use crate::workload::file_system::{self, Session};
 use crate::workload::generate::Step;
 use crate::workload::linearizability::history::Recorder;
 use crate::workload::model::Model;
-use crate::workload::operation::Outcome;
+use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::perform;
 use crate::workload::shared;
 
@@ -99,7 +99,12 @@ pub(super) async fn user(
                 environment.set_clocks().await;
                 session.perform(attempt).await
             }
-            None => perform(&account, &step.operation).await,
+            None => match &step.operation {
+                Operation::Append { path, .. } => {
+                    perform(&Appender { client: &account, ledger: &ledger, path }, &step.operation).await
+                }
+                operation => perform(&account, operation).await,
+            },
         };
         progress.on_end(user);
         violations.add_err(logs::NAME, ledger.record_outcome(&step.operation, &outcome, min_length));

@@ -24,7 +24,7 @@ use crate::workload::shared;
 use crate::{hosts, nemesis, operator, writers};
 
 /// The attempts of the file system's model continue for this long after fault injection ends.
-const ATTEMPTS_OVERTIME: Span = Span::from_ms(2_000);
+const ATTEMPTS_OVERTIME: Span = Span::from_ms(3_000);
 
 /// The result of a task that is already running.
 type Pending<T> = Pin<Box<dyn Future<Output = T>>>;

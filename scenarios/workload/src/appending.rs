@@ -31,6 +31,7 @@ pub fn steps(rng: &mut Rng, workload_params: &WorkloadParams, writer: usize) -> 
     let files = 1 + rng.below(2);
     let storage = rng.pick(&workload_params.storages).copied().unwrap_or_default();
     let max_length = storage.chunk_bytes.clamp(9, 100_000) as u32;
+    let exclusive_one_in = if rng.chance(1, 3) { 2 } else { 8 };
     let mut next = (writer as u32 + 1) << 20;
     let mut session = |rng: &mut Rng| {
         let path = format!("{PREFIX}{}", rng.below(files));
@@ -48,7 +49,7 @@ pub fn steps(rng: &mut Rng, workload_params: &WorkloadParams, writer: usize) -> 
             lengths,
             storage,
             at_once: rng.chance(2, 3),
-            alone: rng.chance(1, 8),
+            alone: rng.chance(1, exclusive_one_in),
         }
     };
     (0..workload_params.operations)

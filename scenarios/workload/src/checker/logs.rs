@@ -7,6 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use cairn_core::client::{Caller, ClientRequest, ClientResult};
+use cairn_core::error::ClientError;
+
 use crate::content::Content;
 use crate::operation::{Operation, Outcome};
 
@@ -16,10 +19,36 @@ pub const NAME: &str = "logs";
 #[derive(Clone, Debug, Default)]
 pub struct Ledger(Arc<Mutex<BTreeMap<String, Log>>>);
 
+/// A client that appends to one file, and notes the records that it reports as definitely not appended.
+pub struct Appender<'a, C> {
+    pub client: &'a C,
+    pub ledger: &'a Ledger,
+    pub path: &'a str,
+}
+
+impl<C: Caller> Caller for Appender<'_, C> {
+    fn call(&self, request: ClientRequest) -> impl Future<Output = ClientResult> {
+        let record = if let ClientRequest::Append { record, .. } = &request {
+            Content::from_header(record)
+        } else {
+            None
+        };
+        let call = self.client.call(request);
+        async move {
+            let result = call.await;
+            if let Err(ClientError::WriteRefused(_)) = result {
+                self.ledger.with_log(self.path, |log| log.refused.extend(record));
+            }
+            result
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Log {
     /// Acknowledged records, by offset.
     acknowledged: BTreeMap<u64, Content>,
+    refused: BTreeSet<Content>,
     /// The records of each append session, in the order in which they were sent.
     sessions: Vec<Vec<Content>>,
     /// The ranges that a session wrote exclusively, with its records.
@@ -157,6 +186,9 @@ impl Ledger {
                         "{path}: {record} was acknowledged at {offset}, but is at {actual:?}"
                     ));
                 }
+            }
+            if let Some(record) = log.refused.iter().find(|record| offsets_by_record.contains_key(record)) {
+                return Err(format!("{path}: {} was refused, but is there", record.brief()));
             }
             let mut sent: BTreeSet<Content> = BTreeSet::new();
             for session in &log.sessions {

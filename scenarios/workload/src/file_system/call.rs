@@ -53,6 +53,9 @@ pub struct Attempt {
     /// The paths are used as they are, even if they are missing or of the wrong type.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_literal: bool,
+    /// The call is not made if it must fail for a reason as plain as a missing name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_optional: bool,
     /// No comparison follows, which would make a write-back mount send its queue.
     #[serde(default, skip_serializing_if = "is_default")]
     pub defers_comparison: bool,
@@ -541,6 +544,7 @@ impl Attempt {
             umask: 0,
             variant: 0,
             is_literal: false,
+            is_optional: false,
             defers_comparison: false,
             meanwhile: Vec::new(),
         }

@@ -30,9 +30,13 @@ pub fn steps(rng: &mut Rng, settings: &Settings, user: usize) -> Vec<Step> {
     let shares_rights = settings.emphasized.contains(&Topic::Rights);
     let mut generator = Generator {
         weights: Weights::draw(rng, settings),
-        root_percent: if shares_rights { 15 } else { one_of(rng, &[100, 100, 50, 15]) },
+        root_percent: if shares_rights { 15 } else { one_of(rng, &[100, 50, 15]) },
         names: rng.between(2, 4) as usize,
         max_burst: one_of(rng, &[1, 4, 10]),
+        repeat_percent: one_of(rng, &[0, 30, 50]),
+        last_directory: "/d0".into(),
+        last_file: "/d0/f0".into(),
+        favors_source: settings.emphasized.contains(&Topic::Mirrors),
         interfaces: &settings.interfaces,
         actor: Attempt::by("root", Call::Look),
         burst: 0,
@@ -57,6 +61,12 @@ struct Generator<'a> {
     names: usize,
     /// An actor makes up to this many calls in a row.
     max_burst: u64,
+    /// How often a call uses the same directory or file as the one before, so that calls build on each other.
+    repeat_percent: u64,
+    last_directory: String,
+    last_file: String,
+    /// Most calls act in the directory that most mirrors copy.
+    favors_source: bool,
     interfaces: &'a [Interface],
     /// The user, host and interface of the current actor, and the number of its remaining calls.
     actor: Attempt,
@@ -100,7 +110,10 @@ impl Generator<'_> {
         attempt.is_literal = self.chance(1, 12);
         attempt.mode = Some(self.mode());
         attempt.umask = one_of(self.rng, &[0, 0, 0o002, 0o022, 0o077]);
-        attempt.defers_comparison = attempt.interface == Interface::WriteBackMount && self.chance(9, 10);
+        attempt.is_optional = !attempt.is_literal && self.chance(5, 6);
+        // A comparison costs as much as ten calls, and a later one finds most differences too.
+        attempt.defers_comparison =
+            self.chance(if attempt.interface == Interface::WriteBackMount { 19 } else { 17 }, 20);
         if depth == 0 {
             self.add_overlap(&mut attempt);
         }
@@ -217,7 +230,7 @@ impl Generator<'_> {
                 Call::SetAccessAcl { path: self.any_path(), acl: self.acl(), mistaken: self.chance(1, 8) }
             }
             Kind::DefaultAcl => {
-                Call::SetDefaultAcl { path: self.subdirectory(), acl: self.chance(5, 6).then(|| self.acl()) }
+                Call::SetDefaultAcl { path: self.subdirectory(), acl: self.chance(2, 3).then(|| self.acl()) }
             }
             Kind::Touch => self.touch(),
             Kind::Xattr => self.xattr(),

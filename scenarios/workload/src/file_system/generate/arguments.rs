@@ -15,11 +15,20 @@ const FILES: [&str; 4] = ["f0", "f1", "d1-", "f\u{91}0Aé\u{91}FF"];
 
 impl Generator<'_> {
     pub(super) fn subdirectory(&mut self) -> String {
-        one_of(self.rng, &["/d0", "/d0", "/d0", "/d1", "/d1", "/d0/d1", "/d0/d1", "/m0"]).into()
+        if !self.chance(self.repeat_percent, 100) {
+            let all = ["/d0", "/d0", "/d0", "/d0/d1", "/d0/d1", "/d1", "/d1", "/m0"];
+            let count = if self.favors_source && self.chance(2, 3) { 5 } else { all.len() };
+            self.last_directory = one_of(self.rng, &all[..count]).into();
+        }
+        self.last_directory.clone()
     }
 
     pub(super) fn directory(&mut self) -> String {
-        if self.chance(1, 4) { String::new() } else { self.subdirectory() }
+        if self.chance(1, if self.favors_source { 8 } else { 4 }) {
+            String::new()
+        } else {
+            self.subdirectory()
+        }
     }
 
     fn past(&mut self) -> String {
@@ -31,6 +40,13 @@ impl Generator<'_> {
     }
 
     pub(super) fn file(&mut self) -> String {
+        if !self.chance(self.repeat_percent, 100) {
+            self.last_file = self.other_file();
+        }
+        self.last_file.clone()
+    }
+
+    fn other_file(&mut self) -> String {
         match self.rng.below(60) {
             0 => MISSING_PREFIX.into(),
             1 => self.past(),
@@ -48,7 +64,11 @@ impl Generator<'_> {
 
     /// Returns a path at which something can be created or replaced.
     pub(super) fn target(&mut self) -> String {
-        if self.chance(1, 4) { format!("{}/d{}", self.directory(), self.rng.below(3)) } else { self.file() }
+        if self.chance(1, 4) {
+            format!("{}/d{}", self.directory(), self.rng.below(3))
+        } else {
+            self.other_file()
+        }
     }
 
     pub(super) fn snapshot(&mut self) -> String {
@@ -85,10 +105,10 @@ impl Generator<'_> {
     }
 
     pub(super) fn empty_node(&mut self) -> EmptyNode {
-        match self.rng.below(12) {
+        match self.rng.below(13) {
             0..5 => EmptyNode::Directory,
             5..9 => EmptyNode::File,
-            9 => EmptyNode::Link(format!("f{}", self.rng.below(2))),
+            9 | 12 => EmptyNode::Link(one_of(self.rng, &["f0", "f1", "d0/f0", "d1/f1"]).into()),
             10 => EmptyNode::Fifo,
             _ => EmptyNode::Device,
         }
@@ -116,13 +136,14 @@ impl Generator<'_> {
     }
 
     pub(super) fn edit_steps(&mut self) -> Vec<EditStep> {
-        (0..one_of(self.rng, &[1, 1, 2, 4])).map(|_| self.edit_step()).collect()
+        (0..one_of(self.rng, &[1, 1, 2, 3, 6])).map(|_| self.edit_step()).collect()
     }
 
     fn edit_step(&mut self) -> EditStep {
         // Often the start of the file, and so also recent writes.
-        let at = if self.chance(1, 4) { 0 } else { self.rng.below(1 << 20) as u32 };
-        match self.rng.below(22) {
+        let limit = one_of(self.rng, &[1, 100, 1 << 20, 1 << 20]);
+        let at = self.rng.below(limit) as u32;
+        match self.rng.below(23) {
             0..9 => EditStep::Write { at, content: self.content(2_500) },
             9..13 => EditStep::Append { content: self.content(2_500) },
             13..15 => EditStep::Grow { by: self.hole_length() },

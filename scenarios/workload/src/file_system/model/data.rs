@@ -51,7 +51,9 @@ pub(in crate::file_system) fn data_changes(
         let wrap = |at: u32| u64::from(at) % (length + 1);
         let change = match *step {
             EditStep::Write { at, content } => DataChange::Write { offset: wrap(at), data: content.all() },
-            EditStep::Beyond { content } => DataChange::Write { offset: length + 1, data: content.all() },
+            EditStep::Beyond { content } => {
+                DataChange::Write { offset: length + u64::from(content.length).pow(2), data: content.all() }
+            }
             EditStep::Append { content } => DataChange::Append(content.all()),
             EditStep::Grow { by } => DataChange::Resize(length + u64::from(by)),
             EditStep::Cut { to } => DataChange::Resize(wrap(to)),

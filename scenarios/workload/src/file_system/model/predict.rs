@@ -241,6 +241,19 @@ impl State {
         }
     }
 
+    /// Returns whether a call must fail whoever makes it, and whatever the quotas are.
+    pub(in crate::file_system) fn is_pointless(&self, attempt: &Attempt) -> bool {
+        let user = &attempt.identity();
+        let result = match &attempt.call {
+            Call::Edit { file, .. } | Call::Append { file, .. } => {
+                self.changeable(user, file, true).map(drop)
+            }
+            _ => self.clone().apply(attempt),
+        };
+        use Refusal::*;
+        matches!(result, Err(Missing | Exists | WrongType | NotEmpty | ReadOnly | Invalid(_)))
+    }
+
     /// Returns whether the manual and the model's knowledge determine the result of an attempt.
     pub(in crate::file_system) fn can_predict(&self, attempt: &Attempt) -> bool {
         let user = &attempt.identity();

@@ -431,7 +431,7 @@ impl Workspace {
         }
     }
 
-    /// Appends a record on the condition that the file has the model's length, or one byte more.
+    /// Appends a record on the condition that the file has the model's length, or one that is off by a byte.
     async fn append(&self, user: &Library, file: &str, content: Content, is_mistaken: bool) -> Sent {
         let end = self.state.look_up(&identity("root"), file).map_or(0, |entry| entry.node.length());
         let open = ClientRequest::OpenAppend { path: self.absolute(file), mode: AppendMode::default() };
@@ -440,7 +440,11 @@ impl Workspace {
             other => return wrong(format!("the response to `OpenAppend` is {other:?}")),
         };
         let record: Bytes = content.all();
-        let expected = Some(end + u64::from(is_mistaken));
+        let expected = Some(match is_mistaken {
+            false => end,
+            true if content.number.is_multiple_of(2) && end > 0 => end - 1,
+            true => end + 1,
+        });
         let response = user.call(ClientRequest::Append { handle, record, expected }).await;
         // The outcome of the record is already known.
         let _ = user.call(ClientRequest::Close { handle }).await;

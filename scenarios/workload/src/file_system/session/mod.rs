@@ -34,8 +34,8 @@ use crate::content::Content;
 use crate::operation::{Outcome, Storage};
 use crate::perform::{has_latest_level, master};
 
-/// All data and one snapshot are compared after this many attempts.
-const DEEP_COMPARISON_EVERY: u32 = 16;
+/// One of this many comparisons reads all data and a snapshot.
+const DEEP_COMPARISON_EVERY: u8 = 5;
 /// Chunks with at least this percentage of dead bytes are compacted.
 const DEAD_PERCENT: u8 = 10;
 
@@ -174,7 +174,7 @@ impl Session {
         let workspace = self.current.as_mut().expect("it was just created");
         workspace.has_latest_level = self.has_latest_level;
         if is_new {
-            workspace.populate(&attempt.user, self.directories).await?;
+            workspace.populate(&attempt.user, attempt.variant).await?;
         }
         workspace.attempt(attempt).await
     }
@@ -267,14 +267,14 @@ impl Workspace {
         }
     }
 
-    /// Fills a new directory with cheap copies of one file, which everyone may change.
-    async fn populate(&mut self, owner: &str, number: u32) -> Checked {
-        let number = crc32fast::hash(self.top.as_bytes()).wrapping_add(number);
+    /// Fills a new directory with cheap copies of one file. Everyone may change most nodes.
+    async fn populate(&mut self, owner: &str, salt: u8) -> Checked {
+        let number = crc32fast::hash(&[self.top.as_bytes(), &[salt]].concat());
         let content = Content { number, length: 500 + number % 3_000 };
         let first =
             Call::Store { path: "/f0".into(), content, replace: false, overwrite: false, metadata: None };
         let directories =
-            ["/d0", "/d1"].map(|path| Call::Make { path: path.into(), what: EmptyNode::Directory });
+            ["/d0", "/d1", "/d0/d1"].map(|path| Call::Make { path: path.into(), what: EmptyNode::Directory });
         let copies = ["/f1", "/d0/f0", "/d0/f1", "/d1/f1"].map(|to| Call::Concat {
             sources: vec!["/f0".into()],
             past: false,
@@ -282,8 +282,9 @@ impl Workspace {
             replace: false,
             overwrite: false,
         });
-        for call in directories.into_iter().chain([first]).chain(copies) {
-            let mode = Some(if matches!(call, Call::Make { .. }) { 0o777 } else { 0o666 });
+        for (index, call) in directories.into_iter().chain([first]).chain(copies).enumerate() {
+            let withheld = if index > 1 && number >> (2 * index) & 3 == 0 { 0o022 } else { 0 };
+            let mode = Some(!withheld & if matches!(call, Call::Make { .. }) { 0o777 } else { 0o666 });
             let attempt =
                 Attempt { mode, is_literal: true, defers_comparison: true, ..Attempt::by(owner, call) };
             self.attempt(&attempt).await?;
@@ -315,6 +316,10 @@ impl Workspace {
         }
         if !self.state.can_predict(&attempt) || !self.has_latest_level && !attempt.call.works_at_any_level() {
             self.environment.count(Skip::Unpredictable);
+            return Ok(None);
+        }
+        if attempt.is_optional && (self.state.is_pointless(&attempt) || self.is_hopeless_cycle(&attempt.call))
+        {
             return Ok(None);
         }
         if attempt.is_native() && self.native_call(&attempt).is_none() {
@@ -380,7 +385,6 @@ impl Workspace {
             _ if !self.possible.is_empty() => Depth::AllSnapshots,
             Call::Look => Depth::AllSnapshots,
             Call::Query { .. } | Call::Usage { .. } | Call::Lock { .. } => return Ok(()),
-            _ if attempt.defers_comparison => return Ok(()),
             Call::DropSnapshot { .. } | Call::RenameSnapshot { .. } | Call::DeleteWithSnapshots { .. }
                 if *outcome == Outcome::Done =>
             {
@@ -394,9 +398,8 @@ impl Workspace {
             {
                 Depth::Data
             }
-            _ if self.attempts.is_multiple_of(DEEP_COMPARISON_EVERY) => {
-                Depth::OneSnapshot(self.attempts / DEEP_COMPARISON_EVERY)
-            }
+            _ if attempt.defers_comparison => return Ok(()),
+            _ if attempt.variant.is_multiple_of(DEEP_COMPARISON_EVERY) => Depth::OneSnapshot(self.attempts),
             call => Depth::Names(call.paths()),
         };
         self.compare(depth).await?;

@@ -19,7 +19,7 @@ use self::process::{CycleResult, Exclusion, Process};
 use super::{Checked, Library, Stop, Workspace, expect, violation};
 use crate::file_system::environment::Pending;
 use crate::file_system::model::{NodeId, Totals, Tree, Trees, is_within, parent};
-use crate::file_system::{Attempt, MirrorSettings};
+use crate::file_system::{Attempt, Call, MirrorSettings};
 use crate::operation::Outcome;
 use crate::perform::master;
 
@@ -111,6 +111,11 @@ impl Workspace {
                 error.client_error().cloned().unwrap_or(cairn_core::error::ClientError::Closed),
             )),
         }
+    }
+
+    pub(super) fn is_hopeless_cycle(&self, call: &Call) -> bool {
+        let Call::Mirror { source, target, settings } = call else { return false };
+        self.expect_cycle(source, target, settings).obstacle.is_some()
     }
 
     fn common_snapshots(&self, source: &str, target: &str) -> Vec<&Arc<Tree>> {
