@@ -40,4 +40,5 @@ jobs:
       - name: Run
         env:
           STAGES: ${{ inputs.stages }}
+          SKIPS_FAIL: "1"
         run: xargs .ci/run <<< "$STAGES"

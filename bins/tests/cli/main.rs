@@ -25,7 +25,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use cairn_tools::{Daemon, KillOnDrop, ReservedPort};
+use cairn_tools::{Daemon, KillOnDrop, ReservedPort, skip_test};
 use runtime_real::client::{Cluster, Identity};
 use rustix::process::Signal;
 use serde_json::Value;

@@ -11,6 +11,7 @@ mod dev;
 mod poll;
 mod process_stats;
 mod secure;
+mod skip;
 
 use anyhow::Result;
 use cairn_common::output::Output;
@@ -20,6 +21,7 @@ pub use args::{BenchArgs, ChaosArgs, DevArgs};
 pub use daemon::{Daemon, KillOnDrop, ReservedPort};
 pub use dev::Launcher;
 pub use poll::poll_blocking;
+pub use skip::skip_test;
 
 /// Runs `cairn dev` until a signal stops it.
 #[inline(never)]

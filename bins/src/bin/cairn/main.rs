@@ -26,7 +26,8 @@ use std::time::Duration;
 use anyhow::Result;
 use cairn_common::exit::{Exit, exit_of, finish, usage};
 use cairn_common::output::Output;
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 use indicatif::HumanDuration;
 use runtime_real::client::Cluster;
 use rustix::fs::Mode;
@@ -60,9 +61,19 @@ fn main() -> ExitCode {
             }
         };
     }
-    let cli = match Cli::try_parse_from(FindArgs::long_options(arguments.into_iter())) {
+    let arguments = Vec::from_iter(FindArgs::long_options(arguments.into_iter()));
+    let cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
-        Err(error) => {
+        Err(mut error) => {
+            if matches!(
+                error.kind(),
+                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+            ) {
+                error = args::help::grouped(Cli::command())
+                    .try_get_matches_from(&arguments)
+                    .err()
+                    .unwrap_or(error);
+            }
             let code = print_clap_message(&error);
             return if is_helper { mount::helper::exit_code(false, true) } else { code };
         }

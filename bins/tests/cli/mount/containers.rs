@@ -61,7 +61,7 @@ fn can_map_ids(dev: &Dev) -> bool {
     let version: Vec<u32> = version.split('.').take(2).filter_map(|number| number.parse().ok()).collect();
     let can_map = version >= vec![6, 12] && Detached::shifted(dev, dev.home()).is_ok();
     if !can_map {
-        let _ = writeln!(io::stderr(), "skipped: this machine cannot map the ids of a FUSE mount");
+        skip_test("this machine cannot map the ids of a FUSE mount");
     }
     can_map
 }
@@ -78,7 +78,7 @@ impl Detached {
     /// Mounts an overlay. Returns `None` if the kernel has none.
     pub(super) fn overlay(layers: [PathBuf; 3], options: &[(&str, &str)]) -> Option<Detached> {
         let Ok(context) = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC) else {
-            let _ = writeln!(io::stderr(), "skipped: this kernel has no overlay file system");
+            skip_test("this kernel has no overlay file system");
             return None;
         };
         for (key, path) in ["lowerdir", "upperdir", "workdir"].into_iter().zip(layers) {

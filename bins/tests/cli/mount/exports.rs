@@ -65,7 +65,7 @@ fn handles_open_uncached_files_unless_they_are_deleted_or_outside_the_mount() {
     let remote = Mount::new(&dev, "there", &["--path", "/top"]);
     let file = match open(&remote, &file) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            return drop(writeln!(io::stderr(), "skipped: this user is not permitted to open file handles"));
+            return skip_test("this user is not permitted to open file handles");
         }
         opened => opened.unwrap(),
     };
@@ -85,7 +85,7 @@ fn is_stale(mount: &Mount, handle: &Handle) -> bool {
 fn may_open_handles(mount: &Mount) -> bool {
     let is_permitted = open(mount, &handle_of(&mount.mount_point)).is_ok();
     if !is_permitted {
-        let _ = writeln!(io::stderr(), "skipped: this user is not permitted to open file handles");
+        skip_test("this user is not permitted to open file handles");
     }
     is_permitted
 }
@@ -163,7 +163,7 @@ fn handles_survive_eviction_a_remote_rename_and_a_restart_until_the_deletion() {
         let [file, directory, link] =
             ["file", "directory", "link"].map(|name| handle_of(&mount.path("old").join(name)));
         if open(&mount, &file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
-            return drop(writeln!(io::stderr(), "skipped: this user is not permitted to open file handles"));
+            return skip_test("this user is not permitted to open file handles");
         }
         // The calls of an NFS server.
         let use_handles = |mount: &Mount| {

@@ -46,7 +46,7 @@ pub(crate) fn may_mount() -> bool {
         .is_some_and(|bits| bits & CAP_SYS_ADMIN != 0);
     let is_permitted = is_admin && File::options().read(true).write(true).open("/dev/fuse").is_ok();
     if !is_permitted {
-        let _ = writeln!(io::stderr(), "skipped: this user is not permitted to mount on this machine");
+        skip_test("this user is not permitted to mount on this machine");
     }
     is_permitted
 }

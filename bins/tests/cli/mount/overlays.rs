@@ -54,7 +54,7 @@ fn layers(top: &Path) -> [PathBuf; 3] {
 fn stores_trusted_attributes(directory: &Path) -> bool {
     let is_stored = setxattr(directory, TRUSTED, b"", XattrFlags::empty()).is_ok();
     if !is_stored {
-        let _ = writeln!(io::stderr(), "skipped: the local disk lacks trusted attributes");
+        skip_test("the local disk lacks trusted attributes");
     }
     is_stored
 }
@@ -180,7 +180,7 @@ fn overlay_of_a_user_namespace_copies_up_set_id_bits_and_skips_trusted_attribute
         fs::metadata(top.join("upper/new")).ok().map(|copy| copy.mode() & 0o7777)
     };
     if copied_mode(&local) != Some(0o6775) {
-        return drop(writeln!(io::stderr(), "skipped: a user namespace cannot mount an overlay here"));
+        return skip_test("a user namespace cannot mount an overlay here");
     }
     assert_eq!(copied_mode(&mount.mount_point), Some(0o6775));
 }

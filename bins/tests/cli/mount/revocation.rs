@@ -56,7 +56,7 @@ fn compare(capabilities: CapabilitySet, grant: fn(&Path), revoke: fn(&Path)) {
     fs::write(local.join("probe"), b"").unwrap();
     let has_xattrs = setxattr(local.join("probe"), NAME, b"", XattrFlags::empty()).is_ok();
     if !has_xattrs || set_acl(&local.join("probe"), ANN, 6).is_err() {
-        return drop(writeln!(io::stderr(), "skipped: the local disk lacks ACLs or extended attributes"));
+        return skip_test("the local disk lacks ACLs or extended attributes");
     }
     for (name, call) in CALLS {
         let outcome = |here: &Path, there: &Path| {

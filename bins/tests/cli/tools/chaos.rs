@@ -12,11 +12,6 @@ fn chaos(home: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-#[expect(clippy::print_stderr, reason = "a skipped test must be visible to the developer")]
-fn skip(reason: &str) {
-    eprintln!("skipped: {reason}");
-}
-
 /// Asserts that a chaos run found no violation, and returns its JSON report.
 #[track_caller]
 fn assert_clean(result: Finished) -> Value {
@@ -31,10 +26,11 @@ fn short_run(network: &str, faults: &str) -> Option<Value> {
     let arguments = ["--json", "--minutes", "0.1", "--seed", "1", "--faults", faults, "--network", network];
     let result = chaos(home.path(), &arguments).run_to_end();
     if network == "namespaces" && result.code == 2 {
-        skip(&result.error_with_code(2));
+        skip_test(&result.error_with_code(2));
         return None;
     }
     let report = assert_clean(result);
+    assert!(report["model"]["attempts"].as_u64() > Some(0), "{report}");
     for counter in
         ["checked_replicas", "appended", "followed_bytes", "checked_records", "edited", "checked_edited"]
     {
@@ -72,7 +68,7 @@ fn cluster_filled_by_a_chaos_run_regains_free_space() {
     let arguments = ["--json", "--minutes", "0.1", "--fill-up", "--faults", "kill,reset"];
     let result = chaos(home.path(), &arguments).run_to_end();
     if result.code == 2 {
-        return skip(&result.error_with_code(2));
+        return skip_test(&result.error_with_code(2));
     }
     assert_clean(result);
 }
@@ -134,7 +130,7 @@ fn assert_nothing_left_after(signal: Signal, network: &str) {
     let mut output = lines(child.stdout.take());
     // Wait for the first partition. There is none if the network mode is not permitted.
     if !output.any(|line| line.contains("  cut ")) {
-        return skip(&Finished::after(child).error_with_code(2));
+        return skip_test(&Finished::after(child).error_with_code(2));
     }
     let mut process = KillOnDrop(child);
     let (processes, run_namespaces) =
@@ -191,7 +187,7 @@ fn without_namespaces(kinds: &[&str], command: &Command) -> Option<Command> {
     };
     let status = wrapped("true").stderr(Stdio::null()).status();
     if !status.is_ok_and(|status| status.success()) {
-        skip("user namespaces are not permitted");
+        skip_test("user namespaces are not permitted");
         return None;
     }
     let mut outer = wrapped("exec \"$@\"");

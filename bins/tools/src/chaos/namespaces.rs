@@ -223,7 +223,7 @@ pub(super) mod tests {
             result.is_ok_and(|status| status.success())
         });
         let Some(flags) = flags else {
-            skip();
+            crate::skip_test("network namespaces are not permitted here");
             return false;
         };
         let mut unshare_command = unshare_command(&flags).unwrap();
@@ -232,11 +232,6 @@ pub(super) mod tests {
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}{output:?}");
         false
-    }
-
-    #[expect(clippy::print_stderr, reason = "a skipped test must be visible to the developer")]
-    fn skip() {
-        eprintln!("skipped: network namespaces are not permitted here");
     }
 
     #[test]

@@ -301,7 +301,11 @@ impl Requirement {
             return Ok((settings, BTreeMap::new()));
         }
         let mut counted = BTreeSet::new();
-        for (path, status, parts) in stored::files_below(catalog, String::new())? {
+        let files = stored::files_below(catalog, String::new())?;
+        // A file's own class applies under all its names.
+        let own_classes: BTreeMap<_, _> =
+            files.iter().filter_map(|(path, status, _)| Some((status.node, *settings.get(path)?))).collect();
+        for (path, status, parts) in files {
             // A file references its chunks once, however many names it has.
             let is_first_name = counted.insert(status.node);
             // A name without a class requires the file's original replication, whatever its other names have
@@ -309,7 +313,11 @@ impl Requirement {
             let replicas =
                 if status.names > 1 { catalog.default_replicas(status.node) } else { status.replication };
             let stored = Keeping { class: StorageClass::Standard, replicas };
-            let keeping = nearest_class(&settings, &path).unwrap_or(stored);
+            let keeping = own_classes
+                .get(&status.node)
+                .copied()
+                .or_else(|| nearest_class(&settings, &path))
+                .unwrap_or(stored);
             for part in parts {
                 let new = || {
                     (

@@ -4,6 +4,7 @@ mod class;
 mod comparison;
 mod copy;
 mod feed;
+pub(crate) mod help;
 mod logs;
 mod mirror;
 mod mode;

@@ -132,7 +132,7 @@ impl State {
                     .unwrap_or(directory.clone());
             }
             // Usually a switchover or a failback.
-            Call::Demote { directory } if salt % 8 != 0 => {
+            Call::Demote { directory } if !salt.is_multiple_of(8) => {
                 let sources =
                     self.pairs.iter().map(|(source, _)| source).filter(|id| !self.standbys.contains_key(id));
                 *directory =
@@ -142,7 +142,7 @@ impl State {
                 let directed = self.pairs.iter().flat_map(|(one, other)| [(one, other), (other, one)]);
                 let usable = directed.filter(|(_, target)| self.standbys.contains_key(target));
                 let known = usable.filter_map(|(source, target)| path_of(source).zip(path_of(target)));
-                if let Some(pair) = choose(source, salt, known).filter(|_| salt % 8 != 0) {
+                if let Some(pair) = choose(source, salt, known).filter(|_| !salt.is_multiple_of(8)) {
                     (*source, *target) = pair;
                 }
             }

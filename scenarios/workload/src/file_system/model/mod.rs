@@ -106,6 +106,8 @@ pub(super) struct State {
     quotas: BTreeMap<NodeId, QuotaLimits>,
     /// `None` once a call has passed a class on in a way that the model does not follow.
     pub(super) classes: Option<BTreeMap<NodeId, Keeping>>,
+    /// Whether a user may have moved a node of another, which then keeps its class as a floor.
+    pub(super) may_have_floors: bool,
     pub(super) standbys: BTreeMap<NodeId, Standby>,
     /// The directories between which a mirror has run.
     pub(super) pairs: BTreeSet<(NodeId, NodeId)>,
@@ -161,6 +163,7 @@ impl Default for State {
             snapshots: BTreeMap::new(),
             quotas: BTreeMap::new(),
             classes: Some(BTreeMap::new()),
+            may_have_floors: false,
             standbys: BTreeMap::new(),
             pairs: BTreeSet::new(),
             trash: trash::Trash::default(),

@@ -142,6 +142,15 @@ impl State {
     /// Applies a call that takes effect in one step. After an error, the state may be partly changed.
     pub(super) fn apply(&mut self, attempt: &Attempt) -> Allowed {
         let user = &attempt.identity();
+        let is_move = matches!(
+            attempt.call,
+            Call::Move { .. }
+                | Call::Rename { .. }
+                | Call::Exchange { .. }
+                | Call::Publish { .. }
+                | Call::Restore { .. }
+        );
+        self.may_have_floors |= is_move && attempt.user != "root";
         match &attempt.call {
             Call::Store { path, content, replace, overwrite, metadata } => {
                 let file = File { data: content.all(), ..File::default() };

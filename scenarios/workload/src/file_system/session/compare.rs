@@ -15,7 +15,7 @@ use crate::file_system::model::rights::{READ, Rights};
 use crate::file_system::model::{
     Entry, File, Kind, NodeId, SNAPSHOTS, State, Time, Tree, Trees, is_handle, parent,
 };
-use crate::file_system::{Attempt, identity};
+use crate::file_system::{Attempt, Call, identity};
 
 /// The first mismatch.
 type Compared = Result<(), String>;
@@ -207,7 +207,10 @@ impl Learned {
         let handles = observation.live.keys().filter(|path| is_handle(path));
         live.extend(handles.filter_map(|handle| Some((handle.clone(), state.entry(handle)?))));
         self.check_tree(&live, &observation.live, "")?;
-        state.new_names.iter().try_for_each(|path| check_change_time(&observation.live, path))?;
+        // The seal of a tail sets the change time again.
+        let mut named =
+            state.new_names.iter().filter(|path| state.node(path).is_some_and(|node| !node.may_have_tail()));
+        named.try_for_each(|path| check_change_time(&observation.live, path))?;
         let Some(snapshots) = &observation.snapshots else { return Ok(()) };
         same("list of snapshots", Vec::from_iter(snapshots.keys().cloned()), state.all_snapshots())?;
         for ((directory, name), seen) in snapshots {
@@ -282,11 +285,7 @@ impl Workspace {
         let entries = if entry.node.is_directory() { self.state.tree(path).names_in("").len() } else { 0 };
         let mut reader = attempt.identity();
         // The creator of a whole file knows its checksum anyway.
-        if matches!(
-            attempt.call,
-            crate::file_system::Call::Store { .. } | crate::file_system::Call::Concat { .. }
-        ) && status.crc != 0
-        {
+        if matches!(attempt.call, Call::Store { .. } | Call::Concat { .. }) && status.crc != 0 {
             reader = identity("root");
         }
         let status = FileStatus {

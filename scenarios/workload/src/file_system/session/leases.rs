@@ -207,7 +207,7 @@ impl Workspace {
             Ok(other) => return Err(Failure::Violation(format!("a test of the lock has found {other}"))),
             Err(error) => return Err(Failure::NoEffect(error)),
         }
-        let request = if attempt.variant % 2 == 0 || lock.kind == LockKind::Free {
+        let request = if attempt.variant.is_multiple_of(2) || lock.kind == LockKind::Free {
             MasterRequest::SetLock { holder, file, lock }
         } else {
             MasterRequest::AcquireLock { holder, file, lock, waiter: 0, waited_ms: 0 }

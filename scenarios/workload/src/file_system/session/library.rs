@@ -92,7 +92,7 @@ impl Workspace {
         let mut user = self.library(attempt);
         if matches!(&attempt.call, Call::Xattr { name, .. } if name.starts_with(Xattr::SECURITY))
             && attempt.user == "root"
-            && attempt.variant % 2 == 0
+            && attempt.variant.is_multiple_of(2)
         {
             // As a shared mount does for a process with `CAP_SYS_ADMIN`.
             user.identity = Some(Privilege::Ownership.grant(identity("ann")));

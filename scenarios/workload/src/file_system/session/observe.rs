@@ -6,7 +6,8 @@ use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, Xatt
 
 use super::{Checked, Library, Workspace, expect, violation};
 use crate::appending::join_all;
-use crate::file_system::model::{SNAPSHOTS, is_within};
+use crate::file_system::identity;
+use crate::file_system::model::{SNAPSHOTS, is_handle, is_within};
 use crate::perform::{RequestResult, entries, master, read_bytes, read_bytes_by_id, status, unexpected};
 
 /// Entries per page of a listing. Most directories then have several.
@@ -138,10 +139,8 @@ impl Workspace {
         let mut seen = Seen { status, xattrs: None, data: None };
         let status = &seen.status;
         // Most nodes have no attributes, and each request takes time.
-        let may_have_xattrs = self
-            .state
-            .look_up(&crate::file_system::identity("root"), &subject)
-            .is_ok_and(|entry| !entry.node.xattrs.is_empty());
+        let may_have_xattrs =
+            self.state.look_up(&identity("root"), &subject).is_ok_and(|entry| !entry.node.xattrs.is_empty());
         if is_touched
             || is_deep && (may_have_xattrs || (status.node.0 + u64::from(self.attempts)).is_multiple_of(4))
             || !self.possible.is_empty()
@@ -153,7 +152,7 @@ impl Workspace {
             && status.kind == FileKind::Regular
             && (is_deep || is_new || is_touched && status.growing)
         {
-            let read = if crate::file_system::model::is_handle(&path) {
+            let read = if is_handle(&path) {
                 read_bytes_by_id(root, status.id).await
             } else {
                 read_bytes(root, &self.absolute(&subject)).await

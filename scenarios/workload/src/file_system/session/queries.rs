@@ -10,7 +10,7 @@ use super::{Checked, Stop, Workspace, expect, violation};
 use crate::file_system::environment::{Failure, NativeCall, NativeReply, Skip};
 use crate::file_system::model::rights::{READ, WRITE};
 use crate::file_system::model::{Allowed, Entry, Refusal, Trees, is_in_snapshot};
-use crate::file_system::{Attempt, Query};
+use crate::file_system::{Attempt, Query, identity};
 use crate::operation::Outcome;
 use crate::perform::{RequestResult, entries, master, read_bytes, read_bytes_by_id, status};
 
@@ -120,7 +120,7 @@ impl Workspace {
     /// the path is missing, or the model cannot tell.
     async fn by_id(&self, attempt: &Attempt, path: &str) -> Checked<Option<(FileStatus, Allowed<Entry>)>> {
         let user = &attempt.identity();
-        let found = self.state.look_up(&crate::file_system::identity("root"), path);
+        let found = self.state.look_up(&identity("root"), path);
         let Some((status, entry)) = decided(path, self.status_of(path).await, found)? else {
             return Ok(None);
         };
@@ -228,6 +228,9 @@ impl Workspace {
 
     /// The response may omit any file, but has only those that the user may read.
     async fn read_small_files(&self, attempt: &Attempt, directory: &str) -> Checked {
+        if self.state.node(directory).is_some_and(|node| !node.is_directory()) {
+            return Ok(());
+        }
         let user = &self.library(attempt);
         let request = MasterRequest::LocateSmallFiles { path: self.absolute(directory), after: None };
         // This recalls all delegations, which the request itself does not.
@@ -245,7 +248,14 @@ impl Workspace {
         for version in found.files {
             let mut names = listed.iter().filter(|status| status.id == version.content && !status.directory);
             let Some(entry) = names.find_map(|status| {
-                self.state.look_up_data(&attempt.identity(), &format!("{directory}/{}", status.path)).ok()
+                let path = format!("{directory}/{}", status.path);
+                let entry = self.state.look_up_data(&identity("root"), &path).ok()?;
+                let user = &attempt.identity();
+                // The master checks the file by its id, which another name or a hold can make reachable.
+                let is_reachable = entry.node.was_linked
+                    || self.state.look_up_id(user, &path).is_ok()
+                    || self.state.look_up(user, &path).is_ok();
+                (is_reachable && self.state.may_read_by_id(user, &entry)).then_some(entry)
             }) else {
                 return violation(directory, format!("the user has got {version:?}, which it cannot read"));
             };

@@ -1,7 +1,9 @@
 //! Checks what the master reports about trees: usage, quotas, classes, the trash, snapshots and their differences.
 
 use cairn_core::error::{ClientError, Reason};
-use cairn_core::message::{Capacity, Difference, DifferenceKind, MasterReply, MasterRequest, TrashEntry};
+use cairn_core::message::{
+    Capacity, Difference, DifferenceKind, Keeping, MasterReply, MasterRequest, TrashEntry,
+};
 
 use super::queries::{answered, decided, granted};
 use super::{Checked, Library, Stop, Workspace, expect, violation};
@@ -102,7 +104,8 @@ impl Workspace {
         let MasterReply::Classes { classes } = reply else { return violation(path, reply) };
         let found = classes.first().and_then(|class| Some((self.relative(&class.from)?, class.keeping)));
         let expected = self.state.class_at(path);
-        if found == expected {
+        let replicas = |class: Option<(_, Keeping)>| class.map(|(_, keeping)| keeping.replicas);
+        if found == expected || self.state.may_have_floors && replicas(found) >= replicas(expected) {
             Ok(())
         } else {
             violation(path, format!("its class is {found:?}, expected {expected:?}"))
@@ -192,8 +195,9 @@ impl Workspace {
         else {
             return Ok(());
         };
-        let other =
-            all.iter().find(|(other, name)| other == directory && name != from && attempt.variant % 3 == 0);
+        let other = all
+            .iter()
+            .find(|(other, name)| other == directory && name != from && attempt.variant.is_multiple_of(3));
         let to = other.map(|(_, name)| name.as_str());
         let old = self.state.tree(&format!("{directory}{SNAPSHOTS}{from}"));
         let new =

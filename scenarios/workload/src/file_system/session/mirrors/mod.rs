@@ -395,7 +395,9 @@ impl Workspace {
         let Some(cycle) = self.cycles.get(&standby.published) else { return Ok(()) };
         let has_snapshot =
             self.state.snapshots.get(&cycle.source).is_some_and(|all| all.contains_key(&standby.published));
-        let Some(source) = self.state.names_of(cycle.source).next().filter(|_| has_snapshot) else {
+        let is_usable =
+            |source: &&String| has_snapshot && !is_within(target, source) && !is_within(source, target);
+        let Some(source) = self.state.names_of(cycle.source).next().filter(is_usable) else {
             return Ok(());
         };
         let root = &self.root();

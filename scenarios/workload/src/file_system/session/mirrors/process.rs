@@ -40,10 +40,13 @@ pub(super) struct Log {
     pub(super) was_disturbed: bool,
 }
 
+/// Takes a path, and whether it is a directory.
+type Matcher = dyn Fn(&str, bool) -> bool + Send + Sync;
+
 /// The patterns that leave out one name at every depth, or everything.
 pub(super) struct Exclusion {
     texts: BTreeSet<String>,
-    matches: Box<dyn Fn(&str, bool) -> bool + Send + Sync>,
+    matches: Box<Matcher>,
 }
 
 impl Exclusion {
