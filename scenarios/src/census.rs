@@ -32,7 +32,6 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Revoke", ALREADY_JOINED),
     ("record.SetLifecycle", "no gateway is simulated; covered by `master::tests::status::duties`"),
     ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
-    ("record.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
     ("record.SkipChunkIds", "needs `--accept-backup` during a partition; covered by `directed::split_brain`"),
     ("record.RecordTime", "a clock must be correct for an hour; covered by `catalog::tests::principals`"),
     ("request.AddMaster", "sent at the start of every run with several masters, before counting begins"),
@@ -48,7 +47,6 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ),
     ("request.Invite", ALREADY_JOINED),
     ("request.Join", ALREADY_JOINED),
-    ("request.ListClasses", "the storage class checker reads the catalog directly"),
     ("request.ListMembers", ALREADY_JOINED),
     ("request.MergeHoles", ONLY_OLD_HOLES),
     (
@@ -57,7 +55,6 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ),
     ("request.RemoveMaster", "few runs remove a master"),
     ("request.Revoke", ALREADY_JOINED),
-    ("request.SetModified", "clients use SetAttributes; covered by `catalog::tests`"),
 ];
 const ONLY_ATOMIC_COPY: &str = "only `cairn cp --at-once` sends it; covered by `catalog::tests::snapshots::restores` and `cli::snapshots`";
 const ONLY_OLD_HOLES: &str = "few runs make a long hole before their upgrade; covered by `directed::holes`";

@@ -153,12 +153,14 @@ impl Hosts {
                 return Ok(());
             }
         }
+        // A single master is its own leader while it still replays its log.
+        let has_peers = self.cluster.shape.masters > 1;
         let stored = |master: &Master| {
             let status = master
                 .catalog()
                 .stat_file(&root(), target.file)
                 .ok()
-                .filter(|_| master.is_ready() || master.raft_status().leader != 0)?;
+                .filter(|_| master.is_ready() || has_peers && master.raft_status().leader != 0)?;
             Some((status.length, status.modified_at()))
         };
         let master_attributes: Option<Vec<_>> =

@@ -7,6 +7,7 @@ use cairn_core::error::MasterError;
 use cairn_core::id::ChunkId;
 use cairn_core::master::catalog::{Catalog, Chunk};
 use cairn_core::time::Span;
+use runtime_sim::DamageKind;
 
 use crate::checker::stored::root;
 use crate::cluster::{Cluster, Exemption, chunk_of_any};
@@ -31,10 +32,17 @@ pub(crate) fn stop_minority(cluster: &Cluster, plan: &Plan) -> Vec<String> {
         victim(shape, &plan.injections).map_or(Target::Member(rng.below(3) as usize), Target::Server);
     let mut masters = cluster.masters();
     rng.shuffle(&mut masters);
-    masters.sort_by_key(|name| world.damage_injected().iter().all(|damage| damage.node != *name));
+    // A failed sync loses nothing that was acknowledged, so it comes second.
+    masters.sort_by_key(|name| {
+        let all = world.damage_injected();
+        let kinds =
+            Vec::from_iter(all.iter().filter(|damage| damage.node == *name).map(|damage| damage.kind));
+        (kinds.iter().all(|kind| *kind == DamageKind::SyncFailed), kinds.is_empty())
+    });
     masters.truncate((shape.masters - 1) / 2);
     let mut stopped: Vec<String> = masters.into_iter().chain([cluster.resolve(&server)]).collect();
     stopped.retain(|node| !cluster.is_lost(node));
+    cluster.record_injection();
     for node in &stopped {
         // Without power, a machine does not even reset its connections.
         crate::nemesis::bring_down(

@@ -188,7 +188,7 @@ impl Generator<'_> {
             }
             Kind::Concat => Call::Concat {
                 sources: (0..self.rng.between(1, 3)).map(|_| self.file()).collect(),
-                past: self.chance(1, 3),
+                past: self.chance(1, 2),
                 to: self.target(),
                 replace: self.chance(2, 3),
                 overwrite: self.chance(1, 3),

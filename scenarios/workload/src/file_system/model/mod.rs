@@ -13,6 +13,8 @@ mod quotas;
 pub mod rights;
 mod snapshots;
 mod standbys;
+#[cfg(test)]
+mod tests;
 mod trash;
 mod tree;
 

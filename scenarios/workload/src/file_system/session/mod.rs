@@ -4,6 +4,7 @@
 //! compares with the possible states at the end, and continues in a new one.
 
 mod changes;
+mod compaction;
 mod compare;
 mod feeds;
 mod leases;
@@ -18,7 +19,6 @@ mod reports;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_core::client::compaction::{Cleaned, clean, gather};
 use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
@@ -36,8 +36,6 @@ use crate::perform::{has_latest_level, master};
 
 /// One of this many comparisons reads all data and a snapshot.
 const DEEP_COMPARISON_EVERY: u8 = 5;
-/// Chunks with at least this percentage of dead bytes are compacted.
-const DEAD_PERCENT: u8 = 10;
 
 /// Why an attempt ends before all its checks are done.
 #[derive(Debug)]
@@ -353,11 +351,7 @@ impl Workspace {
 
     async fn execute(&mut self, attempt: &Attempt) -> Checked<Outcome> {
         match &attempt.call {
-            Call::Clean { keep } => {
-                // The comparison shows that users see no difference. How much can be moved is not checked.
-                let _ = gather(&self.root(), None, 0, *keep, &mut Cleaned::default()).await;
-                let _ = clean(&self.root(), DEAD_PERCENT, u64::MAX, *keep).await;
-            }
+            Call::Clean { keep } => Box::pin(compaction::compact(self.root(), *keep)).await,
             Call::Look => {}
             Call::Query { path, what } => return Box::pin(self.query(attempt, path, *what)).await,
             Call::Usage { directory } => return Box::pin(self.check_usage(attempt, directory)).await,
