@@ -78,7 +78,9 @@ fn normalize(bytes: &[u8]) -> String {
     let text: String = bytes.iter().copied().filter(u8::is_ascii).map(char::from).collect();
     let lines = text.split(['\r', '\n']).filter(|line| !line.trim_start().starts_with('#'));
     let text = lines.collect::<Vec<_>>().join("\n").replace("-----BEGIN ", "\n-----BEGIN ");
-    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
+    // C programs write the terminating NUL of a string too.
+    let is_padding = |character: char| character.is_whitespace() || character == '\0';
+    text.lines().flat_map(|line| [line.trim_matches(is_padding), "\n"]).collect()
 }
 
 #[cfg(test)]
@@ -105,6 +107,11 @@ mod tests {
     #[test]
     fn explanatory_text_is_ignored() {
         assert_eq!(count_after_certificate(format!("--ROOT CERTIFICATE--\n{CERTIFICATE}").as_bytes()), Ok(2));
+    }
+
+    #[test]
+    fn terminating_nul_is_ignored() {
+        assert_eq!(count_after_certificate(format!("\0{CERTIFICATE}\0").as_bytes()), Ok(2));
     }
 
     proptest! {
