@@ -82,16 +82,23 @@ pub(crate) async fn append(client: &impl Caller, session: AppendSession<'_>) -> 
     let offsets = if !is_pipelined && first_record % 3 == 0 {
         append_at_end(client, session, handle, start).await
     } else {
-        let calls = records(first_record, lengths).map(|record| {
+        let appends = records(first_record, lengths).map(|record| {
             let record = record.bytes(0, u64::from(record.length));
-            client.call(ClientRequest::Append { handle, record, expected: None })
+            ClientRequest::Append { handle, record, expected: None }
         });
         let mut responses = Vec::new();
         if is_pipelined {
-            responses = join_all(calls).await;
+            let requests = appends.chain([ClientRequest::Flush { handle }]);
+            responses = join_all(requests.map(|request| client.call(request))).await;
+            let is_flushed = responses.pop().is_some_and(|response| response.is_ok());
+            if is_flushed && let Some(Err(error)) = responses.iter().find(|response| response.is_err()) {
+                return Outcome::Broken(format!(
+                    "a flush of {path} has succeeded, but a record has failed: {error}"
+                ));
+            }
         } else {
-            for call in calls {
-                responses.push(call.await);
+            for request in appends {
+                responses.push(client.call(request).await);
             }
         }
         let offset_of = |response| match response {

@@ -6,7 +6,7 @@ use cairn_core::config::ClientConfig;
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::MasterRequest;
 use cairn_core::time::{Span, Time};
-use runtime_sim::ClientHandle;
+use runtime_sim::{ClientHandle, DiskFaults};
 
 use crate::cluster::{Cluster, Exemption, root};
 use crate::masters::master_name;
@@ -29,7 +29,9 @@ pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
     let config = ClientConfig { stale_ms, ..cluster.shape.client.clone() };
     let reader = world.start_client("stale-reader", config, root(), &[&follower]);
     let pause_ms = until.since(world.now()).as_ms() * 2 / ROUNDS;
-    let isolated_from = rng.below(ROUNDS);
+    let isolated_from = rng.below(ROUNDS / 2);
+    let returns_at = isolated_from + rng.between(3, ROUNDS / 2);
+    let restarts = rng.chance(1, 2);
     // Each acknowledged name, with the time from which the reader must see it.
     let mut names: Vec<(String, Time)> = Vec::new();
     let reader_writes = rng.chance(1, 3);
@@ -39,6 +41,18 @@ pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
         }
         if round == isolated_from {
             world.partition(&[&follower], &others);
+        }
+        if round == returns_at {
+            // The follower hears the leader long before it has caught up.
+            world.set_disk_faults(
+                &follower,
+                0,
+                DiskFaults { slow_factor: 400, ..world.disk_faults(&follower, 0) },
+            );
+            if restarts && world.is_up(&follower) {
+                world.kill_and_restart(&follower);
+            }
+            world.heal(&[&follower], &others);
         }
         let is_own = reader_writes && rng.chance(1, 4);
         let (writer, delay_ms) = if is_own { (&reader, 0) } else { (&cluster.clients[0], stale_ms) };

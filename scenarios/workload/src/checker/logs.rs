@@ -19,7 +19,7 @@ pub const NAME: &str = "logs";
 #[derive(Clone, Debug, Default)]
 pub struct Ledger(Arc<Mutex<BTreeMap<String, Log>>>);
 
-/// A client that appends to one file, and notes the records that it reports as definitely not appended.
+/// A client that appends to one file, and notes what its errors claim.
 pub struct Appender<'a, C> {
     pub client: &'a C,
     pub ledger: &'a Ledger,
@@ -36,9 +36,11 @@ impl<C: Caller> Caller for Appender<'_, C> {
         let call = self.client.call(request);
         async move {
             let result = call.await;
-            if let Err(ClientError::WriteRefused(_)) = result {
-                self.ledger.with_log(self.path, |log| log.refused.extend(record));
-            }
+            self.ledger.with_log(self.path, |log| match &result {
+                Err(ClientError::WriteRefused(_)) => log.refused.extend(record),
+                Err(ClientError::LengthDiffers { length, .. }) => log.reported_lengths.push(*length),
+                _ => {}
+            });
             result
         }
     }
@@ -49,6 +51,8 @@ struct Log {
     /// Acknowledged records, by offset.
     acknowledged: BTreeMap<u64, Content>,
     refused: BTreeSet<Content>,
+    /// The lengths that conditional appends were told.
+    reported_lengths: Vec<u64>,
     /// The records of each append session, in the order in which they were sent.
     sessions: Vec<Vec<Content>>,
     /// The ranges that a session wrote exclusively, with its records.
@@ -189,6 +193,14 @@ impl Ledger {
             }
             if let Some(record) = log.refused.iter().find(|record| offsets_by_record.contains_key(record)) {
                 return Err(format!("{path}: {} was refused, but is there", record.brief()));
+            }
+            let is_boundary = |length: u64| {
+                length == bytes.len() as u64 || found.iter().any(|(offset, _)| *offset == length)
+            };
+            if let Some(length) = log.reported_lengths.iter().find(|length| !is_boundary(**length)) {
+                return Err(format!(
+                    "{path}: a conditional append was told a length of {length}, which it never had"
+                ));
             }
             let mut sent: BTreeSet<Content> = BTreeSet::new();
             for session in &log.sessions {

@@ -133,7 +133,12 @@ impl Generator<'_> {
                     _ => Call::Mirror {
                         source: source.clone(),
                         target: target.clone(),
-                        settings: self.mirror_settings(),
+                        // The first mirror may continue in the open cycle of the one that has fenced it.
+                        settings: MirrorSettings {
+                            pause_after: self.chance(1, 2).then(|| self.rng.between(10, 50) as u16),
+                            is_killed: true,
+                            ..self.mirror_settings()
+                        },
                     },
                 }
             }

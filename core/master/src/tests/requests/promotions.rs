@@ -2,7 +2,7 @@
 
 use super::*;
 use cairn_core_types::error::Reason;
-use cairn_core_types::message::StandbyAction;
+use cairn_core_types::message::{FileToDelete, StandbyAction};
 
 fn act(rig: &mut Rig, action: StandbyAction) -> RequestResult {
     rig.call(MasterRequest::Standby { path: "/d".into(), action })
@@ -50,4 +50,13 @@ fn promotion_waits_while_all_holders_of_a_chunk_are_disconnected() {
         assert_eq!(result.is_ok(), is_promoted, "{result:?}");
         assert!(is_promoted || matches!(result, Err(MasterError::Unavailable(_))), "{result:?}");
     }
+}
+
+#[test]
+fn standby_rejects_a_bulk_deletion_even_if_its_working_tree_lacks_the_file() {
+    let mut rig = Rig::with_servers(3);
+    act(&mut rig, StandbyAction::Create).unwrap();
+    let files = Vec::from([FileToDelete { path: "/d/f".into(), only: None }]);
+    let error = rig.call(MasterRequest::DeleteFiles { files }).unwrap_err();
+    assert_eq!(error.reason(), Some(Reason::ReadOnlySnapshot));
 }

@@ -123,8 +123,8 @@ impl State {
     }
 
     pub(super) fn delete_files(&mut self, user: &Identity, files: &[(String, Precondition)]) -> Allowed {
-        self.may_be_refused =
-            files.iter().any(|(path, _)| is_in_snapshot(path) || self.standby_above(path).is_some());
+        require(files.iter().all(|(path, _)| self.standby_above(path).is_none()), Refusal::ReadOnly)?;
+        self.may_be_refused = files.iter().any(|(path, _)| is_in_snapshot(path));
         for (path, precondition) in files {
             let is_file = self.removable(user, path).is_ok() && !self.is_directory(path);
             if is_file && *precondition != Precondition::OtherContent {

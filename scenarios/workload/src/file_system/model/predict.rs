@@ -260,7 +260,10 @@ impl State {
             _ => self.clone().apply(attempt),
         };
         use Refusal::*;
-        matches!(result, Err(Missing | Exists | WrongType | NotEmpty | ReadOnly | Invalid(_)))
+        // A rename must not destroy its target, and a mount decides that alone under a delegation.
+        let is_rename = matches!(attempt.call, Call::Move { .. } | Call::Rename { .. });
+        !(is_rename && result == Err(Exists))
+            && matches!(result, Err(Missing | Exists | WrongType | NotEmpty | ReadOnly | Invalid(_)))
     }
 
     /// Returns whether the manual and the model's knowledge determine the result of an attempt.

@@ -169,6 +169,10 @@ impl Workspace {
             is_mirror_snapshot(&standby.published) && is_at_source(&standby.published)
         }) && published.is_some_and(|cycle| Some(cycle.source) == state.id(source));
         let is_new = standby.is_none_or(|standby| standby.is_unfilled);
+        // Once a mirror has claimed an empty standby, the master cannot tell that a demotion has made it.
+        let may_look_unfilled =
+            state.standby(source).is_some_and(|source| source.published == INITIAL_SNAPSHOT)
+                && state.tree(source).len() == 1;
         let is_idle = standby.is_none_or(|standby| standby.cycle.is_none());
         let has_data = |cycle: &Cycle| {
             let is_copied = |entry: &crate::file_system::model::Entry| {
@@ -184,6 +188,7 @@ impl Workspace {
         Expectation {
             obstacle,
             must_succeed: obstacle.is_none()
+                && !may_look_unfilled
                 && (is_new || is_incremental || settings.rewind)
                 && state.has_room_for_copy(target, &copy),
             has_all_data: is_incremental && is_idle && !settings.resync && published.is_some_and(has_data),
