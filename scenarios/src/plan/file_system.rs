@@ -16,7 +16,7 @@ const EMPHASES: [(Feature, &[Topic]); 8] = [
     (Feature::Quotas, &[Topic::Quotas]),
     (Feature::Snapshots, &[Topic::Snapshots]),
     (Feature::StorageClasses, &[Topic::Classes]),
-    (Feature::Mirror, &[Topic::Mirrors]),
+    (Feature::Mirror, &[Topic::Mirrors, Topic::Names, Topic::Attributes]),
     (Feature::Locks, &[Topic::Locks]),
     (Feature::Compaction, &[]),
 ];

@@ -125,7 +125,7 @@ impl Generator<'_> {
             Call::Open { file, .. } => self.call_on(file.clone()),
             Call::Store { path, metadata: None, .. } if self.chance(1, 5) => self.call_on(path.clone()),
             Call::Mirror { settings, source, target } if self.chance(1, 3) => {
-                settings.pause_after = Some(self.rng.between(8, 110) as u16);
+                settings.pause_after = Some(self.rng.between(8, 80) as u16);
                 settings.is_killed = self.chance(1, 2);
                 match self.rng.below(4) {
                     0 => Call::Promote { directory: target.clone(), force: self.chance(1, 2) },
@@ -289,10 +289,11 @@ impl Generator<'_> {
             Kind::Demote => Call::Demote { directory: self.subdirectory() },
             Kind::Hold => Call::Hold { file: self.file(), is_read_only: self.chance(1, 3) },
             Kind::MakeUnnamed => Call::MakeUnnamed { directory: self.directory() },
-            Kind::UseHeld => match self.rng.below(8) {
+            Kind::UseHeld => match self.rng.below(10) {
                 0..2 => Call::Unlink { path: held, kept: self.chance(3, 4), mistaken: false },
                 2 => self.rename(held),
                 3 => Call::Mode { path: held, mode: 0 },
+                8.. => Call::Delete { path: held, recursive: true },
                 4..6 => Call::Edit { file: held, steps: self.edit_steps() },
                 _ => Call::Link { file: held, to: self.target() },
             },

@@ -189,9 +189,9 @@ impl Generator<'_> {
     pub(super) fn xattr(&mut self) -> Call {
         let names = ["user.0", "user.0", "user.1", "security.label", Xattr::CAPABILITY, "trusted.0"];
         Call::Xattr {
-            path: self.any_path(),
+            path: if self.chance(1, 3) { self.subdirectory() } else { self.any_path() },
             name: one_of(self.rng, &names).into(),
-            value: self.chance(3, 4).then(|| self.rng.below(1_000).to_string()),
+            value: self.chance(3, 5).then(|| self.rng.below(1_000).to_string()),
             exists: self.chance(1, 5).then(|| self.chance(1, 2)),
         }
     }

@@ -127,6 +127,22 @@ impl State {
                 let other = self.id(from).and_then(|id| self.names_of(id).find(|name| *name != from));
                 other.inspect(|other| to.clone_from(other));
             }
+            Call::Xattr { path, name, value: None, .. } => {
+                let existing = self.names.iter().flat_map(|(path, id)| {
+                    self.nodes[id].xattrs.keys().map(move |name| (path.clone(), name.clone()))
+                });
+                if let Some(chosen) = choose(path, salt, existing) {
+                    (*path, *name) = chosen;
+                }
+            }
+            // Often the directory of a held file.
+            Call::Delete { path, recursive: true }
+                if self.leases.holds().any(|(file, _)| Some(file) == self.id(path))
+                    && !parent(path).is_empty()
+                    && salt % 4 != 1 =>
+            {
+                *path = parent(path).into();
+            }
             Call::Promote { directory, .. } | Call::Query { path: directory, what: Query::Verify } => {
                 *directory = choose(directory, salt, self.standbys.keys().filter_map(path_of))
                     .unwrap_or(directory.clone());

@@ -168,6 +168,15 @@ impl Workspace {
             }
             events.extend(page.events);
         }
+        // A file can replace another one, but a directory cannot.
+        if let [.., earlier, last] = &events[..]
+            && [earlier, last]
+                .iter()
+                .all(|event| event.kind == FeedEventKind::Create && event.path == last.path)
+            && tree.get(&format!("/{}", last.path)).is_some_and(|entry| entry.node.is_directory())
+        {
+            return violation(directory, format!("its feed repeats {last:?}"));
+        }
         let index = &consumer.index;
         let is_wrong = |path: &&String| {
             !index

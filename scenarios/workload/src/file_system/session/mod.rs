@@ -265,22 +265,30 @@ impl Workspace {
         }
     }
 
-    /// Fills a new directory with cheap copies of one file. Everyone may change most nodes.
+    /// Fills a new directory with two files and cheap copies of them. Everyone may change most nodes.
     async fn populate(&mut self, owner: &str, salt: u8) -> Checked {
         let number = crc32fast::hash(&[self.top.as_bytes(), &[salt]].concat());
-        let content = Content { number, length: 500 + number % 3_000 };
-        let first =
-            Call::Store { path: "/f0".into(), content, replace: false, overwrite: false, metadata: None };
         let directories =
             ["/d0", "/d1", "/d0/d1"].map(|path| Call::Make { path: path.into(), what: EmptyNode::Directory });
-        let copies = ["/f1", "/d0/f0", "/d0/f1", "/d1/f1"].map(|to| Call::Concat {
-            sources: vec!["/f0".into()],
+        let originals = [("/f0", number), ("/f1", !number)].map(|(path, number)| {
+            let content = Content { number, length: 500 + number % 3_000 };
+            Call::Store { path: path.into(), content, replace: false, overwrite: false, metadata: None }
+        });
+        let copies = [
+            ("/f1", "/d0/f0"),
+            ("/f0", "/d0/f1"),
+            ("/f0", "/d0/d1/f0"),
+            ("/f1", "/d0/d1/f1"),
+            ("/f1", "/d1/f1"),
+        ];
+        let copies = copies.map(|(from, to)| Call::Concat {
+            sources: vec![from.into()],
             past: false,
             to: to.into(),
             replace: false,
             overwrite: false,
         });
-        for (index, call) in directories.into_iter().chain([first]).chain(copies).enumerate() {
+        for (index, call) in directories.into_iter().chain(originals).chain(copies).enumerate() {
             let withheld = if index > 1 && number >> (2 * index) & 3 == 0 { 0o022 } else { 0 };
             let mode = Some(!withheld & if matches!(call, Call::Make { .. }) { 0o777 } else { 0o666 });
             let attempt =
