@@ -313,11 +313,15 @@ impl Requirement {
             let replicas =
                 if status.names > 1 { catalog.default_replicas(status.node) } else { status.replication };
             let stored = Keeping { class: StorageClass::Standard, replicas };
-            let keeping = own_classes
+            let mut keeping = own_classes
                 .get(&status.node)
                 .copied()
                 .or_else(|| nearest_class(&settings, &path))
                 .unwrap_or(stored);
+            if path.starts_with(crate::file_system::HOME) {
+                // Users move each other's files there, which then keep their former class as a floor.
+                keeping.replicas = keeping.replicas.max(status.replication);
+            }
             for part in parts {
                 let new = || {
                     (
