@@ -144,8 +144,8 @@ impl Weights {
             };
             for (index, (kind, weight)) in kinds.iter().enumerate() {
                 // The other calls of a topic need its first.
-                let least = if index == 0 { 2 } else { 0 };
-                weights.push((*kind, weight * factor * one_of(rng, &KIND_FACTORS).max(least)));
+                let minimum = if index == 0 { 2 } else { 0 };
+                weights.push((*kind, weight * factor * one_of(rng, &KIND_FACTORS).max(minimum)));
             }
         }
         Weights(weights)
@@ -155,7 +155,7 @@ impl Weights {
         let prefers_native = interface != Interface::Library && rng.chance(5, 6);
         let weights = self.0.iter().filter(|(kind, _)| kind.suits(interface) || !prefers_native);
         // A seed may have left out all that S3 can express.
-        let least = u64::from(prefers_native && interface == Interface::S3);
-        crate::mix::weighted(rng, weights.map(|(kind, weight)| (*kind, least.max(*weight))))
+        let minimum = u64::from(prefers_native && interface == Interface::S3);
+        crate::mix::weighted(rng, weights.map(|(kind, weight)| (*kind, minimum.max(*weight))))
     }
 }

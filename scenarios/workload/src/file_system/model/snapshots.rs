@@ -118,7 +118,9 @@ impl State {
         for path in old.differences(live) {
             let is_directory = |tree: &Tree| tree.get(path).is_some_and(|entry| entry.node.is_directory());
             let changed = if is_directory(old) && is_directory(live) { path } else { parent(path) };
-            let is_in_both = old.contains_key(changed) && live.contains_key(changed);
+            let is_in_both = [old, live]
+                .iter()
+                .all(|tree| tree.get(changed).is_some_and(|entry| entry.node.is_directory()));
             let is_foreign_change = is_in_both && (is_foreign(old, changed) || is_foreign(live, changed));
             require(!is_foreign(old, path) && !is_foreign_change, Refusal::Denied)?;
         }

@@ -64,7 +64,7 @@ impl Workspace {
         {
             refused.push(self.state.clone());
             if matches!(attempt.call, Call::Purge { .. }) && sent.is_ok() && succeeded.is_none() {
-                // A purge skips an entry that has expired, whoever asks.
+                // A purge skips an entry that has expired, for any user.
                 return Ok(Outcome::Done);
             }
         }

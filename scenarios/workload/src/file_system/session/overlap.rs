@@ -135,7 +135,7 @@ impl Workspace {
 
     /// No other user may continue or end an upload.
     async fn check_foreign_upload(&self, attempt: &Attempt, upload: UploadId) -> Checked {
-        let stranger = Library { identity: Some(identity("stranger")), ..self.root() };
+        let other_user = Library { identity: Some(identity("outsider")), ..self.root() };
         let requests = [
             MasterRequest::KeepUpload { upload },
             MasterRequest::OpenChunk { upload, ordinal: 0, avoid: Vec::new() },
@@ -147,7 +147,7 @@ impl Workspace {
         let has_upload =
             async || master(&self.library(attempt), MasterRequest::KeepUpload { upload }).await.is_ok();
         if has_upload().await
-            && master(&stranger, request.clone()).await.is_ok()
+            && master(&other_user, request.clone()).await.is_ok()
             && (!matches!(request, MasterRequest::AbortUpload { .. }) || self.environment.now().is_some())
         {
             return violation(&self.top, format!("the master has accepted {request} from another user"));
