@@ -32,6 +32,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Revoke", ALREADY_JOINED),
     ("record.SetLifecycle", "no gateway is simulated; covered by `master::tests::status::duties`"),
     ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
+    ("record.SetModified", "few runs set a time by path; the default sweep sends it"),
     ("record.SkipChunkIds", "needs `--accept-backup` during a partition; covered by `directed::split_brain`"),
     ("record.RecordTime", "a clock must be correct for an hour; covered by `catalog::tests::principals`"),
     ("request.AddMaster", "sent at the start of every run with several masters, before counting begins"),
