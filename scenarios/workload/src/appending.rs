@@ -4,8 +4,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::Poll;
 
-use cairn_core::client::{AppendMode, Caller, ClientRequest, ClientResponse};
-use cairn_core::error::ClientError;
+use cairn_core::client::{AppendMode, Caller, ClientRequest, ClientResponse, ClientResult};
+use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::HandleId;
 use cairn_core::message::MasterRequest;
 use cairn_core::rng::Rng;
@@ -90,8 +90,12 @@ pub(crate) async fn append(client: &impl Caller, session: AppendSession<'_>) -> 
         if is_pipelined {
             let requests = appends.chain([ClientRequest::Flush { handle }]);
             responses = join_all(requests.map(|request| client.call(request))).await;
+            // An invalid record is rejected at once, and no flush waits for it.
+            let has_failed = |response: &&ClientResult| {
+                !matches!(response, Ok(_) | Err(ClientError::Master(MasterError::InvalidArgument(_))))
+            };
             let is_flushed = responses.pop().is_some_and(|response| response.is_ok());
-            if is_flushed && let Some(Err(error)) = responses.iter().find(|response| response.is_err()) {
+            if is_flushed && let Some(Err(error)) = responses.iter().find(has_failed) {
                 return Outcome::Broken(format!(
                     "a flush of {path} has succeeded, but a record has failed: {error}"
                 ));
