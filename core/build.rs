@@ -1,5 +1,5 @@
-//! Collects the names of all coverage marks (`src/coverage.rs`) and limits from the source, so that each name is
-//! written only where it is used.
+//! Collects the names of all coverage marks (`src/coverage.rs`) and limits from the source, so that each name
+//! is written only where it is used.
 
 #![allow(
     clippy::disallowed_methods,

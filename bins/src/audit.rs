@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn object_metadata_of_a_packed_file_is_redacted() {
-        let (path, notes) = ("/key".into(), "secret".into());
+        let path = "/key".into();
+        let notes = "secret".into();
         let edit = cairn_core::message::Edit::Publish {
             path,
             replaces: Replaces::Nothing,

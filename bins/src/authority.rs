@@ -43,9 +43,10 @@ pub fn read_invitation(words: &[String]) -> Result<String> {
     if words == ["-"] {
         std::io::stdin().take(MAX_INVITATION_BYTES).read_to_string(&mut input)?;
     }
-    let words: Vec<&str> = match input.is_empty() {
-        true => words.iter().map(String::as_str).collect(),
-        false => input.split_whitespace().collect(),
+    let words: Vec<&str> = if input.is_empty() {
+        words.iter().map(String::as_str).collect()
+    } else {
+        input.split_whitespace().collect()
     };
     let start = words.iter().position(|word| word.starts_with("cairn1-")).unwrap_or(0);
     Ok(words[start..].concat())

@@ -26,8 +26,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 pub(crate) struct BackupSummary {
     /// Human-readable description of the contents.
     pub(crate) description: String,
-    /// Whether the catalog has principals. `has_certificate_authority` says whether their certificate authority was
-    /// copied too.
+    /// Whether the catalog has principals. `has_certificate_authority` says whether their certificate
+    /// authority was copied too.
     has_principals: bool,
     has_certificate_authority: bool,
     /// Addresses of the masters in the Raft group, if there were several.

@@ -8,8 +8,9 @@ use cairn_core::id::Address;
 use cairn_node::membership::Membership;
 use runtime_real::client::Cluster;
 
-/// Runs for the life of the daemon. The leader recognizes its own compactor by `master`, the advertised address. The
-/// compactor connects to the `bound` one, because a host cannot always reach its own public address.
+/// Runs for the life of the daemon. The leader recognizes its own compactor by `master`, the advertised
+/// address. The compactor connects to the `bound` one, because a host cannot always reach its own public
+/// address.
 pub(crate) async fn run(bound: SocketAddr, master: Address, membership: Membership) {
     let cluster = Cluster::builder()
         .masters([bound.to_string()])

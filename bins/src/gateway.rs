@@ -27,7 +27,8 @@ pub struct GatewayArgs {
     /// networks.
     #[arg(long, default_value = "127.0.0.1:9000", value_name = "ADDR")]
     listen: String,
-    /// Serve HTTPS instead of HTTP, with the certificate chain in this PEM file. It is reloaded when it changes.
+    /// Serve HTTPS instead of HTTP, with the certificate chain in this PEM file. It is reloaded when it
+    /// changes.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// PEM file with the private key of `--tls-cert`.

@@ -210,10 +210,11 @@ fn print_log(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
     let mut records = 0;
     let segments = read_log(&args.dir, cluster, |index, Command { origin, at, change, .. }| {
         records += 1;
-        let line = match args.json {
-            true => json!({ "index": index, "at": at.0, "origin": origin, "change": change_json(&change)? })
-                .to_string(),
-            false => format!("{index} {} {change:?}", at.0),
+        let line = if args.json {
+            json!({ "index": index, "at": at.0, "origin": origin, "change": change_json(&change)? })
+                .to_string()
+        } else {
+            format!("{index} {} {change:?}", at.0)
         };
         Ok(writeln!(out, "{line}")?)
     })?;
@@ -256,7 +257,8 @@ pub(crate) struct Segment<'a> {
 }
 
 impl Segment<'_> {
-    /// Passes each record's index, op code and payload to `on_record`. Returns the end offset of the complete records.
+    /// Passes each record's index, op code and payload to `on_record`. Returns the end offset of the complete
+    /// records.
     pub(crate) fn read(
         self,
         cluster: ClusterId,

@@ -24,7 +24,8 @@ impl Log {
         let (filter_layer, handle) = reload::Layer::new(EnvFilter::new("off"));
         let log = Log { filter: handle, is_json: Arc::default() };
         // Install both layers now: a layer added later could not format the spans that are already open.
-        let (json_for_text_layer, json_for_json_layer) = (log.is_json.clone(), log.is_json.clone());
+        let json_for_text_layer = log.is_json.clone();
+        let json_for_json_layer = log.is_json.clone();
         let text =
             fmt::layer().with_writer(runtime_real::log::stderr()).with_ansi(std::io::stderr().is_terminal());
         let text = text

@@ -27,8 +27,9 @@ pub(crate) fn write_ports(listen: SocketAddr, http: Option<SocketAddr>, file: &P
         .with_context(|| format!("writing {}", file.display()))
 }
 
-/// Installs the signal handlers, and returns a future that waits for SIGINT or SIGTERM and calls `on_hangup` on each SIGHUP.
-/// SIGHUP does not stop the daemon, because logrotate and closing terminals send it. Call this before the ports file announces the daemon.
+/// Installs the signal handlers, and returns a future that waits for SIGINT or SIGTERM and calls `on_hangup`
+/// on each SIGHUP. SIGHUP does not stop the daemon, because logrotate and closing terminals send it. Call
+/// this before the ports file announces the daemon.
 pub(crate) fn shutdown_signal(mut on_hangup: impl FnMut()) -> std::io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

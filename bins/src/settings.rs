@@ -62,7 +62,9 @@ fn flatten(section: &str, value: Value, into: &mut Map<String, Value>) {
                 flatten(&name, value, into);
             }
         }
-        value => drop(into.insert(section.to_owned(), value)),
+        value => {
+            into.insert(section.to_owned(), value);
+        }
     }
 }
 

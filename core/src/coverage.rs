@@ -7,9 +7,9 @@ pub use cairn_core_types::coverage::*;
 pub const COVERAGE_MARKS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
 /// Marks that a random sweep need not reach. They need a fault outside the simulation's fault model (a
-/// lying peer, a damaged log, a master that lost logged records, a copied data directory), the loss of several
-/// replicas of one open chunk, or a protocol feature that writers do not use yet.
-/// A directed test reaches each of them.
+/// lying peer, a damaged log, a master that lost logged records, a copied data directory), the loss of
+/// several replicas of one open chunk, or a protocol feature that writers do not use yet. A directed test
+/// reaches each of them.
 pub const DIRECTED: &[&str] = &[
     "append.gap",
     "catalog.retry_applied",

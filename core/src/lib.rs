@@ -4,7 +4,8 @@
 //! randomness comes from a seed, and I/O is returned as values. Their crates are `no_std`, so the compiler
 //! enforces this. Start reading at [`machine`].
 //!
-//! This crate re-exports the `cairn-core-*` crates. Code that needs only some of them depends on those directly.
+//! This crate re-exports the `cairn-core-*` crates. Code that needs only some of them depends on those
+//! directly.
 #![no_std]
 #![forbid(unsafe_code)]
 

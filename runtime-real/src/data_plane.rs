@@ -24,7 +24,8 @@ use crate::entrance::{self, PortAuth};
 /// How often an idle connection is looked for while a new one waits.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Accepts connections until aborted. At most `max` are served at once; a further one replaces an idle one, or waits.
+/// Accepts connections until aborted. At most `max` are served at once; a further one replaces an idle one,
+/// or waits.
 pub(crate) async fn accept(
     listener: TcpListener,
     auth: Option<PortAuth>,
@@ -63,8 +64,9 @@ async fn serve(
                 break slot;
             }
         };
-        let (mailbox, budget, protocol_error_log) =
-            (mailbox.clone(), budget.clone(), protocol_error_log.clone());
+        let mailbox = mailbox.clone();
+        let budget = budget.clone();
+        let protocol_error_log = protocol_error_log.clone();
         let caller = connection.caller().clone();
         let (mut stream, mut unauthenticated_slot) = connection.into_parts();
         let thread_permit = thread.adopt(&mut stream);
@@ -86,7 +88,8 @@ async fn serve(
                 send(message);
             });
             let peer = Peer::Conn(mailbox.new_conn(&caller, send));
-            let (inbox, sender) = (mailbox.clone(), peer.clone());
+            let inbox = mailbox.clone();
+            let sender = peer.clone();
             let incoming = activity.clone();
             let deliver = Box::new(move |message| {
                 // After the first message, the state machine decides whether to keep the peer.

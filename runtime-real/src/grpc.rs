@@ -57,10 +57,11 @@ const MAX_REQUEST_BYTES: usize = 1024 * 1024;
 /// The maximum number of calls in flight. Further calls are rejected as busy before the state machine sees
 /// them.
 const MAX_CALLS: usize = 16_384;
-/// The maximum number of unary calls in flight on one connection, and of calls on one stream. Further calls wait.
+/// The maximum number of unary calls in flight on one connection, and of calls on one stream. Further calls
+/// wait.
 const MAX_CALLS_PER_CONNECTION: u32 = 1_024;
-/// HTTP/2's window for a connection. `h2` closes one whose unread small frames exceed a share of it, so it must
-/// cover a client's whole queue of waiting calls.
+/// HTTP/2's window for a connection. `h2` closes one whose unread small frames exceed a share of it, so it
+/// must cover a client's whole queue of waiting calls.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The maximum number of messages queued for one chunkserver. Its session is closed if it falls further
 /// behind.
@@ -68,7 +69,8 @@ const MAX_QUEUED: usize = 65_536;
 
 /// The services for clients and chunkservers, which the health service covers.
 const SERVICES: [&str; 2] = ["cairn.v1.Master", "cairn.v1.MasterSession"];
-/// The services that unauthenticated peers do not get: Raft messages from other masters, and streams of calls.
+/// The services that unauthenticated peers do not get: Raft messages from other masters, and streams of
+/// calls.
 const MEMBER_SERVICES: [&str; 2] = ["cairn.v1.MasterGroup", "cairn.v1.MasterCalls"];
 
 /// A listener with its security configuration.

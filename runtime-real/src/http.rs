@@ -121,8 +121,8 @@ async fn health(State(machine_handle): State<Arc<dyn MachineHandle>>) -> (Status
     (code, text + &warning.unwrap_or_default())
 }
 
-/// Returns a line about data that needs an operator. It does not change the status code: a probe would then stop the
-/// master that the repair depends on.
+/// Returns a line about data that needs an operator. It does not change the status code: a probe would then
+/// stop the master that the repair depends on.
 fn data_warning(metrics: &Metrics) -> Option<String> {
     use cairn_core::health::Health::{AtRisk, Degraded, Missing};
     let (_, state) = metrics.iter().find(|metric| metric.name == HEALTH_METRIC)?.label.as_ref()?;
@@ -130,14 +130,16 @@ fn data_warning(metrics: &Metrics) -> Option<String> {
     needs_operator.then(|| format!("cluster: {state}; see `cairn status`\n"))
 }
 
-/// Succeeds while the event loop responds, whatever the state of the cluster: a restart would not improve that.
+/// Succeeds while the event loop responds, whatever the state of the cluster: a restart would not improve
+/// that.
 async fn live(State(machine_handle): State<Arc<dyn MachineHandle>>) -> (StatusCode, String) {
     verdict(query_health(&machine_handle).await.map(drop))
 }
 
 async fn ready(machine_handle: Arc<dyn MachineHandle>, readiness: Arc<Readiness>) -> (StatusCode, String) {
     let health = query_health(&machine_handle).await;
-    // A disruption budget must not count a chunkserver that has lost all its data, although it was ready once.
+    // A disruption budget must not count a chunkserver that has lost all its data, although it was ready
+    // once.
     if let Ok((metrics, Err(reason))) = &health
         && has_lost_all_volumes(metrics)
     {

@@ -1,4 +1,5 @@
-//! Sets up a process's logging, as text or as JSON. Messages go through [`cairn_node::console`], so logging cannot fail or block.
+//! Sets up a process's logging, as text or as JSON. Messages go through [`cairn_node::console`], so logging
+//! cannot fail or block.
 
 mod rate_limit;
 
@@ -21,8 +22,8 @@ pub fn stderr() -> fn() -> console::Stderr {
     || console::Stderr
 }
 
-/// Standard error for a mount. Its messages are rare and explain the error that a program is about to get, so each is written first, unless
-/// the log is blocked.
+/// Standard error for a mount. Its messages are rare and explain the error that a program is about to get, so
+/// each is written first, unless the log is blocked.
 struct PromptStderr;
 
 impl Write for PromptStderr {

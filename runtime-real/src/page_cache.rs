@@ -362,7 +362,8 @@ mod tests {
 
     #[test]
     fn cache_id_survives_a_restart_but_not_a_remount() {
-        let (a, b) = (volume(true), volume(false));
+        let a = volume(true);
+        let b = volume(false);
         let first = boot(&[&a, &b]);
         std::fs::write(b.path().join(IDENTITY), "").unwrap();
         assert_eq!(boot(&[&a, &b]), first);
@@ -383,7 +384,8 @@ mod tests {
 
     #[test]
     fn cache_id_survives_one_remount_after_a_clean_shutdown() {
-        let (a, b) = (volume(true), volume(true));
+        let a = volume(true);
+        let b = volume(true);
         let journal =
             |volume: &tempfile::TempDir, number: u8| volume.path().join(format!("{JOURNAL}{number}"));
         let shut_down = |cache: PageCache| {

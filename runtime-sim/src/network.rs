@@ -296,7 +296,8 @@ impl State {
     ) {
         let side = usize::from(end);
         let Some(connection) = self.network.connections.get(&link) else { return };
-        let (source, target) = (connection.ends[side], connection.ends[1 - side]);
+        let source = connection.ends[side];
+        let target = connection.ends[1 - side];
         assert!(source.node == sender, "a node sent on another node's connection");
         let is_orphaned = connection.orphaned == Some(end);
         if connection.broken
@@ -329,7 +330,8 @@ impl State {
         else {
             return;
         };
-        let (from, to) = (connection.ends[0].node, connection.ends[1].node);
+        let from = connection.ends[0].node;
+        let to = connection.ends[1].node;
         let target = &self.nodes[usize::from(to)];
         let incarnation = target.incarnation;
         if target.is_powered_off || self.network.is_blocked_either_way(connection) {
@@ -368,7 +370,8 @@ impl State {
     fn deliver_next(&mut self, now: Time, link: LinkId, side: usize) {
         let Some(connection) = self.network.connections.get_mut(&link) else { return };
         let Some((packet, send_event)) = connection.in_flight[side].pop_front() else { return };
-        let (source, target) = (connection.ends[side], connection.ends[1 - side]);
+        let source = connection.ends[side];
+        let target = connection.ends[1 - side];
         if target.is_closed {
             self.faults.dropped_messages += 1;
             return;

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use cairn_core::message::Medium;
 use cairn_core::time::Span;
 
-/// The minimum size of a simulated master's deduplication table, in clients. It is fewer than the clients that make
-/// changes in many runs, but more than are active while one request can still be repeated.
+/// The minimum size of a simulated master's deduplication table, in clients. It is fewer than the clients
+/// that make changes in many runs, but more than are active while one request can still be repeated.
 pub const REMEMBERED_CLIENTS: u32 = 6;
 
-/// Returns the limits at which small files, logs and clusters are split into pieces, as large ones are in production.
+/// Returns the limits at which small files, logs and clusters are split into pieces, as large ones are in
+/// production.
 pub fn small_limits() -> BTreeMap<String, u64> {
     let limits = [
         ("journal.batch_bytes", 2 << 10),

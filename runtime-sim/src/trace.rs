@@ -142,7 +142,8 @@ impl Trace {
             source.hash(&mut self.sink);
         }
         if let Some(text) = &mut self.sink.text {
-            let (seconds, micros) = (now.0 / 1_000_000_000, now.0 / 1_000 % 1_000_000);
+            let seconds = now.0 / 1_000_000_000;
+            let micros = now.0 / 1_000 % 1_000_000;
             // Writing to a `String` cannot fail.
             let _ = writeln!(text, "{seconds:>5}.{micros:06}s {source:<8} {text_args}");
         }

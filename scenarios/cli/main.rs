@@ -1,5 +1,5 @@
-//! The simulator's command line, and the tools that only it needs. `cargo test` does not build it; `.ci/run simulation`
-//! runs its tests.
+//! The simulator's command line, and the tools that only it needs. `cargo test` does not build it;
+//! `.ci/run simulation` runs its tests.
 
 mod commands;
 mod explain;

@@ -1,4 +1,5 @@
-//! A cluster in a simulated world: starts the nodes that a shape describes, and answers queries about its topology.
+//! A cluster in a simulated world: starts the nodes that a shape describes, and answers queries about its
+//! topology.
 
 mod chunk_history;
 mod exemptions;

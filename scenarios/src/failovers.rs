@@ -70,7 +70,8 @@ impl Death {
                 world.set_disk_faults(leader, 0, faults);
             }
             Death::Servers | Death::Clients => {
-                // A master that keeps running delays its next transfer, and each failure is to be measured alone.
+                // A master that keeps running delays its next transfer, and each failure is to be measured
+                // alone.
                 world.kill(leader);
                 world.heal(&[leader.to_owned()], &cluster.node_names());
             }

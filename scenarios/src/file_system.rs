@@ -1,5 +1,5 @@
-//! Gives the [file system's model](crate::workload::file_system) a simulated cluster: the users' clients as its
-//! libraries, and mounts in both modes.
+//! Gives the [file system's model](crate::workload::file_system) a simulated cluster: the users' clients as
+//! its libraries, and mounts in both modes.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

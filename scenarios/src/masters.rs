@@ -83,7 +83,8 @@ pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
     while cluster.is_restore_undecided() {
         cluster.world.sleep(OPERATOR_POLL_INTERVAL).await;
     }
-    let (world, abandoned) = (&cluster.world, cluster.take_abandoned_masters());
+    let world = &cluster.world;
+    let abandoned = cluster.take_abandoned_masters();
     for name in &abandoned {
         world.kill_and_wipe(name, 0);
         world.restart(name);
@@ -99,8 +100,9 @@ pub(crate) async fn readd_abandoned_masters(cluster: &Cluster) {
     }
 }
 
-/// Acts as the manual tells operators to while an append log may be waiting after `--accept-backup`: drains the
-/// lost servers and finishes the restore. All chunkservers that the accepted log does not know must have connected.
+/// Acts as the manual tells operators to while an append log may be waiting after `--accept-backup`: drains
+/// the lost servers and finishes the restore. All chunkservers that the accepted log does not know must have
+/// connected.
 pub(crate) async fn finish_restore(cluster: Cluster) {
     loop {
         // The next poll repeats the requests that failed, and confirms to a new leader.
@@ -137,8 +139,8 @@ impl Cluster {
         self.current_leader().unwrap_or_else(|| MASTER.to_owned())
     }
 
-    /// Returns the current leader, ignoring a deposed leader that has not noticed yet. Abandoned masters may still
-    /// elect a leader, which serves no request once it hears of the accepted one.
+    /// Returns the current leader, ignoring a deposed leader that has not noticed yet. Abandoned masters may
+    /// still elect a leader, which serves no request once it hears of the accepted one.
     fn current_leader(&self) -> Option<String> {
         if self.shape.masters == 1 {
             return Some(MASTER.to_owned());
@@ -183,9 +185,11 @@ impl Cluster {
     }
 }
 
-/// The durable records of a master's segments, and the index from which no segment is missing. A missing segment may have replaced earlier records.
+/// The durable records of a master's segments, and the index from which no segment is missing. A missing
+/// segment may have replaced earlier records.
 pub(crate) fn read_segments(world: &World, master: &str, segments: &[(String, u64)]) -> (Records, u64) {
-    let (mut records, mut complete_from) = (Records::new(), 0);
+    let mut records = Records::new();
+    let mut complete_from = 0;
     for (path, _) in segments {
         let first = segment_index(path).unwrap_or(0);
         if records.last_key_value().is_some_and(|(last, _)| first > last + 1) {

@@ -14,14 +14,16 @@ const STATUS_INTERVAL: Span = Span::from_ms(3_000);
 const POLL_INTERVAL: Span = Span::from_ms(200);
 
 /// Recovers the logs that stay stuck. Only disk errors can cost a tail more replicas than the guarantees
-/// allow, so the master must manage alone with any other tail. The `stopped` nodes count as lost, but will return.
+/// allow, so the master must manage alone with any other tail. The `stopped` nodes count as lost, but will
+/// return.
 pub(crate) async fn recover_stuck_logs(cluster: Cluster, stopped: Vec<String>) {
     let mut previous = Vec::new();
     let connected =
         |master: &Master| Background(master).servers().iter().filter(|server| server.is_connected).count();
     while !cluster.disk_errors().is_empty() {
         let stuck = cluster.master(Master::stuck_tails).unwrap_or_default();
-        // Recovery discards the records on absent chunkservers, so the operator waits for those that can return.
+        // Recovery discards the records on absent chunkservers, so the operator waits for those that can
+        // return.
         let is_waiting = cluster.master(connected).unwrap_or(0) < cluster.server_count()
             || stopped.iter().any(|node| cluster.is_lost(node));
         for tail in stuck.iter().filter(|tail| !is_waiting && previous.contains(*tail)) {
@@ -71,7 +73,8 @@ pub(crate) async fn restore_write_quorum(cluster: &Cluster) {
     }
 }
 
-/// Frees garbage as soon as it arises, so that reclaiming races with the users instead of following them. Any request may fail.
+/// Frees garbage as soon as it arises, so that reclaiming races with the users instead of following them. Any
+/// request may fail.
 pub(crate) async fn reclaim_space(cluster: Cluster, until: Time) {
     let world = &cluster.world;
     let client = &cluster.start_host("reclaimer", root());

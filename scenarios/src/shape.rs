@@ -47,7 +47,8 @@ pub struct Shape {
     /// Set for a secure cluster, whose chunkservers require an access token from the master.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<MembersShape>,
-    /// The state machines' limits that are lower than in production, by name. If absent, they are [`small_limits`].
+    /// The state machines' limits that are lower than in production, by name. If absent, they are
+    /// [`small_limits`].
     #[serde(default = "small_limits", skip_serializing_if = "are_small_limits")]
     pub limits: BTreeMap<String, u64>,
     /// The weights of the programs that choose their calls during the run.

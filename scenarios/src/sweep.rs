@@ -161,7 +161,8 @@ pub fn replay_command(seed: u64, profile: Profile) -> String {
     format!("cargo run --release -p scenarios --bin cairn-sim -- replay --seed {seed} --profile {profile}")
 }
 
-/// Returns the commit of the sources that this program was built from, as they are now, or "unknown" outside a repository.
+/// Returns the commit of the sources that this program was built from, as they are now, or "unknown" outside
+/// a repository.
 pub fn commit() -> String {
     let result = std::process::Command::new("git")
         .args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "--short=12", "HEAD"])

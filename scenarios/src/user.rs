@@ -1,4 +1,5 @@
-//! Calls on behalf of an ordinary user. In a secure cluster, such a user gets no access to the other shards of a stripe.
+//! Calls on behalf of an ordinary user. In a secure cluster, such a user gets no access to the other shards
+//! of a stripe.
 
 use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::message::Identity;

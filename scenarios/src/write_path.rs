@@ -1,4 +1,5 @@
-//! Runs the production [write path](cairn_core::mount::write_path) of a mount on a simulated client. It decides nothing itself.
+//! Runs the production [write path](cairn_core::mount::write_path) of a mount on a simulated client. It
+//! decides nothing itself.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -46,7 +47,8 @@ impl Drop for CallGuard<'_> {
 
 impl SimWrites {
     pub(crate) fn new(world: World, client: ClientHandle, settings: Settings, level: u32) -> Arc<SimWrites> {
-        let (path, (replies, callers)) = (WritePath::new(settings, level), Default::default());
+        let path = WritePath::new(settings, level);
+        let (replies, callers) = Default::default();
         let state = Mutex::new(State {
             path,
             replies,
@@ -79,7 +81,8 @@ impl SimWrites {
         for output in outputs {
             match output {
                 Output::Request(id, request) => {
-                    let (writes, client) = (Arc::downgrade(self), self.client.clone());
+                    let writes = Arc::downgrade(self);
+                    let client = self.client.clone();
                     self.world.spawn(async move {
                         let result = client.call(request).await;
                         writes.upgrade().inspect(|writes| writes.on_response(id, result));
@@ -98,7 +101,8 @@ impl SimWrites {
             }
         }
         if state.path.needs_ticks() && !std::mem::replace(&mut state.is_ticking, true) {
-            let (writes, world) = (Arc::downgrade(self), self.world.clone());
+            let writes = Arc::downgrade(self);
+            let world = self.world.clone();
             self.world.spawn(async move {
                 world.sleep(TICK_INTERVAL).await;
                 if let Some(writes) = writes.upgrade() {

@@ -5,7 +5,8 @@ use cairn_core::coverage::DIRECTED;
 use super::*;
 
 const MIN_SEEDS: u64 = 20;
-/// A listed mark must leave the list at this count. The margin keeps a change of timing from moving marks back and forth.
+/// A listed mark must leave the list at this count. The margin keeps a change of timing from moving marks
+/// back and forth.
 const AMPLE_SEEDS: u64 = 4 * MIN_SEEDS;
 
 /// The marks that fall short, one per line.

@@ -95,8 +95,8 @@ fn majority_overrules_a_master_that_accepted_a_backup_behind_a_partition() {
     assert!(report.injected.contains("accept-backup"));
 }
 
-/// The other masters return just as the survivor stops waiting for them. Then `--accept-backup` fails, or they
-/// elect a leader that must not serve, or they serve first and overrule the survivor.
+/// The other masters return just as the survivor stops waiting for them. Then `--accept-backup` fails, or
+/// they elect a leader that must not serve, or they serve first and overrule the survivor.
 #[test]
 fn abandoned_masters_may_return_while_the_backup_is_being_accepted() {
     for seed in 0..12 {

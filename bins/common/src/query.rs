@@ -4,7 +4,8 @@ use anyhow::Result;
 use cairn_client::{ClientError, Cluster, MasterError};
 use cairn_core::message::{ExtentPlan, FilePlan, FileStatus, MasterReply, MasterRequest};
 
-/// Asks the master where a byte range of a file is stored. The response may cover only the start of the range.
+/// Asks the master where a byte range of a file is stored. The response may cover only the start of the
+/// range.
 pub async fn locate(cluster: &Cluster, path: &str, offset: u64, length: u64) -> Result<FilePlan> {
     match cluster.master(MasterRequest::Locate { path: path.to_owned(), offset, length }).await? {
         MasterReply::Located(plan) => Ok(plan),
@@ -25,7 +26,8 @@ pub async fn extents(cluster: &Cluster, path: &str, length: u64) -> Result<Vec<E
     Ok(extents)
 }
 
-/// Calls `on_page` with every page of the extents of a regular file, as they are stored: a hole is one extent.
+/// Calls `on_page` with every page of the extents of a regular file, as they are stored: a hole is one
+/// extent.
 pub async fn for_each_extent_page<F>(
     cluster: &Cluster,
     path: &str,

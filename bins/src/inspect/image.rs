@@ -1,5 +1,5 @@
-//! Prints the entries of a checkpoint. The walk goes by id, because a path may lead elsewhere: through a link, into
-//! the published snapshot of a standby, or nowhere if its name is reserved.
+//! Prints the entries of a checkpoint. The walk goes by id, because a path may lead elsewhere: through a
+//! link, into the published snapshot of a standby, or nowhere if its name is reserved.
 
 use std::io::Write;
 
@@ -22,9 +22,10 @@ pub(super) fn print_entries(out: &mut impl Write, catalog: &Catalog, is_json: bo
             let (page, has_more) = catalog.children_after(id, after.as_deref(), PAGE);
             for status in &page {
                 let path = format!("{directory}/{}", status.path);
-                match is_json {
-                    true => print_json(out, catalog, &path, status)?,
-                    false => writeln!(out, "{}", entry_text(&path, status))?,
+                if is_json {
+                    print_json(out, catalog, &path, status)?
+                } else {
+                    writeln!(out, "{}", entry_text(&path, status))?
                 }
                 if status.directory {
                     pending.push((path, status.node));

@@ -3,7 +3,8 @@
 
 use super::*;
 
-/// The default for [`Daemons`]: long enough that a stall of a busy machine does not make the master declare chunkservers dead.
+/// The default for [`Daemons`]: long enough that a stall of a busy machine does not make the master declare
+/// chunkservers dead.
 const DEAD_AFTER: &str = "dead_after_ms: 10000";
 /// For tests in which killed chunkservers must count as dead before a client's short timeout expires.
 pub(crate) const DEAD_SOON: &str = "dead_after_ms: 1500";
@@ -171,7 +172,8 @@ pub(crate) trait DaemonControl {
 
     fn signal(&self, signal: Signal);
 
-    /// Waits until the log contains `text`. A separate thread writes it, so a line may follow the event's other effects.
+    /// Waits until the log contains `text`. A separate thread writes it, so a line may follow the event's
+    /// other effects.
     fn await_log(&self, text: &str);
 
     /// Stops the daemon with SIGTERM and returns its exit code.
@@ -396,7 +398,8 @@ fn daemon_with_data(
     config: &str,
     arguments: &[&str],
 ) -> Daemon {
-    let (data, config) = (home.create_local_dir(name), home.path().join(config));
+    let data = home.create_local_dir(name);
+    let config = home.path().join(config);
     let [data, config] = [&data, &config].map(|path| path.to_str().expect("UTF-8"));
     new_daemon(home.path(), name, program, &[&["--data", data, "--config", config], arguments].concat())
 }

@@ -17,8 +17,8 @@ pub(crate) const WAITING_NOTE: &str = "cairn: waiting for the master at ";
 /// The maximum time that a test waits for a condition.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Under `nohup`, or as a background job, this process ignores SIGHUP or SIGINT, and its children would inherit that. A signal that
-/// has a handler is reset to its default action in a child instead.
+/// Under `nohup`, or as a background job, this process ignores SIGHUP or SIGINT, and its children would
+/// inherit that. A signal that has a handler is reset to its default action in a child instead.
 fn handle_ignored_signals() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
@@ -87,7 +87,8 @@ impl Finished {
         Finished::of(child.wait_with_output().expect("the process exits"))
     }
 
-    /// Removes the note that a command prints whenever the master has been silent for two seconds, as it can be on a busy machine.
+    /// Removes the note that a command prints whenever the master has been silent for two seconds, as it can
+    /// be on a busy machine.
     pub(crate) fn without_waiting_note(mut self) -> Finished {
         self.err = self.err.split_inclusive('\n').filter(|line| !line.starts_with(WAITING_NOTE)).collect();
         self

@@ -42,7 +42,8 @@ pub(crate) fn require_authentication(cluster: &mut Daemons) {
 
 /// Invites a user with these arguments and joins as that user. Returns the user's home directory.
 pub(crate) fn join_as_user(cluster: &Daemons, invite: &[&str]) -> TempDir {
-    let (home, invited) = (tempdir().unwrap(), cluster.cairn(&[&["invite"], invite].concat()).ok());
+    let home = tempdir().unwrap();
+    let invited = cluster.cairn(&[&["invite"], invite].concat()).ok();
     cairn_in(home.path(), cluster.master(), &["join", invitation_in(&invited)]).ok();
     home
 }

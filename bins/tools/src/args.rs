@@ -98,7 +98,8 @@ pub struct BenchArgs {
     /// Number of 4 KiB reads at random offsets in a file of up to 256 MiB.
     #[arg(long, default_value_t = 20_000, conflicts_with_all = ["s3", "tls", "mount"])]
     pub(crate) reads: u32,
-    /// End each measurement after about this time, even if it has not reached its size or count. 0 means no limit.
+    /// End each measurement after about this time, even if it has not reached its size or count. 0 means no
+    /// limit.
     #[arg(long = "row-seconds", value_name = "SECONDS", default_value = "2", value_parser = milliseconds)]
     #[arg(conflicts_with_all = ["s3", "tls", "mount"])]
     pub(crate) row_ms: u64,
@@ -159,7 +160,8 @@ pub struct ChaosArgs {
     /// How to partition the network.
     #[arg(long, default_value = "auto", value_name = "HOW")]
     pub(crate) network: NetworkArg,
-    /// An empty directory for the cluster; kept after a failure, emptied otherwise [default: a temporary one].
+    /// An empty directory for the cluster; kept after a failure, emptied otherwise [default: a temporary
+    /// one].
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Keep data directories and logs, even after a successful run.

@@ -53,8 +53,8 @@ impl ReservedPort {
     }
 }
 
-/// A master, chunkserver or gateway that can be started and killed repeatedly. Changes to its arguments take effect
-/// at the next start.
+/// A master, chunkserver or gateway that can be started and killed repeatedly. Changes to its arguments take
+/// effect at the next start.
 pub struct Daemon {
     name: String,
     new_command: Box<dyn Fn() -> Command + Send + Sync>,

@@ -30,7 +30,8 @@ const IDENTITY_FILE: &str = "identity";
 /// How long to wait for a locked data directory.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Starts a master and its compactor in this process. The caller supplies it, so that this crate compiles in parallel with the daemons' library.
+/// Starts a master and its compactor in this process. The caller supplies it, so that this crate compiles in
+/// parallel with the daemons' library.
 pub type Launcher = fn(MasterOptions) -> LocalBoxFuture<'static, Result<Handle, StartError>>;
 
 pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<()> {

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 static SKIPPED: AtomicU32 = AtomicU32::new(0);
 
-/// Says why the current test, or the rest of it, does not run, and how many of this program's tests did not so far.
+/// Says why the current test, or the rest of it, does not run, and how many of this program's tests did not
+/// so far.
 pub fn skip_test(reason: &str) {
     let number = SKIPPED.fetch_add(1, Ordering::Relaxed) + 1;
     let thread = std::thread::current();

@@ -94,7 +94,8 @@ impl Catalog {
     pub(super) fn commit_set_acl(&mut self, plan: &SetAcl<'_>, at: UnixMs) -> MasterReply {
         let Identity { user, groups } = plan.identity;
         let node = self.namespace.existing_node(plan.file);
-        let (mut acls, mut mode) = (node.acls, node.mode);
+        let mut acls = node.acls;
+        let mut mode = node.mode;
         if let Some(access) = plan.access {
             let status = self.namespace.status(plan.file, &node, "");
             mode = status.permissions().mode_after_change(user, groups, access.apply_to(mode));

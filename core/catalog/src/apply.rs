@@ -238,8 +238,12 @@ impl Catalog {
             Plan::ReleaseTail(file) => self.commit_release_tail(file),
             Plan::EnableRangeTokens => self.range_tokens = true,
             Plan::Lead(term) => self.term = term,
-            Plan::SetMaster(master, master_entry) => drop(self.masters.insert(master, master_entry)),
-            Plan::RemoveMaster(master) => drop(self.masters.remove(&master)),
+            Plan::SetMaster(master, master_entry) => {
+                self.masters.insert(master, master_entry);
+            }
+            Plan::RemoveMaster(master) => {
+                self.masters.remove(&master);
+            }
             Plan::Invite(hash, invitation) => self.commit_invite(hash, invitation, at),
             Plan::Join(new_key) => return self.commit_join(new_key, at),
             Plan::Revoke(name) => self.commit_revoke(name, events),

@@ -25,7 +25,8 @@ use cairn_core_types::time::{UnixMs, UnixNs};
 
 /// The maximum number of nodes visited to measure the longest path in a tree.
 pub(super) const MAX_PATH_SCAN_NODES: usize = 100_000;
-/// The maximum number of nodes whose change time one restore sets, since the master does nothing else meanwhile.
+/// The maximum number of nodes whose change time one restore sets, since the master does nothing else
+/// meanwhile.
 const MAX_TOUCHED_NODES: usize = 200_000;
 
 const SETGID_BIT: u16 = 0o2000;
@@ -154,8 +155,8 @@ impl Catalog {
         }
     }
 
-    /// Applies the set-group-ID rule of levels without ACLs: a node created in such a directory inherits its group,
-    /// and a subdirectory also inherits the bit.
+    /// Applies the set-group-ID rule of levels without ACLs: a node created in such a directory inherits its
+    /// group, and a subdirectory also inherits the bit.
     pub(super) fn with_inherited_group(
         &self,
         parent: FileId,
@@ -283,7 +284,8 @@ impl Catalog {
         args: RenameArgs<'_>,
     ) -> Result<Plan<'a>, MasterError> {
         let RenameArgs { from, to, replace, retention } = args;
-        let (from, to) = (Path::parse(from)?, Path::parse(to)?);
+        let from = Path::parse(from)?;
+        let to = Path::parse(to)?;
         let (node, source) = self.removable(identity, &from)?;
         if to.parts() == from.parts() {
             return Ok(Plan::Reply(MasterReply::Done));

@@ -101,8 +101,8 @@ impl Classes {
 /// Every erasure code tolerates at least as many losses as this number of replicas.
 const ERASURE_CODE_EQUIVALENT_REPLICAS: u8 = 3;
 
-/// Returns the target for a chunk that a snapshot may contain, when its files require `required`. The result is
-/// never less safe than the current target `current`.
+/// Returns the target for a chunk that a snapshot may contain, when its files require `required`. The result
+/// is never less safe than the current target `current`.
 pub fn target_if_in_snapshot(required: Keeping, current: Keeping) -> Keeping {
     let target = max_keeping(required, current);
     let is_as_safe =
@@ -166,7 +166,8 @@ impl Catalog {
 
     /// Returns the nearest existing directory above `path`.
     pub fn directory_for(&self, path: &str) -> Option<FileId> {
-        let (path, root) = (Path::parse(path).ok()?, permission::as_root());
+        let path = Path::parse(path).ok()?;
+        let root = permission::as_root();
         let parent_depth = path.parts().len().saturating_sub(1);
         let (id, _) = self.namespace.deepest(&root, &Path::parse(path.prefix(parent_depth)).ok()?).ok()?;
         Some(id)
@@ -287,8 +288,12 @@ impl Catalog {
             self.classes.ages.record_sample(self.latest, self.chunks.next());
         }
         match keeping {
-            Some(keeping) => drop(self.classes.assigned.insert(id, keeping)),
-            None => drop(self.classes.assigned.remove(&id)),
+            Some(keeping) => {
+                self.classes.assigned.insert(id, keeping);
+            }
+            None => {
+                self.classes.assigned.remove(&id);
+            }
         }
         self.classes.is_used = true;
         events.push(Event::ClassSet(id));
@@ -339,8 +344,8 @@ impl Catalog {
         let mut next = self.entries_from(current, "").next();
         while next.is_none() && current != top {
             let node = self.namespace.node(current)?;
-            (next, current) =
-                (self.entries_from(node.parent, &format!("{}\0", node.name)).next(), node.parent);
+            next = self.entries_from(node.parent, &format!("{}\0", node.name)).next();
+            current = node.parent;
         }
         next.map(|(_, id)| id)
     }

@@ -1,7 +1,8 @@
 //! The commands of the master's operation log: every change of the catalog, with its byte format.
 //!
-//! A command is one log record: the op code names the [`Change`], the payload is the bincode of origin, time and the
-//! change's fields in order. Op codes and field orders are frozen by golden tests; a new shape gets a new op code.
+//! A command is one log record: the op code names the [`Change`], the payload is the bincode of origin, time
+//! and the change's fields in order. Op codes and field orders are frozen by golden tests; a new shape gets a
+//! new op code.
 
 mod change;
 mod expand;
@@ -52,7 +53,8 @@ pub struct Command {
     pub origin: Option<(ClientId, RequestId)>,
     /// The wall clock of the master that proposed it.
     pub at: UnixMs,
-    /// The clock of the client that requested it, which then replaces `at` in the timestamps of files. Requires [`PRECISE_TIMES`](cairn_core_types::levels::PRECISE_TIMES).
+    /// The clock of the client that requested it, which then replaces `at` in the timestamps of files.
+    /// Requires [`PRECISE_TIMES`](cairn_core_types::levels::PRECISE_TIMES).
     #[serde(rename = "time")]
     pub client_time: Option<UnixNs>,
     pub change: Change,

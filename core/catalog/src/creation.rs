@@ -1,5 +1,5 @@
-//! Decides the owner, group, mode and ACLs of a new node. Every operation that creates one comes here when its
-//! record is applied, so the parent's set-group-ID bit and default ACL of that moment count.
+//! Decides the owner, group, mode and ACLs of a new node. Every operation that creates one comes here when
+//! its record is applied, so the parent's set-group-ID bit and default ACL of that moment count.
 
 use super::Catalog;
 use super::names::acl_table::AclNumbers;
@@ -33,10 +33,11 @@ impl Catalog {
         parent: FileId,
         mode: u16,
     ) -> Attributes {
-        match self.supports_quotas_and_acls() {
-            true => self.new_attributes(identity, parent, mode, NodeKind::File),
+        if self.supports_quotas_and_acls() {
+            self.new_attributes(identity, parent, mode, NodeKind::File)
+        } else {
             // At earlier levels, such files ignored the set-group-ID bit.
-            false => self.attributes(identity, mode),
+            self.attributes(identity, mode)
         }
     }
 

@@ -3,8 +3,8 @@
 //!
 //! It is bounded: 64 outcomes per client, for a number of clients that is recorded in the log. The client
 //! that has been idle for the most log records is evicted first. A request whose id is not above the client's
-//! last evicted one is rejected, because it may already have been applied. From feature level 8, that also holds
-//! after the client itself was evicted.
+//! last evicted one is rejected, because it may already have been applied. From feature level 8, that also
+//! holds after the client itself was evicted.
 //!
 //! The catalog has one such table for logged requests. A single master keeps its rejections in a second,
 //! volatile one. That one need not survive a restart: connections end with the process, so the next process

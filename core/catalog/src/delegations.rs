@@ -109,7 +109,9 @@ pub(super) struct Steps<'a> {
 impl Steps<'_> {
     /// Converts a step to the equivalent ordinary change.
     fn change(&self, step: &DelegatedChange) -> Result<Change, MasterError> {
-        let (identity, options, undelete_ms) = (self.identity.clone(), self.options, self.undelete_ms);
+        let identity = self.identity.clone();
+        let options = self.options;
+        let undelete_ms = self.undelete_ms;
         Ok(match step.clone() {
             DelegatedChange::Borrow { path, mode, .. } => Change::MakeNode {
                 identity,
@@ -186,7 +188,8 @@ impl Catalog {
         self.delegations.holders.len() - self.revoked.len()
     }
 
-    /// Whether a requested directory has the storage class of those that are delegated to a holder already. A holder writes all of them into one pack.
+    /// Whether a requested directory has the storage class of those that are delegated to a holder already. A
+    /// holder writes all of them into one pack.
     pub fn has_class_of_holder(&self, holder: FileId, request: &DelegatedChange) -> bool {
         self.directory_with_class_of(request).is_none_or(|directory| {
             let held = self.delegations.delegated.of(holder).next();
@@ -194,7 +197,8 @@ impl Catalog {
         })
     }
 
-    /// Returns the directory that decides the storage class of a requested tree, if the cluster has any classes.
+    /// Returns the directory that decides the storage class of a requested tree, if the cluster has any
+    /// classes.
     fn directory_with_class_of(&self, request: &DelegatedChange) -> Option<FileId> {
         match request {
             _ if !self.has_classes() => None,
@@ -351,7 +355,8 @@ impl Catalog {
         at: UnixMs,
         events: &mut Vec<Event>,
     ) -> Result<(), MasterError> {
-        let (from, to) = (step.number.0, step.number.0.saturating_add(step.change.numbers()));
+        let from = step.number.0;
+        let to = step.number.0.saturating_add(step.change.numbers());
         let has_reserved_ids =
             |holder: &Holder| holder.numbers.iter().any(|range| range.from <= from && to <= range.to);
         if from < to && !self.delegations.holders.get(&plan.holder).is_some_and(has_reserved_ids) {
@@ -359,9 +364,10 @@ impl Catalog {
         }
         if !self.is_delegated_to(plan.holder, &step.change) {
             // The catalog stores rejections, so the released text must not change.
-            let message = match self.is_revoked(plan.holder) {
-                true => "another client changed the directory after the master revoked its delegation",
-                false => "this change is outside the holder's delegations",
+            let message = if self.is_revoked(plan.holder) {
+                "another client changed the directory after the master revoked its delegation"
+            } else {
+                "this change is outside the holder's delegations"
             };
             return Err(MasterError::InvalidArgument(message.into()));
         }

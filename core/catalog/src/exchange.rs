@@ -20,7 +20,8 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         self.with_writable_path(identity, first, |first| {
             self.with_writable_path(identity, second, |second| {
-                let (first, second) = (Path::parse(first)?, Path::parse(second)?);
+                let first = Path::parse(first)?;
+                let second = Path::parse(second)?;
                 let (first_id, first_node) = self.removable(identity, &first)?;
                 let (second_id, second_node) = self.removable(identity, &second)?;
                 if self.namespace.link_target(first_id) == self.namespace.link_target(second_id) {

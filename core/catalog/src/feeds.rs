@@ -1,5 +1,6 @@
-//! Change feeds: for each enabled directory, the newest events below it. Events are part of the catalog, so every master has
-//! the same ones, and a reader costs the master no state. [`events`] derives them from changes.
+//! Change feeds: for each enabled directory, the newest events below it. Events are part of the catalog, so
+//! every master has the same ones, and a reader costs the master no state. [`events`] derives them from
+//! changes.
 
 mod events;
 
@@ -88,7 +89,8 @@ impl Feed {
     }
 
     fn decode(&self, sequence: u64, mut row: &[u8]) -> Option<FeedEvent> {
-        let (at, kind) = (UnixMs(take(&mut row)?), *KINDS.get(take(&mut row)? as usize)?);
+        let at = UnixMs(take(&mut row)?);
+        let kind = *KINDS.get(take(&mut row)? as usize)?;
         let path_bytes = take(&mut row)? as usize;
         let (path, old_path) = core::str::from_utf8(row).ok()?.split_at_checked(path_bytes)?;
         let old_path = (kind == FeedEventKind::Rename).then(|| old_path.into());
@@ -134,7 +136,8 @@ impl Feeds {
         self.0.values().map(|feed| feed.events.clone())
     }
 
-    /// Takes the event trees from the end of a checkpoint's `trees`. Returns `None` if they do not fit the feeds.
+    /// Takes the event trees from the end of a checkpoint's `trees`. Returns `None` if they do not fit the
+    /// feeds.
     pub(crate) fn take_trees(&mut self, trees: &mut Vec<Tree>) -> Option<()> {
         for feed in self.0.values_mut().rev() {
             feed.events =
@@ -269,7 +272,8 @@ impl Catalog {
         let readable = self.feeds.0.iter().filter(|(_, feed)| feed.is_readable_by(identity));
         let status = |(directory, feed): (&FileId, &Feed)| {
             let path: String = self.visible_name_of(identity, *directory);
-            let (oldest, newest) = (feed.cursor(feed.oldest), feed.cursor(feed.next));
+            let oldest = feed.cursor(feed.oldest);
+            let newest = feed.cursor(feed.next);
             FeedStatus { path, settings: feed.settings.clone(), used_bytes: feed.used_bytes, oldest, newest }
         };
         readable.map(status).collect()

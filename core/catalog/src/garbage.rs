@@ -49,7 +49,8 @@ impl Catalog {
         self.trash.by_expiry().next().is_some_and(|(expires, entry)| expires == UnixMs(0) && entry <= last)
     }
 
-    /// Whether an expired trash entry, an ended pack or a file that a mount has just unlinked still holds data.
+    /// Whether an expired trash entry, an ended pack or a file that a mount has just unlinked still holds
+    /// data.
     pub fn has_expiring_data(&self, now: UnixMs) -> bool {
         let now = self.trash.time(now);
         let expiring =

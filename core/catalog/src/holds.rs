@@ -1,8 +1,9 @@
-//! Holds on open files. A client that holds a file keeps the access that it had when it took the hold, and the file is not freed, whatever happens to
-//! its permissions and names. Like locks, holds are logged and end with their holder's pack.
+//! Holds on open files. A client that holds a file keeps the access that it had when it took the hold, and
+//! the file is not freed, whatever happens to its permissions and names. Like locks, holds are logged and end
+//! with their holder's pack.
 //!
-//! A held file goes through the trash like any other. Only when reclaiming reaches it does it become an *orphan*: a trash entry of its own that expires
-//! with the last hold.
+//! A held file goes through the trash like any other. Only when reclaiming reaches it does it become an
+//! *orphan*: a trash entry of its own that expires with the last hold.
 
 use alloc::vec::Vec;
 use serde::Deserialize;
@@ -108,12 +109,12 @@ impl Catalog {
         // The owner could change the mode, and a program may read a file that it has created with mode 0.
         let may_read = self.namespace.owns(identity, &node)
             || self.require_access_by_id(identity, file, &node, READ).is_ok();
-        match is_writable {
-            true => self
-                .check_writable(identity, file, &node)
+        if is_writable {
+            self.check_writable(identity, file, &node)
                 .ok()
-                .map(|()| if may_read { READ | WRITE } else { WRITE }),
-            false => may_read.then_some(READ),
+                .map(|()| if may_read { READ | WRITE } else { WRITE })
+        } else {
+            may_read.then_some(READ)
         }
     }
 
@@ -140,12 +141,15 @@ impl Catalog {
         }
     }
 
-    /// Takes a held file out of the trash entry that is being reclaimed, and makes it an orphan. Returns its former directory.
+    /// Takes a held file out of the trash entry that is being reclaimed, and makes it an orphan. Returns its
+    /// former directory.
     pub(super) fn orphan(&mut self, entry: TrashId, file: FileId) -> FileId {
         let Some(deleted) = self.trash.entry(entry).cloned() else { return NOWHERE };
         let node = self.namespace.existing_node(file);
         match node.parent {
-            NOWHERE => drop(self.trash.remove(entry)),
+            NOWHERE => {
+                self.trash.remove(entry);
+            }
             _ => self.namespace.detach(file, self.latest),
         }
         let bytes = node.weight().bytes;

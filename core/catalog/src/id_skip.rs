@@ -23,7 +23,8 @@ const RANDOM_ID_RANGE_SECS: u64 = 1 << 24;
 const RANDOM_EPOCH_RANGE: u32 = 1 << 22;
 /// A clock that shows more seconds than this is treated as wrong, because ids and epochs would soon run out.
 const MAX_PLAUSIBLE_SECS: u64 = 1 << 31;
-/// The range of the distance between the file ids of two clusters. With the time, it stays well below [`FileId::SNAPSHOT_BIT`].
+/// The range of the distance between the file ids of two clusters. With the time, it stays well below
+/// [`FileId::SNAPSHOT_BIT`].
 const CLUSTER_ID_RANGE: u64 = 1 << 48;
 
 /// How far a log skips ahead.
@@ -79,9 +80,10 @@ pub(super) fn draw_past(next: u64, last: u64, random: u64) -> u64 {
 
 /// Returns the lowest file id that a master may assign after it has started at `at`.
 ///
-/// A file handle of a mount is only the file's id, and NFS clients keep it across a failover to another cluster, or to an
-/// older copy of this one that nothing reveals as such. Neither may use that id for another file. A generation in the handle
-/// could not ensure that: mounts of earlier releases always report 0, and their handles must stay valid.
+/// A file handle of a mount is only the file's id, and NFS clients keep it across a failover to another
+/// cluster, or to an older copy of this one that nothing reveals as such. Neither may use that id for another
+/// file. A generation in the handle could not ensure that: mounts of earlier releases always report 0, and
+/// their handles must stay valid.
 pub(super) fn lowest_file_id(cluster: ClusterId, at: UnixMs) -> FileId {
     let within_second = at.0 % 1_000 * (IDS_PER_SECOND / 1_000);
     FileId(cluster.0 % CLUSTER_ID_RANGE + seconds(at) * IDS_PER_SECOND + within_second)

@@ -47,9 +47,12 @@ use cairn_core_types::time::UnixMs;
 /// - 7: [`Version7Fields`] and a tree of the files' original storage options. Written from level 6.
 /// - 8: chunk ages, stripes with their tree, and delegations. Written only if `cold` was ever set or a
 ///   delegation exists.
-/// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs. Written from level 7.
-/// - 10: [`UnconfirmedReleases`], the floors of evicted clients, and the count of early deletions. Written from level 8.
-/// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are any.
+/// - 9: snapshot generations, revoked delegations, holds, [`Limits`], and trees of class floors and ACLs.
+///   Written from level 7.
+/// - 10: [`UnconfirmedReleases`], the floors of evicted clients, and the count of early deletions. Written
+///   from level 8.
+/// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are
+///   any.
 /// - 12: [`Lifecycles`], and the [`Origins`] of standbys.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
@@ -138,7 +141,8 @@ impl Catalog {
         }
         let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
-        let (stored, stripes) = (&self.classes.stored, &self.chunks.stripes.rows);
+        let stored = &self.classes.stored;
+        let stripes = &self.chunks.stripes.rows;
         let trees = [
             nodes,
             entries,
@@ -222,7 +226,8 @@ impl Catalog {
             <(Version8Fields, Delegations, Revoked)>::default();
         let (mut generations, mut holds) = <(Generations, Holds)>::default();
         let mut limits = Limits::default();
-        let (mut unconfirmed, mut evicted) = (UnconfirmedReleases::default(), None);
+        let mut unconfirmed = UnconfirmedReleases::default();
+        let mut evicted = None;
         let mut early_deletions = EarlyDeletions::default();
         let (mut feeds, mut standbys) = <(Feeds, Standbys)>::default();
         let (mut lifecycles, mut origins) = <(Lifecycles, Origins)>::default();
@@ -314,19 +319,26 @@ impl Catalog {
         ) = rest;
         dedup.evicted = evicted;
         trash.index_retained();
-        (namespace.nodes, namespace.entries, namespace.extents.rows) = (nodes, entries, extents);
-        (chunks.chunks, namespace.metadata, namespace.contents) = (chunk_rows, metadata, contents);
+        namespace.nodes = nodes;
+        namespace.entries = entries;
+        namespace.extents.rows = extents;
+        chunks.chunks = chunk_rows;
+        namespace.metadata = metadata;
+        namespace.contents = contents;
         namespace.links = links;
         let (packs, mut locks, memory_only, range_tokens);
         let (mut classes, mut snapshots);
         (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.snapshot_only)) =
             pack_fields;
-        (classes.stored, (snapshots.ledger, memory_only, range_tokens)) = (stored, version7_fields);
+        classes.stored = stored;
+        (snapshots.ledger, memory_only, range_tokens) = version7_fields;
         (classes.ages, chunks.stripes) = version8_fields;
         chunks.stripes.rows = stripes;
-        (classes.floors.0, snapshots.generations) = (floors, generations);
+        classes.floors.0 = floors;
+        snapshots.generations = generations;
         let (cursor, cursors, quotas, allowances) = limits;
-        (namespace.lengths.cursor, namespace.acls.0) = (cursor, acls);
+        namespace.lengths.cursor = cursor;
+        namespace.acls.0 = acls;
         feeds.take_trees(&mut snapshot_trees)?;
         snapshots.take_trees(snapshot_trees, cursors, &namespace)?;
         snapshots.index(&mut namespace);

@@ -1,4 +1,5 @@
-//! A slow check that the chunk table agrees with everything that refers to chunks, for tests and the simulator.
+//! A slow check that the chunk table agrees with everything that refers to chunks, for tests and the
+//! simulator.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -17,8 +18,8 @@ struct References {
 }
 
 impl Catalog {
-    /// Recomputes every reference count and the counters of the chunk table, and describes the first difference.
-    /// It holds after every record, and takes one pass over all nodes, extents and chunks.
+    /// Recomputes every reference count and the counters of the chunk table, and describes the first
+    /// difference. It holds after every record, and takes one pass over all nodes, extents and chunks.
     pub fn check_invariants(&self) -> Result<(), String> {
         let mut references = self.count_references();
         for (id, chunk) in self.chunks_after(None) {
@@ -34,8 +35,9 @@ impl Catalog {
     /// Compares the derived indexes with ones that are built afresh.
     fn check_indexes(&self) -> Result<(), String> {
         let mut namespace = self.namespace.without_marks();
-        let (mut tails, mut locks, mut snapshots) =
-            (self.tails.clone(), self.locks.clone(), self.snapshots.clone());
+        let mut tails = self.tails.clone();
+        let mut locks = self.locks.clone();
+        let mut snapshots = self.snapshots.clone();
         tails.index(&mut namespace);
         locks.index();
         snapshots.index(&mut namespace);

@@ -127,7 +127,8 @@ pub enum Event {
     RecallNeeded(BTreeSet<FileId>),
     /// The storage class of a file or directory has changed.
     ClassSet(FileId),
-    /// The mode, owner or group of a file with an open tail has changed, or that of a directory that may be above such a file.
+    /// The mode, owner or group of a file with an open tail has changed, or that of a directory that may be
+    /// above such a file.
     PermissionsChanged(FileId),
     /// The class or replication target of these chunks has changed.
     TargetsChanged(Vec<ChunkId>),
@@ -232,7 +233,8 @@ pub struct Catalog {
     memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not store it.
     newly_accepted: bool,
-    /// See [`Catalog::lineage`]. A checkpoint does not store it: the time of the checkpoint's last record stands in for it.
+    /// See [`Catalog::lineage`]. A checkpoint does not store it: the time of the checkpoint's last record
+    /// stands in for it.
     last_client_change: UnixMs,
 }
 
@@ -308,11 +310,9 @@ impl Catalog {
 
     /// Returns the disk usage by category, counting all replicas.
     pub fn space(&self) -> Space {
-        let (files, trash, uploads) = (
-            self.namespace.totals().bytes,
-            self.trash.bytes() - self.retained_bytes(),
-            self.chunks.upload_bytes(),
-        );
+        let files = self.namespace.totals().bytes;
+        let trash = self.trash.bytes() - self.retained_bytes();
+        let uploads = self.chunks.upload_bytes();
         let dead = self.chunks.dead_bytes.saturating_sub(self.chunks.snapshot_only.dead_bytes)
             + self.retained_bytes();
         Space {
@@ -371,7 +371,8 @@ impl Catalog {
         hasher.finish()
     }
 
-    /// Returns a number that no other record yields, in this cluster or another, even after a backup was restored.
+    /// Returns a number that no other record yields, in this cluster or another, even after a backup was
+    /// restored.
     fn unique_to_record(&self, at: UnixMs) -> u64 {
         let mut hasher = Digest::default();
         (self.cluster, self.epoch, self.applied, at).hash(&mut hasher);

@@ -1,5 +1,5 @@
-//! The S3 gateways' settings directories that have lifecycle rules. The rules themselves are opaque to the master. It
-//! logs only that passes are expected, so that every leader notices when no gateway makes them.
+//! The S3 gateways' settings directories that have lifecycle rules. The rules themselves are opaque to the
+//! master. It logs only that passes are expected, so that every leader notices when no gateway makes them.
 
 use alloc::collections::BTreeMap;
 
@@ -21,8 +21,8 @@ impl Catalog {
         self.lifecycles.get(&directory).copied()
     }
 
-    /// Returns the directories whose passes are expected now, each with its pause. A deleted directory has no passes,
-    /// and a standby cannot have any.
+    /// Returns the directories whose passes are expected now, each with its pause. A deleted directory has no
+    /// passes, and a standby cannot have any.
     pub fn lifecycles(&self) -> impl Iterator<Item = (FileId, u64)> {
         let is_writable = |directory: FileId| {
             let is_live = self.check_ancestors(&permission::as_root(), directory) == Ok(false);

@@ -81,7 +81,8 @@ impl Locks {
         let is_replaced = |(lock_holder, lock): &(FileId, Lock)| {
             (*lock_holder, lock.owner) == (holder, new.owner) && lock.place.overlaps(&new.place)
         };
-        // The order of the locks decides which conflict is reported, so what remains of a lock keeps its position.
+        // The order of the locks decides which conflict is reported, so what remains of a lock keeps its
+        // position.
         let first = locks.iter().position(is_replaced).unwrap_or(locks.len());
         for old in locks.split_off(first) {
             if is_replaced(&old) {
@@ -109,9 +110,10 @@ impl Locks {
 
     /// Follows a change of a holder's locks on a file, and removes the file with its last lock.
     fn update_index(&mut self, file: FileId, holder: FileId) {
-        match self.of(file).iter().rev().any(|(lock_holder, _)| *lock_holder == holder) {
-            true => self.by_holder.insert((holder, file)),
-            false => self.by_holder.remove(&(holder, file)),
+        if self.of(file).iter().rev().any(|(lock_holder, _)| *lock_holder == holder) {
+            self.by_holder.insert((holder, file))
+        } else {
+            self.by_holder.remove(&(holder, file))
         };
         if self.of(file).is_empty() {
             self.by_file.remove(&file);

@@ -138,8 +138,11 @@ impl Catalog {
                 if self.split_relative(from).or(self.split_relative(to)).is_some() =>
             {
                 let check = |from: &str, to: &str| {
-                    let (identity, from, to) = (identity.clone(), from.into(), to.into());
-                    let (replace, undelete_ms) = (*replace, *undelete_ms);
+                    let identity = identity.clone();
+                    let from = from.into();
+                    let to = to.into();
+                    let replace = *replace;
+                    let undelete_ms = *undelete_ms;
                     self.check_path_lengths(&Change::Rename { identity, from, to, replace, undelete_ms })
                 };
                 let checked = self.with_absolute_path(identity, from, |from| {
@@ -157,7 +160,9 @@ impl Catalog {
 
     /// Applies the limit on the length of paths to a move that is part of another change.
     fn check_move_lengths(&self, identity: &Identity, from: &str, to: &str) -> Result<(), MasterError> {
-        let (identity, from, to) = (identity.clone(), from.into(), to.into());
+        let identity = identity.clone();
+        let from = from.into();
+        let to = to.into();
         let change = Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: 0 };
         self.check_mount_change(&change).and_then(|()| self.check_path_lengths(&change))
     }
@@ -247,7 +252,8 @@ impl Catalog {
         args: RenameArgs<'_>,
     ) -> Result<Plan<'a>, MasterError> {
         let RenameArgs { from, to, replace, retention } = args;
-        let (from, to) = (Path::parse(from)?, Path::parse(to)?);
+        let from = Path::parse(from)?;
+        let to = Path::parse(to)?;
         let (node, source) = self.removable(identity, &from)?;
         if to.parts() == from.parts() {
             return Ok(Plan::Reply(MasterReply::Trashed(NO_TRASH_ENTRY)));
@@ -317,7 +323,8 @@ impl Catalog {
         Ok(Plan::Link(Link { identity, file, to: slot?, path: to }))
     }
 
-    /// The rule of Linux with `fs.protected_hardlinks=1`. The error names the new path, because the caller may not be allowed to know the others.
+    /// The rule of Linux with `fs.protected_hardlinks=1`. The error names the new path, because the caller
+    /// may not be allowed to know the others.
     fn check_link_source(&self, identity: &Identity, node: &Node, to: &str) -> Result<(), MasterError> {
         if permission::overrides_access(identity) {
             return Ok(());
@@ -334,9 +341,10 @@ impl Catalog {
 
     pub(super) fn commit_link(&mut self, link: Link<'_>, at: UnixMs) -> MasterReply {
         let Link { identity, file, to, path } = link;
-        match self.is_unnamed(file, &self.namespace.existing_node(file)) {
-            true => self.name_unnamed(file, to, at),
-            false => self.namespace.add_link(file, to, at),
+        if self.is_unnamed(file, &self.namespace.existing_node(file)) {
+            self.name_unnamed(file, to, at)
+        } else {
+            self.namespace.add_link(file, to, at)
         }
         MasterReply::Status(self.status_for_reply(identity, file, path))
     }

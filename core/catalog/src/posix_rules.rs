@@ -1,5 +1,5 @@
-//! Rules that Linux applies before a request reaches a mount. From [`levels::DURABILITY`] on, the master applies
-//! them too, so that they hold for the interfaces that have no kernel in front of them.
+//! Rules that Linux applies before a request reaches a mount. From [`levels::DURABILITY`] on, the master
+//! applies them too, so that they hold for the interfaces that have no kernel in front of them.
 
 use super::Catalog;
 use super::changes::NewAttributes;

@@ -59,7 +59,8 @@ impl Account {
     /// Returns the status that is reported for this principal.
     pub fn status(&self, name: &str) -> MemberStatus {
         let Account { role, groups, joined, since, .. } = self;
-        let (name, groups) = (name.to_string(), groups.clone());
+        let name = name.to_string();
+        let groups = groups.clone();
         MemberStatus { name, role: *role, groups, joined: *joined, since: *since }
     }
 
@@ -83,7 +84,8 @@ pub(super) struct StoredInvitation {
 impl StoredInvitation {
     /// Returns the invitation for root that is stored in the master's directory.
     fn root(until: UnixMs) -> StoredInvitation {
-        let (name, by) = (ROOT_USER.to_string(), "the master's directory".to_string());
+        let name = ROOT_USER.to_string();
+        let by = "the master's directory".to_string();
         StoredInvitation { role: Role::User, name, groups: Vec::new(), by, until, used: None }
     }
 
@@ -220,9 +222,10 @@ impl Catalog {
         }
         if let Some(known) = self.principals.invitations.get(hash) {
             // A retry of the same invitation.
-            return match known.role == role && known.name == name && known.groups == groups {
-                true => Ok(Plan::Reply(MasterReply::Done)),
-                false => invalid("another invitation already uses this secret: generate a new one".into()),
+            return if known.role == role && known.name == name && known.groups == groups {
+                Ok(Plan::Reply(MasterReply::Done))
+            } else {
+                invalid("another invitation already uses this secret: generate a new one".into())
             };
         }
         let unexpired =
@@ -231,7 +234,9 @@ impl Catalog {
             return invalid(format!("there are already {unexpired} invitations; wait until some expire"));
         }
         let until = UnixMs(self.latest.0.saturating_add(valid_ms));
-        let (name, groups, by) = (name.to_string(), groups.to_vec(), identity.user.clone());
+        let name = name.to_string();
+        let groups = groups.to_vec();
+        let by = identity.user.clone();
         Ok(Plan::Invite(*hash, StoredInvitation { role, name, groups, by, until, used: None }))
     }
 
@@ -316,7 +321,9 @@ impl Catalog {
     pub(super) fn commit_join(&mut self, new_key: NewKey, at: UnixMs) -> MasterReply {
         let NewKey { hash, key, mut invitation, name } = new_key;
         self.principals.remove_expired(at);
-        let (role, groups, joined) = (invitation.role, invitation.groups.clone(), self.applied);
+        let role = invitation.role;
+        let groups = invitation.groups.clone();
+        let joined = self.applied;
         let new = Account { role, groups: Vec::new(), since: joined, joined: at, keys: Vec::new() };
         let account = self.principals.accounts.entry(name.clone()).or_insert(new);
         account.keys.retain(|known| known.hash != key);
@@ -324,7 +331,8 @@ impl Catalog {
         if account.keys.len() > MAX_REMEMBERED_KEYS {
             account.keys.remove(0);
         }
-        (account.groups, account.joined) = (groups, at);
+        account.groups = groups;
+        account.joined = at;
         let reply = joined_as(role, &name, joined, &account.groups);
         if invitation.is_single_use() {
             invitation.used = Some(key);

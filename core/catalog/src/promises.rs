@@ -1,4 +1,5 @@
-//! The parts of the catalog that a restarted master must have again, for the simulator's crash-recovery check.
+//! The parts of the catalog that a restarted master must have again, for the simulator's crash-recovery
+//! check.
 
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -8,8 +9,8 @@ use super::digest::Digest;
 use cairn_core_types::levels;
 
 impl Catalog {
-    /// Returns the name and a digest of each durable field. Unlike [`Catalog::digest`], the values may change between
-    /// releases, so they also cover tables that are empty or unused.
+    /// Returns the name and a digest of each durable field. Unlike [`Catalog::digest`], the values may change
+    /// between releases, so they also cover tables that are empty or unused.
     #[doc(hidden)]
     pub fn promises(&self) -> Vec<(&'static str, u64)> {
         let Catalog {

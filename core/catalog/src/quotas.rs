@@ -49,9 +49,10 @@ impl Quotas {
     }
 
     pub(super) fn set(&mut self, directory: FileId, limits: QuotaLimits) {
-        match limits.is_empty() {
-            true => self.limits.remove(&directory),
-            false => self.limits.insert(directory, limits),
+        if limits.is_empty() {
+            self.limits.remove(&directory)
+        } else {
+            self.limits.insert(directory, limits)
         };
     }
 }
@@ -68,7 +69,8 @@ impl Catalog {
         ancestors.filter_map(|id| Some((id, *self.quotas.limits.get(&id)?)))
     }
 
-    /// Counts the snapshots at or below a directory. Those of mirrors do not count, so that a user cannot stop a mirror.
+    /// Counts the snapshots at or below a directory. Those of mirrors do not count, so that a user cannot
+    /// stop a mirror.
     fn snapshots_under_quota(&self, directory: FileId) -> u64 {
         self.snapshots_below(directory)
             .filter(|(_, snapshot)| !self.is_mirror_snapshot(snapshot.name()))
@@ -171,7 +173,8 @@ impl Catalog {
 
     /// Returns the largest directories and the fullest quotas that `identity` may see.
     pub fn usage_summary(&self, identity: &Identity) -> UsageSummary {
-        // The status page of a secure cluster asks as the master. It counts every directory, and removes the names.
+        // The status page of a secure cluster asks as the master. It counts every directory, and removes the
+        // names.
         let root = super::as_root();
         let identity = if identity.user == super::principals::MASTER { &root } else { identity };
         let mut statuses = self.all_quotas();

@@ -196,7 +196,8 @@ impl Catalog {
 
     /// Returns when the last trash entry expires.
     pub fn last_trash_expiry(&self, undelete_ms: u64) -> Option<UnixMs> {
-        let (expires, since) = (self.trash.last_expiry()?, self.trash.latest_deletion()?);
+        let expires = self.trash.last_expiry()?;
+        let since = self.trash.latest_deletion()?;
         Some(self.trash.to_wall_time(expires.min(UnixMs(since.0.saturating_add(undelete_ms)))))
     }
 

@@ -23,8 +23,8 @@ pub struct ReadRange {
     pub max_extents: usize,
 }
 
-/// Returns the reads of an extent that covers `span` bytes, from the one that contains byte `offset` of the file. A
-/// hole takes one read for each repetition of its zeros.
+/// Returns the reads of an extent that covers `span` bytes, from the one that contains byte `offset` of the
+/// file. A hole takes one read for each repetition of its zeros.
 fn reads_of(first: ExtentPlan, span: u64, offset: u64) -> impl Iterator<Item = ExtentPlan> {
     let step = first.length.max(1);
     let skipped = offset.saturating_sub(first.file_offset) / step;
@@ -78,8 +78,8 @@ impl Catalog {
         Ok(self.build_read_plan(&located, &file, range))
     }
 
-    /// Returns up to `max` extents of a file as they are stored, from the one that contains byte `offset`. A hole is
-    /// one extent, so it cannot be read from its chunk. `id` is a node id or a content id.
+    /// Returns up to `max` extents of a file as they are stored, from the one that contains byte `offset`. A
+    /// hole is one extent, so it cannot be read from its chunk. `id` is a node id or a content id.
     pub fn list_extents(
         &self,
         identity: &Identity,

@@ -66,7 +66,9 @@ impl Catalog {
             }
         }
         match cursor {
-            NOWHERE => drop(self.trash.remove(entry)),
+            NOWHERE => {
+                self.trash.remove(entry);
+            }
             _ => {
                 reached!("catalog.reclaim_goes_on");
                 self.trash.reclaim_at(entry, cursor);

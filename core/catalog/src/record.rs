@@ -1,5 +1,5 @@
-//! The encoded record at the end of a checkpoint. Small values are encoded at once. Large tables are only cloned,
-//! and the checkpoint's writer encodes them page by page.
+//! The encoded record at the end of a checkpoint. Small values are encoded at once. Large tables are only
+//! cloned, and the checkpoint's writer encodes them page by page.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -50,7 +50,8 @@ where
     }
 }
 
-/// The tables of a record that are not encoded yet, each with the offset in the other bytes at which it belongs.
+/// The tables of a record that are not encoded yet, each with the offset in the other bytes at which it
+/// belongs.
 #[derive(Clone, Debug, Default)]
 pub struct DeferredTables(Vec<(usize, Arc<dyn Table>)>);
 

@@ -1,5 +1,6 @@
-//! A typed, ordered map whose clones share their pages, so that a checkpoint can keep a large table as it was and
-//! encode it piece by piece. It hashes and decodes exactly like a `BTreeMap`, or a `BTreeSet` if its values are `()`.
+//! A typed, ordered map whose clones share their pages, so that a checkpoint can keep a large table as it was
+//! and encode it piece by piece. It hashes and decodes exactly like a `BTreeMap`, or a `BTreeSet` if its
+//! values are `()`.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -11,7 +12,8 @@ use serde::{Deserialize, Deserializer};
 
 use cairn_core_types::limits::Limit;
 
-/// The most entries of a page. A clone copies one pointer per page, and the next change of a page copies the page.
+/// The most entries of a page. A clone copies one pointer per page, and the next change of a page copies the
+/// page.
 const PAGE_ENTRIES: Limit<usize> = Limit::new("shared_map.page_entries", if cfg!(test) { 4 } else { 512 }, 4);
 
 pub(crate) type SharedSet<K> = SharedMap<K, ()>;
@@ -48,8 +50,8 @@ impl<K, V> SharedMap<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
-    /// Returns the page and the position in it of the first key that is not `is_before`, or else the end of the
-    /// last page.
+    /// Returns the page and the position in it of the first key that is not `is_before`, or else the end of
+    /// the last page.
     fn partition_point(&self, is_before: impl Fn(&K) -> bool) -> (usize, usize) {
         let Some((_, others)) = self.pages.split_last() else { return (0, 0) };
         let page = others.partition_point(|page| page.last().is_some_and(|(key, _)| is_before(key)));
@@ -108,7 +110,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             left.shrink_to_fit();
             self.pages.insert(page + 1, Arc::new(right));
             if at >= middle {
-                (page, at) = (page + 1, at - middle);
+                page = page + 1;
+                at = at - middle;
             }
         }
         Arc::make_mut(&mut self.pages[page]).insert(at, entry);
@@ -208,39 +211,41 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn map_and_its_clones_behave_hash_and_encode_like_standard_maps(
-            steps in proptest::collection::vec((0_u8..8, 0_u8..40, 0_u8..40), 0..200),
-        ) {
-            let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
-            let mut clones = Vec::new();
-            for (step, key, value) in steps {
-                match step {
-                    0..3 => prop_assert_eq!(map.insert(key, value), model.insert(key, value)),
-                    3 | 4 => prop_assert_eq!(map.remove(&key), model.remove(&key)),
-                    5 => prop_assert_eq!(map.pop_first(), model.pop_first()),
-                    6 => {
-                        *map.get_or_insert_with(key, || value) += 1;
-                        *model.entry(key).or_insert(value) += 1;
+            #[test]
+            fn map_and_its_clones_behave_hash_and_encode_like_standard_maps(
+                steps in proptest::collection::vec((0_u8..8, 0_u8..40, 0_u8..40), 0..200),
+            ) {
+                let mut map = SharedMap::default();
+    let mut model = BTreeMap::new();
+                let mut clones = Vec::new();
+                for (step, key, value) in steps {
+                    match step {
+                        0..3 => prop_assert_eq!(map.insert(key, value), model.insert(key, value)),
+                        3 | 4 => prop_assert_eq!(map.remove(&key), model.remove(&key)),
+                        5 => prop_assert_eq!(map.pop_first(), model.pop_first()),
+                        6 => {
+                            *map.get_or_insert_with(key, || value) += 1;
+                            *model.entry(key).or_insert(value) += 1;
+                        }
+                        _ => clones.push((map.clone(), model.clone())),
                     }
-                    _ => clones.push((map.clone(), model.clone())),
+                    let low = key.min(value);
+    let high = key.max(value);
+                    let after_low = (Bound::Excluded(low), Bound::Included(high));
+                    prop_assert!(map.range(low..high).eq(model.range(low..high)));
+                    prop_assert!(map.range(after_low).rev().eq(model.range(after_low).rev()));
+                    prop_assert!(map.range(key..).eq(model.range(key..)));
+                    prop_assert_eq!(map.get(&value), model.get(&value));
                 }
-                let (low, high) = (key.min(value), key.max(value));
-                let after_low = (Bound::Excluded(low), Bound::Included(high));
-                prop_assert!(map.range(low..high).eq(model.range(low..high)));
-                prop_assert!(map.range(after_low).rev().eq(model.range(after_low).rev()));
-                prop_assert!(map.range(key..).eq(model.range(key..)));
-                prop_assert_eq!(map.get(&value), model.get(&value));
-            }
-            clones.push((map, model));
-            for (map, model) in clones {
-                prop_assert_eq!((digest(&map), encoded(&map)), (digest(&model), codec::encode(&model)));
-                let decoded: SharedMap<u8, u8> = codec::decode::<_, 4_096>(&encoded(&map)).unwrap();
-                prop_assert!(decoded.iter().eq(&model));
-                let keys: BTreeSet<u8> = model.into_keys().collect();
-                let set: SharedSet<u8> = codec::decode::<_, 4_096>(&codec::encode(&keys)).unwrap();
-                prop_assert_eq!((digest(&set), encoded(&set)), (digest(&keys), codec::encode(&keys)));
+                clones.push((map, model));
+                for (map, model) in clones {
+                    prop_assert_eq!((digest(&map), encoded(&map)), (digest(&model), codec::encode(&model)));
+                    let decoded: SharedMap<u8, u8> = codec::decode::<_, 4_096>(&encoded(&map)).unwrap();
+                    prop_assert!(decoded.iter().eq(&model));
+                    let keys: BTreeSet<u8> = model.into_keys().collect();
+                    let set: SharedSet<u8> = codec::decode::<_, 4_096>(&codec::encode(&keys)).unwrap();
+                    prop_assert_eq!((digest(&set), encoded(&set)), (digest(&keys), codec::encode(&keys)));
+                }
             }
         }
-    }
 }

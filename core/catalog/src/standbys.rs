@@ -1,6 +1,6 @@
-//! Standbys: directories that only a mirror changes, and whose readers see a published snapshot. This file has their
-//! state and its transitions; [`rules`] protects them, and [`published`] is what readers see. Design:
-//! `docs/internals/mirroring.md`.
+//! Standbys: directories that only a mirror changes, and whose readers see a published snapshot. This file
+//! has their state and its transitions; [`rules`] protects them, and [`published`] is what readers see.
+//! Design: `docs/internals/mirroring.md`.
 
 mod contents;
 mod origin;
@@ -164,8 +164,8 @@ impl Catalog {
             (&StandbyAction::Commit { bytes, files, directories }, _) => {
                 self.check_new_snapshot(identity, path, &open_cycle()?.next)?;
                 let usage = self.usage(identity, path, |_| 0)?;
-                let (actual, expected) =
-                    ((usage.bytes, usage.files, usage.directories), (bytes, files, directories));
+                let actual = (usage.bytes, usage.files, usage.directories);
+                let expected = (bytes, files, directories);
                 if actual != expected {
                     return invalid(format!(
                         "the copy in {path} has {actual:?} bytes, files and directories, but its source has {expected:?}"
@@ -288,7 +288,9 @@ impl Catalog {
                 let standby = self.standby_mut(directory);
                 // The source took its snapshot after the claim.
                 let began = standby.claim.map_or(at, |(_, claimed_at)| claimed_at);
-                let (base, next, progress) = (base.map(String::from), next.into(), MirrorProgress::default());
+                let base = base.map(String::from);
+                let next = next.into();
+                let progress = MirrorProgress::default();
                 standby.cycle = Some(MirrorCycle { base, next, began, progress });
                 if is_diverged {
                     self.keep_diverged(directory, at);
@@ -307,7 +309,8 @@ impl Catalog {
                 let published = self.commit_snapshot(directory, &cycle.next, false, at);
                 let standby = self.standby_mut(directory);
                 let previous = core::mem::replace(&mut standby.published, published);
-                (standby.as_of, standby.claim) = (cycle.began, None);
+                standby.as_of = cycle.began;
+                standby.claim = None;
                 self.drop_if_initial(previous);
                 directory
             }

@@ -12,7 +12,8 @@ pub(super) fn is_plausible(time: UnixNs, at: UnixMs) -> bool {
 }
 
 impl Catalog {
-    /// Removes the client's times from a command before it is proposed, if they are implausible or some master could not read them.
+    /// Removes the client's times from a command before it is proposed, if they are implausible or some
+    /// master could not read them.
     pub fn drop_unusable_times(&self, command: &mut Command) {
         let is_supported = self.rules.level >= levels::PRECISE_TIMES;
         command.client_time =

@@ -1,5 +1,5 @@
-//! Files without a name, for `O_TMPFILE`. Such a file is created like any other and unlinked by the same record. Its empty name marks it as one that may
-//! be linked.
+//! Files without a name, for `O_TMPFILE`. Such a file is created like any other and unlinked by the same
+//! record. Its empty name marks it as one that may be linked.
 
 use alloc::format;
 use alloc::string::String;

@@ -27,7 +27,8 @@ impl From<Weight> for Usage {
 }
 
 impl Catalog {
-    /// Returns the totals of the tree or file at `path`. `tail_length` gives the committed length of an open tail.
+    /// Returns the totals of the tree or file at `path`. `tail_length` gives the committed length of an open
+    /// tail.
     pub fn usage(
         &self,
         identity: &Identity,
@@ -90,7 +91,8 @@ impl Catalog {
             return Vec::new();
         }
         let mut all = self.largest_in(identity, ROOT, "");
-        // No directory is larger than its parent, so the children of the smaller ones cannot be among the largest.
+        // No directory is larger than its parent, so the children of the smaller ones cannot be among the
+        // largest.
         for (id, parent) in all.clone().into_iter().filter(|(_, parent)| parent.usage.directories > 0) {
             all.extend(self.largest_in(identity, id, &parent.path));
         }
@@ -145,7 +147,8 @@ impl Catalog {
         self.trash.page(None, None, usize::MAX).0.into_iter().map(|(_, deleted)| deleted.node).collect()
     }
 
-    /// Returns the [`FileStatus::node`] from which file lengths are not in the totals yet, or `None` once all are.
+    /// Returns the [`FileStatus::node`] from which file lengths are not in the totals yet, or `None` once all
+    /// are.
     pub fn recount_cursor(&self) -> Option<FileId> {
         (!self.namespace.is_counted()).then_some(self.namespace.lengths.cursor)
     }

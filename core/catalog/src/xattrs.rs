@@ -32,7 +32,8 @@ fn xattr_key(file: FileId, name: &str) -> Vec<u8> {
 }
 
 impl Namespace {
-    /// Marks a status whose file has `security` attributes, so that a mount need not request them before each write.
+    /// Marks a status whose file has `security` attributes, so that a mount need not request them before each
+    /// write.
     pub(crate) fn mark_security_xattrs(&self, status: &mut FileStatus) {
         if self.metadata.is_empty() {
             return;
@@ -149,14 +150,19 @@ impl Catalog {
 
     pub(super) fn commit_set_xattr(&mut self, file: FileId, name: &str, value: Option<&[u8]>, at: UnixMs) {
         match value {
-            Some(value) => drop(self.namespace.metadata.insert(&xattr_key(file, name), value)),
-            None => drop(self.namespace.metadata.remove(&xattr_key(file, name))),
+            Some(value) => {
+                self.namespace.metadata.insert(&xattr_key(file, name), value);
+            }
+            None => {
+                self.namespace.metadata.remove(&xattr_key(file, name));
+            }
         }
         self.namespace.journal.note(file, NodeChange::AttributesSet);
         self.namespace.touch(file, at);
     }
 
-    /// Removes the capabilities of a file whose data, owner or group changes. As on Linux, root is not exempt.
+    /// Removes the capabilities of a file whose data, owner or group changes. As on Linux, root is not
+    /// exempt.
     pub(super) fn clear_capability(&mut self, file: FileId) {
         if self.namespace.metadata.is_empty() {
             return;

@@ -105,7 +105,8 @@ impl Context {
         self.last_key
     }
 
-    /// Allocates the number of a read from another chunkserver. Jobs and degraded reads share connections, so they share these numbers.
+    /// Allocates the number of a read from another chunkserver. Jobs and degraded reads share connections, so
+    /// they share these numbers.
     pub(super) fn next_read(&mut self) -> u64 {
         self.last_read += 1;
         self.last_read

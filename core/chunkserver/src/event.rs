@@ -43,7 +43,8 @@ pub(super) enum Event {
     HeartbeatDue,
     /// The periodic block report is to be started.
     ReportDue,
-    /// The session is to try another master if the current one is silent. This follows the heartbeat and the report that are due.
+    /// The session is to try another master if the current one is silent. This follows the heartbeat and the
+    /// report that are due.
     FailoverCheckDue,
     /// The leader's log position is durable. A newer one may be waiting to be written.
     PositionWritten,

@@ -1,8 +1,9 @@
 //! Takes a volume out of service while its disk hangs, and returns it when the disk responds.
 //!
-//! A hang is only a delay, which the protocols tolerate. Unlike a failure, it therefore cancels no change in progress: the journal and the
-//! jobs keep waiting, and handle each late result as they would a prompt one. The chunkserver only starts no new work on the volume, releases
-//! what waits for it, and omits its replicas from block reports, so that the master repairs them.
+//! A hang is only a delay, which the protocols tolerate. Unlike a failure, it therefore cancels no change in
+//! progress: the journal and the jobs keep waiting, and handle each late result as they would a prompt one.
+//! The chunkserver only starts no new work on the volume, releases what waits for it, and omits its replicas
+//! from block reports, so that the master repairs them.
 
 use alloc::format;
 use alloc::string::String;
@@ -67,16 +68,18 @@ impl Chunkserver {
     fn on_volume_responding(&mut self, index: u16) {
         reached!("chunkserver.volume_responds");
         self.store.volumes[index].set_hung(false);
-        let outcome = match self.store.volumes.failures().any(|(failed, _)| failed == index) {
-            true => "; restart the chunkserver to use it",
-            false => ", and is back in service",
+        let outcome = if self.store.volumes.failures().any(|(failed, _)| failed == index) {
+            "; restart the chunkserver to use it"
+        } else {
+            ", and is back in service"
         };
         let text = format!("{} responds again{outcome}", self.volume_name(index));
         self.cx.out.note(Level::Warn, text);
         self.report_volumes();
     }
 
-    /// Gives up a volume that hangs at startup, if that lets others serve: the chunkserver registers only after all recoveries.
+    /// Gives up a volume that hangs at startup, if that lets others serve: the chunkserver registers only
+    /// after all recoveries.
     fn stop_waiting_for_recovery(&mut self, index: u16) {
         let may_serve = |volume: &Volume| volume.serves_reads() || volume.is_starting() && !volume.is_hung();
         if self.store.volumes[index].is_starting() && self.store.volumes.iter().any(may_serve) {

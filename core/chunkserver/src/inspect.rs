@@ -32,7 +32,8 @@ pub struct ReplicaView {
     pub is_durable: bool,
     /// Whether the replica's files are being replaced or moved to the quarantine.
     pub is_moving: bool,
-    /// Whether it counts as damaged only until the next startup, which reads it or writes it from the journal again.
+    /// Whether it counts as damaged only until the next startup, which reads it or writes it from the journal
+    /// again.
     pub damage_is_transient: bool,
     /// CRC32 of a sealed replica.
     pub crc: u32,

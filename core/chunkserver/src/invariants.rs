@@ -8,8 +8,8 @@ use cairn_core_types::id::ChunkId;
 const SAMPLE_SIZE: usize = 8;
 
 impl Chunkserver {
-    /// Checks that the components agree with each other. Of a large table of replicas, only those with the lowest and
-    /// the highest ids are checked.
+    /// Checks that the components agree with each other. Of a large table of replicas, only those with the
+    /// lowest and the highest ids are checked.
     ///
     /// # Panics
     ///

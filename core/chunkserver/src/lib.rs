@@ -1,9 +1,9 @@
 //! The chunkserver state machine. It stores replicas on volumes, takes part in write pipelines, serves reads,
 //! executes the master's orders, scrubs its data and sends block reports. It knows only chunks, never files.
 //!
-//! [`Chunkserver`] only routes: `machine` passes inputs to components, and `routing` passes events between them. A component owns its
-//! state. Its methods take the `Context` and the lower components that they need, and they reach higher ones only by emitting an
-//! `Event`.
+//! [`Chunkserver`] only routes: `machine` passes inputs to components, and `routing` passes events between
+//! them. A component owns its state. Its methods take the `Context` and the lower components that they need,
+//! and they reach higher ones only by emitting an `Event`.
 //!
 //! | Layer | Folders |
 //! |---|---|

@@ -102,7 +102,8 @@ pub(super) enum Continuation {
     },
 }
 
-/// Identifies a write stream by the generation of its replica, so that results for an earlier stream are recognized.
+/// Identifies a write stream by the generation of its replica, so that results for an earlier stream are
+/// recognized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct StreamId {
     pub(super) chunk: ChunkId,
@@ -183,8 +184,8 @@ impl Outbox {
         self.journal_writes.insert(volume, now);
     }
 
-    /// Starts a timed sync of a volume's journal. The time includes the preceding write, because a runtime may
-    /// sync the file before it reports that write.
+    /// Starts a timed sync of a volume's journal. The time includes the preceding write, because a runtime
+    /// may sync the file before it reports that write.
     pub(super) fn sync_journal(&mut self, path: DiskPath, volume: u16, now: Time) {
         self.disk(DiskRequest::Sync(path), Continuation::JournalSynced { volume });
         let started_at = self.journal_writes.remove(&volume).unwrap_or(now);

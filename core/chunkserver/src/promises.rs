@@ -1,7 +1,8 @@
-//! Everything that a chunkserver must remember across a crash, for the simulator's crash-recovery check (invariant 34).
+//! Everything that a chunkserver must remember across a crash, for the simulator's crash-recovery check
+//! (invariant 34).
 //!
-//! The patterns here and in the components' `promises` functions name every field, so that a new one does not compile
-//! until it is classified as durable or volatile.
+//! The patterns here and in the components' `promises` functions name every field, so that a new one does not
+//! compile until it is classified as durable or volatile.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,7 +1,7 @@
 //! Routes each [`Event`] to the components that act on it.
 //!
-//! The order of effects is part of the protocols. A caller therefore runs [`Chunkserver::route_events`] right after any call that can
-//! emit an event, before it calls the next component.
+//! The order of effects is part of the protocols. A caller therefore runs [`Chunkserver::route_events`] right
+//! after any call that can emit an event, before it calls the next component.
 
 use alloc::vec::Vec;
 
@@ -17,7 +17,8 @@ use cairn_core_types::disk::{DiskError, DiskResult};
 use cairn_core_types::message::ToServer;
 
 impl Chunkserver {
-    /// Handles the events that the last call into a component emitted, in order. Events that a handler causes are handled before the next one.
+    /// Handles the events that the last call into a component emitted, in order. Events that a handler causes
+    /// are handled before the next one.
     pub(super) fn route_events(&mut self) {
         for event in self.cx.take_events() {
             self.route(event);

@@ -79,7 +79,8 @@ pub(super) fn raise_alarm(violation: Violation, effects: &mut Effects<ClientResu
     internal_error(violation)
 }
 
-/// The error for a call that was abandoned. Like a timeout, it leaves the outcome open, so a mount keeps its data.
+/// The error for a call that was abandoned. Like a timeout, it leaves the outcome open, so a mount keeps its
+/// data.
 pub(super) fn internal_error(violation: Violation) -> ClientError {
     ClientError::Timeout(violation.0)
 }
@@ -136,8 +137,8 @@ pub(super) enum Origin {
     BeginPack(u64),
     /// Edits that refer to a pack's data are being applied.
     Edited(u64),
-    /// The same, for edits that include data that a mount has accepted. Only the response shows whether to send that data again, so the request
-    /// never times out.
+    /// The same, for edits that include data that a mount has accepted. Only the response shows whether to
+    /// send that data again, so the request never times out.
     Flushed { pack: u64, sent: Time },
     /// A pack is being ended because its edits got no response.
     PackEnded(u64),

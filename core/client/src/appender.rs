@@ -57,7 +57,8 @@ enum Phase {
         due: Time,
         is_requested: bool,
     },
-    /// The primary accepts batches. The tail starts at file offset `base` and holds at least `filled_bytes` bytes.
+    /// The primary accepts batches. The tail starts at file offset `base` and holds at least `filled_bytes`
+    /// bytes.
     Open {
         grant: Grant,
         base: u64,

@@ -146,8 +146,8 @@ fn unexpected(response: &ClientResponse) -> ClientError {
     )))
 }
 
-/// Reads the extents by chunk and range, so that concurrent changes of their files do not matter. Omits those that
-/// are gone, and adds unreadable chunks to `stuck_chunks`.
+/// Reads the extents by chunk and range, so that concurrent changes of their files do not matter. Omits those
+/// that are gone, and adds unreadable chunks to `stuck_chunks`.
 async fn read_batch<C: Caller>(
     caller: &C,
     batch: &[LivePart],
@@ -176,7 +176,9 @@ async fn read_batch<C: Caller>(
         match read {
             Ok(read) => copies.extend(read),
             Err(ClientError::Closed) => return Err(ClientError::Closed),
-            Err(_) => drop(stuck_chunks.insert(chunk)),
+            Err(_) => {
+                stuck_chunks.insert(chunk);
+            }
         }
     }
     Ok(copies)
@@ -236,7 +238,8 @@ async fn defragment_range<C: Caller>(
 ) -> Result<Cleaned, ClientError> {
     let mut extents = locate_range(caller, range).await?.extents;
     if let [extent] = &extents[..] {
-        // Marking zeros as a hole changes a file's status, so only a pass that an operator has asked for does it.
+        // Marking zeros as a hole changes a file's status, so only a pass that an operator has asked for does
+        // it.
         if !extent.is_hole && rest_ms > 0 {
             return Ok(Cleaned::default());
         }

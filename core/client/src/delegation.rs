@@ -66,7 +66,8 @@ pub enum DelegationCall {
         /// The mount's storage options for new files.
         options: StorageOptions,
     },
-    /// Waits until all changes of a file or directory are committed; with `None`, all changes. Fails after an unacknowledged loss.
+    /// Waits until all changes of a file or directory are committed; with `None`, all changes. Fails after an
+    /// unacknowledged loss.
     Settle(Option<FileId>),
     /// Reports on the queue. → [`ClientResponse::Queue`]
     Poll {
@@ -265,11 +266,10 @@ impl Delegated {
                 Some(LocalOutcome::Applied { response, entry, removes_permissions }) => {
                     holding.last_used = now;
                     holding.queue.push(now, entry);
-                    return match removes_permissions {
-                        true => self
-                            .waiting
-                            .push_back((call, Wait::Respond(holding.queue.total_steps(), response))),
-                        false => self.out.push_back(Out::Reply(call.id, Ok(response))),
+                    return if removes_permissions {
+                        self.waiting.push_back((call, Wait::Respond(holding.queue.total_steps(), response)))
+                    } else {
+                        self.out.push_back(Out::Reply(call.id, Ok(response)))
                     };
                 }
                 Some(LocalOutcome::QueueFull) => return self.waiting.push_back((call, Wait::Redispatch)),
@@ -402,7 +402,8 @@ impl Delegated {
                     self.backoff.on_recall(now);
                 }
             }
-            // The master may still have the holder, whose delegations would then block this mount's own changes.
+            // The master may still have the holder, whose delegations would then block this mount's own
+            // changes.
             (InternalCall::ReturnDelegation(holder), Some(holding))
                 if holding.holder == holder
                     && self.host.is_some()
@@ -412,7 +413,8 @@ impl Delegated {
                 let request = ClientRequest::Master(MasterRequest::EndPack { pack: holder });
                 self.call(identity, request, InternalCall::ReturnDelegation(holder));
             }
-            // If a stopping mount did not reach the master, that revokes the delegations when a client needs them.
+            // If a stopping mount did not reach the master, that revokes the delegations when a client needs
+            // them.
             (InternalCall::ReturnDelegation(holder), _) => {
                 self.on_returned(holder);
             }
@@ -485,7 +487,8 @@ impl Delegated {
         ClientError::Timeout(format!("earlier changes of this mount are not stored yet: {reason}"))
     }
 
-    /// The master accepts no further steps. The rest of the queue is lost, and so are the changes that wait behind it.
+    /// The master accepts no further steps. The rest of the queue is lost, and so are the changes that wait
+    /// behind it.
     fn lose_queue(&mut self) {
         let Some(holding) = self.holding.as_mut().filter(|holding| !holding.queue.is_empty()) else {
             return;

@@ -2,7 +2,8 @@
 //! the file they belong.
 //!
 //! Many files share a pack, and edits that are ready go to the master in one request. Each pack has at most
-//! one request in flight, so the edits of a file stay in order. Other files overtake one that the master reports as busy.
+//! one request in flight, so the edits of a file stay in order. Other files overtake one that the master
+//! reports as busy.
 
 mod choice;
 mod directory_keys;
@@ -46,12 +47,13 @@ const IDLE_TIMEOUT: Span = Span::from_ms(5_000);
 const KEEPALIVE_INTERVAL: Span = Span::from_ms(3_000);
 /// The size at which a pack is replaced by a new one, because its chunks cannot be freed until it ends.
 const MAX_PACK_BYTES: Limit<u64> = Limit::new("edits.pack_bytes", 256 << 20, 4_096);
-/// The master ends a pack that has expired, has lost its chunkservers or holds garbage. That can happen to several
-/// packs in a row.
+/// The master ends a pack that has expired, has lost its chunkservers or holds garbage. That can happen to
+/// several packs in a row.
 const MAX_PACK_RETRIES: u8 = 3;
 /// The maximum number of edits per request.
 const MAX_EDITS: Limit<usize> = Limit::new("edits.per_request", 1_000, 1);
-/// The maximum total length of the paths and object metadata in one request. Masters accept requests of up to 1 MiB.
+/// The maximum total length of the paths and object metadata in one request. Masters accept requests of up to
+/// 1 MiB.
 const MAX_PATH_BYTES: usize = 512 << 10;
 /// The maximum number of moved extents remembered per pack.
 const MAX_MOVED: Limit<usize> = Limit::new("edits.moved_extents", 100_000, 1);
@@ -262,8 +264,8 @@ impl Client {
         }
         let settings = pack.settings.clone();
         self.packs.packs.insert(number, pack);
-        // No shared pack may remain when `separate_packs_until` expires: neither this one nor one opened before the
-        // cluster became secure.
+        // No shared pack may remain when `separate_packs_until` expires: neither this one nor one opened
+        // before the cluster became secure.
         for pack in self.packs.packs.values_mut().filter(|pack| begun.alone && pack.open.is_some()) {
             pack.is_full |= pack.scope.only_file.is_none();
         }
@@ -293,7 +295,8 @@ impl Client {
                     .iter()
                     .flat_map(|change| {
                         let shares = matches!(change, FileEdit::Move { shares: true, .. });
-                        let (parts, moved) = (parts_of(job.file, change, open.record_bytes), &pack.moved);
+                        let parts = parts_of(job.file, change, open.record_bytes);
+                        let moved = &pack.moved;
                         parts
                             .into_iter()
                             .map(move |part| if shares { part.reuse_moved_copy(moved) } else { part })
@@ -307,7 +310,8 @@ impl Client {
                 piece.crc = crc32fast::hash(&bytes);
             }
             open.appended += bytes.len() as u64;
-            let (handle, job) = (open.handle, job.number);
+            let handle = open.handle;
+            let job = job.number;
             let call = CallId(FIRST_INTERNAL_CALL + self.packs.next_number());
             self.packs.pieces.insert(call, PieceOwner { pack: number, job, part });
             return Some((handle, call, bytes));
@@ -371,7 +375,8 @@ impl Client {
         self.pump_pack(number, effects);
     }
 
-    /// Sends the master the leading jobs whose data is completely stored in the pack, except those of paused files.
+    /// Sends the master the leading jobs whose data is completely stored in the pack, except those of paused
+    /// files.
     fn send_edits(&mut self, number: u64, effects: &mut ClientEffects) {
         let Some(pack) = self.packs.packs.get(&number) else { return };
         let Some(open) = pack.open else { return };
@@ -387,7 +392,9 @@ impl Client {
         let must_wait =
             |job: &Job| oldest_job_by_file.get(&job.file).is_some_and(|oldest| *oldest < job.number);
         let Some(pack) = self.packs.packs.get_mut(&number) else { return };
-        let (mut edits, mut count, mut name_bytes) = (Vec::new(), 0, 0);
+        let mut edits = Vec::new();
+        let mut count = 0;
+        let mut name_bytes = 0;
         pack.retry_at = pack.retry_at.filter(|at| *at > self.now);
         let mut paused_files = BTreeSet::new();
         for index in 0..pack.jobs.len() {

@@ -8,8 +8,8 @@ use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FilePlan, MasterReply, MasterRequest};
 
-/// Returns the next extents of the contents with this id, from the one that contains byte `offset`. A master of an
-/// earlier release lists a hole as many extents.
+/// Returns the next extents of the contents with this id, from the one that contains byte `offset`. A master
+/// of an earlier release lists a hole as many extents.
 ///
 /// # Errors
 /// Fails with [`MasterError::NotFound`] if the file has been overwritten or freed.

@@ -99,8 +99,8 @@ pub enum ClientRequest {
         /// From `Created` or `Appending`.
         handle: HandleId,
     },
-    /// Sets the pack key of a created file that will be moved to another directory. It has no effect on a file with chunks of its own.
-    /// → [`ClientResponse::Done`]
+    /// Sets the pack key of a created file that will be moved to another directory. It has no effect on a
+    /// file with chunks of its own. → [`ClientResponse::Done`]
     SetPackKey {
         /// From `Created`.
         handle: HandleId,
@@ -176,24 +176,24 @@ pub enum ClientRequest {
         /// From `Opened`.
         handle: HandleId,
     },
-    /// Reads all extents of a plan, even if the file has changed since. A plan with the file id 0 cannot be refreshed, so reading it fails as soon
-    /// as it is outdated. → [`ClientResponse::Data`]
+    /// Reads all extents of a plan, even if the file has changed since. A plan with the file id 0 cannot be
+    /// refreshed, so reading it fails as soon as it is outdated. → [`ClientResponse::Data`]
     Fetch(FilePlan),
     /// Reports whether the client accepted stale responses while there was no leader, which may exceed
     /// `stale_ms`. → [`ClientResponse::Age`]
     Age,
     /// A mount's call about directory delegations.
     Delegations(crate::delegation::DelegationCall),
-    /// Gives the client a wall clock. From then on its changes carry its own time, so that all timestamps that a host causes are in order. →
-    /// [`ClientResponse::Done`]
+    /// Gives the client a wall clock. From then on its changes carry its own time, so that all timestamps
+    /// that a host causes are in order. → [`ClientResponse::Done`]
     SetClock {
         /// The wall-clock time at the start of the client's monotonic clock.
         at_zero: UnixNs,
         /// Whether to keep fractions of a millisecond, which cost the master memory.
         is_precise: bool,
     },
-    /// Stores a small file and its object metadata with one log record, if the file fits into a pack that is already open.
-    /// → [`ClientResponse::Status`], or [`ClientResponse::Done`] if nothing was stored
+    /// Stores a small file and its object metadata with one log record, if the file fits into a pack that is
+    /// already open. → [`ClientResponse::Status`], or [`ClientResponse::Done`] if nothing was stored
     PublishSmall {
         /// The file to store.
         file: SmallFile,
@@ -225,7 +225,8 @@ pub enum FileEdit {
         from: u64,
         length: u64,
     },
-    /// Applies the other edits only while this pack exists: see [`Edit::Guard`](cairn_core_types::message::Edit::Guard).
+    /// Applies the other edits only while this pack exists: see
+    /// [`Edit::Guard`](cairn_core_types::message::Edit::Guard).
     Guard {
         /// The id of the pack.
         holder: FileId,
@@ -258,7 +259,8 @@ pub enum FileEdit {
         /// neighbours.
         shares: bool,
     },
-    /// Sets the modification time of the preceding edits: see [`Edit::Stamp`](cairn_core_types::message::Edit::Stamp).
+    /// Sets the modification time of the preceding edits: see
+    /// [`Edit::Stamp`](cairn_core_types::message::Edit::Stamp).
     Stamp {
         /// The modification time.
         modified: UnixMs,
@@ -288,12 +290,14 @@ pub enum FileEdit {
         /// The new modification time.
         modified: Option<UnixNs>,
     },
-    /// As the first edit, marks the call as a mount's batch. → [`ClientResponse::Batch`], unless a delegation serves it
+    /// As the first edit, marks the call as a mount's batch. → [`ClientResponse::Batch`], unless a delegation
+    /// serves it
     Batch {
-        /// The mount has already accepted the data. Once the request is sent, the client retries it under its number until a master responds, so a
-        /// timeout means that nothing was applied.
+        /// The mount has already accepted the data. Once the request is sent, the client retries it under its
+        /// number until a master responds, so a timeout means that nothing was applied.
         is_buffered: bool,
-        /// `end` and `appended` of [`Edit::Admit`](cairn_core_types::message::Edit::Admit), if the masters support it.
+        /// `end` and `appended` of [`Edit::Admit`](cairn_core_types::message::Edit::Admit), if the masters
+        /// support it.
         admit: Option<(u64, u64)>,
     },
 }

@@ -1,5 +1,5 @@
-//! Mirroring: makes a standby equal to a new snapshot of its source, and publishes it. The mirror keeps no state of its
-//! own, so it may be stopped at any point. Design: `docs/internals/mirroring.md`.
+//! Mirroring: makes a standby equal to a new snapshot of its source, and publishes it. The mirror keeps no
+//! state of its own, so it may be stopped at any point. Design: `docs/internals/mirroring.md`.
 
 mod changes;
 mod compare;
@@ -41,7 +41,8 @@ pub struct MirrorOptions {
     pub rewind: bool,
     /// Mirror a source that has no entries.
     pub allow_empty: bool,
-    /// Discard an unfinished cycle instead of resuming it. Its snapshot may contain a file that cannot be copied.
+    /// Discard an unfinished cycle instead of resuming it. Its snapshot may contain a file that cannot be
+    /// copied.
     pub restart: bool,
     /// The number of entries that are copied before the target records the progress.
     pub batch_entries: usize,
@@ -98,9 +99,9 @@ pub struct Endpoint<'a, C> {
     pub path: &'a str,
 }
 
-/// Runs one cycle: brings the standby `target` up to date with `source`, creating it if it is missing. If a cycle was
-/// interrupted, this finishes that one instead, unless its snapshot is why it fails. `on_progress` is called after each
-/// batch of entries.
+/// Runs one cycle: brings the standby `target` up to date with `source`, creating it if it is missing. If a
+/// cycle was interrupted, this finishes that one instead, unless its snapshot is why it fails. `on_progress`
+/// is called after each batch of entries.
 ///
 /// # Errors
 /// After any error, readers see what they saw before, or else the whole new snapshot.
@@ -139,7 +140,8 @@ struct Versions<'a, S, T> {
     scope: &'a Scope<'a>,
     /// The common snapshot, from which changed files are cloned.
     base: Option<&'a str>,
-    /// Without a base: the target's snapshot from which files are cloned, after a comparison of their contents.
+    /// Without a base: the target's snapshot from which files are cloned, after a comparison of their
+    /// contents.
     published: Option<&'a str>,
     next: &'a str,
 }

@@ -88,7 +88,8 @@ pub(super) struct ReadCall {
     retry_at: Option<Time>,
     attempt: u32,
     last_progress: Time,
-    /// When a server that this call waits for was last seen to deliver data to another call: the replies may just be queued behind others.
+    /// When a server that this call waits for was last seen to deliver data to another call: the replies may
+    /// just be queued behind others.
     last_delivery: Time,
     /// The latest failure, for the error message.
     last_failure: Option<ClientError>,
@@ -326,7 +327,8 @@ impl ReadCall {
         flights.flat_map(|flight| [Some(flight.expires), flight.late_at]).flatten().chain(self.retry_at).min()
     }
 
-    /// When the call fails without waiting for the reads in flight, whose own timeouts could add up to a multiple of the operation timeout.
+    /// When the call fails without waiting for the reads in flight, whose own timeouts could add up to a
+    /// multiple of the operation timeout.
     fn deadline(&self, config: &ClientConfig) -> Time {
         self.last_progress.max(self.last_delivery) + ms(config.operation_deadline_ms)
     }
@@ -411,7 +413,8 @@ impl ReadCall {
         }
     }
 
-    /// Starts or continues a degraded read of a piece, on a chunkserver or in this client. Returns whether a reply is due.
+    /// Starts or continues a degraded read of a piece, on a chunkserver or in this client. Returns whether a
+    /// reply is due.
     fn read_degraded(&mut self, cx: &mut Context<'_>, sources: &mut Sources, index: usize) -> bool {
         let piece = &mut self.pieces[index];
         if piece.extent.decode.is_some() {

@@ -30,8 +30,8 @@ const SILENCE_DIVISOR: u64 = 5;
 /// The other masters are probed one at a time, however many requests wait, at this fraction of the request
 /// timeout (250 ms by default).
 const PROBE_DIVISOR: u64 = 20;
-/// The client refreshes the list of masters after `FIRST_REFRESH_DELAY` and then every `REFRESH_INTERVAL`, because all
-/// configured masters may eventually be replaced. Masters of older releases are asked only every
+/// The client refreshes the list of masters after `FIRST_REFRESH_DELAY` and then every `REFRESH_INTERVAL`,
+/// because all configured masters may eventually be replaced. Masters of older releases are asked only every
 /// `LEGACY_REFRESH_INTERVAL`.
 const FIRST_REFRESH_DELAY: Span = Span::from_ms(5_000);
 const REFRESH_INTERVAL: Span = Span::from_ms(60_000);
@@ -201,9 +201,10 @@ impl Requests {
             Err(error @ MasterError::Behind(age_ms)) => {
                 // Search long enough to try every master, even if one is silent.
                 self.stale.on_leaderless_reply(cx.now, master, age_ms, Span(silence_threshold(cx).0 * 3 / 2));
-                match self.stale.usable_fallback(cx.now).is_some() && self.pending.contains_key(&request) {
-                    true => self.send(cx, request),
-                    false => self.on_rejected(cx, from, request, error),
+                if self.stale.usable_fallback(cx.now).is_some() && self.pending.contains_key(&request) {
+                    self.send(cx, request)
+                } else {
+                    self.on_rejected(cx, from, request, error)
                 }
                 None
             }
@@ -487,7 +488,8 @@ impl Requests {
         }
     }
 
-    /// Sets a request's timer to its timeout, or to `hedge_at` if that is earlier and there are other masters.
+    /// Sets a request's timer to its timeout, or to `hedge_at` if that is earlier and there are other
+    /// masters.
     fn set_response_timer(&mut self, cx: &Context<'_>, request: RequestId, sent_at: Time, hedge_at: Time) {
         let Some(pending) = self.pending.get(&request) else { return };
         let mut at = (sent_at + request_timeout(cx)).min(pending.deadline);
@@ -499,9 +501,10 @@ impl Requests {
 
     fn transmit(&mut self, cx: &mut Context<'_>, request: RequestId, master: Address) {
         let Some(pending) = self.pending.get_mut(&request) else { return };
-        let (stale_ms, age_ms) = match pending.may_be_stale(cx) {
-            true => self.stale.staleness_for(cx.now, &master, cx.config.stale_ms),
-            false => (0, None),
+        let (stale_ms, age_ms) = if pending.may_be_stale(cx) {
+            self.stale.staleness_for(cx.now, &master, cx.config.stale_ms)
+        } else {
+            (0, None)
         };
         pending.age_ms = pending.age_ms.max(age_ms);
         let clock = if pending.body.rules().changes { self.clock } else { None };

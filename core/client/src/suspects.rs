@@ -33,8 +33,8 @@ impl Suspects {
         }
     }
 
-    /// Handles an append that was not acknowledged. All servers may be the reason if the quorum needs all. Otherwise
-    /// it is the primary, or its link to the second replica.
+    /// Handles an append that was not acknowledged. All servers may be the reason if the quorum needs all.
+    /// Otherwise it is the primary, or its link to the second replica.
     pub(super) fn on_timeout(&mut self, cx: &Context<'_>, grant: &Grant) {
         match &grant.members[..] {
             [primary, second, ..] if grant.members.len() > usize::from(grant.quorum) => {
@@ -44,9 +44,9 @@ impl Suspects {
         }
     }
 
-    /// Avoids one end of a broken link, normally `suspect`. A server that is cut off from the others is an end of
-    /// every broken link, so one with a second link takes the blame from its neighbors. Otherwise it could end up as
-    /// the only server that is not avoided, and so as every primary.
+    /// Avoids one end of a broken link, normally `suspect`. A server that is cut off from the others is an
+    /// end of every broken link, so one with a second link takes the blame from its neighbors. Otherwise it
+    /// could end up as the only server that is not avoided, and so as every primary.
     fn add_broken_link(&mut self, cx: &Context<'_>, suspect: ServerId, neighbor: ServerId) {
         let is_same = |ends: &[ServerId; 2]| ends.contains(&suspect) && ends.contains(&neighbor);
         self.broken_links.retain(|(ends, until)| *until > cx.now && !is_same(ends));

@@ -46,8 +46,10 @@ pub fn promise(peer_message: &[u8]) -> Option<DurabilityClaim> {
 /// Summarizes a message for traces. Returns `None` if it is malformed.
 pub fn describe(peer_message: &[u8]) -> Option<String> {
     let message = messages::decode(peer_message)?;
-    let (term, index, log_term, count) =
-        (message.term, message.index, message.log_term, message.entries.len());
+    let term = message.term;
+    let index = message.index;
+    let log_term = message.log_term;
+    let count = message.entries.len();
     let verdict = if message.reject { "no" } else { "yes" };
     Some(match message.msg_type {
         MessageType::MsgAppend => {

@@ -76,7 +76,8 @@ impl Storage for LogTail {
         let range = (low - self.compacted.0 - 1) as usize..(high - self.compacted.0 - 1) as usize;
         // For a follower that is far behind, the `raft` crate requests all missing entries but sends only one
         // message's worth. Copy no more than that.
-        let (max, mut size) = (max_size.into().unwrap_or(u64::MAX), 0);
+        let max = max_size.into().unwrap_or(u64::MAX);
+        let mut size = 0;
         let fits = |entry: &&Entry| {
             let is_first = size == 0;
             size += u64::from(entry.compute_size()).max(1);

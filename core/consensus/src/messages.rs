@@ -83,11 +83,16 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Message> {
     }
     let msg_type = MessageType::from_i32(peer_message.kind.into()).filter(|kind| KINDS.contains(kind))?;
     let mut message = Message { msg_type, ..Message::default() };
-    (message.to, message.from, message.term) = (peer_message.to, peer_message.from, peer_message.term);
-    (message.log_term, message.index) = (peer_message.log_term, peer_message.index);
-    (message.commit, message.commit_term) = (peer_message.commit, peer_message.commit_term);
-    (message.reject, message.reject_hint, message.context) =
-        (peer_message.reject, peer_message.reject_hint, peer_message.context);
+    message.to = peer_message.to;
+    message.from = peer_message.from;
+    message.term = peer_message.term;
+    message.log_term = peer_message.log_term;
+    message.index = peer_message.index;
+    message.commit = peer_message.commit;
+    message.commit_term = peer_message.commit_term;
+    message.reject = peer_message.reject;
+    message.reject_hint = peer_message.reject_hint;
+    message.context = peer_message.context;
     let entries = peer_message.entries.into_iter().zip(peer_message.index.saturating_add(1)..);
     let entry = |((term, op, payload), index)| record::to_raft_entry(&Entry { index, term, op, payload });
     message.entries = entries.map(entry).collect::<Vec<eraftpb::Entry>>().into();

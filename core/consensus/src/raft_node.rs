@@ -362,7 +362,8 @@ impl Consensus for RaftNode {
             diverged_leader: _,
             withheld: _,
         } = self;
-        // The catalog holds the members and everything up to `applied`. `hard_state` is only the state at startup.
+        // The catalog holds the members and everything up to `applied`. `hard_state` is only the state at
+        // startup.
         let LogTail { entries, applied, compacted: _, hard_state: _, members: _ } = node.store();
         let unapplied = entries.iter().filter(|entry| entry.index > applied.0);
         PersistentState {

@@ -28,7 +28,8 @@ pub(crate) fn conf_change(op: u8, payload: &[u8]) -> Option<ConfChange> {
         MembershipChange::Gone { master } => (ConfChangeType::RemoveNode, master),
     };
     let mut change = ConfChange::default();
-    (change.node_id, change.context) = (master, encode_record(op, payload).into());
+    change.node_id = master;
+    change.context = encode_record(op, payload).into();
     change.set_change_type(kind);
     Some(change)
 }
@@ -50,7 +51,8 @@ pub(crate) fn from_raft_entry(entry: &eraftpb::Entry) -> Entry {
 
 pub(crate) fn to_raft_entry(entry: &Entry) -> eraftpb::Entry {
     let mut raft_entry = eraftpb::Entry::default();
-    (raft_entry.index, raft_entry.term) = (entry.index, entry.term);
+    raft_entry.index = entry.index;
+    raft_entry.term = entry.term;
     match conf_change(entry.op, &entry.payload) {
         Some(change) => {
             raft_entry.set_entry_type(EntryType::EntryConfChange);

@@ -1,8 +1,9 @@
 //! Counts the votes and acknowledgements of masters that are not at their logged address.
 //!
-//! Such a master may be a clone whose original votes elsewhere, so two majorities need not share a process. Its
-//! responses are therefore withheld from the `raft` crate until every voter has given the same one. A quorum is
-//! then either a majority at the logged addresses or all voters, and any two of those share a master that has not moved.
+//! Such a master may be a clone whose original votes elsewhere, so two majorities need not share a process.
+//! Its responses are therefore withheld from the `raft` crate until every voter has given the same one. A
+//! quorum is then either a majority at the logged addresses or all voters, and any two of those share a
+//! master that has not moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,14 +21,15 @@ pub(crate) struct Withheld {
     votes: Vec<Message>,
     /// Each master's highest acknowledgement.
     acknowledgements: BTreeMap<u64, Message>,
-    /// The masters that have responded to a heartbeat since all last had. A leader that counted fewer as active could
-    /// outlast the election of its successor.
+    /// The masters that have responded to a heartbeat since all last had. A leader that counted fewer as
+    /// active could outlast the election of its successor.
     responded: BTreeSet<u64>,
     heartbeats: BTreeMap<u64, Message>,
 }
 
 impl RaftNode {
-    /// Processes a message. With `needs_unanimity`, a vote or acknowledgement counts only once every voter has sent it.
+    /// Processes a message. With `needs_unanimity`, a vote or acknowledgement counts only once every voter
+    /// has sent it.
     pub(crate) fn receive(&mut self, mut message: Message, needs_unanimity: bool) {
         let raft = &self.node.raft;
         if self.withheld.term != raft.term {
@@ -71,7 +73,8 @@ impl RaftNode {
 
     /// Passes on the withheld responses that all voters now agree with.
     pub(crate) fn release_unanimous(&mut self) {
-        let (raft, withheld) = (&self.node.raft, &mut self.withheld);
+        let raft = &self.node.raft;
+        let withheld = &mut self.withheld;
         let is_empty = withheld.votes.is_empty()
             && withheld.acknowledgements.is_empty()
             && withheld.heartbeats.is_empty();

@@ -63,7 +63,8 @@ impl RaftNode {
 
     /// Handles a heartbeat. Its commit index never exceeds what this master has acknowledged to the leader.
     fn on_heartbeat(&mut self, mut message: Message) {
-        let (log, commit) = (&self.node.raft.raft_log, message.commit);
+        let log = &self.node.raft.raft_log;
+        let commit = message.commit;
         let has_other_term = self.has_other_term_at(commit, message.commit_term);
         if has_other_term && commit <= log.committed {
             return self.mark_diverged(&message, commit - 1);
@@ -115,10 +116,14 @@ impl RaftNode {
         // Acknowledge only what the leader sent.
         let mut response = Message::default();
         response.set_msg_type(MessageType::MsgAppendResponse);
-        (response.from, response.to) = (message.to, message.from);
-        (response.index, response.commit, response.term) = (last_index, committed, message.term);
+        response.from = message.to;
+        response.to = message.from;
+        response.index = last_index;
+        response.commit = committed;
+        response.term = message.term;
         message.set_msg_type(MessageType::MsgHeartbeat);
-        (message.commit, message.entries) = (message.commit.min(last_index), Vec::new().into());
+        message.commit = message.commit.min(last_index);
+        message.entries = Vec::new().into();
         let queued = self.node.raft.msgs.len();
         self.step_as_follower(message);
         // A heartbeat response would make the leader resend these entries at once, without end.
@@ -128,9 +133,10 @@ impl RaftNode {
         }
     }
 
-    /// Handles a heartbeat response, which names the last entry that the follower has compacted. A follower cannot
-    /// acknowledge an append before that entry, so a leader that has the same entry continues after it. The entry
-    /// is committed already, so this acknowledgement need not wait for [unanimity](crate::unanimity).
+    /// Handles a heartbeat response, which names the last entry that the follower has compacted. A follower
+    /// cannot acknowledge an append before that entry, so a leader that has the same entry continues after
+    /// it. The entry is committed already, so this acknowledgement need not wait for
+    /// [unanimity](crate::unanimity).
     fn on_heartbeat_response(&mut self, message: Message) {
         let raft = &self.node.raft;
         let is_behind =
@@ -143,11 +149,14 @@ impl RaftNode {
 
     /// Passes on a leader's message that is consistent with the local log.
     fn step_as_follower(&mut self, message: Message) {
-        let (from, term, commit) = (message.from, message.term, message.commit);
+        let from = message.from;
+        let term = message.term;
+        let commit = message.commit;
         self.step(message);
         let raft = &self.node.raft;
         if (raft.leader_id, raft.term) == (from, term) {
-            (self.diverged_leader, self.silent_ticks) = (None, 0);
+            self.diverged_leader = None;
+            self.silent_ticks = 0;
             // An entry of the leader's term is committed and present here, so all earlier committed entries
             // are too.
             self.is_confirmed |=

@@ -321,8 +321,12 @@ impl World {
             master.disk.commit_index = master.disk.commit_index.max(entry.index);
             if !self.log.contains_key(&entry.index) {
                 match membership_change(entry.op, &entry.payload) {
-                    Some(MembershipChange::Gone { master }) => drop(self.removed.insert(master)),
-                    Some(MembershipChange::RoleAssigned { master, .. }) => drop(self.removed.remove(&master)),
+                    Some(MembershipChange::Gone { master }) => {
+                        self.removed.insert(master);
+                    }
+                    Some(MembershipChange::RoleAssigned { master, .. }) => {
+                        self.removed.remove(&master);
+                    }
                     None => {}
                 }
             }
@@ -394,8 +398,8 @@ fn run(mut world: World) -> Result<u64, String> {
     }
 }
 
-/// Runs each `(number of masters, number of seeds)` in `sizes_and_seeds`, and asserts that more than `min` records
-/// are committed in total.
+/// Runs each `(number of masters, number of seeds)` in `sizes_and_seeds`, and asserts that more than `min`
+/// records are committed in total.
 #[track_caller]
 fn assert_runs_pass(
     sizes_and_seeds: &[(u64, u64)],

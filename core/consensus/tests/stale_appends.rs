@@ -11,7 +11,9 @@ const CHECKPOINT: u64 = 20;
 /// Starts one of three voters, from a checkpoint at `applied` (index and term).
 fn start(position: usize, applied: (u64, u64), term: u64) -> Member {
     let members = (1..=3).map(|id| (id, true)).collect();
-    let (me, ballot, entries) = (position as u64 + 1, Ballot { term, vote: 0 }, Vec::<Entry>::new());
+    let me = position as u64 + 1;
+    let ballot = Ballot { term, vote: 0 };
+    let entries = Vec::<Entry>::new();
     let mut member = Member::new(me);
     member.begin(Start {
         me,
@@ -98,7 +100,8 @@ fn lose_acknowledgements(is_compacted: bool) -> ([Member; 3], u64) {
     if is_compacted {
         members[FOLLOWER].forget(last);
     }
-    // The follower misses one entry and rejects the next, so the leader goes back to the last acknowledgement.
+    // The follower misses one entry and rejects the next, so the leader goes back to the last
+    // acknowledgement.
     propose(&mut members);
     settle(&mut members, |_, to| to == FOLLOWER);
     let last = propose(&mut members);

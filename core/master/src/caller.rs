@@ -36,8 +36,8 @@ pub(crate) struct Parked {
 
 /// Why a request waits for an open chunk.
 ///
-/// A client that gives up would otherwise blame the master. So the master responds with `Busy` and the reason, once
-/// for each kind of obstacle. The client retries, and reports that reason if it times out.
+/// A client that gives up would otherwise blame the master. So the master responds with `Busy` and the
+/// reason, once for each kind of obstacle. The client retries, and reports that reason if it times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Obstacle {
     /// The primary has not reported the length.

@@ -21,15 +21,18 @@ use cairn_core_types::message::{ClassProgress, Identity, MasterReply, Medium, St
 /// The number of names and chunks that are examined for one page of results.
 const PAGE_BUDGET: Limit<usize> = Limit::new("class_progress.page_budget", 2_000, 1);
 
-/// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open until a timeout, and only sealed chunks are encoded.
+/// Open chunks with cold data that a client waits for. A writer that has ended leaves its last chunk open
+/// until a timeout, and only sealed chunks are encoded.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct AwaitedTails {
-    /// Only chunks older than the latest change of a class are sealed, so that polling does not cut an active writer's chunks short again and again.
+    /// Only chunks older than the latest change of a class are sealed, so that polling does not cut an active
+    /// writer's chunks short again and again.
     before: Option<ChunkId>,
     to_seal: BTreeSet<ChunkId>,
 }
 
-/// The components that one progress query consults. It also speeds up the class scan and requests seals for the files that it finds pending.
+/// The components that one progress query consults. It also speeds up the class scan and requests seals for
+/// the files that it finds pending.
 pub(crate) struct ProgressCheck<'a> {
     pub(crate) cx: &'a Context,
     pub(crate) cluster: &'a Cluster,
@@ -104,9 +107,10 @@ impl ProgressCheck<'_> {
             let locations = &self.cluster.locations;
             let expected = self.cx.expected(*id);
             if !locations.is_readable(*id, expected) {
-                match shards::is_recoverable(self.cx, self.cluster, *id) {
-                    true => progress.pending += 1,
-                    false => progress.missing += 1,
+                if shards::is_recoverable(self.cx, self.cluster, *id) {
+                    progress.pending += 1
+                } else {
+                    progress.missing += 1
                 }
                 continue;
             }
@@ -157,7 +161,8 @@ impl ProgressCheck<'_> {
         chunk_targets.len()
     }
 
-    /// Counts the `unencoded` bytes of a file by reason, and as pending those chunks that will be encoded once they are sealed or compacted.
+    /// Counts the `unencoded` bytes of a file by reason, and as pending those chunks that will be encoded
+    /// once they are sealed or compacted.
     fn count_unencoded(&mut self, file: FileId, unencoded: u64, progress: &mut ClassProgress) {
         let Some(first_young) = self.cx.catalog.first_young_chunk(file, self.cx.wall.at(self.cx.now)) else {
             progress.other_class_bytes = progress.other_class_bytes.saturating_add(unencoded);

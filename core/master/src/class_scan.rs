@@ -203,7 +203,8 @@ impl ClassScan {
         if core::mem::replace(&mut self.predating.dropped, dropped) != dropped {
             self.predating.held.clear();
         }
-        let (mut files, mut examined) = (Vec::new(), 0);
+        let mut files = Vec::new();
+        let mut examined = 0;
         if self.round_end.is_some() {
             return (files, self.end_round(catalog, budget));
         }
@@ -253,8 +254,8 @@ impl ClassScan {
         Some(None)
     }
 
-    /// Evaluates up to `budget` demands, and ends the round if none remain. Returns the shared chunks to downgrade:
-    /// those for which two consecutive rounds found the same lower requirement.
+    /// Evaluates up to `budget` demands, and ends the round if none remain. Returns the shared chunks to
+    /// downgrade: those for which two consecutive rounds found the same lower requirement.
     fn end_round(&mut self, catalog: &Catalog, budget: usize) -> Vec<TargetChange> {
         let mut end = self.round_end.take().unwrap_or_else(|| RoundEnd {
             previous_candidates: take(&mut self.downgrade_candidates),

@@ -1,7 +1,9 @@
-//! The leader's side of directory delegations: it grants them, recalls them when another client waits, and revokes those that are not returned.
+//! The leader's side of directory delegations: it grants them, recalls them when another client waits, and
+//! revokes those that are not returned.
 //!
-//! A waiting client gets `Busy` and retries, so the leader keeps no state for it. The timeouts count only time in which a healthy holder could have
-//! responded: not stalls of this master or its log, and not outages of the chunkservers.
+//! A waiting client gets `Busy` and retries, so the leader keeps no state for it. The timeouts count only
+//! time in which a healthy holder could have responded: not stalls of this master or its log, and not outages
+//! of the chunkservers.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -37,13 +39,14 @@ const ABANDONED_TIMEOUT: Span = Span::from_ms(24 * 3_600_000);
 const WAITER_TTL: Span = Span::from_ms(5_000);
 /// In a full cluster a holder cannot flush until a client deletes something, which its delegations may block.
 const FULL_CLUSTER_TIMEOUT: Span = Span::from_ms(3_000);
-/// A gap between messages that exceeds the heartbeat interval by this much, or the maximum, means that this master was stalled or cut off.
+/// A gap between messages that exceeds the heartbeat interval by this much, or the maximum, means that this
+/// master was stalled or cut off.
 const GAP_MARGIN: Span = Span::from_ms(2_000);
 const MAX_GAP: Span = Span::from_ms(5_000);
 /// Delegations need free space for this many chunks, in addition to what the holders may queue.
 const HEADROOM_CHUNKS: u64 = 4;
-/// How long a check of the free space serves further requests. It visits all chunkservers, and thousands of holders
-/// renew ten times a second. The reports that it reads are up to a heartbeat old anyway.
+/// How long a check of the free space serves further requests. It visits all chunkservers, and thousands of
+/// holders renew ten times a second. The reports that it reads are up to a heartbeat old anyway.
 const SPACE_CHECK_TTL: Span = Span::from_ms(20);
 /// The maximum number of recalls that `status` lists.
 const MAX_LISTED_RECALLS: usize = 100;
@@ -160,9 +163,10 @@ impl Delegations {
         let shares_packs = !cx.catalog.has_members() || cx.catalog.has_range_tokens();
         cx.catalog.rules().level >= levels::DELEGATIONS
             && shares_packs
-            && match quorum == default_quorum(cx) {
-                true => self.check_space(cx, cluster).has_room,
-                false => has_room(cx, cluster, quorum),
+            && if quorum == default_quorum(cx) {
+                self.check_space(cx, cluster).has_room
+            } else {
+                has_room(cx, cluster, quorum)
             }
     }
 
@@ -300,14 +304,16 @@ impl Delegations {
             "revoking the delegations of the mount of {user} on {host}: {reason}, and {waiter} is waiting. Its queued changes are not in the cluster"
         );
         out.note(Level::Warn, text);
-        let change = match allows_replay(cx) {
-            true => Change::RevokeDelegations { holder },
-            false => Change::EndPack { identity: as_root(), pack: holder },
+        let change = if allows_replay(cx) {
+            Change::RevokeDelegations { holder }
+        } else {
+            Change::EndPack { identity: as_root(), pack: holder }
         };
         out.propose(change);
     }
 
-    /// Restarts the recall timeouts while holders cannot flush, whether or not a client is waiting at the moment.
+    /// Restarts the recall timeouts while holders cannot flush, whether or not a client is waiting at the
+    /// moment.
     pub(super) fn suspend_recalls(&mut self, cx: &Context, raft: &RaftNode, cluster: &Cluster) {
         let applied_at_last_step = (raft.backlog() > 0).then(|| cx.catalog.applied());
         let before = core::mem::replace(&mut self.availability.applied_at_last_step, applied_at_last_step);
@@ -330,7 +336,8 @@ impl Delegations {
     }
 }
 
-/// Whether the queues of all holders would fit. A mount acknowledges queued writes, so it must stop queueing before the cluster is full.
+/// Whether the queues of all holders would fit. A mount acknowledges queued writes, so it must stop queueing
+/// before the cluster is full.
 fn has_room(cx: &Context, cluster: &Cluster, servers: u8) -> bool {
     let replicas = cx.catalog.active_holders() * usize::from(cx.config.replication);
     let queues = replicas.div_ceil(cluster.roster.usable().max(1)).max(1);

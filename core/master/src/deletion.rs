@@ -405,7 +405,8 @@ pub(super) fn may_drop(
     }
 }
 
-/// Returns whether a chunk that depends on replicas has no good one on another server. [`may_drop`] rules that out.
+/// Returns whether a chunk that depends on replicas has no good one on another server. [`may_drop`] rules
+/// that out.
 fn is_last_good_replica(cx: &Context, cluster: &Cluster, drop: &ReplicaDrop) -> bool {
     let expected = cx.expected(drop.chunk);
     let Some((_, target)) = expected else { return false };

@@ -34,8 +34,8 @@ const ENTRIES_PER_BUDGET: Limit<usize> = Limit::new("gc.entries_per_budget", 16,
 const MIN_ENTRIES_PER_STEP: Limit<usize> = Limit::new("gc.min_entries_per_step", 200, 1);
 /// The interval between steps.
 pub(super) const STEP_INTERVAL: Span = Span::from_ms(10);
-/// At most this much of a step's delay counts as duration of its pass. The pause after a pass is a multiple of
-/// that duration, so a stall of the master would otherwise suspend garbage collection for much longer.
+/// At most this much of a step's delay counts as duration of its pass. The pause after a pass is a multiple
+/// of that duration, so a stall of the master would otherwise suspend garbage collection for much longer.
 const MAX_STEP_DELAY: Span = Span::from_ms(100);
 /// If there may be chunks to free, the pause after a pass is this multiple of its duration.
 const PAUSE_FACTOR: u64 = 4;
@@ -49,7 +49,8 @@ const MAX_LISTED_EXTENTS: Limit<usize> = Limit::new("gc.listed_extents", 200_000
 const MAX_PLANNED_EXTENTS: Limit<usize> = Limit::new("gc.planned_extents", 50_000, 16);
 /// The list of extents is discarded if no page was requested for this long.
 const LIST_TTL: Span = Span::from_ms(60_000);
-/// A compactor's queued query is dropped if the compactor has sent no request for this long after an empty page.
+/// A compactor's queued query is dropped if the compactor has sent no request for this long after an empty
+/// page.
 const ABANDONED_AFTER: Span = Span::from_ms(10_000);
 /// The maximum number of queued queries.
 const MAX_QUERIES: usize = 100;
@@ -204,7 +205,8 @@ impl GarbageCollector {
         matches!(self.job, Some(Job::GcPass(_)))
     }
 
-    /// Returns whether a pass is running or due. A compactor's request for a list may have to wait, and has priority.
+    /// Returns whether a pass is running or due. A compactor's request for a list may have to wait, and has
+    /// priority.
     pub(super) fn has_work(&self, cx: &Context) -> bool {
         let counters = ChangeCounters::of(cx);
         let may_free = self.last_pass.is_none_or(|last| last.snapshot_only != counters.snapshot_only);
@@ -226,8 +228,8 @@ impl GarbageCollector {
         &self.uses
     }
 
-    /// Returns whether the last pass has seen all changes before `since`, and all that may free a snapshot-only
-    /// chunk. Otherwise starts another one as soon as possible.
+    /// Returns whether the last pass has seen all changes before `since`, and all that may free a
+    /// snapshot-only chunk. Otherwise starts another one as soon as possible.
     pub(super) fn await_pass(&mut self, cx: &Context, since: Time) -> bool {
         let counters = ChangeCounters::of(cx);
         let is_recent = self.last_pass.is_some_and(|last| {
@@ -357,9 +359,10 @@ impl GarbageCollector {
     /// Returns whether the pause after the last pass is over.
     fn is_pass_due(&self, now: Time, may_free: bool) -> bool {
         let pass_duration = self.pass_duration.as_ms();
-        match may_free {
-            true => now >= self.pass_ended + ms(pass_duration * PAUSE_FACTOR),
-            false => now >= self.pass_ended + ms(pass_duration * STATS_PAUSE_FACTOR).max(MIN_STATS_PAUSE),
+        if may_free {
+            now >= self.pass_ended + ms(pass_duration * PAUSE_FACTOR)
+        } else {
+            now >= self.pass_ended + ms(pass_duration * STATS_PAUSE_FACTOR).max(MIN_STATS_PAUSE)
         }
     }
 
@@ -370,7 +373,8 @@ impl GarbageCollector {
         scan: &ClassScan,
         compaction: &mut Compaction,
     ) -> Option<Job> {
-        // A search for a compactor that is gone would delay the others, and replace the list that one is using.
+        // A search for a compactor that is gone would delay the others, and replace the list that one is
+        // using.
         self.queries.retain(|query| {
             query.unanswered_since.is_some() || cx.now < query.empty_page_at + ABANDONED_AFTER
         });

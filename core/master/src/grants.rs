@@ -197,9 +197,10 @@ fn choose_replica_servers(
 ) -> Result<Vec<Member>, MasterError> {
     let PlacementRequest { options, class, avoid, is_compactor } = request;
     cluster.servers.record_quorum_demand(cx.now, options.quorum);
-    let (reserve, shortage) = match is_compactor {
-        true => (0, Shortage::CompactorBlocked),
-        false => (cx.config.min_free_bytes, Shortage::WriterBlocked),
+    let (reserve, shortage) = if is_compactor {
+        (0, Shortage::CompactorBlocked)
+    } else {
+        (cx.config.min_free_bytes, Shortage::WriterBlocked)
     };
     let min_free_bytes = reserve.saturating_add(options.chunk_bytes);
     let wanted = Wanted { count: options.replication.into(), avoid, ..Wanted::one(min_free_bytes, class) };
@@ -211,9 +212,10 @@ fn choose_replica_servers(
     }
     // Do not create an under-replicated chunk just because some chunkservers are still contacting the
     // previous leader. If not even a quorum is available, wait until the absent servers count as dead.
-    let timeout = match chosen.len() < usize::from(options.quorum) {
-        true => ms(cx.config.dead_after_ms),
-        false => RECONNECT_TIMEOUT,
+    let timeout = if chosen.len() < usize::from(options.quorum) {
+        ms(cx.config.dead_after_ms)
+    } else {
+        RECONNECT_TIMEOUT
     };
     let may_still_register = || cx.catalog.voters() > 1 && cluster.absent(cx).next().is_some();
     if chosen.len() < wanted.count && cx.has_led_for_less_than(timeout) && may_still_register() {

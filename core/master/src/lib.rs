@@ -128,7 +128,8 @@ pub enum MasterCall {
         /// was used.
         until: UnixMs,
     },
-    /// The named file no longer holds what the master wrote to it. The master saves its catalog and halts. No reply.
+    /// The named file no longer holds what the master wrote to it. The master saves its catalog and halts. No
+    /// reply.
     FileOverwritten(String),
 }
 
@@ -147,7 +148,8 @@ type MasterEffects = Effects<MasterCallReply>;
 
 /// The machine.
 ///
-/// It owns the components and routes inputs and events between them. A component gets only the components that it needs, as arguments.
+/// It owns the components and routes inputs and events between them. A component gets only the components
+/// that it needs, as arguments.
 #[derive(Clone, Debug)]
 pub struct Master {
     cx: Context,
@@ -205,7 +207,8 @@ impl Master {
         &self.cx.catalog
     }
 
-    /// Returns what the master must remember across a crash, or `None` if it has halted or has no usable log yet.
+    /// Returns what the master must remember across a crash, or `None` if it has halted or has no usable log
+    /// yet.
     #[doc(hidden)]
     pub fn promises(&self) -> Option<MasterPromises> {
         machine::promises::promises_of(self)

@@ -220,7 +220,8 @@ impl OpenTails {
         self.stop_waiting_for_tail(chunk, |_| true, out);
     }
 
-    /// Stops the selected requests from waiting for this tail, and responds to those that wait for nothing else.
+    /// Stops the selected requests from waiting for this tail, and responds to those that wait for nothing
+    /// else.
     fn stop_waiting_for_tail(
         &mut self,
         chunk: ChunkId,
@@ -319,7 +320,8 @@ impl OpenTails {
         pending.filter(|(since, chunk)| is_silent(*since, chunk)).map(|(_, chunk)| chunk).collect()
     }
 
-    /// Seals the tails that the permissions of a file or directory govern. Their appenders then request a new tail, and are checked again.
+    /// Seals the tails that the permissions of a file or directory govern. Their appenders then request a new
+    /// tail, and are checked again.
     pub(super) fn on_permissions_changed(&mut self, cx: &Context, id: FileId, out: &mut Outbox) {
         match cx.catalog.tail(id) {
             Some((chunk, ..)) if cx.is_ready() => out.request_seal(chunk),
@@ -445,8 +447,9 @@ fn empty_tail(cx: &Context, file: FileId) -> Option<ExtentPlan> {
 }
 
 /// Restricts a read plan to the sealed part of a file whose length is unknown. The plan reports the maximum
-/// possible length, and an empty tail ([`FilePlan::is_length_unknown`]). A reader that reaches the tail therefore
-/// gets an error that explains why, or, if the length is known by then, learns that its plan was incomplete.
+/// possible length, and an empty tail ([`FilePlan::is_length_unknown`]). A reader that reaches the tail
+/// therefore gets an error that explains why, or, if the length is known by then, learns that its plan was
+/// incomplete.
 pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<MasterReply> {
     let MasterReply::Located(mut plan) = reply else { return None };
     let (chunk, _, start) = cx.catalog.tail(plan.file)?;
@@ -457,8 +460,8 @@ pub(super) fn restrict_to_sealed(cx: &Context, reply: MasterReply) -> Option<Mas
 }
 
 /// Returns whether a slow server holds up this open chunk: it is the primary or precedes a fast server in
-/// the pipeline, or there are enough fast servers to replace it, so that the quorum need not always be the same
-/// replicas.
+/// the pipeline, or there are enough fast servers to replace it, so that the quorum need not always be the
+/// same replicas.
 fn is_slowed_by_a_server(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     let slow: Vec<bool> = open.members.iter().map(|member| cluster.servers.is_slow(member.server)).collect();
@@ -468,8 +471,8 @@ fn is_slowed_by_a_server(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> boo
         || slow.contains(&true) && fast_servers.nth(slow.len() - 1).is_some()
 }
 
-/// Returns whether a replica of an open chunk is lost, or its server has restarted or is draining. Without writes,
-/// nothing else would detect this.
+/// Returns whether a replica of an open chunk is lost, or its server has restarted or is draining. Without
+/// writes, nothing else would detect this.
 fn has_lost_replica(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     let Some(open) = cx.catalog.open_chunk(chunk) else { return false };
     open.members.iter().any(|member| {

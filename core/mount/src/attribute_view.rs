@@ -17,8 +17,8 @@ pub struct OpenFileView {
 }
 
 impl Nodes {
-    /// Returns a file's attributes including local writes. `view_of` informs the open file, if there is one, of a
-    /// content id and length, so that its later reads do not end earlier, and returns its view.
+    /// Returns a file's attributes including local writes. `view_of` informs the open file, if there is one,
+    /// of a content id and length, so that its later reads do not end earlier, and returns its view.
     pub fn with_written(
         &mut self,
         number: u64,

@@ -19,7 +19,8 @@ pub struct Cached {
     length: u64,
     /// The content id that resulted from this host's last change, which went through the page cache.
     own_content: FileId,
-    /// The kernel's length if that is above `length`, after a shrink or a write beyond a gap, or 0. No notification can lower it.
+    /// The kernel's length if that is above `length`, after a shrink or a write beyond a gap, or 0. No
+    /// notification can lower it.
     #[serde(skip)]
     former_length: u64,
 }
@@ -47,10 +48,7 @@ impl Cached {
         if !is_same {
             reached!("mount.pages_of_replaced_content_dropped");
         }
-        match is_same && length >= self.length {
-            true => (length > self.length).then_some(self.length),
-            false => Some(0),
-        }
+        if is_same && length >= self.length { (length > self.length).then_some(self.length) } else { Some(0) }
     }
 
     /// Records that the pages from `from` onwards were invalidated.
@@ -65,12 +63,14 @@ impl Cached {
         }
     }
 
-    /// Like `dropped`, for a length that may include buffered writes. Another client can append into a gap before those
-    /// writes without changing the content id or that length, so the next open or lock invalidates all pages.
+    /// Like `dropped`, for a length that may include buffered writes. Another client can append into a gap
+    /// before those writes without changing the content id or that length, so the next open or lock
+    /// invalidates all pages.
     pub fn on_invalidated(&mut self, from: u64, version: ContentVersion, stored_length: u64) {
         self.dropped(from, version);
         if version.1 > stored_length {
-            (self.content, self.own_content) = (FileId(0), version.0);
+            self.content = FileId(0);
+            self.own_content = version.0;
         }
     }
 

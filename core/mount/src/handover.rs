@@ -52,8 +52,8 @@ pub struct SavedMount {
     pub lock_waits: Vec<LockWait>,
 }
 
-/// A file that is open under one identity. An entry without handles stands for a loss that has not been reported, and `is_lost` then says whether
-/// new descriptors fail.
+/// A file that is open under one identity. An entry without handles stands for a loss that has not been
+/// reported, and `is_lost` then says whether new descriptors fail.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SavedFile {
     /// The inode number.
@@ -263,7 +263,8 @@ mod tests {
 
     #[test]
     fn damaged_and_foreign_states_are_rejected() {
-        let (bytes, mut random) = (example().encode(), rand_xoshiro::Xoshiro256PlusPlus::seed_from_u64(1));
+        let bytes = example().encode();
+        let mut random = rand_xoshiro::Xoshiro256PlusPlus::seed_from_u64(1);
         for length in 0..bytes.len() {
             assert!(SavedMount::decode(&bytes[..length]).is_err(), "{length}");
         }

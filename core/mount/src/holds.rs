@@ -79,7 +79,8 @@ impl Holds {
         self.holders.iter().filter_map(saved).collect()
     }
 
-    /// Takes over a predecessor's holds. The next update renews them, or takes them again if they have expired.
+    /// Takes over a predecessor's holds. The next update renews them, or takes them again if they have
+    /// expired.
     pub fn restore(&mut self, saved: Vec<SavedHolder>) {
         self.holders.extend(saved.into_iter().map(|SavedHolder { identity, pack, requested }| Holder {
             identity,
@@ -97,8 +98,8 @@ impl Holds {
         Ok(())
     }
 
-    /// Holds the open files that are due, and releases the closed ones. Returns whether renewals suffice until
-    /// the open files change.
+    /// Holds the open files that are due, and releases the closed ones. Returns whether renewals suffice
+    /// until the open files change.
     pub async fn update(&mut self, client: &impl Caller, now: Time, handles: Vec<OpenUse>) -> Response<bool> {
         let mut open: Vec<BTreeMap<FileId, Use>> = self.holders.iter().map(|_| BTreeMap::new()).collect();
         // Files in snapshots cannot be held.

@@ -1,6 +1,6 @@
 //! Tracks the file locks held by applications on this host. The master keeps them while the mount renews its
-//! *holder pack*, a pack that it opens only to identify its locks. If the master may have expired them, they are dropped here too, so that no application writes
-//! under a lock that another client now holds.
+//! *holder pack*, a pack that it opens only to identify its locks. If the master may have expired them, they
+//! are dropped here too, so that no application writes under a lock that another client now holds.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -58,7 +58,8 @@ pub(crate) enum Role {
     First(u64),
     /// It shares the liveness byte, and has taken this many further locks without mapping the file.
     Unmapped { byte: u64, locks: u8 },
-    /// It has a marker. A confined file has shown that its other locks, too, are only for processes that share the liveness byte.
+    /// It has a marker. A confined file has shown that its other locks, too, are only for processes that
+    /// share the liveness byte.
     Member { byte: Option<u64>, is_confined: bool },
     /// It shares the liveness byte, but another mount has marked the file first.
     Refused,
@@ -96,8 +97,8 @@ impl Locks {
         SavedLocks { holder: self.holder(), locks: self.locks.clone() }
     }
 
-    /// Takes over a predecessor's locks. The master must confirm the holder pack in response to a request sent at
-    /// `sent_at`, or else the caller must [end](Locks::end) them.
+    /// Takes over a predecessor's locks. The master must confirm the holder pack in response to a request
+    /// sent at `sent_at`, or else the caller must [end](Locks::end) them.
     pub fn restore(saved: SavedLocks, sent_at: Time) -> Locks {
         let unknown = |owner: &Owner| {
             let role = if owner.whole { Role::Ordinary } else { Role::Unknown };

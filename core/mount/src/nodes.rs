@@ -121,8 +121,8 @@ impl SeenAttributes {
             reached!("mount.outdated_attributes_ignored");
         }
         let SeenAttributes { content, length, modified, is_sparse, holes, .. } = previous;
-        match is_older {
-            true => SeenAttributes {
+        if is_older {
+            SeenAttributes {
                 content,
                 length,
                 modified,
@@ -130,8 +130,9 @@ impl SeenAttributes {
                 holes,
                 changed: self.changed.max(previous.changed),
                 ..self
-            },
-            false => self,
+            }
+        } else {
+            self
         }
     }
 }
@@ -202,7 +203,8 @@ pub struct Nodes {
     dentries: Dentries,
     entry_timeout: Span,
     now: Time,
-    /// The name of each snapshot, and the bits that its generation flips in file ids. The keys are snapshot numbers, so there are at most 4,096.
+    /// The name of each snapshot, and the bits that its generation flips in file ids. The keys are snapshot
+    /// numbers, so there are at most 4,096.
     snapshots: BTreeMap<u64, (Arc<str>, u64)>,
     /// An earlier process of this mount crashed, so the kernel may hold inodes that are not in the table.
     is_incomplete: bool,
@@ -284,7 +286,8 @@ impl Nodes {
         match name.filter(|_| known.directory) {
             Some(name) => hasher.update(name.as_bytes()),
             None => {
-                // Backup tools compare the times themselves, and the numbers of existing snapshots must not change.
+                // Backup tools compare the times themselves, and the numbers of existing snapshots must not
+                // change.
                 let [modified, changed] =
                     [known.modified, known.changed.max(known.modified)].map(|time| time.to_ms().0);
                 for value in [original(known.content), known.length, modified, changed] {

@@ -1,10 +1,12 @@
 //! Prefetches the small files of a directory while programs read its files one after another.
 //!
-//! One request locates a batch of files, and those that are adjacent in a pack arrive with one read. The cache is keyed by content id and length,
-//! which identify bytes for good, and `open` gets both from the master. Prefetching therefore cannot make a read stale.
+//! One request locates a batch of files, and those that are adjacent in a pack arrive with one read. The
+//! cache is keyed by content id and length, which identify bytes for good, and `open` gets both from the
+//! master. Prefetching therefore cannot make a read stale.
 //!
-//! Guessing wrong costs little. A file leaves the cache when it is read or when it expires, never to make room, so random access to a large data set
-//! fills the cache once and then stops prefetching until the files expire. Requests are rationed in the same way.
+//! Guessing wrong costs little. A file leaves the cache when it is read or when it expires, never to make
+//! room, so random access to a large data set fills the cache once and then stops prefetching until the files
+//! expire. Requests are rationed in the same way.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -35,7 +37,8 @@ const TTL: Span = Span::from_ms(30_000);
 const MIN_STREAK: Limit<u32> = Limit::new("prefetch.min_streak", 3, 1);
 const STREAK_GAP: Span = Span::from_ms(5_000);
 
-/// Credit is counted in requests saved: each file that is read from the cache earns one, and so does each `CREDIT_INTERVAL`.
+/// Credit is counted in requests saved: each file that is read from the cache earns one, and so does each
+/// `CREDIT_INTERVAL`.
 const MAX_CREDIT: u64 = 1_024;
 const BATCH_COST: u64 = 2;
 const CREDIT_INTERVAL: Span = Span::from_ms(250);
@@ -79,7 +82,8 @@ struct UnreadFile {
 /// The prefetched files of a mount, and the decision when to fetch more.
 #[derive(Debug, Default)]
 pub struct Prefetcher {
-    /// By content id. A file that was read stays as `None`, because the kernel has it and no batch should fetch it again.
+    /// By content id. A file that was read stays as `None`, because the kernel has it and no batch should
+    /// fetch it again.
     files: BTreeMap<FileId, Option<UnreadFile>>,
     /// The keys of `files`, oldest first.
     arrivals: VecDeque<(Time, FileId)>,
@@ -102,7 +106,8 @@ impl Prefetcher {
         (1..=SmallFiles::MAX_FILE_BYTES).contains(&length)
     }
 
-    /// Returns a range of the file with this content id and length, if it was prefetched for `reader`. Reading its end removes it.
+    /// Returns a range of the file with this content id and length, if it was prefetched for `reader`.
+    /// Reading its end removes it.
     pub fn read(
         &mut self,
         now: Time,

@@ -78,7 +78,8 @@ impl WriteBuffer {
         self.partial = Some((position, BytesMut::from(bytes)));
     }
 
-    /// Overwrites data in place, if the latest buffered write to this range is not sent yet and contains all of it. Returns whether it did.
+    /// Overwrites data in place, if the latest buffered write to this range is not sent yet and contains all
+    /// of it. Returns whether it did.
     pub fn replace(&mut self, offset: u64, bytes: &[u8]) -> bool {
         let end = offset + bytes.len() as u64;
         let mut newest_first = self.waiting.iter_mut().chain(&mut self.partial).rev();
@@ -92,7 +93,8 @@ impl WriteBuffer {
         }
     }
 
-    /// Buffers a write whose data is not in memory. Only such writes may follow, until all of them are stored.
+    /// Buffers a write whose data is not in memory. Only such writes may follow, until all of them are
+    /// stored.
     pub fn spill(&mut self, offset: u64, data: Bytes) {
         self.finish();
         self.spilled.insert(offset, data);
@@ -187,8 +189,8 @@ impl WriteBuffer {
         if self.sent().any(|(at, _)| at.is_none()) { self.length_when_sent } else { length }
     }
 
-    /// Returns the buffered data within a range. Appends are included only if the stored length is given, at the offsets that they get unless
-    /// another client appends first.
+    /// Returns the buffered data within a range. Appends are included only if the stored length is given, at
+    /// the offsets that they get unless another client appends first.
     pub fn overlay(&self, offset: u64, length: usize, stored_length: Option<u64>) -> Overlay {
         let range_end = offset.saturating_add(length as u64);
         let mut overlay = Overlay::default();
@@ -303,7 +305,8 @@ impl WriteBuffer {
         batch.len()
     }
 
-    /// Follows a truncation to `length`, after which `stored_length` bytes are stored. No batch may be in flight.
+    /// Follows a truncation to `length`, after which `stored_length` bytes are stored. No batch may be in
+    /// flight.
     pub fn truncate(&mut self, length: u64, stored_length: u64) {
         let mut end = stored_length;
         let mut spilled = core::mem::take(&mut self.spilled);
@@ -339,7 +342,8 @@ impl Overlay {
         self.parts.is_empty()
     }
 
-    /// Returns whether the buffered data replaces the first `length` bytes of the range, so that a read needs no chunkserver.
+    /// Returns whether the buffered data replaces the first `length` bytes of the range, so that a read needs
+    /// no chunkserver.
     pub fn covers(&self, length: usize) -> bool {
         let mut ranges: Vec<(usize, usize)> =
             self.parts.iter().map(|(at, part)| (*at, at + part.len())).collect();
@@ -391,7 +395,8 @@ mod tests {
 
     #[test]
     fn partial_write_is_batched_with_its_remainder() {
-        let (mut buffer, head) = (WriteBuffer::default(), vec![1; BATCH_BYTES / 2]);
+        let mut buffer = WriteBuffer::default();
+        let head = vec![1; BATCH_BYTES / 2];
         buffer.write(None, &head);
         buffer.begin(None, &head);
         assert_eq!((buffer.due(), buffer.end(3)), (1, 3 + BATCH_BYTES as u64));
@@ -408,7 +413,8 @@ mod tests {
 
     #[test]
     fn a_stream_reuses_the_memory_of_stored_batches_until_it_ends() {
-        let (mut buffer, mut file) = (WriteBuffer::default(), Vec::new());
+        let mut buffer = WriteBuffer::default();
+        let mut file = Vec::new();
         let mut send = |buffer: &mut WriteBuffer| {
             apply(&mut file, buffer.batch(0));
             buffer.stored();
@@ -425,53 +431,55 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn stored_and_buffered_data_together_match_all_writes(
-            steps in proptest::collection::vec((0_u8..10, proptest::option::weighted(0.9, 0_u64..60), 1_usize..20), 1..60),
-        ) {
-            let (mut buffer, mut stored, mut model) = (WriteBuffer::default(), Vec::new(), Vec::new());
-            let mut is_unanswered = false;
-            for (index, (step, position, length)) in steps.into_iter().enumerate() {
-                let bytes = vec![index as u8 + 1; length];
-                match step {
-                    0..=4 if buffer.has_spilled() && position.is_none() => continue,
-                    0..=4 if let Some(offset) = position && (buffer.has_spilled() || length % 7 == 0) => {
-                        buffer.spill(offset, bytes.clone().into());
+            #[test]
+            fn stored_and_buffered_data_together_match_all_writes(
+                steps in proptest::collection::vec((0_u8..10, proptest::option::weighted(0.9, 0_u64..60), 1_usize..20), 1..60),
+            ) {
+                let mut buffer = WriteBuffer::default();
+    let mut stored = Vec::new();
+    let mut model = Vec::new();
+                let mut is_unanswered = false;
+                for (index, (step, position, length)) in steps.into_iter().enumerate() {
+                    let bytes = vec![index as u8 + 1; length];
+                    match step {
+                        0..=4 if buffer.has_spilled() && position.is_none() => continue,
+                        0..=4 if let Some(offset) = position && (buffer.has_spilled() || length % 7 == 0) => {
+                            buffer.spill(offset, bytes.clone().into());
+                        }
+                        0 if position.is_some_and(|offset| buffer.replace(offset, &bytes)) => {}
+                        0..=3 => buffer.write(position, &bytes),
+                        4 => buffer.begin(position, &bytes),
+                        _ if core::mem::take(&mut is_unanswered) => drop(buffer.stored()),
+                        5 => {
+                            model.truncate(3 * length);
+                            stored.truncate(model.len());
+                            buffer.truncate(model.len() as u64, stored.len() as u64);
+                        }
+                        6 => {
+                            // The master applies only the beginning of the batch.
+                            buffer.batch(stored.len() as u64);
+                            let spilled = buffer.spilled_batch.first().map(|(at, data)| (Some(*at), data.clone()));
+                            let Some((at, data)) = buffer.batch.first().cloned().or(spilled) else { continue };
+                            write_at(&mut stored, at, &data[..length.min(data.len())]);
+                            buffer.complete(length.min(data.len()));
+                        }
+                        _ => {
+                            let edits = buffer.batch(stored.len() as u64);
+                            apply(&mut stored, edits);
+                            is_unanswered = true;
+                        }
                     }
-                    0 if position.is_some_and(|offset| buffer.replace(offset, &bytes)) => {}
-                    0..=3 => buffer.write(position, &bytes),
-                    4 => buffer.begin(position, &bytes),
-                    _ if core::mem::take(&mut is_unanswered) => drop(buffer.stored()),
-                    5 => {
-                        model.truncate(3 * length);
-                        stored.truncate(model.len());
-                        buffer.truncate(model.len() as u64, stored.len() as u64);
+                    if step <= 4 {
+                        write_at(&mut model, position, &bytes);
                     }
-                    6 => {
-                        // The master applies only the beginning of the batch.
-                        buffer.batch(stored.len() as u64);
-                        let spilled = buffer.spilled_batch.first().map(|(at, data)| (Some(*at), data.clone()));
-                        let Some((at, data)) = buffer.batch.first().cloned().or(spilled) else { continue };
-                        write_at(&mut stored, at, &data[..length.min(data.len())]);
-                        buffer.complete(length.min(data.len()));
+                    prop_assert_eq!(buffer.end(stored.len() as u64), model.len() as u64);
+                    let overlay = buffer.overlay(5, 10_000, Some(stored.len() as u64));
+                    let mut stored_part = stored.get(5..).unwrap_or_default();
+                    if overlay.covers(stored_part.len()) {
+                        stored_part = &[];
                     }
-                    _ => {
-                        let edits = buffer.batch(stored.len() as u64);
-                        apply(&mut stored, edits);
-                        is_unanswered = true;
-                    }
+                    prop_assert_eq!(overlay.apply(Bytes::copy_from_slice(stored_part)), model.get(5..).unwrap_or_default());
                 }
-                if step <= 4 {
-                    write_at(&mut model, position, &bytes);
-                }
-                prop_assert_eq!(buffer.end(stored.len() as u64), model.len() as u64);
-                let overlay = buffer.overlay(5, 10_000, Some(stored.len() as u64));
-                let mut stored_part = stored.get(5..).unwrap_or_default();
-                if overlay.covers(stored_part.len()) {
-                    stored_part = &[];
-                }
-                prop_assert_eq!(overlay.apply(Bytes::copy_from_slice(stored_part)), model.get(5..).unwrap_or_default());
             }
         }
-    }
 }

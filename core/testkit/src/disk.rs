@@ -189,7 +189,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Simulates a power loss that preserves all names and the first `surviving_bytes` unsynced bytes of each file.
+    /// Simulates a power loss that preserves all names and the first `surviving_bytes` unsynced bytes of each
+    /// file.
     pub fn tear(&mut self, surviving_bytes: usize) {
         for file in self.files.values_mut() {
             file.cached.truncate(file.durable.len() + surviving_bytes);

@@ -2,8 +2,8 @@
 //!
 //! The algorithm is behind the [`Consensus`] trait, so that this crate needs no dependency that requires
 //! `std`. Several masters use the Raft implementation in `cairn-consensus`, and a single master uses
-//! [`SingleMaster`]. The implementation does no I/O: the master persists the records through its own group commit
-//! and reports when they are durable.
+//! [`SingleMaster`]. The implementation does no I/O: the master persists the records through its own group
+//! commit and reports when they are durable.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -55,7 +55,8 @@ pub struct RaftMessage {
 /// The writes and sends that the master must perform for its Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Work {
-    /// Pass this to [`Consensus::on_work_durable`] when all of the work is durable. Work must be completed in order.
+    /// Pass this to [`Consensus::on_work_durable`] when all of the work is durable. Work must be completed in
+    /// order.
     pub number: u64,
     /// The term and vote to persist, if they changed.
     pub ballot: Option<Ballot>,
@@ -167,8 +168,8 @@ pub trait Consensus: Debug + Send + Sync {
     /// leader, but its votes and acknowledgements are ignored.
     fn receive_unverified(&mut self, peer_message: &[u8]);
 
-    /// Processes a Raft message whose sender or receiver is not at its logged address. A vote or acknowledgement
-    /// counts only once every voter has given the same one.
+    /// Processes a Raft message whose sender or receiver is not at its logged address. A vote or
+    /// acknowledgement counts only once every voter has given the same one.
     fn receive_if_unanimous(&mut self, peer_message: &[u8]);
 
     /// Returns the current view of the leadership.
@@ -213,7 +214,8 @@ pub trait Consensus: Debug + Send + Sync {
     /// Reports whether sending a checkpoint to a lagging master succeeded.
     fn on_checkpoint_sent(&mut self, master: u64, done: bool);
 
-    /// Returns the state that [`Consensus::begin`] must restore after a crash. Its writes may still be in flight.
+    /// Returns the state that [`Consensus::begin`] must restore after a crash. Its writes may still be in
+    /// flight.
     fn persistent_state(&self) -> PersistentState;
 
     /// Returns whether the log has a record with this index and term.

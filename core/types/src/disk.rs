@@ -50,8 +50,8 @@ pub enum DiskRequest {
     List(DiskPath),
     /// Returns a stamp of the last change to a directory's entries. → [`DiskOk::DirectoryStamp`]
     DirectoryStamp(DiskPath),
-    /// Reads up to `length` bytes at `offset`, fewer at the end of the file. → [`DiskOk::Data`], whose payload has CRCs
-    /// computed by the runtime for each 64 KiB block.
+    /// Reads up to `length` bytes at `offset`, fewer at the end of the file. → [`DiskOk::Data`], whose
+    /// payload has CRCs computed by the runtime for each 64 KiB block.
     Read {
         /// The file to read.
         path: DiskPath,
@@ -60,7 +60,8 @@ pub enum DiskRequest {
         /// The maximum number of bytes, bounded by [`crate::payload::MAX_PAYLOAD`].
         length: u32,
     },
-    /// Writes at `offset`; a gap before it reads as zeros. → [`DiskOk::Done`]; all bytes are written, or an error.
+    /// Writes at `offset`; a gap before it reads as zeros. → [`DiskOk::Done`]; all bytes are written, or an
+    /// error.
     Write {
         /// The file to write.
         path: DiskPath,
@@ -140,8 +141,9 @@ pub enum DiskHint {
     SyncFollows,
     /// A small write whose result is not needed before that of a concurrent [`DiskHint::SyncFollows`] write.
     Journaled,
-    /// As [`DiskHint::Uncached`], for a write to a file that keeps growing. If it grows beyond [`PREALLOCATED_FROM`], a
-    /// [`DiskRequest::Truncate`] follows the last write, and frees any space that was allocated in advance.
+    /// As [`DiskHint::Uncached`], for a write to a file that keeps growing. If it grows beyond
+    /// [`PREALLOCATED_FROM`], a [`DiskRequest::Truncate`] follows the last write, and frees any space that
+    /// was allocated in advance.
     Growing,
 }
 

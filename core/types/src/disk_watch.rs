@@ -1,7 +1,8 @@
-//! The age of a state machine's disk operations. A disk that hangs returns no error, so only their age shows it.
+//! The age of a state machine's disk operations. A disk that hangs returns no error, so only their age shows
+//! it.
 //!
-//! Ages are counted in ticks of the state machine, not by its clock. A process that was stopped, or whose machine was suspended, has had no
-//! chance to receive a result, and must not blame its disks for that.
+//! Ages are counted in ticks of the state machine, not by its clock. A process that was stopped, or whose
+//! machine was suspended, has had no chance to receive a result, and must not blame its disks for that.
 
 use alloc::collections::BTreeMap;
 use core::hash::{Hash, Hasher};
@@ -14,7 +15,8 @@ use crate::time::Span;
 pub const TICK_INTERVAL: Span = Span::from_ms(1_000);
 /// A chunkserver waits at least this long for a volume at startup, because it does not use the volume later.
 pub const MIN_STARTUP_TIMEOUT: Span = Span::from_ms(30_000);
-/// A sync of a whole file system also writes what other programs have cached, so it may take this many timeouts.
+/// A sync of a whole file system also writes what other programs have cached, so it may take this many
+/// timeouts.
 const VOLUME_SYNC_TIMEOUTS: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]

@@ -147,9 +147,10 @@ fn add_portable(sum: &mut [u8], bytes: &[u8], factor: u8) {
     let mut products = [0; 256];
     for byte in 1..256_usize {
         let lowest = byte & byte.wrapping_neg();
-        products[byte] = match byte == lowest {
-            true => times(factor, byte as u8),
-            false => products[lowest] ^ products[byte ^ lowest],
+        products[byte] = if byte == lowest {
+            times(factor, byte as u8)
+        } else {
+            products[lowest] ^ products[byte ^ lowest]
         };
     }
     sum.iter_mut().zip(bytes).for_each(|(sum, byte)| *sum ^= products[usize::from(*byte)]);

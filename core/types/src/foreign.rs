@@ -61,7 +61,8 @@ impl From<SystemTime> for UnixMs {
 impl From<UnixNs> for SystemTime {
     /// A time that the system cannot represent becomes the Unix epoch.
     fn from(time: UnixNs) -> SystemTime {
-        let (epoch, seconds) = (SystemTime::UNIX_EPOCH, Duration::from_secs(time.seconds.unsigned_abs()));
+        let epoch = SystemTime::UNIX_EPOCH;
+        let seconds = Duration::from_secs(time.seconds.unsigned_abs());
         let whole_seconds =
             if time.seconds < 0 { epoch.checked_sub(seconds) } else { epoch.checked_add(seconds) };
         whole_seconds

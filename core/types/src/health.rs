@@ -1,5 +1,5 @@
-//! The verdict on a cluster's status. `cairn status`, the status page, `/health`, the metrics and the simulator
-//! all take it from here.
+//! The verdict on a cluster's status. `cairn status`, the status page, `/health`, the metrics and the
+//! simulator all take it from here.
 
 use crate::message::{
     ClusterStatus, MasterStatus, Medium, ServerStatus, StripeRisk, VolumeCondition, VolumeStatus,
@@ -81,14 +81,15 @@ pub fn health(status: &ClusterStatus) -> Health {
     classify(status, status.quorum)
 }
 
-/// Returns whether every chunk is known to be fully replicated, all masters are available, and no chunkserver is
-/// about to be declared dead. New files need not be possible.
+/// Returns whether every chunk is known to be fully replicated, all masters are available, and no chunkserver
+/// is about to be declared dead. New files need not be possible.
 pub fn is_settled(status: &ClusterStatus) -> bool {
     classify(status, 0).word() == Health::Replicated.word()
 }
 
-/// Returns whether no data is known or suspected to depend on a dead chunkserver. A disconnected or restarting
-/// chunkserver may lack replicas that still count, and the memory of a dead one may still hold `scratch` data.
+/// Returns whether no data is known or suspected to depend on a dead chunkserver. A disconnected or
+/// restarting chunkserver may lack replicas that still count, and the memory of a dead one may still hold
+/// `scratch` data.
 pub fn are_dead_servers_dispensable(status: &ClusterStatus) -> bool {
     let is_known = status.servers.iter().all(|server| !server.live || server.connected && server.reported);
     is_known

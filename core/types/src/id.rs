@@ -72,7 +72,8 @@ impl FileId {
     /// far below it.
     pub const SNAPSHOT_BIT: u32 = 52;
 
-    /// The id without its snapshot number. It equals the id that the file has outside the snapshot only until snapshot numbers are first reused.
+    /// The id without its snapshot number. It equals the id that the file has outside the snapshot only until
+    /// snapshot numbers are first reused.
     pub fn of_present(self) -> FileId {
         FileId(self.0 & ((1 << FileId::SNAPSHOT_BIT) - 1))
     }

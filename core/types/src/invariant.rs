@@ -1,18 +1,19 @@
 //! Assertions inside the state machines.
 //!
-//! An invariant is a fact that the state machine itself maintains. Input from a peer or a disk, which may be late,
-//! repeated or damaged, is validated instead.
+//! An invariant is a fact that the state machine itself maintains. Input from a peer or a disk, which may be
+//! late, repeated or damaged, is validated instead.
 //!
-//! A violation panics in tests and in the simulator. A daemon raises an alarm and abandons the operation, because a
-//! crash that every master replays would take the whole cluster down. Abandoning must never delete or acknowledge data.
+//! A violation panics in tests and in the simulator. A daemon raises an alarm and abandons the operation,
+//! because a crash that every master replays would take the whole cluster down. Abandoning must never delete
+//! or acknowledge data.
 
 use alloc::format;
 use alloc::string::String;
 use core::fmt::Arguments;
 use core::panic::Location;
 
-/// An assertion that only tests and the simulator check. Use it where the check is too slow for a daemon, or where no
-/// operation can be abandoned: every master must apply a committed record in the same way.
+/// An assertion that only tests and the simulator check. Use it where the check is too slow for a daemon, or
+/// where no operation can be abandoned: every master must apply a committed record in the same way.
 #[macro_export]
 macro_rules! invariant {
     ($($assertion:tt)*) => {
@@ -22,8 +23,8 @@ macro_rules! invariant {
     };
 }
 
-/// Reports an impossible state through `$out`, which is anything with a method `note(Level, String)`. The caller must
-/// then abandon its operation: `return invariant_violated!(out, "{chunk} has no seal")`.
+/// Reports an impossible state through `$out`, which is anything with a method `note(Level, String)`. The
+/// caller must then abandon its operation: `return invariant_violated!(out, "{chunk} has no seal")`.
 #[macro_export]
 macro_rules! invariant_violated {
     ($out:expr, $($message:tt)+) => {{

@@ -112,20 +112,21 @@ pub const FAILOVER: u32 = 7;
 pub const SMALL_FILE_EDITS: u32 = 7;
 
 /// Edits that a mount has already accepted into its buffer may exceed a quota by a bounded amount.
-/// An accepted backup disowns the incomplete chunks that a master released before chunkservers confirmed its log.
-/// The retries of a client that was evicted from the deduplication table are rejected.
-/// The open chunk of a pack records how far edits refer to it.
-/// Writes and changes of owner clear set-ID bits. Device nodes, moves of directories and extended attributes need the permissions that Linux requires.
-/// Adds the attribute namespaces `security` and `trusted`, moves that leave a whiteout, and identities with a privilege.
-/// A restore from the trash or from a snapshot sets the change time of what it restores.
-/// A file that overwrites another one can keep its attributes.
-/// A denied access to the snapshots of a directory names read and search permission.
+/// An accepted backup disowns the incomplete chunks that a master released before chunkservers confirmed its
+/// log. The retries of a client that was evicted from the deduplication table are rejected. The open chunk of
+/// a pack records how far edits refer to it. Writes and changes of owner clear set-ID bits. Device nodes,
+/// moves of directories and extended attributes need the permissions that Linux requires. Adds the attribute
+/// namespaces `security` and `trusted`, moves that leave a whiteout, and identities with a privilege. A
+/// restore from the trash or from a snapshot sets the change time of what it restores. A file that overwrites
+/// another one can keep its attributes. A denied access to the snapshots of a directory names read and search
+/// permission.
 pub const DURABILITY: u32 = 8;
 
 /// Adds change feeds and standbys. Only root changes the snapshots of mirrors.
 pub const MIRRORING: u32 = 8;
 
-/// The log records where lifecycle passes are expected, and followers report the progress of their checkpoints.
+/// The log records where lifecycle passes are expected, and followers report the progress of their
+/// checkpoints.
 pub const WATCHED_DUTIES: u32 = 9;
 
 /// File ids continue at a point that depends on the cluster and on the time of each start.
@@ -137,9 +138,9 @@ pub const HUNG_DISKS: u32 = 9;
 /// A hole is one extent, whatever its length. A copy of one file can have any number of extents.
 pub const WHOLE_HOLES: u32 = 9;
 
-/// A standby can be resynchronized, knows the origin of its data, and keeps the ids of its directories. Snapshots do not
-/// wait for its cycles. Mirrors have snapshot slots of their own. Feeds report growing tails, and those in the trash
-/// yield their share.
+/// A standby can be resynchronized, knows the origin of its data, and keeps the ids of its directories.
+/// Snapshots do not wait for its cycles. Mirrors have snapshot slots of their own. Feeds report growing
+/// tails, and those in the trash yield their share.
 pub const STANDBY_REPAIR: u32 = 9;
 
 /// The level of this release.

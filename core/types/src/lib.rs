@@ -1,7 +1,7 @@
 //! The messages, formats and interfaces that Cairn's state machines share. Start reading at [`machine`].
 //!
-//! The client library exports many of these types. Methods that only the state machines need are `#[doc(hidden)]`, and
-//! are not part of its API.
+//! The client library exports many of these types. Methods that only the state machines need are
+//! `#[doc(hidden)]`, and are not part of its API.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,6 @@
-//! Sizes at which work is split into pieces, and capacities of queues and caches. A simulation run lowers some of
-//! them, so that its small files, logs and clusters still reach every boundary case. The limits of formats and
-//! protocols are plain constants.
+//! Sizes at which work is split into pieces, and capacities of queues and caches. A simulation run lowers
+//! some of them, so that its small files, logs and clusters still reach every boundary case. The limits of
+//! formats and protocols are plain constants.
 
 use crate::hash::fnv1a;
 use crate::payload::{BLOCK_BYTES, MAX_PAYLOAD};
@@ -17,8 +17,8 @@ pub struct Limit<T> {
 }
 
 impl<T: Copy + Ord + TryFrom<u64>> Limit<T> {
-    /// Declares a limit. The code must work with every multiple of `minimum` up to `default`. The build script of
-    /// `cairn-core` reads the name and the minimum from the source, so both must be literals.
+    /// Declares a limit. The code must work with every multiple of `minimum` up to `default`. The build
+    /// script of `cairn-core` reads the name and the minimum from the source, so both must be literals.
     pub const fn new(name: &str, default: T, minimum: T) -> Self {
         Self { key: fnv1a(name.as_bytes()), default, minimum }
     }
@@ -56,7 +56,8 @@ mod simulated {
         static LOWERED: RefCell<Vec<(u64, u64)>> = const { RefCell::new(Vec::new()) };
     }
 
-    /// Lowers the limit with this name on the calling thread. Call it before creating any state machine there.
+    /// Lowers the limit with this name on the calling thread. Call it before creating any state machine
+    /// there.
     pub fn lower(name: &str, value: u64) {
         LOWERED.with_borrow_mut(|lowered| lowered.push((fnv1a(name.as_bytes()), value)));
     }

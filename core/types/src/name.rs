@@ -4,9 +4,9 @@
 //! `String` in *escaped form*: each byte that is not valid UTF-8, or that belongs to a control character, is
 //! written as [`MARKER`] and two uppercase hexadecimal digits. All other names are their own escaped form.
 //!
-//! The marker is a control character because releases before log level 7 rejected those in names, and accepted
-//! every other character. It is valid in JSON and in XML 1.0, but a terminal does not show it, so there is also
-//! a *printable form*, with `%//` in its place. No valid path contains two slashes in a row.
+//! The marker is a control character because releases before log level 7 rejected those in names, and
+//! accepted every other character. It is valid in JSON and in XML 1.0, but a terminal does not show it, so
+//! there is also a *printable form*, with `%//` in its place. No valid path contains two slashes in a row.
 //!
 //! The functions for names also work on whole paths.
 
@@ -49,8 +49,8 @@ pub fn escape(raw: &[u8]) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
-/// Returns the bytes of a name or path in escaped form. A marker that starts no escape stands for itself, so no
-/// text can produce a `/`, a `.` or a NUL that it does not contain.
+/// Returns the bytes of a name or path in escaped form. A marker that starts no escape stands for itself, so
+/// no text can produce a `/`, a `.` or a NUL that it does not contain.
 pub fn unescape(text: &str) -> Cow<'_, [u8]> {
     if is_escaped(text) {
         Cow::Owned(decode(text.as_bytes(), &[MARKER_TEXT]))
@@ -64,8 +64,8 @@ pub fn is_escaped(text: &str) -> bool {
     text.contains(MARKER)
 }
 
-/// Whether `text` is the escaped form of some bytes other than NUL. Only this spelling is accepted, so that two
-/// entries of a directory never have the same bytes.
+/// Whether `text` is the escaped form of some bytes other than NUL. Only this spelling is accepted, so that
+/// two entries of a directory never have the same bytes.
 pub fn is_canonical(text: &str) -> bool {
     !text.contains(char::is_control) || !text.contains('\0') && escape(&unescape(text)) == text
 }
@@ -89,8 +89,8 @@ pub fn from_input(input: &[u8]) -> String {
     escape(&decode(input, &[MARKER_TEXT, PRINTABLE_MARKER])).into_owned()
 }
 
-/// Returns the stored form of a link target. Valid UTF-8 is stored as it is. Anything else is stored in escaped
-/// form, followed by a NUL.
+/// Returns the stored form of a link target. Valid UTF-8 is stored as it is. Anything else is stored in
+/// escaped form, followed by a NUL.
 pub fn escape_target(raw: &[u8]) -> Cow<'_, str> {
     core::str::from_utf8(raw).map(Cow::Borrowed).unwrap_or_else(|_| {
         let mut text = escape(raw).into_owned();

@@ -90,8 +90,8 @@ impl Payload {
     }
 }
 
-/// The pieces of `length` bytes at `offset`: `(start within the bytes, length)`, cut at multiples of [`BLOCK_BYTES`] of
-/// the chunk.
+/// The pieces of `length` bytes at `offset`: `(start within the bytes, length)`, cut at multiples of
+/// [`BLOCK_BYTES`] of the chunk.
 pub fn pieces(offset: u64, length: u64) -> impl Iterator<Item = (u64, u64)> {
     let mut at = 0;
     core::iter::from_fn(move || {

@@ -1,4 +1,5 @@
-//! The properties that a [`MasterRequest`] has because of its kind. The table in `message/request.rs` gives their values for each request.
+//! The properties that a [`MasterRequest`] has because of its kind. The table in `message/request.rs` gives
+//! their values for each request.
 
 use alloc::string::String;
 

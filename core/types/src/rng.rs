@@ -26,7 +26,8 @@ impl Rng {
         self.0.next_u64()
     }
 
-    /// A number in `0..bound`; 0 when `bound` is 0. The bias is below `bound / 2^64` (Lemire's multiplication).
+    /// A number in `0..bound`; 0 when `bound` is 0. The bias is below `bound / 2^64` (Lemire's
+    /// multiplication).
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.u64()) * u128::from(bound)) >> 64) as u64
     }

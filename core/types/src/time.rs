@@ -35,7 +35,8 @@ impl UnixNs {
     /// The start of 1970.
     pub const EPOCH: UnixNs = UnixNs { seconds: 0, nanos: 0 };
 
-    /// Converts nanoseconds since the epoch. The result is clamped to 2^64 milliseconds in either direction, which is what the master stores.
+    /// Converts nanoseconds since the epoch. The result is clamped to 2^64 milliseconds in either direction,
+    /// which is what the master stores.
     pub fn from_nanos(nanos: i128) -> UnixNs {
         let max = i128::from(u64::MAX) * NANOS_PER_MS;
         let nanos = nanos.clamp(-max, max);
@@ -145,7 +146,8 @@ impl fmt::Display for UnixMs {
             day -= length;
             month += 1;
         }
-        let (hour, minute) = (minutes / 60 % 24, minutes % 60);
+        let hour = minutes / 60 % 24;
+        let minute = minutes % 60;
         write!(f, "{year}-{month:02}-{:02} {hour:02}:{minute:02} UTC", day + 1)
     }
 }

@@ -1,4 +1,5 @@
-//! Stores a file, reads it back and lists its directory: `cargo run -p cairn-client --example tour -- 127.0.0.1:7400`.
+//! Stores a file, reads it back and lists its directory:
+//! `cargo run -p cairn-client --example tour -- 127.0.0.1:7400`.
 
 use cairn_client::Cluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -47,8 +47,8 @@ pub fn identity(uid: u32, gid: u32) -> Identity {
     names(Uid::from_raw(uid), Gid::from_raw(gid)).unwrap_or_else(fallback)
 }
 
-/// Returns the identity of the local user with this name. A user without an account is in one group of the same
-/// name.
+/// Returns the identity of the local user with this name. A user without an account is in one group of the
+/// same name.
 pub fn named(name: &str) -> Identity {
     let account = query_nss(|| User::from_name(name)).and_then(|user| names(user.uid, user.gid));
     Identity {

@@ -34,7 +34,8 @@ impl OpenAppend {
         self
     }
 
-    /// Sets the permission bits of a new file. The default is 0644, or what the directory's default ACL gives.
+    /// Sets the permission bits of a new file. The default is 0644, or what the directory's default ACL
+    /// gives.
     pub fn mode(mut self, mode: u16) -> OpenAppend {
         self.options.mode = mode;
         self
@@ -231,7 +232,8 @@ impl FileAppender {
         self.send_buffered();
         ready!(self.poll_in_flight(cx, 1))?;
         if !std::mem::replace(&mut self.is_closing, true) {
-            // The response to a flush that the caller cancelled must not be taken for the response to the close.
+            // The response to a flush that the caller cancelled must not be taken for the response to the
+            // close.
             self.flush_or_close = None;
         }
         let closed = ready!(self.poll_flush_or_close(cx, ClientRequest::Close { handle: self.handle }));

@@ -12,8 +12,8 @@ use super::{Cluster, Result};
 const WITHOUT_SET_ID: u16 = 0o1777;
 
 impl Cluster {
-    /// Sets a modification time with nanosecond precision, also before 1970. Below feature level 7 it is rounded
-    /// down to milliseconds, and a time before 1970 is an error.
+    /// Sets a modification time with nanosecond precision, also before 1970. Below feature level 7 it is
+    /// rounded down to milliseconds, and a time before 1970 is an error.
     pub async fn set_modified_at(&self, path: impl Into<String>, modified: UnixNs) -> Result<()> {
         if modified < UnixNs::EPOCH {
             self.require_level_7("a time before 1970").await?;
@@ -24,8 +24,8 @@ impl Cluster {
         self.set_modified_ns(self.stat(path).await?.node, modified).await.map(drop)
     }
 
-    /// Like [`Cluster::set_modified_at`], for a [`FileStatus::node`]. Below feature level 7 any time is rounded as
-    /// by [`UnixNs::to_ms`], which the returned status shows.
+    /// Like [`Cluster::set_modified_at`], for a [`FileStatus::node`]. Below feature level 7 any time is
+    /// rounded as by [`UnixNs::to_ms`], which the returned status shows.
     pub async fn set_modified_ns(&self, file: FileId, modified: UnixNs) -> Result<FileStatus> {
         self.set_mode_and_time(file, None, modified).await
     }
@@ -36,12 +36,12 @@ impl Cluster {
         mode: Option<u16>,
         modified: UnixNs,
     ) -> Result<FileStatus> {
-        let (owner, group) = (None, None);
-        self.file_status(match self.feature_level().await? >= levels::PRECISE_TIMES {
-            true => MasterRequest::SetAttributesNs { file, mode, owner, group, modified },
-            false => {
-                MasterRequest::SetAttributes { file, mode, owner, group, modified: Some(modified.to_ms()) }
-            }
+        let owner = None;
+        let group = None;
+        self.file_status(if self.feature_level().await? >= levels::PRECISE_TIMES {
+            MasterRequest::SetAttributesNs { file, mode, owner, group, modified }
+        } else {
+            MasterRequest::SetAttributes { file, mode, owner, group, modified: Some(modified.to_ms()) }
         })
         .await
     }
@@ -75,8 +75,8 @@ impl Cluster {
         }
     }
 
-    /// Sets an extended attribute, whose name must start with `user.`, or for root with `security.` or `trusted.`. `None`
-    /// removes it.
+    /// Sets an extended attribute, whose name must start with `user.`, or for root with `security.` or
+    /// `trusted.`. `None` removes it.
     pub async fn set_xattr(
         &self,
         file: FileId,
@@ -86,8 +86,8 @@ impl Cluster {
         self.execute(MasterRequest::SetXattr { file, name: name.into(), value, exists: None }).await
     }
 
-    /// Gives `copy` the owner, group, ACLs, mode and modification time of `source`. Returns `false` if this user
-    /// may not set the owner or the group. The copy then gets no set-ID bits.
+    /// Gives `copy` the owner, group, ACLs, mode and modification time of `source`. Returns `false` if this
+    /// user may not set the owner or the group. The copy then gets no set-ID bits.
     pub async fn copy_attributes(&self, source: &FileStatus, copy: &FileStatus) -> Result<bool> {
         let owner = Some(&source.owner).filter(|owner| **owner != copy.owner);
         let group = Some(&source.group).filter(|group| **group != copy.group);

@@ -47,7 +47,8 @@ impl HostClock {
 
     fn at(&self, wall: SystemTime) -> UnixNs {
         let mut setting = self.setting.lock().unwrap_or_else(PoisonError::into_inner);
-        // `wall` was read first, so a delay can only make this estimate too low, and the next call corrects it.
+        // `wall` was read first, so a delay can only make this estimate too low, and the next call corrects
+        // it.
         let elapsed = i128::from(self.monotonic.now().0);
         let estimate = unix_time(wall).as_nanos() - elapsed;
         if estimate >= setting.at_zero + MIN_STEP_NANOS {

@@ -176,7 +176,8 @@ fn builder_from(identity: Option<&Path>, masters: &str) -> std::result::Result<C
 }
 
 impl Cluster {
-    /// Waits until the client has ended, and returns what its write-back queue held then. Only the first call gets it.
+    /// Waits until the client has ended, and returns what its write-back queue held then. Only the first call
+    /// gets it.
     #[doc(hidden)]
     pub async fn take_orphaned_queue(&self) -> Option<QueueReport> {
         let queue = self.client.orphaned_queue.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -246,8 +247,8 @@ impl Cluster {
     }
 
     /// Opens a file for reading. Reads return the contents as of this call, even if the file is later
-    /// renamed, replaced or deleted. Once the reader has been open for about a second, emptying the trash does
-    /// not affect it either.
+    /// renamed, replaced or deleted. Once the reader has been open for about a second, emptying the trash
+    /// does not affect it either.
     pub async fn open(&self, path: impl Into<String>) -> Result<FileReader> {
         let open = |mut paths: Vec<String>| self.call(ClientRequest::Open { path: paths.remove(0) });
         FileReader::new(self.clone(), self.through_links(vec![path.into()], open).await?)
@@ -256,9 +257,11 @@ impl Cluster {
     }
 
     /// Defragments files that consist of many small extents, to restore their read speed. File contents do
-    /// not change. See [`Cluster::compaction`] for `keep`. Requires root. The leader also does this automatically.
+    /// not change. See [`Cluster::compaction`] for `keep`. Requires root. The leader also does this
+    /// automatically.
     pub async fn gather(&self, keep: bool) -> Result<Cleaned> {
-        let (mut gathered, mut from) = (Cleaned::default(), None);
+        let mut gathered = Cleaned::default();
+        let mut from = None;
         while let Some(next) = compaction::gather(self, from, 0, keep, &mut gathered).await? {
             from = Some(next);
         }

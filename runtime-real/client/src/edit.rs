@@ -54,7 +54,8 @@ impl OpenEdit {
         self
     }
 
-    /// Sets the permission bits of a new file. The default is 0644, or what the directory's default ACL gives.
+    /// Sets the permission bits of a new file. The default is 0644, or what the directory's default ACL
+    /// gives.
     pub fn mode(mut self, mode: u16) -> OpenEdit {
         self.options.mode = mode;
         self
@@ -127,9 +128,10 @@ impl File {
         }
         let path = status.path.clone();
         // The exact length of a file that is being appended to needs a request for that file.
-        let status = match status.growing {
-            true => cluster.file_status(MasterRequest::StatFile { file: status.node }).await?,
-            false => status,
+        let status = if status.growing {
+            cluster.file_status(MasterRequest::StatFile { file: status.node }).await?
+        } else {
+            status
         };
         let state = State {
             stored: (status.id, status.length),
@@ -309,7 +311,8 @@ impl File {
     /// Appends `bytes`, even with concurrent writers, and makes them visible to all clients. Returns their
     /// offset. If the future is dropped, they may or may not be appended.
     pub async fn append(&self, bytes: impl Into<Bytes>) -> Result<u64> {
-        let (data, _guard) = (bytes.into(), self.flush_and_lock().await?);
+        let data = bytes.into();
+        let _guard = self.flush_and_lock().await?;
         if data.is_empty() {
             return Ok(self.state().stored.1);
         }
@@ -338,8 +341,8 @@ impl File {
         self.sync().await
     }
 
-    /// Discards the buffered writes, so that dropping the file does not warn of them. Writes since the last `sync`
-    /// may already have been sent.
+    /// Discards the buffered writes, so that dropping the file does not warn of them. Writes since the last
+    /// `sync` may already have been sent.
     pub fn discard(&mut self) {
         let mut state = self.state();
         state.write_buffer = WriteBuffer::default();
@@ -398,7 +401,8 @@ impl File {
     }
 
     async fn read_stored(&self, offset: u64, length: usize) -> Result<Bytes> {
-        let (mut retries, mut guard) = (0, None);
+        let mut retries = 0;
+        let mut guard = None;
         loop {
             let began = Instant::now();
             let read = match self.reader(retries > 0).await {
@@ -413,7 +417,8 @@ impl File {
                 {
                     retries += 1
                 }
-                // An attempt that has waited for the cluster is not repeated, which would multiply the timeout.
+                // An attempt that has waited for the cluster is not repeated, which would multiply the
+                // timeout.
                 Err(_)
                     if retries < MAX_RETRIES && began.elapsed() < MIN_RETRY_TIMEOUT.min(self.timeout()) =>
                 {

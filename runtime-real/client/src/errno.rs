@@ -3,7 +3,8 @@
 use cairn_core_types::error::{ClientError, MasterError, Reason};
 use nix::errno::Errno;
 
-/// Returns the errno that describes an error best. It is `ENOENT` only if the master has said that the file does not exist.
+/// Returns the errno that describes an error best. It is `ENOENT` only if the master has said that the file
+/// does not exist.
 pub fn errno(error: &ClientError) -> i32 {
     (match error {
         ClientError::Master(error) => of_master(error),

@@ -27,8 +27,8 @@ fn is_current(level: u32, fetched_at: Instant) -> bool {
 }
 
 impl Cluster {
-    /// Returns the feature level that all masters support. Level 7 has nanosecond times, hole punching, quotas
-    /// and ACLs. Masters that cannot report their level count as level 6, although it may be lower.
+    /// Returns the feature level that all masters support. Level 7 has nanosecond times, hole punching,
+    /// quotas and ACLs. Masters that cannot report their level count as level 6, although it may be lower.
     pub async fn feature_level(&self) -> Result<u32> {
         let known = *self.known_level().lock();
         match known {
@@ -37,8 +37,8 @@ impl Cluster {
         }
     }
 
-    /// Like [`Cluster::feature_level`], but waits only for the first answer, and refreshes it in the background.
-    /// During an outage, a second request would double the time until an operation fails.
+    /// Like [`Cluster::feature_level`], but waits only for the first answer, and refreshes it in the
+    /// background. During an outage, a second request would double the time until an operation fails.
     pub(crate) async fn last_feature_level(&self) -> Result<u32> {
         if let Some((level, fetched_at)) = &mut *self.known_level().lock() {
             if !is_current(*level, *fetched_at) {

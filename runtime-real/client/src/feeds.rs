@@ -17,8 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PAGE_EVENTS: u32 = 1_000;
 
 impl Cluster {
-    /// Enables the change feed of a directory. If it has one, this replaces the settings, and cursors stay valid.
-    /// Requires root.
+    /// Enables the change feed of a directory. If it has one, this replaces the settings, and cursors stay
+    /// valid. Requires root.
     pub async fn enable_feed(&self, path: impl Into<String>, settings: FeedSettings) -> Result<()> {
         self.require_level(levels::MIRRORING, "a change feed").await?;
         self.execute(MasterRequest::SetFeed { path: path.into(), settings: Some(settings) }).await
@@ -42,8 +42,8 @@ impl Cluster {
     /// Starts reading the feed of a directory. Requires root, or membership of the feed's group.
     ///
     /// # Errors
-    /// Fails with [`Reason::CursorExpired`](crate::Reason::CursorExpired) if the feed no longer has all events
-    /// after `start`.
+    /// Fails with [`Reason::CursorExpired`](crate::Reason::CursorExpired) if the feed no longer has all
+    /// events after `start`.
     pub async fn watch(&self, path: impl Into<String>, start: FeedStart) -> Result<Watch> {
         self.require_level(levels::MIRRORING, "a change feed").await?;
         let path = path.into();
@@ -80,8 +80,8 @@ impl Watch {
     /// This method is cancel safe: if the future is dropped, the next call returns the event.
     ///
     /// # Errors
-    /// Fails with [`Reason::CursorExpired`](crate::Reason::CursorExpired) if the feed has dropped the next event.
-    /// Also fails if the directory is moved or deleted, or its feed is disabled.
+    /// Fails with [`Reason::CursorExpired`](crate::Reason::CursorExpired) if the feed has dropped the next
+    /// event. Also fails if the directory is moved or deleted, or its feed is disabled.
     pub async fn next_event(&mut self) -> Result<FeedEvent> {
         loop {
             if let Some(event) = self.ready.pop_front() {

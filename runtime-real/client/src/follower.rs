@@ -55,7 +55,8 @@ impl FileFollower {
         // A follower waits indefinitely, and must not keep a deleted log from being freed.
         self.reader.hold = None;
         while self.ready.is_empty() {
-            let (handle, offset) = (self.reader.handle, self.position);
+            let handle = self.reader.handle;
+            let offset = self.position;
             let request = ClientRequest::Follow { handle, offset, length: STEP_BYTES };
             let response = self.reader.cluster.call(request).await?;
             let ClientResponse::Data(parts) = response else {

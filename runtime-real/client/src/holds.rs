@@ -1,7 +1,8 @@
 //! Keeps the files of open readers from being freed when they are replaced or deleted.
 //!
-//! A hold costs log records, and most readers close within moments. Opening one therefore only makes an entry in
-//! memory, and a task holds the files that stay open. The trash retains a deleted file long enough for that.
+//! A hold costs log records, and most readers close within moments. Opening one therefore only makes an entry
+//! in memory, and a task holds the files that stay open. The trash retains a deleted file long enough for
+//! that.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -81,7 +82,8 @@ impl Holds {
         self.users.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a user's client, and whether each of its open contents is due for a hold. Removes a user without readers.
+    /// Returns a user's client, and whether each of its open contents is due for a hold. Removes a user
+    /// without readers.
     fn open_contents(&self, user: &User) -> Option<(Cluster, HashMap<FileId, bool>)> {
         let mut users = self.users();
         let mut open = HashMap::new();
@@ -130,9 +132,11 @@ struct Session {
     /// The pack whose end releases the holds.
     pack: FileId,
     renewed: Instant,
-    /// The file of each content id that is to be held. The two are equal unless the file was written in place.
+    /// The file of each content id that is to be held. The two are equal unless the file was written in
+    /// place.
     files: HashMap<FileId, FileId>,
-    /// The files that may be held, and whether the master has responded. A rejected file is not requested again.
+    /// The files that may be held, and whether the master has responded. A rejected file is not requested
+    /// again.
     requested: HashMap<FileId, bool>,
 }
 

@@ -23,10 +23,11 @@
 //! Every method retries transient failures automatically, for up to `operation_deadline_ms`. A returned
 //! [`ClientError`] is therefore final, and its message says what to do.
 //!
-//! Paths are strings. A name that is not UTF-8 or has control characters is written in the escaped form of [`name`].
+//! Paths are strings. A name that is not UTF-8 or has control characters is written in the escaped form of
+//! [`name`].
 //!
-//! The library does not apply the process's umask to the `mode` of a new file or directory. To apply a umask that a
-//! default ACL overrides, as POSIX does, pass [`CreationMode::encode`] as the mode.
+//! The library does not apply the process's umask to the `mode` of a new file or directory. To apply a umask
+//! that a default ACL overrides, as POSIX does, pass [`CreationMode::encode`] as the mode.
 
 #![warn(missing_docs)]
 

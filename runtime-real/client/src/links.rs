@@ -13,7 +13,8 @@ const WORLD_WRITABLE_AND_STICKY: u16 = 0o1002;
 
 /// Splits a path before the first `..` that follows a name.
 fn split_at_parent_component(target_path: &str) -> (&str, Option<&str>) {
-    let (mut at, mut has_name) = (0, false);
+    let mut at = 0;
+    let mut has_name = false;
     for name in target_path.split('/') {
         if name == ".." && has_name {
             return (&target_path[..at], Some(&target_path[at..]));

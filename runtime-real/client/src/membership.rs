@@ -79,7 +79,8 @@ pub struct Admission {
 impl Admission {
     /// Returns the identity to store.
     pub fn identity(&self, invitation: &Invitation) -> Identity {
-        let (certificate, authority) = (self.certificate.clone(), self.authority.clone());
+        let certificate = self.certificate.clone();
+        let authority = self.authority.clone();
         Identity::new(invitation.masters.clone(), &self.key, certificate, authority).made_with(invitation)
     }
 
@@ -113,8 +114,8 @@ pub async fn join(invitation: &Invitation, server: Option<ServerId>) -> Result<A
     join_with(invitation, server, key, limit).await
 }
 
-/// Like [`join`], with a given key and time limit. A caller that stores the key first can repeat the call after a
-/// crash, although a user's invitation works only once.
+/// Like [`join`], with a given key and time limit. A caller that stores the key first can repeat the call
+/// after a crash, although a user's invitation works only once.
 pub async fn join_with(
     invitation: &Invitation,
     server: Option<ServerId>,

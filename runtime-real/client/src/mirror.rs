@@ -33,7 +33,8 @@ impl Mirror {
     /// Describes a mirror. Each side is a client and the absolute path of a directory.
     ///
     /// # Errors
-    /// Fails if a client allows [stale reads](crate::ClusterBuilder::stale), with which a cycle could skip changes.
+    /// Fails if a client allows [stale reads](crate::ClusterBuilder::stale), with which a cycle could skip
+    /// changes.
     pub fn new(source: (&Cluster, &str), target: (&Cluster, &str), options: MirrorOptions) -> Result<Mirror> {
         if source.0.tuning().stale_ms != 0 || target.0.tuning().stale_ms != 0 {
             let text = "a mirror needs clients that do not allow stale reads";
@@ -50,8 +51,9 @@ impl Mirror {
         })
     }
 
-    /// Leaves out the names that match a pattern, and deletes them from the standby. A pattern without `/` matches a
-    /// name at any depth, and any other a path from the source directory. A final `/` restricts it to directories.
+    /// Leaves out the names that match a pattern, and deletes them from the standby. A pattern without `/`
+    /// matches a name at any depth, and any other a path from the source directory. A final `/` restricts it
+    /// to directories.
     ///
     /// # Errors
     /// Fails if the pattern is malformed, or can match nothing.
@@ -74,8 +76,8 @@ impl Mirror {
         Mirror { spares_history: true, ..self }
     }
 
-    /// Brings the standby up to date, and creates it if it is missing. If a cycle was interrupted, this finishes that
-    /// one instead; see [`CycleReport::was_resumed`]. The future may be dropped at any point.
+    /// Brings the standby up to date, and creates it if it is missing. If a cycle was interrupted, this
+    /// finishes that one instead; see [`CycleReport::was_resumed`]. The future may be dropped at any point.
     ///
     /// # Errors
     /// After any error, readers see what they saw before, or else the whole new snapshot. See
@@ -87,8 +89,8 @@ impl Mirror {
         self.cycle(false, on_progress).await
     }
 
-    /// Runs a cycle that compares the whole standby with the source and sends what differs. It needs no common snapshot:
-    /// without one, the published state is kept as the snapshot `diverged-TIME`.
+    /// Runs a cycle that compares the whole standby with the source and sends what differs. It needs no
+    /// common snapshot: without one, the published state is kept as the snapshot `diverged-TIME`.
     ///
     /// # Errors
     /// As for [`run_cycle`](Self::run_cycle).

@@ -21,7 +21,8 @@ const BATCH_BYTES: usize = 512 * 1024;
 
 /// Takes as many files as one request can delete, and at least one.
 fn next_batch(files: &mut std::iter::Peekable<impl Iterator<Item = FileToDelete>>) -> Vec<FileToDelete> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while let Some(file) = files.next_if(|file| {
         batch.is_empty() || batch.len() < PAGE as usize && bytes + file.path.len() <= BATCH_BYTES
     }) {
@@ -281,8 +282,9 @@ impl Cluster {
         self.file_status(MasterRequest::Publish { from, to, replaces, notes }).await
     }
 
-    /// Like [`Cluster::publish`], but the file also gets the group, mode and ACL that a file created at `to` with
-    /// `mode` would get. A master of an earlier release fails with [`MasterError::Protocol`] and changes nothing.
+    /// Like [`Cluster::publish`], but the file also gets the group, mode and ACL that a file created at `to`
+    /// with `mode` would get. A master of an earlier release fails with [`MasterError::Protocol`] and changes
+    /// nothing.
     pub async fn publish_new(
         &self,
         from: impl Into<String>,
@@ -345,9 +347,9 @@ impl Cluster {
         self.execute(MasterRequest::FinishRestore).await
     }
 
-    /// Starts to seal `chunk`, or else the last chunk of the append log at `path`, and returns its state. Poll
-    /// until it is sealed. If the state has a [`LogRecovery::longest`], the chunk cannot be sealed safely: passing
-    /// that length as `accept` gives up any records beyond it. Only root may call this.
+    /// Starts to seal `chunk`, or else the last chunk of the append log at `path`, and returns its state.
+    /// Poll until it is sealed. If the state has a [`LogRecovery::longest`], the chunk cannot be sealed
+    /// safely: passing that length as `accept` gives up any records beyond it. Only root may call this.
     pub async fn recover_log(
         &self,
         path: impl Into<String>,

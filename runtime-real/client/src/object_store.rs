@@ -105,7 +105,8 @@ impl CairnStore {
 
     /// Lists the files and subdirectories of one directory. A missing directory is empty.
     async fn directory(&self, location: &Path) -> object_store::Result<(Vec<ObjectMeta>, Vec<Path>)> {
-        let (mut objects, mut directories) = (Vec::new(), Vec::new());
+        let mut objects = Vec::new();
+        let mut directories = Vec::new();
         let path = self.path(location);
         match self.cluster.stat(&path).await {
             Ok(status) if status.directory => {}

@@ -8,13 +8,13 @@ use cairn_core_types::message::{
 use super::{Cluster, Result};
 
 impl Cluster {
-    /// Returns the totals of a directory tree or a file in one request. Requires read and search permission on
-    /// the directory only.
+    /// Returns the totals of a directory tree or a file in one request. Requires read and search permission
+    /// on the directory only.
     ///
     /// # Errors
-    /// Fails with [`Reason::UsageUnknown`](crate::Reason::UsageUnknown) if the master has not counted the tree,
-    /// and with [`MasterError::Protocol`](crate::MasterError::Protocol) if it is of an earlier release. List
-    /// the tree in these cases.
+    /// Fails with [`Reason::UsageUnknown`](crate::Reason::UsageUnknown) if the master has not counted the
+    /// tree, and with [`MasterError::Protocol`](crate::MasterError::Protocol) if it is of an earlier release.
+    /// List the tree in these cases.
     pub async fn usage(&self, path: impl Into<String>) -> Result<Usage> {
         match self.master(MasterRequest::Usage { path: path.into() }).await? {
             MasterReply::Usage(usage) => Ok(usage),
@@ -22,10 +22,11 @@ impl Cluster {
         }
     }
 
-    /// Sets the limits of a directory, which may be below its usage. A limit that is `None` keeps its value with
-    /// `merge`, and is otherwise removed. Requires root.
+    /// Sets the limits of a directory, which may be below its usage. A limit that is `None` keeps its value
+    /// with `merge`, and is otherwise removed. Requires root.
     ///
-    /// A change that would exceed a limit fails at once with [`Reason::QuotaExceeded`](crate::Reason::QuotaExceeded).
+    /// A change that would exceed a limit fails at once with
+    /// [`Reason::QuotaExceeded`](crate::Reason::QuotaExceeded).
     pub async fn set_quota(&self, path: impl Into<String>, limits: QuotaLimits, merge: bool) -> Result<()> {
         self.execute(MasterRequest::SetQuota { path: path.into(), limits, merge }).await
     }
@@ -46,7 +47,8 @@ impl Cluster {
     }
 
     async fn list_quotas(&self, path: Option<String>) -> Result<Vec<QuotaStatus>> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             match self.master(MasterRequest::ListQuotas { path: path.clone(), after }).await? {
                 MasterReply::Quotas { quotas, next } => {

@@ -47,8 +47,9 @@ impl Cluster {
     /// Opens the contents that another [`FileReader`] had, given its [`id`](FileReader::id) and
     /// [`exact_len`](FileReader::exact_len). Fails with [`ClientError::Stale`] if they no longer exist.
     ///
-    /// `length` becomes the end of the file, so it must not be an [upper bound](FileReader::is_length_unknown).
-    /// Once the file has outgrown a bound, nothing distinguishes it from a length that the file had.
+    /// `length` becomes the end of the file, so it must not be an [upper
+    /// bound](FileReader::is_length_unknown). Once the file has outgrown a bound, nothing distinguishes it
+    /// from a length that the file had.
     pub async fn reopen(&self, id: FileId, length: u64) -> Result<FileReader> {
         let stale = || ClientError::Stale(id.to_string());
         let mut reader = match self.open_content(id, length).await {
@@ -155,9 +156,9 @@ impl FileReader {
         self.length
     }
 
-    /// Returns whether [`FileReader::len`] is only an upper bound, because the file is an append log whose last
-    /// chunk was unavailable when it was opened. Reads that reach the bound or start beyond it then fail, and so
-    /// do seeks from the end. Open the file again to learn its length.
+    /// Returns whether [`FileReader::len`] is only an upper bound, because the file is an append log whose
+    /// last chunk was unavailable when it was opened. Reads that reach the bound or start beyond it then
+    /// fail, and so do seeks from the end. Open the file again to learn its length.
     pub fn is_length_unknown(&self) -> bool {
         self.bound_error.is_some()
     }
@@ -168,8 +169,8 @@ impl FileReader {
         self.bound_error.clone().map_or(Ok(self.length), Err)
     }
 
-    /// Fails if a read at `offset` would report an upper bound as the end of the file. The state machine fails
-    /// the reads that start below the bound and reach it, but never sees the ones that start later.
+    /// Fails if a read at `offset` would report an upper bound as the end of the file. The state machine
+    /// fails the reads that start below the bound and reach it, but never sees the ones that start later.
     fn check_start(&self, offset: u64) -> Result<()> {
         if offset < self.length { Ok(()) } else { self.exact_len().map(drop) }
     }
@@ -194,7 +195,8 @@ impl FileReader {
     /// calls may run concurrently.
     pub async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes> {
         let end = self.length.min(offset.saturating_add(length as u64));
-        let (mut only_part, mut whole) = (None, BytesMut::new());
+        let mut only_part = None;
+        let mut whole = BytesMut::new();
         self.read_parts(offset, end, |part| {
             if part.len() as u64 == end - offset {
                 only_part = Some(part);
@@ -234,7 +236,8 @@ impl FileReader {
         }
     }
 
-    /// Reads several ranges concurrently, and returns their bytes in the same order. Ranges that are close together are read with one request.
+    /// Reads several ranges concurrently, and returns their bytes in the same order. Ranges that are close
+    /// together are read with one request.
     pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
         ranges.iter().try_for_each(|range| self.check_start(range.start))?;
         let ranges: Vec<Range<u64>> =
@@ -273,7 +276,8 @@ impl FileReader {
         Ok(ranges.iter().map(|range| if range.is_empty() { Bytes::new() } else { extract(range) }).collect())
     }
 
-    /// Returns the next bytes without consuming them, or nothing at the end of the file. [`FileReader::seek_to`] moves past them.
+    /// Returns the next bytes without consuming them, or nothing at the end of the file.
+    /// [`FileReader::seek_to`] moves past them.
     pub async fn peek(&mut self) -> Result<Bytes> {
         std::future::poll_fn(|cx| self.poll_ready(cx)).await?;
         Ok(self.ready.front().cloned().unwrap_or_default())

@@ -1,5 +1,5 @@
-//! Translates shell patterns for the `glob` crate, which would silently give `[^a]`, `[[:digit:]]` and `\*` other
-//! meanings.
+//! Translates shell patterns for the `glob` crate, which would silently give `[^a]`, `[[:digit:]]` and `\*`
+//! other meanings.
 
 use std::borrow::Cow;
 
@@ -22,7 +22,8 @@ const CLASSES: [(&str, &str); 9] = [
 /// The characters that a backslash can escape.
 const SPECIAL: [char; 5] = ['*', '?', '[', ']', '\\'];
 
-/// What a backslash before a special character means. Names from Windows contain backslashes, so `tmp\*` is ambiguous.
+/// What a backslash before a special character means. Names from Windows contain backslashes, so `tmp\*` is
+/// ambiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backslash {
     /// It escapes that character. This reading comes first.

@@ -81,7 +81,8 @@ impl Cluster {
         }
     }
 
-    /// Fails as [`Cluster::delete_with_snapshots`] would, and deletes nothing. With a master that lacks this request, permissions are not checked.
+    /// Fails as [`Cluster::delete_with_snapshots`] would, and deletes nothing. With a master that lacks this
+    /// request, permissions are not checked.
     pub async fn check_delete_with_snapshots(&self, path: impl Into<String>, recursive: bool) -> Result<()> {
         let path = path.into();
         let request = MasterRequest::DeleteWithSnapshots { path: path.clone(), recursive, dry_run: true };

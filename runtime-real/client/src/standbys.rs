@@ -20,12 +20,12 @@ impl Cluster {
         self.standby_request(request).await.map(drop)
     }
 
-    /// Makes the published state of a standby writable, and discards an unfinished cycle. It does not contact the
-    /// source. Requires root.
+    /// Makes the published state of a standby writable, and discards an unfinished cycle. It does not contact
+    /// the source. Requires root.
     ///
     /// # Errors
-    /// Fails with [`MasterError::InvalidArgument`] if the standby's first copy is unfinished, or it has lost data. See
-    /// [`force_promote`](Self::force_promote).
+    /// Fails with [`MasterError::InvalidArgument`] if the standby's first copy is unfinished, or it has lost
+    /// data. See [`force_promote`](Self::force_promote).
     pub async fn promote(&self, path: impl Into<String>) -> Result<()> {
         let path: String = path.into();
         if self.feature_level().await? >= levels::STANDBY_REPAIR {
@@ -45,18 +45,20 @@ impl Cluster {
         self.force_promote(path).await
     }
 
-    /// Like [`promote`](Self::promote), but also for a standby that has [lost files](Self::lost_files), or whose first
-    /// copy is unfinished, which leaves the directory empty.
+    /// Like [`promote`](Self::promote), but also for a standby that has [lost files](Self::lost_files), or
+    /// whose first copy is unfinished, which leaves the directory empty.
     pub async fn force_promote(&self, path: impl Into<String>) -> Result<()> {
         let request = MasterRequest::Standby { path: path.into(), action: StandbyAction::Promote };
         self.standby_request(request).await.map(drop)
     }
 
-    /// Returns up to `limit` names at or below `path` whose files have data without a readable replica. Each is relative
-    /// to `path`: empty, or beginning with `/`. Requires root.
+    /// Returns up to `limit` names at or below `path` whose files have data without a readable replica. Each
+    /// is relative to `path`: empty, or beginning with `/`. Requires root.
     pub async fn lost_files(&self, path: impl Into<String>, limit: usize) -> Result<Vec<String>> {
         self.require_level(levels::STANDBY_REPAIR, "listing lost files").await?;
-        let (path, mut all, mut remaining) = (path.into(), Vec::new(), Some(None));
+        let path = path.into();
+        let mut all = Vec::new();
+        let mut remaining = Some(None);
         while let Some(after) = remaining.filter(|_| all.len() < limit) {
             match self.master(MasterRequest::ListLostFiles { path: path.clone(), after }).await? {
                 MasterReply::LostFiles { paths, next } => {
@@ -70,8 +72,8 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Returns the paths strictly below `directory` that have a setting of their own, each with the name of the setting.
-    /// Requires root.
+    /// Returns the paths strictly below `directory` that have a setting of their own, each with the name of
+    /// the setting. Requires root.
     #[doc(hidden)]
     pub async fn settings_below(&self, directory: &str) -> Result<BTreeSet<(String, &'static str)>> {
         let paths: [Vec<String>; 4] = if self.feature_level().await? >= levels::STANDBY_REPAIR {

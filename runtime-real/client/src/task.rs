@@ -1,4 +1,5 @@
-//! The task that runs a client's state machine. A mount's write-back queue is part of that state machine, and must outlive a panic.
+//! The task that runs a client's state machine. A mount's write-back queue is part of that state machine, and
+//! must outlive a panic.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -25,7 +26,8 @@ impl Drop for Running {
     }
 }
 
-/// Spawns the task, and returns the receiver of its queue. It needs no supervision: once it has ended, every call fails with `Closed`.
+/// Spawns the task, and returns the receiver of its queue. It needs no supervision: once it has ended, every
+/// call fails with `Closed`.
 pub(crate) fn spawn(client: Client, mut node: Node<Client>) -> oneshot::Receiver<QueueReport> {
     let (heir, queue) = oneshot::channel();
     tokio::spawn(async move {

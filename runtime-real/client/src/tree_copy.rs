@@ -1,9 +1,9 @@
 //! Copies trees within the cluster, with everything that their entries have. No data moves: the copies share
 //! chunks with their sources.
 //!
-//! A copy has three phases. First the entries are created. Then each further name of a hard-linked file is linked
-//! to the copy of its first name. Last the directories get their attributes, deepest first, because new entries
-//! change a directory's time and its final mode may deny access.
+//! A copy has three phases. First the entries are created. Then each further name of a hard-linked file is
+//! linked to the copy of its first name. Last the directories get their attributes, deepest first, because
+//! new entries change a directory's time and its final mode may deny access.
 
 mod entry;
 
@@ -56,8 +56,8 @@ impl std::error::Error for CopyError {
     }
 }
 
-/// A copy of one or more trees, returned by [`Cluster::copy_tree`]. Dropping it stops the copy. Entries that are
-/// unfinished then remain accessible only to their owner.
+/// A copy of one or more trees, returned by [`Cluster::copy_tree`]. Dropping it stops the copy. Entries that
+/// are unfinished then remain accessible only to their owner.
 #[derive(Debug)]
 #[must_use = "nothing is copied until `finish` or `next_entry` is awaited"]
 pub struct TreeCopy {
@@ -74,9 +74,9 @@ pub struct TreeCopy {
 }
 
 impl Cluster {
-    /// Copies a file or a directory tree to the path `to`, as `cp -a` does. The copy keeps hard links, symbolic
-    /// links, special files, holes, extended attributes, ACLs, object metadata, owners, modes and modification
-    /// times. No link is followed. An existing directory is merged into.
+    /// Copies a file or a directory tree to the path `to`, as `cp -a` does. The copy keeps hard links,
+    /// symbolic links, special files, holes, extended attributes, ACLs, object metadata, owners, modes and
+    /// modification times. No link is followed. An existing directory is merged into.
     ///
     /// The source is read as the copy proceeds. For a point-in-time copy, give a path in a snapshot.
     ///
@@ -119,8 +119,8 @@ impl TreeCopy {
         Ok(())
     }
 
-    /// Waits until the next entry is copied or has failed. Returns `None` at the end. After an error, the copy
-    /// can continue with the other entries.
+    /// Waits until the next entry is copied or has failed. Returns `None` at the end. After an error, the
+    /// copy can continue with the other entries.
     pub async fn next_entry(&mut self) -> Option<Result<CopiedEntry, CopyError>> {
         loop {
             if self.running.is_empty() && self.pending.is_empty() {

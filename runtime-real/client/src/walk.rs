@@ -9,8 +9,9 @@ use super::{Cluster, Result};
 const MAX_LISTINGS_IN_FLIGHT: usize = 32;
 
 impl Cluster {
-    /// Returns all entries below a directory with their absolute paths, in no particular order. `max_depth` 1 lists only the directory itself. Symbolic
-    /// links are not followed, and a subdirectory that disappears meanwhile is skipped.
+    /// Returns all entries below a directory with their absolute paths, in no particular order. `max_depth` 1
+    /// lists only the directory itself. Symbolic links are not followed, and a subdirectory that disappears
+    /// meanwhile is skipped.
     pub async fn walk(
         &self,
         directory: impl Into<String>,

@@ -67,7 +67,8 @@ impl Cluster {
         self.mkdir(path, true, DEFAULT_DIRECTORY_MODE).await
     }
 
-    /// Creates the missing directories above `path`. It changes nothing, and needs no write permission, if they exist.
+    /// Creates the missing directories above `path`. It changes nothing, and needs no write permission, if
+    /// they exist.
     pub async fn create_parents(&self, path: &str) -> Result<()> {
         let Some((parent, _)) = path.rsplit_once('/').filter(|(parent, _)| !parent.is_empty()) else {
             return Ok(());

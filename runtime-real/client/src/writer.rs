@@ -229,7 +229,8 @@ impl FileWriter {
         if self.closing.is_none() {
             ready!(self.poll_flushed(cx))?;
         }
-        let (cluster, handle) = (&self.cluster, self.handle);
+        let cluster = &self.cluster;
+        let handle = self.handle;
         let closing = self.closing.get_or_insert_with(|| cluster.start(ClientRequest::Close { handle }));
         let response = ready!(Pin::new(closing).poll(cx)).unwrap_or(Err(ClientError::Closed));
         self.closing = None;

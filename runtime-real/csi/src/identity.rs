@@ -21,9 +21,10 @@ pub(crate) fn driver_name(text: &str) -> Result<String, String> {
             && label.trim_matches('-') == label
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    match text.len() <= 63 && text.split('.').all(is_label) {
-        true => Ok(text.to_owned()),
-        false => Err("give a domain name of at most 63 characters".into()),
+    if text.len() <= 63 && text.split('.').all(is_label) {
+        Ok(text.to_owned())
+    } else {
+        Err("give a domain name of at most 63 characters".into())
     }
 }
 
@@ -40,7 +41,8 @@ pub(crate) fn dispatch(driver: &str, method: &str) -> RpcResult<Bytes> {
             all.capabilities.push(Capability { service_or_rpc: None, volume_expansion });
             encode(all)
         }
-        // It does not ask the cluster: a failed probe restarts the driver, which would not bring a master back.
+        // It does not ask the cluster: a failed probe restarts the driver, which would not bring a master
+        // back.
         PROBE => encode(ProbeResponse { ready: Some(BoolValue { value: true }) }),
         _ => Err(Status::unimplemented(format!("{method} is not implemented"))),
     }

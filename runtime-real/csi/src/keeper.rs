@@ -7,8 +7,8 @@
 //! - `drop NAME`;
 //! - `ok`.
 //!
-//! The keeper greets a plugin with a `hold` for each of its descriptors, and then `ok`. It answers each of the
-//! plugin's messages with `ok`.
+//! The keeper greets a plugin with a `hold` for each of its descriptors, and then `ok`. It answers each of
+//! the plugin's messages with `ok`.
 
 pub(crate) mod channel;
 pub(crate) mod link;
@@ -59,7 +59,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn keep(listener: &Listener, plugin_timeout: Duration, terminate: &mut Signal) -> io::Result<()> {
-    let (mut held, mut is_stopping) = (Held::new(), false);
+    let mut held = Held::new();
+    let mut is_stopping = false;
     let mut deadline = Instant::now() + plugin_timeout;
     // While no plugin has the descriptors, exiting would end the mounts.
     while !(is_stopping && held.is_empty()) {
@@ -103,8 +104,12 @@ async fn greet(plugin: &Channel, held: &Held) -> io::Result<()> {
 async fn serve(plugin: &Channel, held: &mut Held) -> io::Result<()> {
     while let Some((message, descriptors)) = plugin.receive().await? {
         match parse(&message, descriptors)? {
-            Message::Hold(name, descriptor) => drop(held.insert(name, descriptor)),
-            Message::Drop(name) => drop(held.remove(&name)),
+            Message::Hold(name, descriptor) => {
+                held.insert(name, descriptor);
+            }
+            Message::Drop(name) => {
+                held.remove(&name);
+            }
             Message::Ok => {}
         }
         plugin.send(OK, &[]).await?;

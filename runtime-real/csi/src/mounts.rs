@@ -232,7 +232,8 @@ impl Node {
     fn supervise(self: &Arc<Self>, record: Record, connection: Option<Arc<Connection>>) -> Entry {
         let status = watch::Sender::new(Status::Starting(None));
         let stop = watch::Sender::new(None);
-        let (volume, device) = (record.volume.clone(), record.device.clone());
+        let volume = record.volume.clone();
+        let device = record.device.clone();
         let entry = Entry { volume, device, status: status.subscribe(), stop };
         let node = self.clone();
         let name = name_of(&record.volume.id);
@@ -291,7 +292,8 @@ impl Node {
         Ok(entry)
     }
 
-    /// Cleans up after a mount that has failed to start. If it was to replace a dead one, the volume stays staged.
+    /// Cleans up after a mount that has failed to start. If it was to replace a dead one, the volume stays
+    /// staged.
     fn forget_unless_recorded(&self, name: &str) {
         let mut volumes = self.volumes();
         if self.directory.read_record(name).is_err() {
@@ -373,8 +375,8 @@ impl Mounts {
         self.0.entry(id).ok_or_else(|| not_staged(id))?.health()
     }
 
-    /// Unmounts a volume, and waits until its process has stored all changes. It does nothing if the volume is
-    /// not staged at this path.
+    /// Unmounts a volume, and waits until its process has stored all changes. It does nothing if the volume
+    /// is not staged at this path.
     pub async fn unstage(&self, id: &str, staging_path: &Path) -> Result<(), Error> {
         let path = table::place(staging_path).unwrap_or_else(|_| staging_path.to_owned());
         let entry = self.0.entry(id).filter(|entry| entry.volume.staging_path == path);
@@ -395,8 +397,8 @@ impl Mounts {
         Ok(())
     }
 
-    /// Makes all mount processes save their state and exit. The mounts stay, and their calls wait for the next
-    /// plugin, so this one should exit at once.
+    /// Makes all mount processes save their state and exit. The mounts stay, and their calls wait for the
+    /// next plugin, so this one should exit at once.
     pub async fn hand_over(&self) {
         let live: Vec<Entry> = {
             let mut volumes = self.0.volumes();
@@ -421,7 +423,8 @@ impl Mounts {
     }
 }
 
-/// Unmounts whatever Cairn has mounted at a path. A dead mount has nothing to lose, so it goes even if it is in use.
+/// Unmounts whatever Cairn has mounted at a path. A dead mount has nothing to lose, so it goes even if it is
+/// in use.
 async fn unmount(path: PathBuf, is_dead: bool) -> Result<(), Error> {
     let mount_point = path.clone();
     let unmounting = tokio::task::spawn_blocking(move || match table::at(&mount_point)? {

@@ -98,8 +98,8 @@ impl Parameters {
     }
 }
 
-/// The `volumeAttributes` of a persistent volume: all that a node needs to mount it. The controller writes them
-/// for a dynamic volume, and an administrator for a static one.
+/// The `volumeAttributes` of a persistent volume: all that a node needs to mount it. The controller writes
+/// them for a dynamic volume, and an administrator for a static one.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Attributes {
     /// The directory that pods see.
@@ -109,7 +109,8 @@ pub(crate) struct Attributes {
 
 impl Attributes {
     pub(crate) fn parse(map: &Map) -> RpcResult<Attributes> {
-        let (mut path, mut delegations) = (None, false);
+        let mut path = None;
+        let mut delegations = false;
         for (key, value) in own_entries(map) {
             let invalid = |advice| invalid("volume attribute", key, value, advice);
             match key {

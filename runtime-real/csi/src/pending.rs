@@ -1,5 +1,5 @@
-//! Keeps conflicting calls from running at the same time. The specification has the later call fail instead of
-//! wait.
+//! Keeps conflicting calls from running at the same time. The specification has the later call fail instead
+//! of wait.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -56,7 +56,9 @@ impl Drop for Guard<'_> {
         let mut all = self.0.all();
         match all.get_mut(&self.1) {
             Some(Use::Shared(count @ 2..)) => *count -= 1,
-            _ => drop(all.remove(&self.1)),
+            _ => {
+                all.remove(&self.1);
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
 //! `cairn-csi setup`: forms a secure cluster in Kubernetes without a manual step.
 //!
 //! A loop ([`cluster`]) keeps the cluster's credentials in Secrets. Each daemon starts through a subcommand
-//! ([`start`]) that prepares its disk from them, because the image has no shell. The chart's templates therefore
-//! generate nothing, and render the same text every time.
+//! ([`start`]) that prepares its disk from them, because the image has no shell. The chart's templates
+//! therefore generate nothing, and render the same text every time.
 
 mod api;
 mod cluster;
@@ -163,9 +163,12 @@ async fn keep_cluster(
     let listener = TcpListener::bind(http_listen).await;
     let listener = listener.with_context(|| format!("--http-listen: can't listen on {http_listen}"))?;
     let (formed, has_formed) = watch::channel(false);
-    let ready = async move || match *has_formed.borrow() {
-        true => (StatusCode::OK, "ok\n"),
-        false => (StatusCode::SERVICE_UNAVAILABLE, "the cluster has not formed; see this pod's log\n"),
+    let ready = async move || {
+        if *has_formed.borrow() {
+            (StatusCode::OK, "ok\n")
+        } else {
+            (StatusCode::SERVICE_UNAVAILABLE, "the cluster has not formed; see this pod's log\n")
+        }
     };
     let routes = axum::Router::new().route("/ready", axum::routing::get(ready));
     tokio::spawn(axum::serve(listener, routes).into_future());

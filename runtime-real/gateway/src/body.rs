@@ -1,8 +1,9 @@
-//! The one reader of request bodies. Objects, parts, the files of forms and documents all arrive through it, once
-//! their framing has been removed. It enforces the declared length, the size limit, the quota and the checksums.
+//! The one reader of request bodies. Objects, parts, the files of forms and documents all arrive through it,
+//! once their framing has been removed. It enforces the declared length, the size limit, the quota and the
+//! checksums.
 //!
-//! A body arrives in blocks. Another thread hashes each block while the next one arrives and the client sends it
-//! to the chunkservers.
+//! A body arrives in blocks. Another thread hashes each block while the next one arrives and the client sends
+//! it to the chunkservers.
 
 use std::time::Duration;
 
@@ -159,7 +160,8 @@ impl Blocks {
         Ok(Blocks { content, hasher: Some(Hasher::Idle(hashing)), unconsumed: Bytes::new(), received: 0 })
     }
 
-    /// Returns the next block, or `None` at the end of the body. Nothing is verified before [`Blocks::verify`].
+    /// Returns the next block, or `None` at the end of the body. Nothing is verified before
+    /// [`Blocks::verify`].
     pub(crate) async fn next(&mut self) -> S3Result<Option<Bytes>> {
         let mut block = BytesMut::new();
         while block.len() < BLOCK_BYTES && self.receive().await? {
@@ -175,7 +177,8 @@ impl Blocks {
         if block.is_empty() {
             return Ok(None);
         }
-        let (block, mut hashing) = (block.freeze(), self.take_hashing().await?);
+        let block = block.freeze();
+        let mut hashing = self.take_hashing().await?;
         self.hasher = Some(if block.len() < INLINE_HASH_BYTES {
             hashing.update(&block);
             Hasher::Idle(hashing)
@@ -257,7 +260,8 @@ mod tests {
         for length in [0, 1, BLOCK_BYTES, BLOCK_BYTES + 1, all.len()] {
             let data = all.slice(..length);
             for (piece, declared) in [(100_003, Some(length as i64)), (3 * BLOCK_BYTES, None)] {
-                let (mut body, mut seen) = (blocks(&data, piece, declared), Vec::new());
+                let mut body = blocks(&data, piece, declared);
+                let mut seen = Vec::new();
                 while let Some(block) = body.next().await.unwrap() {
                     seen.push(block);
                 }

@@ -94,18 +94,20 @@ impl Conditions {
 
     /// Whether the object satisfies `If-Match` or, without that header, `If-Unmodified-Since`.
     fn satisfies_match(&self, status: &FileStatus, metadata: &ObjectMetadata) -> bool {
-        match self.if_match.is_empty() {
-            true => self.unmodified_since.as_ref().is_none_or(|since| modified(status) <= *since),
-            false => matches_any(&self.if_match, &etag(status, metadata), ETag::strong_cmp),
+        if self.if_match.is_empty() {
+            self.unmodified_since.as_ref().is_none_or(|since| modified(status) <= *since)
+        } else {
+            matches_any(&self.if_match, &etag(status, metadata), ETag::strong_cmp)
         }
     }
 
     /// Whether the client already has this version, according to `If-None-Match` or, without that header,
     /// `If-Modified-Since`.
     fn is_not_modified(&self, status: &FileStatus, metadata: &ObjectMetadata) -> bool {
-        match self.if_none_match.is_empty() {
-            true => self.modified_since.as_ref().is_some_and(|since| modified(status) <= *since),
-            false => matches_any(&self.if_none_match, &etag(status, metadata), ETag::weak_cmp),
+        if self.if_none_match.is_empty() {
+            self.modified_since.as_ref().is_some_and(|since| modified(status) <= *since)
+        } else {
+            matches_any(&self.if_none_match, &etag(status, metadata), ETag::weak_cmp)
         }
     }
 
@@ -124,9 +126,10 @@ impl Conditions {
 
     /// Checks the preconditions on the source of a copy.
     pub(crate) fn check_copying(&self, status: &FileStatus, metadata: &ObjectMetadata) -> S3Result<()> {
-        match self.satisfies_match(status, metadata) && !self.is_not_modified(status, metadata) {
-            true => Ok(()),
-            false => Err(s3_error!(PreconditionFailed, "precondition failed for the copy source")),
+        if self.satisfies_match(status, metadata) && !self.is_not_modified(status, metadata) {
+            Ok(())
+        } else {
+            Err(s3_error!(PreconditionFailed, "precondition failed for the copy source"))
         }
     }
 

@@ -30,7 +30,8 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a connection's read buffer. Upload data is queued in these buffers, and larger ones
 /// would stay half empty.
 const READ_BYTES: usize = 128 * 1024;
-/// Each metadata entry is a header, and `hyper` allows only 100 by default. With this limit, the size limit of the metadata applies first.
+/// Each metadata entry is a header, and `hyper` allows only 100 by default. With this limit, the size limit
+/// of the metadata applies first.
 const MAX_HEADERS: usize = 2048;
 /// How long shutdown waits for responses in flight.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,7 +75,8 @@ impl Server {
                 }
             };
             let slot = Arc::new(limiter.admit(peer.ip()));
-            let (server, connection_guard) = (self.clone(), connection_guard.clone());
+            let server = self.clone();
+            let connection_guard = connection_guard.clone();
             tokio::spawn(async move {
                 let _open = connection_guard;
                 let connection = async {
@@ -116,7 +118,8 @@ impl Server {
                 request.extensions_mut().insert(OverTls);
             }
             let in_flight = requests.begin();
-            let (frontend, slot) = (self.frontend.clone(), slot.clone());
+            let frontend = self.frontend.clone();
+            let slot = slot.clone();
             async move {
                 let (response, permit) = frontend.handle(peer, slot, request).await?;
                 Ok::<_, s3s::HttpError>(response.map(|body| ResponseBody {
@@ -143,8 +146,8 @@ impl Server {
     }
 }
 
-/// Discards input until the client closes the connection. Closing it with unread input would reset it, and a client
-/// that is still sending a rejected body would report that instead of the response.
+/// Discards input until the client closes the connection. Closing it with unread input would reset it, and a
+/// client that is still sending a rejected body would report that instead of the response.
 async fn linger(stream: &mut TcpStream) {
     let _ = stream.shutdown().await;
     let mut discarded = vec![0; LINGER_READ_BYTES];

@@ -1,9 +1,9 @@
 //! Keeps a dropped connection from interrupting a change.
 //!
-//! `hyper` drops the future of a request whose client has disconnected, but most changes take several calls to
-//! the master. Such a request is *abandoned*, and continues on a task of its own. If it has yet to pass a
-//! [`Change::proceed`], it fails there and removes what it has prepared. Otherwise it finishes, and later changes
-//! to the same path wait for it, so that it cannot undo the client's next request.
+//! `hyper` drops the future of a request whose client has disconnected, but most changes take several calls
+//! to the master. Such a request is *abandoned*, and continues on a task of its own. If it has yet to pass a
+//! [`Change::proceed`], it fails there and removes what it has prepared. Otherwise it finishes, and later
+//! changes to the same path wait for it, so that it cannot undo the client's next request.
 
 use std::collections::HashSet;
 use std::pin::Pin;
@@ -53,8 +53,9 @@ impl Change {
         self.0.as_ref().is_some_and(|progress| progress.disconnected.is_cancelled())
     }
 
-    /// Waits for the abandoned requests on `path`, and fails if this one is abandoned too. A handler must call this
-    /// before it leaves anything in the cluster, and may call it again wherever it can still undo its work.
+    /// Waits for the abandoned requests on `path`, and fails if this one is abandoned too. A handler must
+    /// call this before it leaves anything in the cluster, and may call it again wherever it can still undo
+    /// its work.
     pub(crate) async fn proceed(&self, path: &str) -> S3Result<()> {
         let Some(progress) = &self.0 else { return Ok(()) };
         let mut running = progress.abandoned.0.subscribe();
@@ -70,7 +71,8 @@ impl Change {
         self.unless_abandoned(running.wait_for(is_clear).map(|_| Ok(()))).await
     }
 
-    /// Runs long work that leaves nothing behind if it is dropped, and drops it once the request is abandoned.
+    /// Runs long work that leaves nothing behind if it is dropped, and drops it once the request is
+    /// abandoned.
     pub(crate) async fn unless_abandoned<T>(&self, work: impl Future<Output = S3Result<T>>) -> S3Result<T> {
         let Some(progress) = &self.0 else { return work.await };
         tokio::select! {

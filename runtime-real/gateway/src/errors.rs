@@ -54,9 +54,10 @@ pub(crate) fn quota_exceeded(message: String) -> S3Error {
 }
 
 pub(crate) fn bucket_exists(is_own: bool) -> S3Error {
-    match is_own {
-        true => s3_error!(BucketAlreadyOwnedByYou, "the bucket already exists, and you own it"),
-        false => s3_error!(BucketAlreadyExists, "the bucket already exists"),
+    if is_own {
+        s3_error!(BucketAlreadyOwnedByYou, "the bucket already exists, and you own it")
+    } else {
+        s3_error!(BucketAlreadyExists, "the bucket already exists")
     }
 }
 

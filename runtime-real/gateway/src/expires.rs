@@ -1,5 +1,6 @@
-//! The `Expires` header of an object. S3 stores and returns any text, such as `0` or a date with a one-digit day, but `s3s` rejects
-//! everything except the preferred HTTP date format. Other values therefore bypass `s3s` in the request's extensions.
+//! The `Expires` header of an object. S3 stores and returns any text, such as `0` or a date with a one-digit
+//! day, but `s3s` rejects everything except the preferred HTTP date format. Other values therefore bypass
+//! `s3s` in the request's extensions.
 
 use axum::http::header::EXPIRES;
 use axum::http::{Extensions, HeaderMap, HeaderValue};

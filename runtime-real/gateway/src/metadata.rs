@@ -41,11 +41,12 @@ pub(crate) struct ObjectMetadata {
     /// its last object if it still is. Empty for another directory that has had a marker.
     #[serde(rename = "created", skip_serializing_if = "is_default")]
     pub(crate) fingerprint: Option<String>,
-    /// The same without the directory's id, so that it also holds for a mirror's copy. Earlier releases know only the other.
+    /// The same without the directory's id, so that it also holds for a mirror's copy. Earlier releases know
+    /// only the other.
     #[serde(rename = "created_like", skip_serializing_if = "is_default")]
     pub(crate) portable_fingerprint: Option<String>,
-    /// For a current or deleted directory marker: the permission bits that its ACL requested. Earlier releases
-    /// go by this instead of `created`.
+    /// For a current or deleted directory marker: the permission bits that its ACL requested. Earlier
+    /// releases go by this instead of `created`.
     #[serde(rename = "asked", skip_serializing_if = "is_default")]
     pub(crate) requested_mode: Option<u16>,
     /// The run-length encoded part sizes of a multipart object, as in `[[9, 5242880], [1, 17]]`. Empty for a
@@ -86,7 +87,8 @@ pub(crate) struct Headers {
     pub(crate) cache_control: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) expires: Option<Timestamp>,
-    /// An `Expires` header that is not in the preferred date format. It has its own key because earlier gateways parse `expires` as a date.
+    /// An `Expires` header that is not in the preferred date format. It has its own key because earlier
+    /// gateways parse `expires` as a date.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) expires_text: Option<String>,
 }
@@ -116,8 +118,8 @@ pub(crate) struct Upload {
     /// The user who began the upload, if a policy let it run as the bucket's owner.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) initiator: Option<String>,
-    /// Set once the parts have been concatenated. The hashes in the enclosing `ObjectMetadata` then describe the whole
-    /// object.
+    /// Set once the parts have been concatenated. The hashes in the enclosing `ObjectMetadata` then describe
+    /// the whole object.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) joined: Option<Joined>,
 }
@@ -185,11 +187,10 @@ impl ObjectMetadata {
 /// Returns a file's ETag. For a file written through another interface, it is not a hash of the content,
 /// which is also true of some ETags in S3.
 pub(crate) fn etag(status: &FileStatus, metadata: &ObjectMetadata) -> ETag {
-    match metadata.etag.is_empty() {
-        true => {
-            ETag::Strong(format!("{:016x}{:016x}-1", status.id.0, status.length ^ status.modified.0 << 20))
-        }
-        false => ETag::Strong(metadata.etag.clone()),
+    if metadata.etag.is_empty() {
+        ETag::Strong(format!("{:016x}{:016x}-1", status.id.0, status.length ^ status.modified.0 << 20))
+    } else {
+        ETag::Strong(metadata.etag.clone())
     }
 }
 

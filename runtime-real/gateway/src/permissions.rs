@@ -193,15 +193,14 @@ async fn change_public(
         return Err(ClientError::Master(MasterError::InvalidArgument(text)));
     }
     let metadata = ObjectMetadata::of(&status);
-    let (mode, private_mode) = match public {
-        true => (
+    let (mode, private_mode) = if public {
+        (
             status.mode | PUBLIC_BIT | SHARED_BITS,
             Some(metadata.private_mode.unwrap_or(status.mode & !PUBLIC_BIT)),
-        ),
+        )
+    } else {
         // Remove the permissions that making the bucket public had added.
-        false => {
-            (status.mode & !PUBLIC_BIT & !(SHARED_BITS & !metadata.private_mode.unwrap_or(SHARED_BITS)), None)
-        }
+        (status.mode & !PUBLIC_BIT & !(SHARED_BITS & !metadata.private_mode.unwrap_or(SHARED_BITS)), None)
     };
     let text = ObjectMetadata { public, private_mode, unlisted, ..metadata }.text();
     // The earlier mode is recorded before it is widened, or a concurrent call would record the wider one.

@@ -137,7 +137,8 @@ impl User {
             Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => {
                 Ok((Vec::new(), false))
             }
-            // One private directory must not fail every listing of a shared bucket, and S3 has no partial success.
+            // One private directory must not fail every listing of a shared bucket, and S3 has no partial
+            // success.
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {
                 warn_of_omission(&self.name, directory);
                 Ok((Vec::new(), false))
@@ -197,7 +198,8 @@ impl User {
         encoding: &Encoding,
     ) -> S3Result<Page> {
         let (listed, next) = list(self, &self.root.bucket(bucket), &query, MAX_KEYS_SCANNED).await?;
-        let (mut contents, mut common) = (Vec::new(), Vec::new());
+        let mut contents = Vec::new();
+        let mut common = Vec::new();
         for listed in listed {
             match listed {
                 Listed::Common(prefix) => common.push(CommonPrefix { prefix: Some(encoding.of(&prefix)) }),

@@ -1,5 +1,5 @@
-//! The S3 operations. A call gets here only if `access::operations` lists it and `http::admission` has admitted
-//! it.
+//! The S3 operations. A call gets here only if `access::operations` lists it and `http::admission` has
+//! admitted it.
 
 use async_trait::async_trait;
 use s3s::dto::*;
@@ -79,7 +79,8 @@ impl S3 for Store {
         };
         let prefix = input.prefix.as_deref().unwrap_or_default();
         let mut after = input.continuation_token.as_deref().map(read_token).transpose()?;
-        let (mut buckets, mut more) = (Vec::new(), true);
+        let mut buckets = Vec::new();
+        let mut more = true;
         while more && buckets.len() <= max {
             let entries;
             (entries, more) = user.page(self.root.path(), after.as_deref()).await?;

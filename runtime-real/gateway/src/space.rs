@@ -17,8 +17,8 @@ use crate::responses::bytes;
 /// A single object up to this size is stored without asking first: that would cost more than it could save.
 const UNCHECKED_BYTES: u64 = 64 * 1024;
 
-/// The limit on each user's staged bytes, and the bytes of the bodies that this gateway is receiving. The master
-/// counts those only once they are complete.
+/// The limit on each user's staged bytes, and the bytes of the bodies that this gateway is receiving. The
+/// master counts those only once they are complete.
 #[derive(Debug)]
 pub(crate) struct Staging {
     limit: u64,
@@ -131,8 +131,8 @@ impl User {
         self.gateway.stat(path).await.map_or(0, |status| bytes(&status))
     }
 
-    /// Reserves space for a body of `length` bytes, if that is known, which becomes the object at `object`. If
-    /// it is one part of that object, `part` is the path that it will get among the other parts.
+    /// Reserves space for a body of `length` bytes, if that is known, which becomes the object at `object`.
+    /// If it is one part of that object, `part` is the path that it will get among the other parts.
     pub(crate) async fn reservation(
         &self,
         object: &ObjectPath,

@@ -110,9 +110,10 @@ fn not_readable() -> S3Error {
 
 /// Converts an error in a user's private directory, where a missing path does not mean a missing object.
 pub(crate) fn staging_error(error: ClientError) -> S3Error {
-    match is_missing(&error) {
-        true => s3_error!(ServiceUnavailable, "the gateway's state directory was removed; retry later"),
-        false => s3_error_for(error, ""),
+    if is_missing(&error) {
+        s3_error!(ServiceUnavailable, "the gateway's state directory was removed; retry later")
+    } else {
+        s3_error_for(error, "")
     }
 }
 
@@ -159,10 +160,7 @@ impl User {
                 "a bucket policy does not grant access to a file with hard links"
             ));
         }
-        match self.may(&found.0, READ) {
-            true => Ok(found),
-            false => Err(not_readable()),
-        }
+        if self.may(&found.0, READ) { Ok(found) } else { Err(not_readable()) }
     }
 
     /// Returns the error for a missing path: `NoSuchBucket` or `NoSuchKey`.

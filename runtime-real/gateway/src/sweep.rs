@@ -62,12 +62,11 @@ impl Store {
                 let joined = upload.and_then(|upload| upload.joined);
                 let is_completion_expired =
                     joined.is_some_and(|joined| joined.at + COMPLETED_UPLOAD_TTL_MS <= now_ms());
-                let is_abandoned = match status.directory && (is_old(&status) || is_completion_expired) {
+                let is_abandoned = if status.directory && (is_old(&status) || is_completion_expired) {
                     // A missing parts directory was deleted when the upload completed.
-                    true => if_exists(self.cluster.stat(format!("{path}/{PARTS}")).await)?
-                        .as_ref()
-                        .is_none_or(is_old),
-                    false => is_old(&status),
+                    if_exists(self.cluster.stat(format!("{path}/{PARTS}")).await)?.as_ref().is_none_or(is_old)
+                } else {
+                    is_old(&status)
                 };
                 if is_abandoned {
                     purge(&self.cluster, &path, true).await?;
@@ -104,10 +103,11 @@ pub(crate) async fn sweep(store: Store, stop: CancellationToken) {
             tracing::debug!("S3: cannot check the buckets' settings: {error}");
         }
         let result = async {
-            match is_later_sweep {
-                true => store.upgrade().await?,
+            if is_later_sweep {
+                store.upgrade().await?
+            } else {
                 // Listing the keys binds each to its user's principal.
-                false => drop(store.keys.list().await?),
+                drop(store.keys.list().await?)
             }
             store.remove_abandoned_uploads().await?;
             store.keys.remove_expired().await?;

@@ -1,5 +1,5 @@
-//! Calls of a mount to the [delegation state machine](cairn_core_client::delegation::Delegated) in its client.
-//! Outside write-back mode each one returns at once.
+//! Calls of a mount to the [delegation state machine](cairn_core_client::delegation::Delegated) in its
+//! client. Outside write-back mode each one returns at once.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use cairn_client::{ClientError, Cluster, FileId, Result};
 use cairn_core_client::delegation::{DelegationCall, QueueReport};
 use cairn_core_client::{Caller, ClientRequest, ClientResponse};
 
-/// The master revokes delegations that a stopping mount has not returned in this time, once another client needs them.
+/// The master revokes delegations that a stopping mount has not returned in this time, once another client
+/// needs them.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn call(cluster: &Cluster, call: DelegationCall) -> Result<()> {

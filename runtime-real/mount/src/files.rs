@@ -1,4 +1,5 @@
-//! The handles that applications have open. Their writes and locks are in the [write path](crate::write_path).
+//! The handles that applications have open. Their writes and locks are in the [write
+//! path](crate::write_path).
 
 mod saved;
 
@@ -25,7 +26,8 @@ use crate::write_path::Writes;
 pub(crate) struct OpenFile {
     /// The inode number.
     pub(crate) number: u64,
-    /// The cluster handle with the identity of root if the mount has it, and otherwise of the user who opened it.
+    /// The cluster handle with the identity of root if the mount has it, and otherwise of the user who opened
+    /// it.
     pub(crate) cluster: Cluster,
     /// The file's maximum size and its replication target.
     pub(crate) max_length: u64,
@@ -57,8 +59,8 @@ pub(crate) struct Files {
     writes: Arc<Writes>,
     handles: Mutex<HashMap<u64, Arc<Handle>>>,
     by_file: Mutex<HashMap<u64, Vec<Arc<Handle>>>>,
-    /// With masters that cannot hold files: unlinked files that are still open, and when they were unlinked. They are purged after the last handle
-    /// closes.
+    /// With masters that cannot hold files: unlinked files that are still open, and when they were unlinked.
+    /// They are purged after the last handle closes.
     unlinked: Mutex<HashMap<u64, Unlinked>>,
     last_handle: AtomicU64,
     /// Counts the handles that were added and removed.
@@ -200,7 +202,8 @@ impl Files {
         let Some(closed_handle) = locked(&self.handles).remove(&id) else { return };
         self.changes.fetch_add(1, Ordering::Release);
         self.writes.step(|path| path.remove(FileId(closed_handle.file.number), id));
-        let (number, mut by_file) = (closed_handle.file.number, locked(&self.by_file));
+        let number = closed_handle.file.number;
+        let mut by_file = locked(&self.by_file);
         let remaining = by_file.entry(number).or_default();
         remaining.retain(|other| !Arc::ptr_eq(other, &closed_handle));
         if remaining.is_empty() {

@@ -82,8 +82,8 @@ impl Mounted {
     /// This waits for the cluster, so the caller needs a timeout. Giving up amounts to a crash.
     pub async fn hand_over(self) -> Result<SavedMount, String> {
         let mut lock_waits = Vec::new();
-        // Every step can wait for the cluster, so all of them run under `stop`, which saves a rescue copy of the
-        // unstored changes if they take long.
+        // Every step can wait for the cluster, so all of them run under `stop`, which saves a rescue copy of
+        // the unstored changes if they take long.
         let stopping = async {
             self.file_system.write_back_shared_pages(SHARED_PAGES_TIMEOUT).await;
             lock_waits = tokio::select! {

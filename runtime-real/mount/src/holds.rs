@@ -32,7 +32,8 @@ impl Holds {
 
     /// Keeps the holds up to date until the mount ends.
     pub(crate) async fn maintain(self: Arc<Self>, masters: Arc<Masters>, mut ended: Ended) {
-        // The value of `Files::changes` at which all open files were held. Until it changes, renewals suffice.
+        // The value of `Files::changes` at which all open files were held. Until it changes, renewals
+        // suffice.
         let mut settled_at = None;
         let interval = Duration::from_nanos(HOLD_INTERVAL.0);
         while tokio::time::timeout(interval, ended.wait_for(Option::is_some)).await.is_err() {
@@ -57,7 +58,8 @@ impl Holds {
         self.update(Span(0)).await.map(drop)
     }
 
-    /// Passes the holds on to a successor. With `should_hold_all`, first holds the files that were just opened.
+    /// Passes the holds on to a successor. With `should_hold_all`, first holds the files that were just
+    /// opened.
     pub(crate) async fn save(&self, should_hold_all: bool) -> Vec<SavedHolder> {
         if should_hold_all && let Err(error) = self.hold_all().await {
             tracing::warn!("cannot tell the master which files are open: {error}");

@@ -57,7 +57,8 @@ pub fn source(masters: &[String], path: &str) -> String {
     unescaped.bytes().map(escape).collect()
 }
 
-/// The extended attribute of a mount's root directory that describes an unacknowledged loss. Removing it acknowledges the loss.
+/// The extended attribute of a mount's root directory that describes an unacknowledged loss. Removing it
+/// acknowledges the loss.
 pub const LOSS_ATTRIBUTE: &str = "system.cairn.loss";
 
 /// The extended attribute of a mount's root directory that holds [`MountOptions::as_given`].
@@ -105,8 +106,8 @@ pub struct MountOptions {
     pub allows_set_id: bool,
     /// Allow device nodes to be opened (`dev`).
     pub allows_devices: bool,
-    /// Whether a shared mount of root supports ID-mapped mounts. The kernel then omits the caller from most requests,
-    /// so by default it does only if it can look up every process of the machine.
+    /// Whether a shared mount of root supports ID-mapped mounts. The kernel then omits the caller from most
+    /// requests, so by default it does only if it can look up every process of the machine.
     pub allows_id_mapping: Option<bool>,
     /// Mount read-only.
     pub read_only: bool,
@@ -338,8 +339,8 @@ impl Mounted {
         }
     }
 
-    /// Returns a function for a process that must exit at once. It saves the unstored changes in a rescue directory, and blocks until then, so it
-    /// must not run on the runtime.
+    /// Returns a function for a process that must exit at once. It saves the unstored changes in a rescue
+    /// directory, and blocks until then, so it must not run on the runtime.
     pub fn emergency_save(&self) -> impl FnOnce() + Send + use<> {
         let rescuer = Arc::downgrade(&self.rescuer);
         let runtime = Handle::current();
@@ -355,7 +356,8 @@ impl Mounted {
         self.stop(self.flush()).await
     }
 
-    /// Unmounts it and stores all remaining changes. Programs that still have files open can use them for a few more seconds.
+    /// Unmounts it and stores all remaining changes. Programs that still have files open can use them for a
+    /// few more seconds.
     pub async fn unmount(self) -> Result<(), String> {
         let unmounting = async {
             let unmounter = self.unmounter.clone();

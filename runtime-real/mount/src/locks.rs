@@ -1,5 +1,6 @@
-//! The state of the [lock sequences](cairn_core_mount::calls::LockRuntime), and its part in a [handover](crate::handover). The master knows
-//! only the holder of the locks, which any process of the same user can keep alive.
+//! The state of the [lock sequences](cairn_core_mount::calls::LockRuntime), and its part in a
+//! [handover](crate::handover). The master knows only the holder of the locks, which any process of the same
+//! user can keep alive.
 
 use std::collections::HashSet;
 use std::sync::atomic::AtomicU64;

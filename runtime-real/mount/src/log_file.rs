@@ -55,7 +55,8 @@ impl LogFile {
         &self.file
     }
 
-    /// Makes room for the next message. Call it for each one, because another mount or `logrotate` may have moved the file.
+    /// Makes room for the next message. Call it for each one, because another mount or `logrotate` may have
+    /// moved the file.
     pub fn rotate(&mut self) {
         let reopened = self.place.as_ref().map(|(path, mode)| open_with_room(path, *mode));
         if let Some(Ok(file)) = reopened {
@@ -71,7 +72,8 @@ impl LogFile {
 fn open_with_room(path: &Path, mode: u32) -> io::Result<File> {
     let file = open(path, mode)?;
     let opened = file.metadata()?;
-    // Two mounts that both renamed it would replace the full log with an empty one. A stopped mount must not block the others.
+    // Two mounts that both renamed it would replace the full log with an empty one. A stopped mount must not
+    // block the others.
     if opened.len() < MAX_BYTES
         || flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK)
     {

@@ -27,8 +27,9 @@ const PROCMAP_QUERY: rustix::ioctl::Opcode = rustix::ioctl::opcode::read_write::
 /// Selects the next area that is writable, shared and backed by a file.
 const NEXT_WRITABLE_SHARED_FILE: u64 = 0x02 | 0x08 | 0x10 | 0x20;
 
-/// Returns whether a thread's process has a writable shared mapping of an inode, or `None` if that cannot be read. `device` is the mount's
-/// number as the mount table shows it. This blocks while the process changes its mappings.
+/// Returns whether a thread's process has a writable shared mapping of an inode, or `None` if that cannot be
+/// read. `device` is the mount's number as the mount table shows it. This blocks while the process changes
+/// its mappings.
 pub(crate) fn has_mapping(thread: u32, device: Option<&str>, inode: u64) -> Option<bool> {
     let maps = process::is_visible(thread).then(|| File::open(format!("/proc/{thread}/maps")))?.ok()?;
     let devices = query(&maps, inode).or_else(|_| scan(&maps, inode)).ok()?;
@@ -42,7 +43,8 @@ fn is_overlay(thread: u32, device: &str) -> bool {
     String::from_utf8_lossy(&table).lines().any(is_match)
 }
 
-/// Returns the devices of the mappings with this inode number. It needs Linux 6.11, and takes a fraction of the time of a scan.
+/// Returns the devices of the mappings with this inode number. It needs Linux 6.11, and takes a fraction of
+/// the time of a scan.
 fn query(maps: &File, inode: u64) -> io::Result<BTreeSet<String>> {
     let mut devices = BTreeSet::new();
     let mut address = 0;
@@ -53,7 +55,8 @@ fn query(maps: &File, inode: u64) -> io::Result<BTreeSet<String>> {
             address,
             ..Query::default()
         };
-        // SAFETY: the argument has the layout that the request expects, and its pointers to further buffers are null.
+        // SAFETY: the argument has the layout that the request expects, and its pointers to further buffers
+        // are null.
         if unsafe { libc::ioctl(maps.as_raw_fd(), PROCMAP_QUERY as _, &mut query) } != 0 {
             let error = io::Error::last_os_error();
             return if error.kind() == io::ErrorKind::NotFound { Ok(devices) } else { Err(error) };

@@ -63,7 +63,8 @@ impl MountNamespace {
             .find(|file| identity(file).is_ok_and(|found| found == *expected))
             .ok_or_else(|| io::Error::other("the mount namespace has no process any more"))?;
         let inside = || {
-            // SAFETY: only unsharing the descriptor table is unsafe. This unshares the root and working directory.
+            // SAFETY: only unsharing the descriptor table is unsafe. This unshares the root and working
+            // directory.
             unsafe { unshare_unsafe(UnshareFlags::FS) }?;
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
             Ok(work())

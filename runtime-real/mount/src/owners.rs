@@ -70,7 +70,8 @@ where
 }
 
 impl LookupCache<u32, Option<String>> {
-    /// Returns an id's name, or else its number. A missing account is not cached: it may be created at any moment, and a file would keep the number.
+    /// Returns an id's name, or else its number. A missing account is not cached: it may be created at any
+    /// moment, and a file would keep the number.
     async fn name(&self, id: u32, lookup: fn(&u32) -> Option<String>) -> String {
         self.get(&id, lookup, None).await.unwrap_or_else(|| {
             locked(&self.0).remove(&id);
@@ -108,7 +109,8 @@ impl Owners {
         self.has_shown_unknown.iter().for_each(|has_shown| has_shown.store(true, Ordering::SeqCst));
     }
 
-    /// Returns whether the kernel may take this caller for an owner, or a member of a group, that has no local account.
+    /// Returns whether the kernel may take this caller for an owner, or a member of a group, that has no
+    /// local account.
     pub(crate) fn may_be_mistaken(&self, caller: &Credentials) -> bool {
         let [user, group] =
             self.has_shown_unknown.each_ref().map(|has_shown| has_shown.load(Ordering::SeqCst));
@@ -124,8 +126,8 @@ impl Owners {
     }
 
     /// Returns the identity of a local thread, with the thread's own groups: a container's groups are in no
-    /// account, and an account's groups may have changed since login. `account_groups` lists groups to include in
-    /// any case.
+    /// account, and an account's groups may have changed since login. `account_groups` lists groups to
+    /// include in any case.
     pub(crate) async fn identity(&self, caller: Credentials, account_groups: &[String]) -> Identity {
         let Credentials { uid, gid, groups: process_groups } = caller;
         let fallback = Identity { user: "nobody".into(), groups: Vec::new() };

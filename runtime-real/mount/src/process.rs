@@ -88,7 +88,8 @@ impl Credentials {
     }
 }
 
-/// Returns whether a thread belongs to the kernel, as those of its NFS server do. Such a thread has no memory of its own.
+/// Returns whether a thread belongs to the kernel, as those of its NFS server do. Such a thread has no memory
+/// of its own.
 pub(crate) fn is_kernel_thread(thread: u32) -> bool {
     read(thread, "status").is_some_and(|status| field(&status, "VmSize").is_none())
 }
@@ -96,7 +97,8 @@ pub(crate) fn is_kernel_thread(thread: u32) -> bool {
 /// Returns whether a thread has a fatal signal pending, or is exiting because of one.
 pub(crate) fn is_dying(thread: u32) -> bool {
     let Some(status) = read(thread, "status") else { return false };
-    // Reading `stat` blocks until an `exec` has closed its files, which may need this mount. An exiting thread releases its memory first.
+    // Reading `stat` blocks until an `exec` has closed its files, which may need this mount. An exiting
+    // thread releases its memory first.
     let is_exiting = field(&status, "VmSize").is_none();
     let was_killed =
         || read(thread, "stat").and_then(|stat| flags(&stat)).is_some_and(|flags| flags & KILLED_FLAG != 0);

@@ -1,6 +1,7 @@
 //! Rescue directories: local copies of changes that a mount has accepted and the cluster does not have.
 //!
-//! Only the mount's user can read one. File data is sorted by whether it can be copied back as it is, and everything is synced before a save returns.
+//! Only the mount's user can read one. File data is sorted by whether it can be copied back as it is, and
+//! everything is synced before a save returns.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -24,7 +25,8 @@ appended/       data that belongs at the end of the file with the same path
 Delete this directory when you no longer need it.
 ";
 
-/// Where a mount at `mount_point` creates rescue directories, in order of preference. A place inside the mount could not be written.
+/// Where a mount at `mount_point` creates rescue directories, in order of preference. A place inside the
+/// mount could not be written.
 pub(crate) fn parents(chosen: Option<&Path>, mount_point: &Path) -> Vec<PathBuf> {
     let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
@@ -37,7 +39,8 @@ pub(crate) fn parents(chosen: Option<&Path>, mount_point: &Path) -> Vec<PathBuf>
     all.into_iter().flatten().filter(|parent| !parent.starts_with(mount_point)).collect()
 }
 
-/// Saves changes in a new directory below the first parent that has room for them. `path_of` gives the cluster path of a location.
+/// Saves changes in a new directory below the first parent that has room for them. `path_of` gives the
+/// cluster path of a location.
 pub(crate) fn create(
     parents: &[PathBuf],
     unsent: &Unsent,

@@ -1,7 +1,8 @@
 //! Makes sure that no accepted data is dropped without a copy in a [rescue directory](crate::rescue).
 //!
-//! The mount saves a file's buffer or its write-back queue when that is lost. It also saves a copy when a full cluster blocks the queue, and when
-//! flushing at shutdown takes long. A copy of changes that reach the cluster after all is removed again.
+//! The mount saves a file's buffer or its write-back queue when that is lost. It also saves a copy when a
+//! full cluster blocks the queue, and when flushing at shutdown takes long. A copy of changes that reach the
+//! cluster after all is removed again.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -19,7 +20,8 @@ use cairn_core_types::name;
 use crate::files::Files;
 use crate::{Masters, delegations, locked, rescue};
 
-/// A shutdown script may kill the process a few seconds after SIGTERM, so a flush that takes longer than this is backed up by a copy.
+/// A shutdown script may kill the process a few seconds after SIGTERM, so a flush that takes longer than this
+/// is backed up by a copy.
 const FLUSH_GRACE: Duration = Duration::from_secs(2);
 /// How long a failing call waits for its data to be saved.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -129,7 +131,8 @@ impl Rescuer {
         Ok(())
     }
 
-    /// Stops queueing, runs `flush`, and saves what that has not stored. An error says where the write-back queue is.
+    /// Stops queueing, runs `flush`, and saves what that has not stored. An error says where the write-back
+    /// queue is.
     pub(crate) async fn stop(
         &self,
         flush: impl Future<Output = std::result::Result<(), String>>,
@@ -153,7 +156,8 @@ impl Rescuer {
         }
     }
 
-    /// Stops buffering and queueing, and saves what is unstored. It starts no flush, because a panic may have left the mount's state wrong.
+    /// Stops buffering and queueing, and saves what is unstored. It starts no flush, because a panic may have
+    /// left the mount's state wrong.
     pub(crate) async fn save_all(&self) {
         self.masters.writes.step(|path| path.set_synchronous(true));
         let _ = delegations::call(&self.masters.cluster, DelegationCall::Stop).await;
@@ -219,7 +223,8 @@ impl Rescuer {
                 "{reason} and some changes are not stored yet; cannot save a copy of them: {error}"
             ),
         }
-        // Also after a failure: without deletions the cluster would stay full, and the queue is still in memory.
+        // Also after a failure: without deletions the cluster would stay full, and the queue is still in
+        // memory.
         let _ = delegations::call(&self.masters.cluster, DelegationCall::Saved).await;
     }
 
@@ -245,7 +250,8 @@ impl Rescuer {
         state.queue_loss = Some(text);
     }
 
-    /// Saves the lost buffers of all files, behind the `queue` if that is lost too, and logs them. Returns a sentence that says where they are.
+    /// Saves the lost buffers of all files, behind the `queue` if that is lost too, and logs them. Returns a
+    /// sentence that says where they are.
     async fn rescue(&self, state: &mut State, queue: Option<Unsent>) -> String {
         let replaces_copy = queue.is_some();
         let mut all = queue.unwrap_or_default();
@@ -303,9 +309,11 @@ impl Rescuer {
         tokio::task::spawn_blocking(saving).await?
     }
 
-    /// Resolves the paths now, while the mount still knows the nodes. Two files that had the same name get different ones.
+    /// Resolves the paths now, while the mount still knows the nodes. Two files that had the same name get
+    /// different ones.
     fn with_paths(&self, unsent: Unsent) -> Rescue {
-        let (mut paths, mut used) = (HashMap::new(), BTreeSet::new());
+        let mut paths = HashMap::new();
+        let mut used = BTreeSet::new();
         let mentioned = unsent.operations.iter().flat_map(|operation| &operation.locations);
         for Location { base, .. } in mentioned.chain(unsent.files.iter().map(|file| &file.location)) {
             paths.entry(*base).or_insert_with(|| {

@@ -1,6 +1,7 @@
 //! Keeps mapped pages that do not fit into the write buffers in unnamed local files.
 //!
-//! The write path gets them back as slices of a read-only mapping, so it handles them like any other data, and the kernel can evict them.
+//! The write path gets them back as slices of a read-only mapping, so it handles them like any other data,
+//! and the kernel can evict them.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -48,9 +49,10 @@ struct Piece {
 
 fn check_free_space(file: &File) -> io::Result<()> {
     let space = rustix::fs::fstatvfs(file)?;
-    match space.f_bavail.saturating_mul(space.f_frsize) >= MIN_FREE_BYTES {
-        true => Ok(()),
-        false => Err(io::ErrorKind::StorageFull.into()),
+    if space.f_bavail.saturating_mul(space.f_frsize) >= MIN_FREE_BYTES {
+        Ok(())
+    } else {
+        Err(io::ErrorKind::StorageFull.into())
     }
 }
 
@@ -86,7 +88,8 @@ impl Drop for Segment {
 
 impl AsRef<[u8]> for Piece {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: the range is mapped and was written once, before this call. The file has no name, so nothing else changes it.
+        // SAFETY: the range is mapped and was written once, before this call. The file has no name, so
+        // nothing else changes it.
         unsafe { std::slice::from_raw_parts((self.segment.address + self.offset) as *const u8, self.length) }
     }
 }

@@ -61,7 +61,8 @@ fn parse(table: &[u8]) -> Vec<Entry> {
 
 /// Decodes octal escapes, such as `\040` for a space.
 pub fn unescaped(field: &[u8]) -> OsString {
-    let (mut bytes, mut remaining) = (Vec::new(), field);
+    let mut bytes = Vec::new();
+    let mut remaining = field;
     while let Some((first, rest)) = remaining.split_first() {
         let digits = rest.get(..3).filter(|_| *first == b'\\');
         let octal = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());

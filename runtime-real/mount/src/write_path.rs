@@ -43,7 +43,8 @@ impl Drop for CallGuard {
 }
 
 impl Writes {
-    /// Starts the write path. It keeps retrying for as long as it exists, also after the mount has left the mount table.
+    /// Starts the write path. It keeps retrying for as long as it exists, also after the mount has left the
+    /// mount table.
     pub(crate) fn start(cluster: Cluster, is_write_back: bool, spill_parents: Vec<PathBuf>) -> Arc<Writes> {
         let settings = Settings::new(Span::from_ms(cluster.tuning().operation_deadline_ms), is_write_back);
         let writes = Arc::new(Writes {

@@ -1,8 +1,10 @@
-//! A client's calls to one master. They share a bidirectional gRPC stream, which needs no task or timer per call.
+//! A client's calls to one master. They share a bidirectional gRPC stream, which needs no task or timer per
+//! call.
 //!
 //! Unary RPCs remain for large requests, for `Join`, for masters that do not offer the stream to this client,
 //! and for proxies that do not pass it.
-//! Every request gets one reply or error for all its attempts in flight, and the state machine decides about retries.
+//! Every request gets one reply or error for all its attempts in flight, and the state machine decides about
+//! retries.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -31,18 +33,22 @@ use super::silence::Silence;
 
 /// The RPC that carries the stream.
 pub const CALL_STREAM_PATH: &str = "/cairn.v1.MasterCalls/Exchange";
-/// A larger request would delay those behind it, and one that exceeds the master's limit would end the stream.
+/// A larger request would delay those behind it, and one that exceeds the master's limit would end the
+/// stream.
 const MAX_STREAMED_BYTES: usize = 64 * 1024;
 /// The maximum number of requests that wait for the master to read the stream.
 const MAX_QUEUED: usize = 16_384;
 /// How long unary RPCs are used after the master has refused the stream. It may have been upgraded by then.
 const FALLBACK_PERIOD: Duration = Duration::from_secs(60);
-/// A stream that has not answered its probe after this long is held up, usually by a proxy that buffers bodies.
+/// A stream that has not answered its probe after this long is held up, usually by a proxy that buffers
+/// bodies.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first request on a stream. Every master rejects its empty method at once, however slow the real requests are.
+/// The first request on a stream. Every master rejects its empty method at once, however slow the real
+/// requests are.
 const PROBE: proto::StreamedRequest =
     proto::StreamedRequest { request_id: u64::MAX, method: String::new(), request: Vec::new() };
-/// The timeout of a unary RPC. It exceeds `DEADLINE`, so that the server times out first and reports the reason.
+/// The timeout of a unary RPC. It exceeds `DEADLINE`, so that the server times out first and reports the
+/// reason.
 const CALL_TIMEOUT: Duration = DEADLINE.saturating_add(Duration::from_secs(3));
 /// Part of tonic's error for a plain HTTP response.
 const NO_GRPC: &str = "grpc-status header missing";
@@ -124,7 +130,8 @@ impl MasterCalls {
                         .deliver(id, Err(MasterError::Busy("too many requests in flight".into())));
                 }
                 StreamState::Open(pending) => {
-                    // If the queue is closed, the stream is ending, and its task then handles this request too.
+                    // If the queue is closed, the stream is ending, and its task then handles this request
+                    // too.
                     let _ = queue.try_send(streamed);
                     return drop(pending.insert(id, call));
                 }

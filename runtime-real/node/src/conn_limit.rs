@@ -70,8 +70,10 @@ impl ConnectionLimiter {
 
     /// Returns a slot for a new connection, evicting another if necessary.
     pub fn admit(&self, address: IpAddr) -> Slot {
-        let (address, mut slots) = (host(address), self.lock());
-        let (id, evicted) = (slots.next_id, CancellationToken::new());
+        let address = host(address);
+        let mut slots = self.lock();
+        let id = slots.next_id;
+        let evicted = CancellationToken::new();
         slots.next_id += 1;
         slots.add(address, id, &evicted);
         Slot { limiter: self.clone(), address, id, evicted, is_authenticated: AtomicBool::new(false) }

@@ -24,7 +24,8 @@ const READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Limits on the frames and bytes of one vectored write.
 const BATCH_FRAMES: usize = 32;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
-/// Larger payloads and batches are copied, checksummed and encrypted on the thread pool, if the budget names one.
+/// Larger payloads and batches are copied, checksummed and encrypted on the thread pool, if the budget names
+/// one.
 const BULK_BYTES: usize = 256 * 1024;
 /// A started frame must be complete, and a write must make progress, within this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,8 +47,8 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Limits payloads to `total` bytes over all connections, and to `per_connection` bytes per connection. A payload
-    /// counts until its last reference is dropped.
+    /// Limits payloads to `total` bytes over all connections, and to `per_connection` bytes per connection. A
+    /// payload counts until its last reference is dropped.
     pub fn new(total: u64, per_connection: u64) -> Budget {
         // The limit must fit at least one frame.
         let bytes = |limit: u64| {

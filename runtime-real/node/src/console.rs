@@ -1,7 +1,7 @@
 //! A daemon's standard output and standard error, which can neither fail nor block it.
 //!
-//! After [`start`], each stream has a bounded queue and a thread that writes it. Before that, and so in every command and library that is not a
-//! daemon, text is written directly.
+//! After [`start`], each stream has a bounded queue and a thread that writes it. Before that, and so in every
+//! command and library that is not a daemon, text is written directly.
 
 mod queue;
 
@@ -64,7 +64,8 @@ pub fn print_error(text: impl AsRef<[u8]>) {
     crate::panics::panic_if_requested(text.as_ref());
 }
 
-/// Waits until the queued text is written, for at most `timeout`. It does not wait for a stream that has been blocked for that long.
+/// Waits until the queued text is written, for at most `timeout`. It does not wait for a stream that has been
+/// blocked for that long.
 pub fn flush(timeout: Duration) {
     // Standard error comes last, because it may have to report on the other stream.
     [&STDOUT, &STDERR].into_iter().filter_map(OnceLock::get).for_each(|queue| queue.flush(timeout));

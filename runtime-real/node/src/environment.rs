@@ -74,7 +74,8 @@ pub struct Node<M: Machine> {
     /// The rest of the disk results that arrived together.
     disk_results: std::vec::IntoIter<(OpId, DiskResult)>,
     consecutive_inputs: u32,
-    /// Most inputs postpone the state machine's timer. This one then fires early and is set again, which is cheaper.
+    /// Most inputs postpone the state machine's timer. This one then fires early and is set again, which is
+    /// cheaper.
     timer: Option<Pin<Box<Sleep>>>,
     wall: Option<WallWatch<M>>,
     /// The input that is held back while a clock update is delivered.
@@ -269,13 +270,12 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
                         timer.as_mut().reset(deadline);
                     }
                     tokio::select! {
-                        biased;
-                        event = self.events.recv() => event,
-                        () = timer.as_mut() => match timer.deadline() < deadline {
-                            true => continue,
-                            false => return Next::Due,
-                        },
-                    }
+                                            biased;
+                                            event = self.events.recv() => event,
+                                            () = timer.as_mut() => if timer.deadline() < deadline {continue;
+                    } else {return Next::Due;
+                    },
+                                        }
                 }
                 None => self.events.recv().await,
             };
@@ -355,7 +355,9 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     fn perform_effect(&mut self, effect: Effect<M::Response>) {
         match effect {
             Effect::Send { to, message } => self.send(to, message),
-            Effect::Close { peer: Peer::Conn(conn) } => drop(self.conns.remove(&conn)),
+            Effect::Close { peer: Peer::Conn(conn) } => {
+                self.conns.remove(&conn);
+            }
             Effect::Close { peer: Peer::Dial(address) } => {
                 self.links.remove(&address);
                 self.control.close(&address);

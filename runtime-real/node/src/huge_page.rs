@@ -24,8 +24,8 @@ impl HalfPage {
     pub(crate) fn pair() -> Option<[HalfPage; 2]> {
         let access = libc::PROT_READ | libc::PROT_WRITE;
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-        // SAFETY: the mapping is new, and all addresses lie within it. It is twice as large as needed, so that it
-        // contains an aligned range, and the rest is unmapped.
+        // SAFETY: the mapping is new, and all addresses lie within it. It is twice as large as needed, so
+        // that it contains an aligned range, and the rest is unmapped.
         unsafe {
             let mapped = libc::mmap(std::ptr::null_mut(), 2 * HUGE_PAGE_BYTES, access, flags, -1, 0);
             if mapped == libc::MAP_FAILED {

@@ -174,7 +174,8 @@ impl Service<Uri> for MasterConnector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let (address, membership) = (self.0.clone(), self.1.clone());
+        let address = self.0.clone();
+        let membership = self.1.clone();
         Box::pin(async move { Ok(TokioIo::new(membership.dial_master(&address.0).await?)) })
     }
 }

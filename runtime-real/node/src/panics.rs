@@ -1,5 +1,6 @@
-//! Ends a daemon at its first panic, so that its supervisor restarts it. Otherwise only one task or thread would end, and the process would go
-//! on without it. Only programs call [`exit_on_panic`]: a library must leave its host's panics alone.
+//! Ends a daemon at its first panic, so that its supervisor restarts it. Otherwise only one task or thread
+//! would end, and the process would go on without it. Only programs call [`exit_on_panic`]: a library must
+//! leave its host's panics alone.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic::PanicHookInfo;
@@ -26,7 +27,8 @@ pub fn exit_on_panic() {
     unsafe { libc::atexit(defer_to_panic) };
 }
 
-/// Has `rescue` run on a thread of its own between a panic and the exit. The other threads keep running meanwhile.
+/// Has `rescue` run on a thread of its own between a panic and the exit. The other threads keep running
+/// meanwhile.
 pub fn before_exit(rescue: impl FnOnce() + Send + 'static) {
     rescues().push(Box::new(rescue));
 }
@@ -99,7 +101,8 @@ fn wait_for_exit() -> ! {
     }
 }
 
-/// For tests of real daemons: panics in the first thread that logs the text in `CAIRN_PANIC_AT`. Release builds lack this.
+/// For tests of real daemons: panics in the first thread that logs the text in `CAIRN_PANIC_AT`. Release
+/// builds lack this.
 #[cfg(debug_assertions)]
 pub(crate) fn panic_if_requested(message: &[u8]) {
     static TRIGGER: std::sync::LazyLock<Option<String>> =

@@ -58,8 +58,8 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     lookup.await?
 }
 
-/// Waits for the name lookups in flight, and delays new ones until the result is dropped. A process must do this around `fork`, or the child may
-/// inherit a locked resolver.
+/// Waits for the name lookups in flight, and delays new ones until the result is dropped. A process must do
+/// this around `fork`, or the child may inherit a locked resolver.
 pub fn pause_lookups() -> RwLockWriteGuard<'static, ()> {
     LOOKUPS.write().unwrap_or_else(PoisonError::into_inner)
 }

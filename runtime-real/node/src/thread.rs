@@ -1,5 +1,5 @@
-//! The thread of a daemon's state machine. It also serves the first connections, so that a small message gets from
-//! its socket to the state machine and back without waking another thread.
+//! The thread of a daemon's state machine. It also serves the first connections, so that a small message gets
+//! from its socket to the state machine and back without waking another thread.
 
 use std::io;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-/// The maximum number of accepted connections on the thread. Further ones are served by the thread pool, so that a
-/// daemon with many clients can use more than one core.
+/// The maximum number of accepted connections on the thread. Further ones are served by the thread pool, so
+/// that a daemon with many clients can use more than one core.
 const MAX_CONNECTIONS: usize = 128;
 
 /// A single-threaded runtime. It ends, and cancels its tasks, when the last clone is dropped.
@@ -54,8 +54,8 @@ impl MachineThread {
         })
     }
 
-    /// Moves a connection to the thread's event loop, unless the thread has too many. The connection counts until
-    /// the permit is dropped.
+    /// Moves a connection to the thread's event loop, unless the thread has too many. The connection counts
+    /// until the permit is dropped.
     pub fn adopt(&self, stream: &mut cairn_trust::Stream) -> Option<OwnedSemaphorePermit> {
         let permit = self.connections.clone().try_acquire_owned().ok()?;
         let _runtime = self.runtime.enter();

@@ -44,14 +44,16 @@ fn run_all(client: &Client, py: Python<'_>, limit: usize, jobs: Vec<Job<'_>>) ->
     client.connect(py)?.0.wait(py, all)?.map_err(|(path, failure): (&Path, Failure)| failure.raised(py, path))
 }
 
-/// Creates the directories above all paths, each once. Returns the paths without symbolic links among their directories.
+/// Creates the directories above all paths, each once. Returns the paths without symbolic links among their
+/// directories.
 fn prepare_all<'a>(
     client: &Client,
     py: Python<'_>,
     paths: impl Iterator<Item = &'a Path>,
 ) -> PyResult<Vec<String>> {
     let (process, cluster) = client.connect(py)?;
-    let (mut parents, mut real) = (HashMap::<&str, String>::new(), Vec::new());
+    let mut parents = HashMap::<&str, String>::new();
+    let mut real = Vec::new();
     for path in paths {
         let (parent, name) = path.0.rsplit_once('/').unwrap_or_default();
         if !parents.contains_key(parent) {
@@ -126,7 +128,8 @@ pub(crate) fn read_ranges<'py>(
     ranges: &[Range],
 ) -> PyResult<Vec<Bound<'py, PyAny>>> {
     let (process, cluster) = client.connect(py)?;
-    let (mut files, mut positions) = (Vec::<(&Path, Vec<usize>)>::new(), HashMap::new());
+    let mut files = Vec::<(&Path, Vec<usize>)>::new();
+    let mut positions = HashMap::new();
     for (index, (path, ..)) in ranges.iter().enumerate() {
         let position = *positions.entry(path).or_insert(files.len());
         if position == files.len() {
@@ -136,8 +139,8 @@ pub(crate) fn read_ranges<'py>(
     }
     let mut jobs: Vec<BoxFuture<'_, _>> = Vec::new();
     for (path, indexes) in files {
-        let (cluster, slices) =
-            (&cluster, indexes.iter().map(|index| (ranges[*index].1, ranges[*index].2)).collect());
+        let cluster = &cluster;
+        let slices = indexes.iter().map(|index| (ranges[*index].1, ranges[*index].2)).collect();
         jobs.push(Box::pin(async move { (path, indexes, read_slices(cluster, path, slices).await) }));
     }
     let mut finished = stream::iter(jobs).buffer_unordered(MAX_OPERATIONS).ready_chunks(MAX_OPERATIONS);
@@ -164,8 +167,8 @@ pub(crate) fn write_files(
     files: &[(Path, PyBuffer<u8>)],
     replace: bool,
 ) -> PyResult<()> {
-    let (cluster, real) =
-        (&client.connect(py)?.1, prepare_all(client, py, files.iter().map(|(path, _)| path))?);
+    let cluster = &client.connect(py)?.1;
+    let real = prepare_all(client, py, files.iter().map(|(path, _)| path))?;
     let mut jobs: Vec<Job<'_>> = Vec::new();
     for ((path, buffer), real) in files.iter().zip(real) {
         let bytes = copied(py, buffer)?;
@@ -185,8 +188,8 @@ pub(crate) fn upload(
     files: &[(Path, PathBuf)],
     replace: bool,
 ) -> PyResult<()> {
-    let (cluster, real) =
-        (&client.connect(py)?.1, prepare_all(client, py, files.iter().map(|(path, _)| path))?);
+    let cluster = &client.connect(py)?.1;
+    let real = prepare_all(client, py, files.iter().map(|(path, _)| path))?;
     let mut jobs: Vec<Job<'_>> = Vec::new();
     for ((path, local), real) in files.iter().zip(real) {
         let job = async move {

@@ -24,7 +24,8 @@ use crate::writers::{Editor, Sink, Writer};
 
 const DIRECTORY_MODE: u16 = CreationMode::encode(0o777, 0o022);
 
-/// Runs `operation` on `path`. The master does not follow symbolic links among a path's directories, so if it meets one, `operation` runs again on the real path.
+/// Runs `operation` on `path`. The master does not follow symbolic links among a path's directories, so if it
+/// meets one, `operation` runs again on the real path.
 pub(crate) async fn through_links<T, F: Future<Output = Result<T>>>(
     cluster: &Cluster,
     path: &str,
@@ -172,10 +173,10 @@ impl Client {
     }
 
     fn mkdir(&self, py: Python<'_>, path: Path, parents: bool) -> PyResult<()> {
-        run!(self, py, path, |cluster| match parents {
-            true => cluster.mkdir(prepared(&cluster, &path).await?, false, DIRECTORY_MODE).await,
-            false =>
-                through_links(&cluster, &path, true, |path| cluster.mkdir(path, false, DIRECTORY_MODE)).await,
+        run!(self, py, path, |cluster| if parents {
+            cluster.mkdir(prepared(&cluster, &path).await?, false, DIRECTORY_MODE).await
+        } else {
+            through_links(&cluster, &path, true, |path| cluster.mkdir(path, false, DIRECTORY_MODE)).await
         })
     }
 
@@ -192,9 +193,10 @@ impl Client {
         run!(self, py, path, |cluster| {
             let source = through_links(&cluster, &path, false, |path| cluster.stat_target(path)).await?;
             let to = prepared(&cluster, &to.0).await?;
-            match source.directory {
-                true => directory(&cluster, to).await,
-                false => overwrite::copy(&cluster, &source, to).await,
+            if source.directory {
+                directory(&cluster, to).await
+            } else {
+                overwrite::copy(&cluster, &source, to).await
             }
         })
     }
@@ -295,7 +297,8 @@ impl Client {
         let feeds =
             self.run(py, &Path("/".into()), |cluster, _| Box::pin(async move { cluster.feeds().await }))?;
         let rows = feeds.into_iter().map(|feed| {
-            let (oldest, newest) = (feed.oldest.to_string(), feed.newest.to_string());
+            let oldest = feed.oldest.to_string();
+            let newest = feed.newest.to_string();
             (os(&feed.path), feed.settings.bytes, feed.settings.group, feed.used_bytes, oldest, newest)
         });
         Ok(rows.collect())
@@ -328,8 +331,8 @@ impl Client {
         new: Option<Path>,
     ) -> PyResult<Vec<(&'static str, OsString, Option<OsString>)>> {
         run!(self, py, path, |cluster| {
-            let (mut pages, mut all) =
-                (cluster.diff_snapshots(path, old.0, new.map(|new| new.0)), Vec::new());
+            let mut pages = cluster.diff_snapshots(path, old.0, new.map(|new| new.0));
+            let mut all = Vec::new();
             while let Some(page) = pages.next_page().await? {
                 all.extend(page.iter().map(|difference| {
                     let kind = match difference.kind {

@@ -10,7 +10,8 @@ use pyo3::exceptions::{PyOSError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
-/// A path in the cluster, in its escaped form. Python sees bytes that are not UTF-8 as surrogates, as it does for local files.
+/// A path in the cluster, in its escaped form. Python sees bytes that are not UTF-8 as surrogates, as it does
+/// for local files.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Path(pub(crate) String);
 
@@ -45,7 +46,8 @@ pub(crate) fn with_writable<R>(
     let memory = buffer.as_slice_ptr().filter(|_| !buffer.readonly());
     let mut memory =
         memory.ok_or_else(|| PyTypeError::new_err("the buffer must be writable and contiguous"))?;
-    // SAFETY: the export keeps the memory in place. As with `os.readv`, the caller must not let other threads use it during the call.
+    // SAFETY: the export keeps the memory in place. As with `os.readv`, the caller must not let other threads
+    // use it during the call.
     fill(unsafe { memory.as_mut() })
 }
 
@@ -57,7 +59,8 @@ pub(crate) fn info<'py>(py: Python<'py>, status: &FileStatus) -> PyResult<Bound<
         FileKind::Link => "link",
         _ => "other",
     };
-    let (info, modified) = (PyDict::new(py), status.modified_at().as_nanos());
+    let info = PyDict::new(py);
+    let modified = status.modified_at().as_nanos();
     info.set_item("name", os(&status.path))?;
     info.set_item("type", kind)?;
     info.set_item("size", if kind == "file" { status.length } else { 0 })?;

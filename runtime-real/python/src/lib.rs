@@ -1,4 +1,5 @@
-//! The native module of the Python package `cairnfs`. It offers the client library's calls in blocking form; `cairnfs/` builds the public classes on them.
+//! The native module of the Python package `cairnfs`. It offers the client library's calls in blocking form;
+//! `cairnfs/` builds the public classes on them.
 
 mod batches;
 mod client;

@@ -40,7 +40,8 @@ fn record(py: Python<'_>, buffer: &PyBuffer<u8>) -> PyResult<Bytes> {
 }
 
 async fn append_all(appender: &FileAppender, records: Vec<Bytes>) -> Result<Vec<u64>> {
-    let (mut offsets, mut running) = (Vec::with_capacity(records.len()), VecDeque::new());
+    let mut offsets = Vec::with_capacity(records.len());
+    let mut running = VecDeque::new();
     let mut records = records.into_iter();
     loop {
         running.extend(
@@ -78,7 +79,8 @@ impl Log {
     }
 
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        // Every record has been acknowledged or reported as failed, so only an open log has anything left to do.
+        // Every record has been acknowledged or reported as failed, so only an open log has anything left to
+        // do.
         if !self.slot.process.is_current() || self.slot.lock(py)?.file().is_err() {
             return self.slot.discard(py);
         }

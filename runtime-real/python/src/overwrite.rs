@@ -1,5 +1,5 @@
-//! Writes whole files by the rules of Python's `open`: a symbolic link is followed, and an existing file must be
-//! writable and keeps its attributes.
+//! Writes whole files by the rules of Python's `open`: a symbolic link is followed, and an existing file must
+//! be writable and keeps its attributes.
 
 use cairn_client::{
     ClientError, Cluster, CreationMode, FileStatus, FileWriter, MasterError, MasterRequest, Result, Xattr,
@@ -21,7 +21,9 @@ impl Replaced {
         for Xattr { name, value } in xattrs.into_iter().flatten() {
             cluster.set_xattr(new.node, name, Some(value)).await?;
         }
-        (old.mode, old.modified, old.modified_ns) = (old.mode & 0o1777, new.modified, new.modified_ns);
+        old.mode = old.mode & 0o1777;
+        old.modified = new.modified;
+        old.modified_ns = new.modified_ns;
         if !(cluster.copy_attributes(&old, &new).await? && are_xattrs_kept) {
             warn(&format!(
                 "{:?} lost its owner, group or extended attributes; upgrade the masters",
@@ -32,7 +34,8 @@ impl Replaced {
     }
 }
 
-/// Runs `create` with the path and the mode that overwrite `path`. `permissions` are for a file that does not exist yet.
+/// Runs `create` with the path and the mode that overwrite `path`. `permissions` are for a file that does not
+/// exist yet.
 async fn overwrite<T, F: Future<Output = Result<T>>>(
     cluster: &Cluster,
     path: String,
@@ -59,7 +62,8 @@ async fn overwrite<T, F: Future<Output = Result<T>>>(
     };
     check_permission(cluster, &old)?;
     let xattrs = readable_xattrs(cluster, &old).await?;
-    // The group's bits must wait for the right group and ACL. Setting an extended attribute needs write permission.
+    // The group's bits must wait for the right group and ACL. Setting an extended attribute needs write
+    // permission.
     let mode = old.mode & 0o707 | 0o200;
     Ok((create(path, mode).await?, Replaced(Some((cluster.clone(), old, xattrs)))))
 }
@@ -117,9 +121,10 @@ impl NewFile {
     ) -> Result<NewFile> {
         let permissions = (permissions & 0o777) as u16;
         let create = |path: String, mode| cluster.create(path).replace(replace).mode(mode).into_future();
-        let (writer, replaced) = match replace {
-            true => overwrite(cluster, path, permissions, create).await?,
-            false => (create(path, CreationMode::encode(permissions, 0o022)).await?, Replaced(None)),
+        let (writer, replaced) = if replace {
+            overwrite(cluster, path, permissions, create).await?
+        } else {
+            (create(path, CreationMode::encode(permissions, 0o022)).await?, Replaced(None))
         };
         Ok(NewFile { writer, replaced })
     }

@@ -1,7 +1,7 @@
 //! The state of one process: its runtime and its clients.
 //!
-//! The child of a `fork` has none of the runtime's threads, and any lock may be held by one of them. So the child abandons the state without touching
-//! it, and starts anew at its first call.
+//! The child of a `fork` has none of the runtime's threads, and any lock may be held by one of them. So the
+//! child abandons the state without touching it, and starts anew at its first call.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -55,7 +55,8 @@ pub(crate) fn inherited() -> PyErr {
 }
 
 impl Process {
-    /// Returns this process's state, and creates it at the first call. The GIL keeps two threads from doing so.
+    /// Returns this process's state, and creates it at the first call. The GIL keeps two threads from doing
+    /// so.
     pub(crate) fn current(_: Python<'_>) -> PyResult<&'static Process> {
         // SAFETY: the pointer is null or comes from `Box::leak`.
         if let Some(process) = unsafe { CURRENT.load(Ordering::Acquire).as_ref() } {
@@ -86,7 +87,8 @@ impl Process {
         clients.entry(key.into()).or_insert(Cluster::builder().options(options.clone()).connect()).clone()
     }
 
-    /// Runs `work` on the calling thread, without the GIL while it waits. If a signal handler raises an exception, `work` is dropped.
+    /// Runs `work` on the calling thread, without the GIL while it waits. If a signal handler raises an
+    /// exception, `work` is dropped.
     pub(crate) fn wait<T: Send>(&self, py: Python<'_>, work: impl Future<Output = T> + Send) -> PyResult<T> {
         let mut work = std::mem::ManuallyDrop::new(Box::pin(work));
         let result = self.poll_until_done(py, work.as_mut());

@@ -38,7 +38,8 @@ impl Open {
             let bytes = self.peek(at).await?;
             let (head, tail) = buffer.split_at_mut(bytes.len().min(buffer.len()));
             head.copy_from_slice(&bytes[..head.len()]);
-            (at, buffer) = (at + head.len() as u64, tail);
+            at = at + head.len() as u64;
+            buffer = tail;
         }
         Ok(())
     }
@@ -75,7 +76,8 @@ impl Reader {
         path: Path,
         sequential: FileReader,
     ) -> Reader {
-        let (size, content_id) = (sequential.len(), sequential.id().0);
+        let size = sequential.len();
+        let content_id = sequential.id().0;
         let exact_len = sequential.exact_len();
         let slot = Slot::new(process, path, Open { cluster, sequential, end: 0, shared: None });
         Reader { slot, position: AtomicU64::new(0), size, exact_len, content_id }
@@ -87,7 +89,8 @@ impl Reader {
         Ok(size.saturating_sub(at).min(u64::try_from(wanted).unwrap_or(u64::MAX)) as usize)
     }
 
-    /// Runs `read` with the position and the number of bytes to read, and advances by the number that it returns.
+    /// Runs `read` with the position and the number of bytes to read, and advances by the number that it
+    /// returns.
     fn advance<T>(
         &self,
         py: Python<'_>,
@@ -214,7 +217,8 @@ impl Buffer {
         flags: c_int,
     ) -> PyResult<()> {
         let bytes = &this.get().0;
-        // SAFETY: the view is read-only and holds a reference to this object, whose bytes never change or move.
+        // SAFETY: the view is read-only and holds a reference to this object, whose bytes never change or
+        // move.
         let status = unsafe {
             pyo3::ffi::PyBuffer_FillInfo(
                 view,

@@ -12,7 +12,8 @@ use crate::process::{Process, inherited};
 
 pub(crate) enum State<T> {
     Open(T),
-    /// A call failed or was interrupted, so it is unknown how much of it took effect. Later calls fail with this errno.
+    /// A call failed or was interrupted, so it is unknown how much of it took effect. Later calls fail with
+    /// this errno.
     Failed(i32),
     Closed,
 }
@@ -82,7 +83,8 @@ impl<T: Send> Slot<T> {
         self.process.wait(py, work)?.map_err(|error| error.into().raised(py, &self.path))
     }
 
-    /// Runs `change` on the file. After an error or an interruption the file is dropped, and later calls fail.
+    /// Runs `change` on the file. After an error or an interruption the file is dropped, and later calls
+    /// fail.
     pub(crate) fn change<R>(
         &self,
         py: Python<'_>,

@@ -1,4 +1,5 @@
-//! The two hooks for unclosed files that Python code cannot provide. `cairnfs/_unclosed.py` decides what happens.
+//! The two hooks for unclosed files that Python code cannot provide. `cairnfs/_unclosed.py` decides what
+//! happens.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex, Once, PoisonError};
@@ -10,8 +11,9 @@ use crate::writers::Sink;
 
 /// Calls a function when it is freed, and tells it whether an exception is propagating.
 ///
-/// `__del__` cannot see that exception. In a reference cycle, it can also run before the finalizer of a wrapper that
-/// still has data to write. This object is unknown to the garbage collector, so it is freed after all finalizers.
+/// `__del__` cannot see that exception. In a reference cycle, it can also run before the finalizer of a
+/// wrapper that still has data to write. This object is unknown to the garbage collector, so it is freed
+/// after all finalizers.
 #[pyclass(frozen, module = "cairnfs._native")]
 pub(crate) struct Finalizer(Py<PyAny>);
 
@@ -39,10 +41,12 @@ impl Drop for Finalizer {
 
 static OPEN_AT_EXIT: Mutex<Vec<Arc<Slot<Sink>>>> = Mutex::new(Vec::new());
 
-/// Stores a file if it is still open when the interpreter has shut down. Python never frees what a daemon thread can reach.
+/// Stores a file if it is still open when the interpreter has shut down. Python never frees what a daemon
+/// thread can reach.
 pub(crate) fn store_after_shutdown(file: Arc<Slot<Sink>>) {
     static REGISTER: Once = Once::new();
-    // SAFETY: the function calls nothing of Python, and stays valid because Python never unloads an extension module.
+    // SAFETY: the function calls nothing of Python, and stays valid because Python never unloads an extension
+    // module.
     REGISTER.call_once(|| _ = unsafe { pyo3::ffi::Py_AtExit(Some(store_remaining)) });
     OPEN_AT_EXIT.lock().unwrap_or_else(PoisonError::into_inner).push(file);
 }

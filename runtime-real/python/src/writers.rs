@@ -69,7 +69,8 @@ impl Writer {
         let memory = data
             .as_slice_ptr()
             .ok_or_else(|| pyo3::exceptions::PyTypeError::new_err("the buffer must be contiguous"))?;
-        // SAFETY: the export keeps the memory in place. As with `os.write`, the caller must not let other threads change it during the call.
+        // SAFETY: the export keeps the memory in place. As with `os.write`, the caller must not let other
+        // threads change it during the call.
         let bytes = unsafe { memory.as_ref() };
         self.0.change(py, |sink| self.0.wait(py, sink.write(bytes)))
     }

@@ -52,8 +52,8 @@ fn settings<T: Settings>(root: &Node) -> Result<T, LineError> {
     checked.map(|()| parsed).map_err(|error| in_file(root, &error))
 }
 
-/// `secure` and `closed` are one setting, and serde rejects a field that is given twice. If the file has both and they agree, this returns the
-/// file without `secure`.
+/// `secure` and `closed` are one setting, and serde rejects a field that is given twice. If the file has both
+/// and they agree, this returns the file without `secure`.
 fn without_repeated_alias(root: &Node) -> Result<Option<Rc<Node>>, LineError> {
     let given = |key| entry(root, key).filter(|entry| !matches!(entry.value.content, Content::Empty));
     let (Some(closed), Some(secure), Content::Section(entries)) =

@@ -1,7 +1,7 @@
 //! Finds the invisible character that makes a file invalid, such as a no-break space copied from a web page.
 //!
-//! YAML takes such a character for text, so the parser fails later, often on another line. It is harmless in a comment
-//! or a value. The culprit is therefore the character whose replacement changes the outcome.
+//! YAML takes such a character for text, so the parser fails later, often on another line. It is harmless in
+//! a comment or a value. The culprit is therefore the character whose replacement changes the outcome.
 
 use super::text::Text;
 use super::tree::{LineError, problem};
@@ -15,8 +15,8 @@ fn has_no_width(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
 }
 
-/// Returns the error for the invisible character that causes `error`, if there is one. `check` returns the error of
-/// another text.
+/// Returns the error for the invisible character that causes `error`, if there is one. `check` returns the
+/// error of another text.
 pub(super) fn blame(
     text: &Text,
     error: &LineError,

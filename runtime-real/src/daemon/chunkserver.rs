@@ -205,18 +205,21 @@ fn watch_volumes(
     (0..).zip(directories).filter_map(watch).collect()
 }
 
-/// Locks the data directories. A missing or hung disk does not prevent serving the others, provided that one of them
-/// is formatted and so identifies the server.
+/// Locks the data directories. A missing or hung disk does not prevent serving the others, provided that one
+/// of them is formatted and so identifies the server.
 fn open_volumes(
     options: &ChunkserverOptions,
     responding: &[bool],
 ) -> Result<Vec<Result<Arc<DataDir>, DiskError>>, StartError> {
-    let absence = |path: &PathBuf, responds: bool| match responds {
-        true => directory::absence(path),
-        false => Some(DiskError::Io(format!(
-            "{}: its disk hangs; restart the chunkserver when it responds",
-            path.display()
-        ))),
+    let absence = |path: &PathBuf, responds: bool| {
+        if responds {
+            directory::absence(path)
+        } else {
+            Some(DiskError::Io(format!(
+                "{}: its disk hangs; restart the chunkserver when it responds",
+                path.display()
+            )))
+        }
     };
     let open = |(path, responds): (&PathBuf, &bool)| match absence(path, *responds) {
         Some(absence) => Ok(Err(absence)),

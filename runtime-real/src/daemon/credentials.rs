@@ -61,10 +61,8 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<MasterAuth, StartErro
     };
     let credentials = authority.master(&access.master()).map_err(|error| failed(&error))?;
     let authenticator = Authenticator::new(&credentials, true).map_err(|error| failed(&error))?;
-    let membership = match options.closed {
-        true => Membership::Member(credentials),
-        false => Membership::Founder(credentials),
-    };
+    let membership =
+        if options.closed { Membership::Member(credentials) } else { Membership::Founder(credentials) };
     Ok(MasterAuth {
         authority: Some(Arc::new(authority)),
         auth: Some(PortAuth { authenticator, closed: options.closed }),
@@ -139,8 +137,8 @@ pub(super) async fn of_chunkserver(
     })
 }
 
-/// Joins the cluster. If `waits_for_master`, retries until a master responds, as a running chunkserver would: disks
-/// are often replaced while masters are restarted.
+/// Joins the cluster. If `waits_for_master`, retries until a master responds, as a running chunkserver would:
+/// disks are often replaced while masters are restarted.
 async fn join_as(
     invitation: &Invitation,
     server: ServerId,
@@ -161,7 +159,8 @@ async fn join_as(
 /// Returns the most recent identity on the volumes, since a disk that was absent may return with an older
 /// one. An unreadable disk is ignored if another has an identity.
 fn newest_identity(volumes: &[&Path]) -> Result<Option<Identity>, StartError> {
-    let (mut found, mut first_error) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut first_error = None;
     for volume in volumes {
         match Identity::load(&volume.join(IDENTITY)) {
             Ok(identity) => found.extend(identity),
@@ -181,7 +180,8 @@ fn newest_identity(volumes: &[&Path]) -> Result<Option<Identity>, StartError> {
 
 /// Writes the identity to every volume that lacks it. Fails only if no volume ends up with a copy.
 fn save_identity(volumes: &[&Path], identity: &Identity) -> Result<(), StartError> {
-    let (mut is_saved, mut first_error) = (false, None);
+    let mut is_saved = false;
+    let mut first_error = None;
     for volume in volumes {
         let file = volume.join(IDENTITY);
         if Identity::load(&file).ok().flatten().as_ref() == Some(identity) {

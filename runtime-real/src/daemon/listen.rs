@@ -11,7 +11,8 @@ use crate::config::{ConfigError, check_address};
 /// The timeout for resolving a listen address.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Binds `listen`, the value of the setting `key`. Non-loopback addresses are allowed only if `any_interface` is set.
+/// Binds `listen`, the value of the setting `key`. Non-loopback addresses are allowed only if `any_interface`
+/// is set.
 pub(super) async fn bind(
     key: &'static str,
     listen: &str,
@@ -68,8 +69,8 @@ pub(super) async fn bind_optional(
     if listen.trim().is_empty() { Ok(None) } else { bind(key, listen, any_interface).await.map(Some) }
 }
 
-/// Resolves `listen` to the addresses to try, in order. Non-loopback addresses are rejected unless `any_interface` is
-/// set.
+/// Resolves `listen` to the addresses to try, in order. Non-loopback addresses are rejected unless
+/// `any_interface` is set.
 async fn listen_addresses(
     key: &'static str,
     listen: &str,

@@ -102,7 +102,8 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let http = bind_optional("http_listen", &options.http_listen, options.may_expose_http()).await?;
     let membership = master_auth.membership.clone();
     let node = Node::new("master".into(), Budget::unlimited(), master_auth.membership);
-    let (mailbox, wall) = (node.mailbox.clone(), node.clock.wall());
+    let mailbox = node.mailbox.clone();
+    let wall = node.clock.wall();
     let advertised = advertised(&options, address);
     let joins = joins(&options, &advertised, directory.is_formatted());
     let seed = random_u64();

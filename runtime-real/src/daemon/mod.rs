@@ -107,7 +107,8 @@ pub(crate) trait MachineHandle: Send + Sync {
     fn stop(&self);
 }
 
-/// A state machine that is unhealthy while its process has the only copy of a file, so that monitoring notices it.
+/// A state machine that is unhealthy while its process has the only copy of a file, so that monitoring
+/// notices it.
 struct WatchedMachine<H> {
     machine: H,
     watchers: Vec<Weak<Watcher>>,
@@ -193,7 +194,8 @@ async fn ended(machine: JoinHandle<End>) -> End {
     })
 }
 
-/// A running daemon. Dropping it stops the daemon at once, as a crash would; [`Handle::shutdown`] is the graceful way.
+/// A running daemon. Dropping it stops the daemon at once, as a crash would; [`Handle::shutdown`] is the
+/// graceful way.
 pub struct Handle {
     address: SocketAddr,
     advertised: String,
@@ -266,8 +268,8 @@ impl Handle {
         self.address
     }
 
-    /// Returns the address by which the cluster knows this daemon. It may have a host name, so comparisons must use
-    /// this one, and never [`Handle::address`].
+    /// Returns the address by which the cluster knows this daemon. It may have a host name, so comparisons
+    /// must use this one, and never [`Handle::address`].
     pub fn advertised(&self) -> &str {
         &self.advertised
     }
@@ -312,8 +314,8 @@ impl Handle {
     }
 
     /// Shuts the daemon down gracefully: makes all acknowledged data durable, closes the connections and
-    /// unlocks the directories. Returns whether it halted within ten seconds, plus a chunkserver's `disk_timeout_ms`,
-    /// plus up to five minutes for flushing the page cache.
+    /// unlocks the directories. Returns whether it halted within ten seconds, plus a chunkserver's
+    /// `disk_timeout_ms`, plus up to five minutes for flushing the page cache.
     pub async fn shutdown(self) -> bool {
         // Only a running state machine can make up for a file that was overwritten.
         inspect_all(&self.watchers).await;

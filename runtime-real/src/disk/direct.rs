@@ -5,8 +5,8 @@
 //! apart:
 //!
 //! - A direct write covers only whole blocks beyond the end of the file, which the cache cannot hold. The
-//!   partial blocks at both ends are buffered, and so is every overwrite. The queue allows one write to a file
-//!   at a time.
+//!   partial blocks at both ends are buffered, and so is every overwrite. The queue allows one write to a
+//!   file at a time.
 //! - A direct read gives way to the cache for every page that the cache holds.
 //!
 //! A direct write is not durable: the device may cache it, and the file's new length is not on disk yet. It
@@ -34,7 +34,8 @@ use crate::directory::{self, DataDir};
 
 /// Smaller writes are cheap to cache, and the kernel combines them.
 const MIN_WRITE_BYTES: usize = 256 * 1024;
-/// Smaller reads depend on the kernel's read-ahead. A client that asks for more keeps several reads in flight.
+/// Smaller reads depend on the kernel's read-ahead. A client that asks for more keeps several reads in
+/// flight.
 const MIN_READ_BYTES: usize = 512 * 1024;
 /// The alignment of addresses and lengths in memory that suits disks with sectors of up to 4 KiB.
 const ALIGNMENT: usize = 4096;
@@ -58,8 +59,8 @@ impl Direct {
         Direct { directory, is_supported, reads, hasher: RandomState::new() }
     }
 
-    /// Allocates space ahead of a large write, up to 4, 16 or 64 MiB and so on. A direct write gets no delayed
-    /// allocation, so files that grow at the same time would interleave on the disk.
+    /// Allocates space ahead of a large write, up to 4, 16 or 64 MiB and so on. A direct write gets no
+    /// delayed allocation, so files that grow at the same time would interleave on the disk.
     pub(super) fn preallocate(&self, file: &File, offset: u64, data: &[Bytes]) {
         let length = data.iter().map(Bytes::len).sum::<usize>();
         let allocation_for = |end: u64| {
@@ -105,8 +106,8 @@ impl Direct {
         buffered::write(file, offset + tail_start as u64, &slice(data, tail_start..length))
     }
 
-    /// Fills the start of `buffer` if the range is better read directly. Returns the number of bytes, which may
-    /// be 0. The caller reads the rest through the cache.
+    /// Fills the start of `buffer` if the range is better read directly. Returns the number of bytes, which
+    /// may be 0. The caller reads the rest through the cache.
     pub(super) fn read(
         &self,
         name: &str,
@@ -151,8 +152,8 @@ impl Direct {
         self.reads[hash as usize % REMEMBERED_READS].swap(fingerprint, Ordering::Relaxed) == fingerprint
     }
 
-    /// Opens a file a second time, because the flag applies to all users of a descriptor. Returns `None` on any
-    /// failure: the buffered descriptor still works, or reports the error.
+    /// Opens a file a second time, because the flag applies to all users of a descriptor. Returns `None` on
+    /// any failure: the buffered descriptor still works, or reports the error.
     fn open(&self, name: &str, file: &File, access: OFlags) -> Option<DirectFile> {
         if !self.is_supported.load(Ordering::Relaxed) {
             return None;

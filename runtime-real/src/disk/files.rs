@@ -86,7 +86,8 @@ impl Files {
             let open = |flags| {
                 openat(self.directory.fd(), path, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666))
             };
-            // Updating the access time could make a read of cached pages wait for the disk. Only the owner may opt out.
+            // Updating the access time could make a read of cached pages wait for the disk. Only the owner
+            // may opt out.
             match open(flags | OFlags::NOATIME) {
                 Err(Errno::PERM) => open(flags),
                 opened => opened,

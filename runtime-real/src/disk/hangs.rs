@@ -1,5 +1,6 @@
-//! Keeps a disk that hangs from holding up its daemon. The state machine decides when a disk hangs. A thread that waits for it cannot be
-//! cancelled, so it is left behind, and keeps its directory locked against a successor.
+//! Keeps a disk that hangs from holding up its daemon. The state machine decides when a disk hangs. A thread
+//! that waits for it cannot be cancelled, so it is left behind, and keeps its directory locked against a
+//! successor.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -28,14 +28,15 @@ use hangs::Threads;
 pub(crate) use hangs::responding;
 use queue::{Queue, Task};
 
-/// The longest read that runs on the state machine's thread: two blocks, which a small range can span. Copying and
-/// checksumming them takes less time than waking a disk thread and being woken by it.
+/// The longest read that runs on the state machine's thread: two blocks, which a small range can span.
+/// Copying and checksumming them takes less time than waking a disk thread and being woken by it.
 const MAX_INLINE_READ_BYTES: u32 = 128 * 1024;
 
 /// The callback for operations that have completed together.
 pub(crate) type Done = Arc<dyn Fn(Vec<(OpId, DiskResult)>) + Send + Sync>;
 
-/// The data directories of one node. Dropping it ends the threads once their current operations are done, unless those hang.
+/// The data directories of one node. Dropping it ends the threads once their current operations are done,
+/// unless those hang.
 pub(crate) struct Disks {
     volumes: Vec<Arc<Volume>>,
     /// The threads of each volume.
@@ -87,7 +88,8 @@ impl Disks {
         Ok(disks)
     }
 
-    /// Starts operations. It wakes threads only after it has queued all of them, so that one can take related ones.
+    /// Starts operations. It wakes threads only after it has queued all of them, so that one can take related
+    /// ones.
     pub(crate) fn submit(&self, operations: impl IntoIterator<Item = (OpId, DiskRequest, DiskHint)>) {
         let mut to_wake: Vec<&Arc<Volume>> = Vec::new();
         for (op, request, hint) in operations {

@@ -21,8 +21,8 @@ use cairn_node::buffer::Pool;
 const PAUSES: RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_secs(1);
 
 /// Executes an operation, and retries for as long as descriptors or memory are short. A shortage is not a
-/// disk fault and says nothing about the data, so the state machine sees only a slow disk. `is_closed` ends the
-/// retries at shutdown.
+/// disk fault and says nothing about the data, so the state machine sees only a slow disk. `is_closed` ends
+/// the retries at shutdown.
 pub(crate) fn execute(
     files: &Files,
     pool: &Arc<Pool>,

@@ -44,7 +44,8 @@ impl Queue {
         self.first_free().is_some()
     }
 
-    /// Dequeues the first operation that is not blocked by a write to the same file, and those that it covers.
+    /// Dequeues the first operation that is not blocked by a write to the same file, and those that it
+    /// covers.
     pub(super) fn next(&mut self) -> Option<Task> {
         let (op, request, hint) = self.waiting.remove(self.first_free()?)?;
         let mut task = Task { ops: vec![op], request, hint, journaled: Vec::new() };
@@ -61,7 +62,8 @@ impl Queue {
                     data.extend(more_data);
                 }
             }
-            // Identical syncs were requested before this one starts, so it covers all the writes that they must.
+            // Identical syncs were requested before this one starts, so it covers all the writes that they
+            // must.
             sync @ (DiskRequest::Sync(_) | DiskRequest::SyncDir(_)) => {
                 self.waiting.retain(|(op, other, _)| {
                     let is_same = other == sync;
@@ -90,7 +92,8 @@ impl Queue {
         }
     }
 
-    /// Replaces the data of the waiting writes by copies, which releases the buffers that it was received into.
+    /// Replaces the data of the waiting writes by copies, which releases the buffers that it was received
+    /// into.
     pub(super) fn copy_payloads(&mut self) {
         for (_, request, _) in &mut self.waiting {
             if let DiskRequest::Write { data, .. } = request {

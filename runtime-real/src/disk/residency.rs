@@ -17,8 +17,8 @@ pub(super) fn page_bytes() -> usize {
 pub(super) fn cached_pages(file: &File, offset: u64, length: usize) -> io::Result<Vec<bool>> {
     let offset = libc::off_t::try_from(offset).map_err(io::Error::other)?;
     let mut pages = vec![0_u8; length.div_ceil(page_bytes())];
-    // SAFETY: the mapping is new, is never accessed, and is removed again. `mincore` writes one byte for each of
-    // its pages.
+    // SAFETY: the mapping is new, is never accessed, and is removed again. `mincore` writes one byte for each
+    // of its pages.
     unsafe {
         let mapping = libc::mmap(
             std::ptr::null_mut(),

@@ -127,8 +127,9 @@ pub(crate) fn open(
                 }
                 continue;
             };
-            let (auth, served_sender, unauthenticated_sender) =
-                (auth.clone(), served_sender.clone(), unauthenticated_sender.clone());
+            let auth = auth.clone();
+            let served_sender = served_sender.clone();
+            let unauthenticated_sender = unauthenticated_sender.clone();
             let failure_log = failure_log.clone();
             handshakes.spawn(async move {
                 if let Some(connection) = authenticate(&auth, stream, from, slot, &failure_log).await {

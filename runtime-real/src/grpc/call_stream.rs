@@ -1,7 +1,7 @@
 //! The `MasterCalls` service: a client's calls on one stream.
 //!
-//! The stream of replies also reads the requests. HTTP/2 stops polling it when the client stops reading, so a slow
-//! reader gets no more requests executed. The replies to those in flight are limited in bytes.
+//! The stream of replies also reads the requests. HTTP/2 stops polling it when the client stops reading, so a
+//! slow reader gets no more requests executed. The replies to those in flight are limited in bytes.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -27,8 +27,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Calls, Conn, Format, MAX_CALLS_PER_CONNECTION, Responses, no_response, too_many_calls};
 
-/// While a client has more than this many bytes of replies to read, it gets `Busy` in place of each large reply.
-/// This covers the full pages that the state machine can produce before it yields to the stream's task.
+/// While a client has more than this many bytes of replies to read, it gets `Busy` in place of each large
+/// reply. This covers the full pages that the state machine can produce before it yields to the stream's
+/// task.
 pub(super) const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// The size up to which a reply is always queued.
 const SMALL_REPLY_BYTES: usize = 1024;
@@ -176,7 +177,8 @@ impl CallStream {
         }
     }
 
-    /// Returns whether a call has passed its deadline. Ending the stream then makes the state machine forget it.
+    /// Returns whether a call has passed its deadline. Ending the stream then makes the state machine forget
+    /// it.
     fn has_overdue_call(&mut self, cx: &mut Context<'_>) -> bool {
         while self.timer.as_mut().poll(cx).is_ready() {
             let now = Instant::now();
@@ -220,9 +222,10 @@ impl Stream for CallStream {
                 None => this.requests = None,
             }
         }
-        match this.has_overdue_call(cx) {
-            true => Poll::Ready(Some(Err(Status::unavailable(no_response())))),
-            false => Poll::Pending,
+        if this.has_overdue_call(cx) {
+            Poll::Ready(Some(Err(Status::unavailable(no_response()))))
+        } else {
+            Poll::Pending
         }
     }
 }

@@ -21,7 +21,8 @@ impl ClientStreamingService<Bytes> for Services {
     type Future = Boxed<Result<Response<Bytes>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> Self::Future {
-        let (inbox, stop) = (self.calls.inbox.clone(), self.stop.clone());
+        let inbox = self.calls.inbox.clone();
+        let stop = self.stop.clone();
         let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         let mut incoming = request.into_inner();
         Box::pin(async move {

@@ -59,8 +59,8 @@ impl SessionGate {
     async fn drain(self: Arc<Self>) {
         loop {
             let _ = self.inbox.handled().await;
-            // On the master's thread, this task and the master would otherwise take turns for dozens of pages before
-            // tokio polls the sockets, while requests and Raft messages wait unread.
+            // On the master's thread, this task and the master would otherwise take turns for dozens of pages
+            // before tokio polls the sockets, while requests and Raft messages wait unread.
             tokio::task::yield_now().await;
             let mut state = self.lock();
             let Some((conn, messages)) = state.queue.release() else { return };

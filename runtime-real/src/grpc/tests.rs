@@ -199,7 +199,8 @@ async fn concurrent_requests_get_their_own_replies() {
 
 /// Returns the next `count` requests, and the one connection on which they must arrive.
 async fn next_requests(master: &mut Master, count: usize) -> (Peer, Vec<RequestId>) {
-    let (mut connection, mut requests) = (None, Vec::new());
+    let mut connection = None;
+    let mut requests = Vec::new();
     while requests.len() < count {
         let event = next(&mut master.events).await;
         let Event::Message(peer, Message::MasterRequest { request, .. }) = event else { panic!("{event:?}") };

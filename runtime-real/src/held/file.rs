@@ -14,8 +14,8 @@ use rustix::io::Errno;
 use crate::directory::DataDir;
 use crate::page_cache::hint;
 
-/// How much of the end of a file is kept in memory. A log that is truncated while it grows regains its length with
-/// the next write, so only its content shows the gap.
+/// How much of the end of a file is kept in memory. A log that is truncated while it grows regains its length
+/// with the next write, so only its content shows the gap.
 const TAIL_BYTES: usize = 64 * 1024;
 /// The permission bits that let the owner read and write.
 const OWNER_ACCESS: u32 = 0o600;
@@ -108,7 +108,8 @@ impl HeldFile {
         self.tail.len() as u64 == self.length
     }
 
-    /// Compares the file with what `name` leads to. Errors of the disk are left to the state machine's operations.
+    /// Compares the file with what `name` leads to. Errors of the disk are left to the state machine's
+    /// operations.
     pub(super) fn find_change(&self, directory: &DataDir, name: &str) -> Option<Change> {
         let found = match statat(directory.fd(), name, AtFlags::empty()) {
             Err(Errno::NOENT) => return Some(Change::Removed),
@@ -144,11 +145,10 @@ impl HeldFile {
 
     /// Makes `name` lead to a durable copy of the open file, or of memory, and continues with that copy.
     pub(super) fn restore(&mut self, directory: &DataDir, name: &str, from_memory: bool) -> io::Result<()> {
-        let copy = match from_memory {
-            true => {
-                install(directory, name, self.mode, |mut copy| copy.write_all(self.tail.make_contiguous()))?
-            }
-            false => put_back(directory, name, &self.file)?,
+        let copy = if from_memory {
+            install(directory, name, self.mode, |mut copy| copy.write_all(self.tail.make_contiguous()))?
+        } else {
+            put_back(directory, name, &self.file)?
         };
         // The page-cache marker is valid only with its hint.
         if hint::is_set(self.file.as_fd()).unwrap_or(false) {

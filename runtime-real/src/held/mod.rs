@@ -1,8 +1,8 @@
 //! Keeps the files at the top of a data directory open, and puts back those that are removed or replaced.
 //!
-//! A descriptor outlives its name, so writes to a removed log would succeed and be lost at the next start. The same
-//! descriptor is also the last way to reach the data. Disk operations only record here what they have done, in memory.
-//! The [`Watcher`] compares that with the directory. See `docs/internals/disk-io.md`.
+//! A descriptor outlives its name, so writes to a removed log would succeed and be lost at the next start.
+//! The same descriptor is also the last way to reach the data. Disk operations only record here what they
+//! have done, in memory. The [`Watcher`] compares that with the directory. See `docs/internals/disk-io.md`.
 
 mod file;
 mod watcher;

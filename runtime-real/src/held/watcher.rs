@@ -25,7 +25,8 @@ use crate::directory::{DataDir, Kind};
 
 /// inotify misses unmounts and changes by other machines, and may be unavailable.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(1);
-/// A repair waits until the directory has been unchanged for this long, so that it does not race with `rm -r` or `cp`.
+/// A repair waits until the directory has been unchanged for this long, so that it does not race with `rm -r`
+/// or `cp`.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 const MAX_SETTLE_ROUNDS: usize = 25;
 /// How long a shutdown waits for an inspection, which does not end on a hung disk.
@@ -55,8 +56,8 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Holds the files of `directory`, before its state machine starts. `on_overwritten` receives the name of a file
-    /// whose content can't be restored from here.
+    /// Holds the files of `directory`, before its state machine starts. `on_overwritten` receives the name of
+    /// a file whose content can't be restored from here.
     pub(crate) fn start(
         directory: &DataDir,
         on_overwritten: impl Fn(&str) + Send + 'static,
@@ -88,7 +89,8 @@ impl Watcher {
             .map(|error| format!("{path} lacks files that can't be put back: {error}; see the log"))
     }
 
-    /// Keeps `watchers` until `machine` has ended. Unless it was stopped as in a crash, they then inspect once more.
+    /// Keeps `watchers` until `machine` has ended. Unless it was stopped as in a crash, they then inspect
+    /// once more.
     pub(crate) async fn keep_until(watchers: Vec<Arc<Watcher>>, machine: impl Future<Output = End>) -> End {
         let end = machine.await;
         if end != End::Stopped {
@@ -236,7 +238,8 @@ impl Inspector {
         names.into_iter().filter_map(change_of).collect()
     }
 
-    /// Returns whether a start could read the key. A change that leaves no key is not an operator's replacement.
+    /// Returns whether a start could read the key. A change that leaves no key is not an operator's
+    /// replacement.
     fn has_valid_key(&self) -> bool {
         let kind = self.directory.kind();
         let path = self.directory.path().join(key_file(kind));
@@ -321,7 +324,8 @@ impl Inspector {
         }
     }
 
-    /// Saves a master's files next to its directory if they would end with this process. A volume has replicas.
+    /// Saves a master's files next to its directory if they would end with this process. A volume has
+    /// replicas.
     fn rescue(&self) {
         let is_lost = |(_, change): &(_, Change)| matches!(change, Change::Removed | Change::Replaced);
         if self.directory.kind() != Kind::Master || !self.find_changes().iter().any(is_lost) {

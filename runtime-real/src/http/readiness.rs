@@ -1,8 +1,8 @@
 //! The probe `/ready`: whether this daemon has rejoined the cluster so completely that the next one may be
 //! stopped.
 //!
-//! Only the leader knows that, so the daemon requests the cluster status when it is probed. The first success is
-//! final: if readiness followed the cluster's health, one failure would make every daemon unready at once.
+//! Only the leader knows that, so the daemon requests the cluster status when it is probed. The first success
+//! is final: if readiness followed the cluster's health, one failure would make every daemon unready at once.
 
 use std::time::Duration;
 
@@ -57,7 +57,8 @@ impl Readiness {
         Readiness { subject, address: address.to_owned(), masters, membership, pending }
     }
 
-    /// Returns the reason why the daemon is not ready. `local_check` is the verdict of the daemon's own state machine.
+    /// Returns the reason why the daemon is not ready. `local_check` is the verdict of the daemon's own state
+    /// machine.
     pub(super) async fn check(&self, local_check: Result<(), String>) -> Result<(), String> {
         let mut state = self.pending.lock().await;
         let Some(pending) = state.as_mut() else { return Ok(()) };
@@ -101,9 +102,10 @@ fn has_reported(status: &ClusterStatus, address: &str) -> Result<(), String> {
     if !status.servers.iter().filter(is_own).any(|server| server.reported) {
         return Err("the leader has no complete block report of this chunkserver yet".into());
     }
-    match status.starting {
-        true => Err("the leader is waiting for the block reports of other chunkservers".into()),
-        false => Ok(()),
+    if status.starting {
+        Err("the leader is waiting for the block reports of other chunkservers".into())
+    } else {
+        Ok(())
     }
 }
 

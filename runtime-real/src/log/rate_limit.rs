@@ -16,7 +16,8 @@ const BURST: u32 = 20;
 /// After those, it may log one per interval.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// A text format that omits frequent warnings. It omits no error, because those say where lost data was saved.
+/// A text format that omits frequent warnings. It omits no error, because those say where lost data was
+/// saved.
 #[derive(Debug)]
 pub struct RateLimited<F> {
     format: F,

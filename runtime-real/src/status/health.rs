@@ -17,13 +17,14 @@ fn memory_warning(status: &ClusterStatus) -> String {
     };
     let names: Vec<String> =
         status.servers.iter().filter(has_no_disk).map(|server| server.address.to_string()).collect();
-    match names.is_empty() || is_in_memory(status) {
-        true => String::new(),
-        false => format!(
+    if names.is_empty() || is_in_memory(status) {
+        String::new()
+    } else {
+        format!(
             ". The directories of {} are in memory (tmpfs) and cannot hold durable data; \
             set `media: hdd` there if they are disks",
             names.join(", ")
-        ),
+        )
     }
 }
 
@@ -38,9 +39,10 @@ pub(super) fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = String> 
 /// Describes why a chunkserver is slow: its sync time or its response time, whichever is greater.
 fn slowness(server: &ServerStatus) -> String {
     let pace = server.pace.unwrap_or_default();
-    let (us, subject) = match pace.sync_us > pace.answer_us {
-        true => (pace.sync_us, "a disk sync takes"),
-        false => (pace.answer_us, "its responses take"),
+    let (us, subject) = if pace.sync_us > pace.answer_us {
+        (pace.sync_us, "a disk sync takes")
+    } else {
+        (pace.answer_us, "its responses take")
     };
     // A slow server gets no writes, and so has no current measurements until it is tried again.
     match us / 1_000 {
@@ -82,9 +84,10 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let writable_servers = writable_servers(status);
             let live = usable(status);
             let are = |count: usize| if count == 1 { "is" } else { "are" };
-            let reason = match writable_servers < live {
-                true => format!("{live} {} live, {writable_servers} of them can accept writes", are(live)),
-                false => format!("{live} {} live", are(live)),
+            let reason = if writable_servers < live {
+                format!("{live} {} live, {writable_servers} of them can accept writes", are(live))
+            } else {
+                format!("{live} {} live", are(live))
             };
             with_risk(format!("NO WRITES: new files need {} chunkservers, {reason}", status.quorum))
         }

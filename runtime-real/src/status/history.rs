@@ -228,8 +228,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// Returns a status with one chunkserver, whose last heartbeat was `heartbeat_age_ms` ms ago and had these read and
-    /// write totals.
+    /// Returns a status with one chunkserver, whose last heartbeat was `heartbeat_age_ms` ms ago and had
+    /// these read and write totals.
     fn status(uptime_ms: u64, heartbeat_age_ms: u64, read_bytes: u64, written_bytes: u64) -> ClusterStatus {
         let traffic = Some(Traffic { read_bytes, written_bytes, copied_bytes: 0 });
         let server =

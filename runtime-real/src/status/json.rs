@@ -84,7 +84,8 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
     cluster
 }
 
-/// Returns the largest directories and the fullest quotas as JSON, or null if the master does not report them.
+/// Returns the largest directories and the fullest quotas as JSON, or null if the master does not report
+/// them.
 pub fn usage_json(status: &ClusterStatus) -> Value {
     let Some(summary) = &status.usage else { return Value::Null };
     let largest = summary.largest.iter().map(|directory| {

@@ -106,8 +106,8 @@ impl Observer {
     }
 }
 
-/// The observer polls as root, and serves peers that have not authenticated. That reveals nothing new in a cluster
-/// without authentication, where any peer can act as root.
+/// The observer polls as root, and serves peers that have not authenticated. That reveals nothing new in a
+/// cluster without authentication, where any peer can act as root.
 fn remove_paths(usage: &mut Value) {
     for list in ["largest", "nearly_full"] {
         let entries = usage.get_mut(list).and_then(Value::as_array_mut);

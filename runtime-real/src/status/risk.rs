@@ -1,4 +1,5 @@
-//! The parts of the status headline that say what is lost, what is at risk, and what the master does about it.
+//! The parts of the status headline that say what is lost, what is at risk, and what the master does about
+//! it.
 
 use cairn_core::health::risk;
 use cairn_core::message::ClusterStatus;

@@ -18,14 +18,14 @@ const COMMON_HEADERS: [(header::HeaderName, &str); 2] =
 /// How long a follower waits for the leader's document. The page waits twice as long.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Routes `/status.json` on the gRPC port, for `cairn stats` and for followers. It never asks another master, so
-/// two masters that take each other for the leader cannot form a loop.
+/// Routes `/status.json` on the gRPC port, for `cairn stats` and for followers. It never asks another master,
+/// so two masters that take each other for the leader cannot form a loop.
 pub(crate) fn document(observer: Arc<Observer>) -> Router {
     Router::new().route("/status.json", get(move |query| status(None, observer, query)))
 }
 
-/// Routes the status page and its data. A follower fetches the data from the leader, whose HTTP port the browser
-/// may not be able to reach.
+/// Routes the status page and its data. A follower fetches the data from the leader, whose HTTP port the
+/// browser may not be able to reach.
 pub(crate) fn front(observer: Arc<Observer>) -> Router {
     let data = get(move |query| status(observer.leader(), observer, query));
     Router::new().route("/", get(index)).route("/status.json", data)

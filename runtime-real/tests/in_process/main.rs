@@ -1,4 +1,5 @@
-//! Tests that run daemons inside the test process. They share one binary, because each binary links and instantiates all of the daemons' code.
+//! Tests that run daemons inside the test process. They share one binary, because each binary links and
+//! instantiates all of the daemons' code.
 
 mod attributes;
 mod cluster;

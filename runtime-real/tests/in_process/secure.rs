@@ -40,7 +40,8 @@ impl RecordingProxy {
         tokio::spawn(async move {
             loop {
                 let (client, _) = listener.accept().await.unwrap();
-                let (to, seen) = (to.lock().unwrap().clone(), recorded.clone());
+                let to = to.lock().unwrap().clone();
+                let seen = recorded.clone();
                 tokio::spawn(async move {
                     let mut server = TcpStream::connect(to).await.unwrap();
                     let mut client =
@@ -123,7 +124,8 @@ fn client(masters: &[String], membership: Membership) -> Cluster {
 
 /// Builds a request for the first bytes of a chunk.
 fn request(extent: &ExtentPlan, token: Option<Token>) -> Message {
-    let (chunk, version) = (extent.chunk.chunk, extent.chunk.version);
+    let chunk = extent.chunk.chunk;
+    let version = extent.chunk.version;
     ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 26, token }.into()
 }
 

@@ -1,6 +1,8 @@
-//! A time limit for each test, so that no wait in a test needs its own. The tests of the programs use this file too.
+//! A time limit for each test, so that no wait in a test needs its own. The tests of the programs use this
+//! file too.
 //!
-//! A blocked thread cannot be cancelled, so a test that exceeds the limit ends the whole test process. Temporary directories stay, with their logs.
+//! A blocked thread cannot be cancelled, so a test that exceeds the limit ends the whole test process.
+//! Temporary directories stay, with their logs.
 
 use std::cell::OnceCell;
 use std::io::Write;
@@ -42,13 +44,14 @@ pub(crate) fn start() {
     });
 }
 
-/// Registers a mount point in a test's temporary directory. A mount in the background is no descendant of this process, and a thread that waits
-/// for a hung mount keeps this process from exiting.
+/// Registers a mount point in a test's temporary directory. A mount in the background is no descendant of
+/// this process, and a thread that waits for a hung mount keeps this process from exiting.
 pub(crate) fn register_mount_point(at: &Path) {
     MOUNT_POINTS.lock().unwrap_or_else(PoisonError::into_inner).push(at.to_owned());
 }
 
-/// Kills the processes that the tests have started, detaches their mounts, and exits as a failed test run does.
+/// Kills the processes that the tests have started, detaches their mounts, and exits as a failed test run
+/// does.
 fn abort_tests(test: &str) -> ! {
     // The test harness captures `eprintln!`, but not this handle.
     let _ =

@@ -202,8 +202,8 @@ impl std::fmt::Debug for Authenticator {
 }
 
 impl Authenticator {
-    /// Creates an acceptor that presents `credentials`. With `allows_anonymous`, it also accepts TLS peers without a
-    /// certificate.
+    /// Creates an acceptor that presents `credentials`. With `allows_anonymous`, it also accepts TLS peers
+    /// without a certificate.
     pub fn new(credentials: &Credentials, allows_anonymous: bool) -> Result<Authenticator, String> {
         Authenticator::configured(credentials.identity(), allows_anonymous).map_err(|error| error.to_string())
     }
@@ -262,8 +262,8 @@ mod tests {
         Credentials::new(identity).unwrap()
     }
 
-    /// Connects to `authenticator` using `dial`. Returns the peer that the server identified and the byte that the
-    /// client received.
+    /// Connects to `authenticator` using `dial`. Returns the peer that the server identified and the byte
+    /// that the client received.
     async fn handshake<F: Future<Output = io::Result<Stream>>>(
         authenticator: Authenticator,
         dial: impl FnOnce(TcpStream) -> F,
@@ -286,7 +286,8 @@ mod tests {
         let other = Authority::create().unwrap();
         let master = member(&authority, Role::Master, "master");
         let server = member(&authority, Role::Server, "server-5");
-        let (ann, outsider) = (member(&authority, Role::User, "änn\n/"), member(&other, Role::User, "ann"));
+        let ann = member(&authority, Role::User, "änn\n/");
+        let outsider = member(&other, Role::User, "ann");
         let control = Authenticator::new(&master, true).unwrap();
         let data = Authenticator::new(&server, false).unwrap();
 

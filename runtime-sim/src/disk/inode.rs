@@ -70,8 +70,8 @@ impl Inode {
         }
     }
 
-    /// Fails a sync up to `sync_horizon`, marking a random subset of its changes clean. Returns whether any was
-    /// marked.
+    /// Fails a sync up to `sync_horizon`, marking a random subset of its changes clean. Returns whether any
+    /// was marked.
     pub(crate) fn fail_sync(&mut self, sync_horizon: u64, rng: &mut Rng) -> bool {
         let mut dropped_any = false;
         for change in self.unsynced.iter_mut().filter(|change| change.order <= sync_horizon) {

@@ -223,40 +223,41 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(200))]
-        #[test]
-        fn pieces_match_a_contiguous_buffer(changes in changes(), reads in proptest::collection::vec(any::<(u64, u64)>(), 4)) {
-            let (mut content, mut expected) = (Pieces::default(), Vec::<u8>::new());
-            for change in changes {
-                match change {
-                    Change::Write(at, data) => {
-                        let at = if at == u64::MAX { expected.len() } else { at as usize };
-                        let written = data.concat();
-                        expected.resize(expected.len().max(at + written.len()).max(at), 0);
-                        expected[at..at + written.len()].copy_from_slice(&written);
-                        content.write(at as u64, &data.into_iter().map(Bytes::from).collect::<Vec<_>>());
+            #![proptest_config(ProptestConfig::with_cases(200))]
+            #[test]
+            fn pieces_match_a_contiguous_buffer(changes in changes(), reads in proptest::collection::vec(any::<(u64, u64)>(), 4)) {
+                let mut content = Pieces::default();
+    let mut expected = Vec::<u8>::new();
+                for change in changes {
+                    match change {
+                        Change::Write(at, data) => {
+                            let at = if at == u64::MAX { expected.len() } else { at as usize };
+                            let written = data.concat();
+                            expected.resize(expected.len().max(at + written.len()).max(at), 0);
+                            expected[at..at + written.len()].copy_from_slice(&written);
+                            content.write(at as u64, &data.into_iter().map(Bytes::from).collect::<Vec<_>>());
+                        }
+                        Change::Resize(length) => {
+                            let length = if length == u64::MAX { expected.len() as u64 / 2 } else { length };
+                            expected.resize(length as usize, 0);
+                            content.resize(length);
+                        }
                     }
-                    Change::Resize(length) => {
-                        let length = if length == u64::MAX { expected.len() as u64 / 2 } else { length };
-                        expected.resize(length as usize, 0);
-                        content.resize(length);
+                    prop_assert_eq!(content.len(), expected.len() as u64);
+                    for (from, to) in &reads {
+                        let to = (to % (content.len() + 1)) as usize;
+                        let from = (*from % (to as u64 + 1)) as usize;
+                        let wanted = Payload::new(from as u64, Bytes::copy_from_slice(&expected[from..to]));
+                        prop_assert_eq!(content.payload(from as u64..to as u64), wanted);
+                        prop_assert_eq!(content.crc(to as u64), crc32fast::hash(&expected[..to]));
                     }
-                }
-                prop_assert_eq!(content.len(), expected.len() as u64);
-                for (from, to) in &reads {
-                    let to = (to % (content.len() + 1)) as usize;
-                    let from = (*from % (to as u64 + 1)) as usize;
-                    let wanted = Payload::new(from as u64, Bytes::copy_from_slice(&expected[from..to]));
-                    prop_assert_eq!(content.payload(from as u64..to as u64), wanted);
-                    prop_assert_eq!(content.crc(to as u64), crc32fast::hash(&expected[..to]));
-                }
-                prop_assert_eq!(content.whole(), &expected);
-                if let Some(last) = expected.last() {
-                    prop_assert_eq!(content.byte(content.len() - 1), *last);
+                    prop_assert_eq!(content.whole(), &expected);
+                    if let Some(last) = expected.last() {
+                        prop_assert_eq!(content.byte(content.len() - 1), *last);
+                    }
                 }
             }
         }
-    }
 
     #[test]
     fn many_small_writes_leave_few_pieces() {

@@ -243,7 +243,9 @@ impl Volume {
     fn update_stamp(&mut self, directory: &str) {
         match self.stamps.get_mut(directory) {
             Some(stamp) => *stamp = self.completed,
-            None => drop(self.stamps.insert(Arc::from(directory), self.completed)),
+            None => {
+                self.stamps.insert(Arc::from(directory), self.completed);
+            }
         }
     }
 
@@ -367,8 +369,8 @@ impl Volume {
         });
         let durable = Arc::make_mut(&mut self.durable);
         for change in covered {
-            // Earlier changes that gave one of its names to any file may still be unsynced. Neutralize them, so
-            // that a later sync does not bring such a file back.
+            // Earlier changes that gave one of its names to any file may still be unsynced. Neutralize them,
+            // so that a later sync does not bring such a file back.
             for earlier in self.unsynced.iter_mut().take_while(|earlier| earlier.order < change.order) {
                 let is_superseded = |added_name: &&Arc<str>| change.op.involves(added_name);
                 if let Some(added_name) = earlier.op.added_name().filter(is_superseded) {

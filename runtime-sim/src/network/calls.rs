@@ -1,8 +1,8 @@
-//! The two transports of requests to a master. A run mixes clients that have one stream to each master with clients
-//! of released versions, which make unary calls.
+//! The two transports of requests to a master. A run mixes clients that have one stream to each master with
+//! clients of released versions, which make unary calls.
 //!
-//! A real master ends a stream on which a call is overdue. The simulated one does not, so a waiter that the state
-//! machine forgets to remove stays in its tables, where the checkers find it.
+//! A real master ends a stream on which a call is overdue. The simulated one does not, so a waiter that the
+//! state machine forgets to remove stays in its tables, where the checkers find it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +62,8 @@ impl State {
             && let Some(calls) = &mut connection.calls
         {
             calls.unanswered.insert(request);
-            let (link, to) = (*link, connection.ends[1].node);
+            let link = *link;
+            let to = connection.ends[1].node;
             // A machine that has forgotten the connection resets it as soon as a segment arrives.
             if connection.broken
                 && !self.nodes[usize::from(to)].is_powered_off

@@ -165,7 +165,9 @@ fn forged_decodes(message: &Message) -> Vec<Message> {
 fn with_ticket_tokens(message: &Message) -> Option<Vec<Message>> {
     let Message::Read(ReadMessage::Decode { read, offset, ticket, .. }) = message else { return None };
     let reads = ticket.shards.iter().filter_map(|shard| {
-        let (chunk, version, token) = (shard.chunk, shard.version, shard.sources.first()?.token);
+        let chunk = shard.chunk;
+        let version = shard.version;
+        let token = shard.sources.first()?.token;
         Some(ReadMessage::Request { read: *read, chunk, version, offset: *offset, length: 1, token }.into())
     });
     Some(reads.collect())

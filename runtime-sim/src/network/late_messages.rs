@@ -92,7 +92,8 @@ impl State {
         packet: &WirePacket,
     ) -> Transmissions {
         let Some(connection) = self.network.connections.get(&link) else { return Transmissions::Once };
-        let (from, to) = (connection.ends[0].node, connection.ends[1].node);
+        let from = connection.ends[0].node;
+        let to = connection.ends[1].node;
         match message {
             Message::Append(
                 AppendMessage::Open { grant, .. }
@@ -210,9 +211,9 @@ impl State {
         self.network.connections.get(&link).is_some_and(|connection| connection.orphaned == Some(side as u8))
     }
 
-    /// Replays to `to` the open message and the first `records` records of a chunk: the `recency`-th most recent
-    /// stream that it received, restricted to `chunk` if given. The connection closes after `linger`. Returns
-    /// the original sender, the chunk and the number of messages.
+    /// Replays to `to` the open message and the first `records` records of a chunk: the `recency`-th most
+    /// recent stream that it received, restricted to `chunk` if given. The connection closes after `linger`.
+    /// Returns the original sender, the chunk and the number of messages.
     pub(crate) fn replay(
         &mut self,
         now: Time,
@@ -234,9 +235,9 @@ impl State {
         Some((from, chunk, count))
     }
 
-    /// Replays up to `count` mutating requests that this master process received, starting at the `recency`-th
-    /// most recent. Requests to earlier processes ended with their connections. Returns the sender and id of
-    /// each.
+    /// Replays up to `count` mutating requests that this master process received, starting at the
+    /// `recency`-th most recent. Requests to earlier processes ended with their connections. Returns the
+    /// sender and id of each.
     pub(crate) fn repeat_requests(
         &mut self,
         now: Time,

@@ -94,7 +94,8 @@ impl State {
                 let peer = Peer::Dial(connection.address.clone());
                 for request in std::mem::take(&mut calls.unanswered) {
                     let result = Err(MasterError::Unavailable("connection lost".into()));
-                    let (peer, message) = (peer.clone(), Message::MasterReply { request, result });
+                    let peer = peer.clone();
+                    let message = Message::MasterReply { request, result };
                     self.deliver(
                         end.node,
                         MailboxItem::Message { peer, sender: other, message, send_event: None },

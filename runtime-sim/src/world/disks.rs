@@ -92,7 +92,8 @@ impl World {
         self.lock().volume(name, volume).faults
     }
 
-    /// Identifies the oldest operation of a volume that a fault holds back, other than a listing or a sync of the whole volume.
+    /// Identifies the oldest operation of a volume that a fault holds back, other than a listing or a sync of
+    /// the whole volume.
     pub fn stuck_operation(&self, name: &str, volume: u16) -> Option<u64> {
         let mut state = self.lock();
         let node = state.node(name);
@@ -336,15 +337,16 @@ impl World {
         self.lock().damage.clone()
     }
 
-    /// Returns whether `predicate` holds for any injected error of a node. `predicate` must not use the world.
+    /// Returns whether `predicate` holds for any injected error of a node. `predicate` must not use the
+    /// world.
     pub fn has_io_error(&self, name: &str, predicate: impl Fn(&IoError) -> bool) -> bool {
         let state = self.lock();
         let index = state.index_of(name);
         state.io_errors.iter().any(|(node, error)| *node == index && predicate(error))
     }
 
-    /// Returns whether a node had a file whose path `predicate` accepts when it lost power. `predicate` must not use
-    /// the world.
+    /// Returns whether a node had a file whose path `predicate` accepts when it lost power. `predicate` must
+    /// not use the world.
     pub fn had_file_at_power_cut(&self, name: &str, predicate: impl Fn(&str) -> bool) -> bool {
         let state = self.lock();
         let index = state.index_of(name);

@@ -39,7 +39,8 @@ impl World {
         self.start_master_with(name, config, true, Vec::new());
     }
 
-    /// Starts a master as [`World::start_joining_master`] does, with these addresses in its `masters` setting.
+    /// Starts a master as [`World::start_joining_master`] does, with these addresses in its `masters`
+    /// setting.
     pub fn start_master_with_peers(&self, name: &str, config: MasterConfig, masters: &[impl AsRef<str>]) {
         self.start_master_with(name, config, true, addresses(masters));
     }

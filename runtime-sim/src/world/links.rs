@@ -87,8 +87,8 @@ impl World {
         state.release_held(self.now());
     }
 
-    /// Drops the orders to fence one chunk, or none. That chunk then cannot be sealed, as if its servers were gone, while all
-    /// others can.
+    /// Drops the orders to fence one chunk, or none. That chunk then cannot be sealed, as if its servers were
+    /// gone, while all others can.
     pub fn withhold_fences(&self, chunk: Option<ChunkId>) {
         self.lock_and_trace(format_args!("withhold fences of {chunk:?}")).network.unfenceable = chunk;
     }
@@ -96,7 +96,8 @@ impl World {
     /// Resets all connections between two nodes.
     pub fn reset_connections(&self, a: &str, b: &str) {
         let mut state = self.lock_and_trace(format_args!("reset {a} - {b}"));
-        let (a, b) = (state.index_of(a), state.index_of(b));
+        let a = state.index_of(a);
+        let b = state.index_of(b);
         state.reset(self.now(), a, b);
     }
 
@@ -104,7 +105,8 @@ impl World {
     /// work.
     pub fn stall(&self, from: &str, to: &str) {
         let mut state = self.lock_and_trace(format_args!("{from} -> {to} stalls"));
-        let (from, to) = (state.index_of(from), state.index_of(to));
+        let from = state.index_of(from);
+        let to = state.index_of(to);
         state.stall(from, to);
     }
 
@@ -120,13 +122,14 @@ impl World {
     /// lose the connections.
     pub fn abandon_connections(&self, from: &str, to: &str) {
         let mut state = self.lock_and_trace(format_args!("{from} abandons its connections to {to}"));
-        let (from, to) = (state.index_of(from), state.index_of(to));
+        let from = state.index_of(from);
+        let to = state.index_of(to);
         state.abandon(self.now(), from, to);
     }
 
     /// Replays to `to` the open message and the first `records` records of a chunk, on a new connection that
-    /// discards responses and closes after `linger`. It picks the `recency`-th most recent stream, restricted to
-    /// `chunk` if given. Returns false if none is recorded.
+    /// discards responses and closes after `linger`. It picks the `recency`-th most recent stream, restricted
+    /// to `chunk` if given. Returns false if none is recorded.
     pub fn replay_writer(
         &self,
         to: &str,

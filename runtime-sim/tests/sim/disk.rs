@@ -17,7 +17,9 @@ async fn write_durably(world: &World, name: &str, bytes: &[u8]) {
 
 #[test]
 fn power_cut_loses_only_unsynced_data() {
-    let (mut whole, mut lost, mut torn) = (0, 0, 0);
+    let mut whole = 0;
+    let mut lost = 0;
+    let mut torn = 0;
     for seed in 0..60 {
         let (after, _) = with_one_toy(seed, async move |world| {
             write_durably(&world, "safe", &[1; 5_000]).await;
@@ -296,7 +298,8 @@ fn stuck_listing_returns_stale_entries_late() {
         world.set_disk_faults("a", 0, DiskFaults { stuck_lists: true, ..DiskFaults::default() });
         let results = Arc::new(Mutex::new(Vec::new()));
         for _ in 0..LISTS {
-            let (task_results, world_handle) = (results.clone(), world.clone());
+            let task_results = results.clone();
+            let world_handle = world.clone();
             world.spawn(async move {
                 let result = disk(&world_handle, "a", DiskRequest::List(path(""))).await;
                 task_results.lock().unwrap().push(result);

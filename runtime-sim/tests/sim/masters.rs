@@ -77,7 +77,8 @@ fn clients_continue_after_leader_failure() {
         run_passing(seed, async move |world| {
             let client = start(&world, MasterConfig::default()).await;
             for round in 0..6 {
-                // A master that has only just restarted may have to pass the startup quorum check before it votes.
+                // A master that has only just restarted may have to pass the startup quorum check before it
+                // votes.
                 let (settle_ms, limit_ms) = if round % 2 == 0 { (3_000, 3_000) } else { (0, 5_000) };
                 world.sleep(Span::from_ms(settle_ms)).await;
                 mkdir(&client, &format!("/before-{round}")).await;

@@ -16,7 +16,9 @@ fn every_arrival_and_completion_links_to_its_cause() {
     assert_eq!((outcome.trace_hash, &outcome.trace), (full.trace_hash, &full.trace));
     assert!(full.record.is_none());
     let record = outcome.record.expect("event recording is on");
-    let (mut arrivals, mut completions, mut effects) = (0, 0, 0);
+    let mut arrivals = 0;
+    let mut completions = 0;
+    let mut effects = 0;
     for (id, event) in record.trace_events.iter().enumerate() {
         let cause = event.cause.map(|cause| {
             assert!((cause as usize) < id, "{id} comes from {cause}");

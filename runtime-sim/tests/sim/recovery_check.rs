@@ -48,7 +48,8 @@ fn recovery_check_shows_crash_outcomes_without_changing_the_run() {
             disk(&world, "a", DiskRequest::SyncDir(path(""))).await.unwrap();
             disk(&world, "a", write("risk", 0, b"risk")).await.unwrap();
             execute(&world, "a", Command::StartDisk(write("late", 0, b"late"))).await;
-            let (mut unsynced_survivals, mut in_flight_survivals) = (0, 0);
+            let mut unsynced_survivals = 0;
+            let mut in_flight_survivals = 0;
             let checks = if runs_checks { 40 } else { 0 };
             for seed in 0..checks {
                 let contents = |recovered: &RecoveryCheck<Toy>, name| {
@@ -69,7 +70,8 @@ fn recovery_check_shows_crash_outcomes_without_changing_the_run() {
             assert_eq!(read(&world, "a", "risk").await.unwrap(), b"risk");
         })
     };
-    let (checked, unchecked) = (test(true), test(false));
+    let checked = test(true);
+    let unchecked = test(false);
     assert!(checked.result.is_ok(), "{:?}", checked.result);
     assert_eq!((checked.trace_hash, checked.faults), (unchecked.trace_hash, unchecked.faults));
 }

@@ -9,7 +9,8 @@ pub fn chaos(seed: u64, options: Options, rounds: u64) -> Outcome<u64> {
         }
         let mut rng = world.rng("storm");
         for n in 0..rounds {
-            let (x, y) = (names[rng.below(4) as usize], names[rng.below(4) as usize]);
+            let x = names[rng.below(4) as usize];
+            let y = names[rng.below(4) as usize];
             match rng.below(40) {
                 0 => world.kill(x),
                 1 => world.power_cut(x),
@@ -108,7 +109,8 @@ fn wakes_come_by_the_nodes_own_clock_and_never_early() {
         let options = Options { clock_drift_ppm_max: 100_000, ..options() };
         let outcome = run(seed, options, |world| async move {
             start(&world, "a", false);
-            let (node_time, true_time) = (world.clock("a"), world.now());
+            let node_time = world.clock("a");
+            let true_time = world.now();
             execute(&world, "a", Command::WakeIn(Span::from_ms(10_000))).await;
             assert!(world.eventually(Span::from_ms(12_000), || count(&world, "a", "wake") == 1).await);
             assert_eq!(world.inspect("a", |toy: &Toy| toy.woken_early), Some(false));
@@ -138,7 +140,8 @@ fn paused_process_receives_queued_messages_on_resume() {
 fn observers_see_every_input_and_message() {
     let outcome = run(1, options(), |world| async move {
         let observed = Arc::new(Mutex::new((0, Vec::new(), Time::ZERO)));
-        let (machines, messages) = (observed.clone(), observed.clone());
+        let machines = observed.clone();
+        let messages = observed.clone();
         world.observe(move |now, _, _: &Toy| {
             let mut observed = machines.lock().unwrap();
             observed.0 += 1;

@@ -24,7 +24,8 @@ fn content(length: usize) -> Vec<u8> {
 }
 
 async fn create(client: &ClientHandle, path: &str) -> HandleId {
-    let (path, options) = (path.into(), StorageOptions::default());
+    let path = path.into();
+    let options = StorageOptions::default();
     match client.call(ClientRequest::Create { path, replace: false, mode: 0o644, options }).await {
         Ok(ClientResponse::Created { handle, .. }) => handle,
         other => panic!("create: {other:?}"),

@@ -172,7 +172,8 @@ pub fn dial(name: &str) -> Peer {
 }
 
 pub fn read_request(read: u64) -> Message {
-    let (chunk, version) = (ChunkId(1), ChunkVersion(1));
+    let chunk = ChunkId(1);
+    let version = ChunkVersion(1);
     Message::Read(ReadMessage::Request { read, chunk, version, offset: 0, length: 3_000, token: None })
 }
 
@@ -182,7 +183,8 @@ pub fn reply(read: u64, length: usize) -> Message {
 }
 
 pub fn request(number: u64, body: MasterRequest) -> Message {
-    let (client, request) = (ClientId(1), RequestId(number));
+    let client = ClientId(1);
+    let request = RequestId(number);
     Message::MasterRequest {
         client,
         stale_ms: 0,

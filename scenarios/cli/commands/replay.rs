@@ -65,9 +65,10 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
         (report, trace)
     } else {
         let run = Run::of(&file.plan, defect);
-        let text = match filter.is_empty() {
-            true => run.digest(),
-            false => filter.lines(&run.report.trace, &run.record, &run.subjects)?.collect(),
+        let text = if filter.is_empty() {
+            run.digest()
+        } else {
+            filter.lines(&run.report.trace, &run.record, &run.subjects)?.collect()
         };
         (run.report, text)
     };

@@ -60,8 +60,8 @@ fn feature(name: &str) -> Result<Feature, String> {
 /// The number of least-reached coverage marks that the summary lists.
 const RAREST_MARKS_SHOWN: usize = 12;
 
-/// Without a progress bar, a sweep of at least `MIN_SEEDS_FOR_PROGRESS_LINES` seeds logs its progress after each of `PROGRESS_LINES`
-/// equal fractions.
+/// Without a progress bar, a sweep of at least `MIN_SEEDS_FOR_PROGRESS_LINES` seeds logs its progress after
+/// each of `PROGRESS_LINES` equal fractions.
 const MIN_SEEDS_FOR_PROGRESS_LINES: u64 = 100;
 const PROGRESS_LINES: u64 = 10;
 
@@ -141,7 +141,8 @@ fn with_progress_bar(settings: Sweep, is_stopped: impl Fn() -> bool + Sync) -> S
     if let Ok(style) = style {
         bar.set_style(style);
     }
-    let (done, failing) = (AtomicU64::new(0), AtomicU64::new(0));
+    let done = AtomicU64::new(0);
+    let failing = AtomicU64::new(0);
     let summary = sweep_until(settings, is_stopped, |report| {
         if !report.violations.is_empty() {
             failing.fetch_add(1, Ordering::Relaxed);

@@ -369,7 +369,8 @@ fn kind(details: &EventDetails) -> (u16, Option<u16>) {
 
 /// Splits a text into a template and its numbers, including checksums. Most texts differ only in those.
 fn split_numbers(text: &str) -> (String, String) {
-    let (mut template, mut numbers) = (String::new(), Vec::new());
+    let mut template = String::new();
+    let mut numbers = Vec::new();
     let mut rest = text;
     while let Some(at) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
         template.push_str(&rest[..at]);

@@ -46,13 +46,15 @@ impl Run {
         out.push('\n');
     }
 
-    /// Selects the events before the violation by the chunk or file that it concerns, or else by the nodes that it
-    /// names. The disk operations of those nodes count too, because a journal belongs to no single chunk.
+    /// Selects the events before the violation by the chunk or file that it concerns, or else by the nodes
+    /// that it names. The disk operations of those nodes count too, because a journal belongs to no single
+    /// chunk.
     fn related_lines(&self, violation: &str) -> Vec<String> {
         let is_named =
             |node: &String| violation.split(|c: char| !c.is_alphanumeric()).any(|word| word == node);
         let named: Vec<bool> = self.record.nodes.iter().map(is_named).collect();
-        let (chunk, file) = (self.focus.chunk, self.focus.file);
+        let chunk = self.focus.chunk;
+        let file = self.focus.file;
         let events =
             self.record.trace_events.iter().zip(&self.subjects.about).take(self.focus.event as usize);
         let related = events.filter(|(event, about)| {

@@ -77,7 +77,8 @@ fn record_panic(report: &Report, record: &mut Record) {
     for violation in report.violations.iter().filter(|violation| violation.checker == "panic") {
         let cause = record.trace_events.iter().rposition(|trace_event| is_input(&trace_event.details));
         let at = record.trace_events.last().map_or(Time::ZERO, |trace_event| trace_event.at);
-        let (checker, text) = (violation.checker.clone(), violation.text.clone());
+        let checker = violation.checker.clone();
+        let text = violation.text.clone();
         let details = EventDetails::Violation { checker, text };
         record.trace_events.push(TraceEvent {
             at,

@@ -222,7 +222,8 @@ impl<'a> Narrator<'a> {
             return;
         }
         self.flush();
-        let (before, after) = (before.to_owned(), after.to_owned());
+        let before = before.to_owned();
+        let after = after.to_owned();
         self.list = Some(List { id, tone, before, names: vec![name], after });
     }
 
@@ -316,7 +317,8 @@ impl<'a> Narrator<'a> {
         message: &Message,
         chunk: ChunkId,
     ) {
-        let (sender, mut receiver) = (self.name(from), self.name(to).to_owned());
+        let sender = self.name(from);
+        let mut receiver = self.name(to).to_owned();
         self.nodes.extend(from);
         self.nodes.extend(to);
         let end = self.record.trace_events.last().map_or(Time::ZERO, |last| last.at);

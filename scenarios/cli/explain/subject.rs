@@ -219,7 +219,8 @@ impl Walk {
             MasterRequest::ReportBadReplica { chunk, .. } | MasterRequest::SealTail { chunk, .. } => {
                 self.about_chunk(*chunk)
             }
-            // An estimate of space, and the target of a copy that has not begun, are not part of a file's history.
+            // An estimate of space, and the target of a copy that has not begun, are not part of a file's
+            // history.
             MasterRequest::WeighSnapshots { .. } => About::default(),
             MasterRequest::BorrowSnapshot { path, .. } => self.about_path(path),
             request => match request.paths()[..] {

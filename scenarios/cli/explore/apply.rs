@@ -144,7 +144,8 @@ impl Explorer {
     /// Takes the first message of a queue.
     fn receive(&self, next: &mut State, conn: usize, up: bool) -> Event {
         let c = &mut next.conns[conn];
-        let (receiver, sender) = (c.receiver(up), c.receiver(!up));
+        let receiver = c.receiver(up);
+        let sender = c.receiver(!up);
         let message = if up { c.up.take() } else { c.down.take() };
         let peer = if up { self.world.dialled(sender) } else { c.id() as u32 };
         (receiver, InternedInput::Message { peer, message })
@@ -296,7 +297,8 @@ impl Explorer {
 
     /// Returns the peer that a late copy appears to come from, or `None` while it cannot be delivered.
     pub(super) fn late_peer(&self, state: &State, late: Late) -> Option<u32> {
-        let (from, to) = (usize::from(late.from), usize::from(late.to));
+        let from = usize::from(late.from);
+        let to = usize::from(late.to);
         if self.world.node(state.nodes[to]).is_down() {
             return None;
         }

@@ -32,7 +32,8 @@ impl Explorer {
             }
             Step::Lost { conn, dialler } => {
                 let c = &state.conns[*conn];
-                let (at, other) = (c.receiver(*dialler), c.receiver(!*dialler));
+                let at = c.receiver(*dialler);
+                let other = c.receiver(!*dialler);
                 format!("{} notices that its connection with {} broke", self.name(at), self.name(other))
             }
             Step::Own { node, input } => {
@@ -116,7 +117,9 @@ impl Explorer {
             let mut old: Vec<String> = before.in_flight().map(ToString::to_string).collect();
             for request in after.in_flight().map(ToString::to_string) {
                 match old.iter().position(|known| *known == request) {
-                    Some(known) => drop(old.remove(known)),
+                    Some(known) => {
+                        old.remove(known);
+                    }
                     None => {
                         let _ =
                             write!(text, "\n        {} issues the disk operation {request}", self.name(at));

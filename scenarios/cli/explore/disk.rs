@@ -231,7 +231,8 @@ impl Disk {
 
     fn drop_unlinked_inodes(&mut self) {
         let named = |names: &Names, id: u32| names.values().any(|target| *target == Name::File(id));
-        let (names, durable) = (&self.names, &self.durable);
+        let names = &self.names;
+        let durable = &self.durable;
         self.files.retain(|id, _| named(names, *id) || named(durable, *id));
     }
 

@@ -342,7 +342,8 @@ impl Node {
 
     /// Returns the crashed node with this disk.
     fn crashed(&self, disk: Disk, power: bool) -> Node {
-        let (process, boot) = (self.process + 1, self.boot + u64::from(power));
+        let process = self.process + 1;
+        let boot = self.boot + u64::from(power);
         Node { machine: Machine::Down, disk, pending: Vec::new(), process, boot, ticks: self.ticks }
     }
 
@@ -419,7 +420,8 @@ fn react<M: cairn_core::machine::Machine>(
         }
         NodeInput::Wake | NodeInput::Act(_) | NodeInput::Tick => Input::Wake,
     };
-    let (mut inputs, mut reaction) = (VecDeque::from([first]), Reaction::default());
+    let mut inputs = VecDeque::from([first]);
+    let mut reaction = Reaction::default();
     while let Some(input) = inputs.pop_front() {
         let mut effects = Effects::default();
         machine.handle(now, input, &mut effects);

@@ -108,7 +108,8 @@ fn run(
     visited: &mut Visited,
 ) -> Option<Finding> {
     let mut cache = DurableBytesCache::default();
-    let (mut level, mut next) = (Level::default(), Level::default());
+    let mut level = Level::default();
+    let mut next = Level::default();
     start.encode(&mut level.words);
     level.ends.push(level.words.len());
     visited.fingerprints.insert(fingerprint(&level.words[..]));

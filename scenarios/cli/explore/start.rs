@@ -28,7 +28,8 @@ impl Explorer {
             MachineFactory { waits_for_all_votes: scope.waits_for_all_votes },
             scope.prompt,
         );
-        let (members, chunk_files) = (Vec::new(), format!("{DIRECTORY}/chunk-"));
+        let members = Vec::new();
+        let chunk_files = format!("{DIRECTORY}/chunk-");
         let mut explorer = Explorer { scope, world, members, chunk_files };
         let mut state = State::default();
         for node in 0..=servers {

@@ -159,8 +159,10 @@ impl State {
         let mut words = Words(words.iter());
         let [kills, cuts, losses, master] = words.bytes();
         let [resets, late, ticks, losses_so_far] = words.bytes();
-        let (ticks, slow) = (ticks & 15, ticks >> 4);
-        let (lost, lost_early) = (losses_so_far & 15, losses_so_far >> 4);
+        let slow = ticks >> 4;
+        let ticks = ticks & 15;
+        let lost = losses_so_far & 15;
+        let lost_early = losses_so_far >> 4;
         let remaining = Budget { kills, cuts, losses, master, resets, late, ticks, slow };
         let sealed = (words.next(), words.next());
         let sealed = (sealed.0 != u32::MAX).then_some(sealed);
@@ -175,7 +177,8 @@ impl State {
                     (0..count).for_each(|_| queue.push(words.next()));
                     queue
                 };
-                let (down, up) = (queue(down), queue(up));
+                let down = queue(down);
+                let up = queue(up);
                 let from_open = flags & 1 != 0;
                 let to_open = flags & 2 != 0;
                 let broken = flags & 4 != 0;
@@ -209,7 +212,8 @@ impl State {
 
     /// Opens a connection. `refused` means that the peer is not listening.
     pub(super) fn dial(&mut self, from: usize, to: usize, refused: bool) -> usize {
-        let (from, to) = (from as u8, to as u8);
+        let from = from as u8;
+        let to = to as u8;
         let serial = match self.serials.iter_mut().find(|(f, t, _)| (*f, *t) == (from, to)) {
             Some((.., n)) => {
                 *n += 1;

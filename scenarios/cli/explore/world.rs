@@ -210,7 +210,8 @@ impl World {
         if let Some(restarts) = self.tables.restarts.get(&(node, at as u32)) {
             return restarts.clone();
         }
-        let (factory, name) = (self.factory, self.names[at].0.clone());
+        let factory = self.factory;
+        let name = self.names[at].0.clone();
         let down = Node::clone(self.node(node));
         let mut variants = Vec::new();
         let (restarted, reaction) = down.restarted(factory, &name);

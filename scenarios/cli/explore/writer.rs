@@ -175,7 +175,9 @@ impl Writer {
             }
             Act::Seal => {
                 self.stage = Stage::Sealing;
-                let (upload, chunk, version) = (self.upload, grant.chunk, grant.version);
+                let upload = self.upload;
+                let chunk = grant.chunk;
+                let version = grant.version;
                 vec![
                     self.request_to_master(
                         3,

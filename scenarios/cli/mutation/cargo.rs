@@ -21,7 +21,8 @@ const PACKAGE: &[&str] = &["--package", "scenarios", "--features", "planted"];
 /// The targets that have tests with mutants.
 const TESTS: &[&str] = &["--example", "main", "--bin", "cairn-sim"];
 
-/// The cargo arguments for the unit tests of the state machines. Optimizing them would take longer than it saves.
+/// The cargo arguments for the unit tests of the state machines. Optimizing them would take longer than it
+/// saves.
 pub(crate) const STATE_MACHINES: &[&str] =
     &["--package", "cairn-core*", "--package", "cairn-consensus", "--profile", "dev"];
 

@@ -104,7 +104,9 @@ pub(crate) fn mutate_sources<'a>(
             }
         };
         match result {
-            Ok(source) => drop(mutated.insert(file, source)),
+            Ok(source) => {
+                mutated.insert(file, source);
+            }
             Err(reasons) => {
                 errors.extend(
                     reasons.into_iter().map(|(i, reason)| DefinitionError { change: indexes[i], reason }),
@@ -122,7 +124,8 @@ pub(crate) fn mutate_sources<'a>(
 /// A file cannot be read or written.
 pub(crate) fn write(to: &Path, mutated: &BTreeMap<&str, MutatedSource>) -> io::Result<bool> {
     let workspace = workspace();
-    let (mut files, mut differs) = (BTreeSet::new(), false);
+    let mut files = BTreeSet::new();
+    let mut differs = false;
     list(workspace, Path::new(""), &mut files)?;
     for file in &files {
         let mut bytes = match file.to_str().and_then(|file| mutated.get(file)) {

@@ -91,7 +91,8 @@ pub(crate) fn mutate(
 
 /// Locates a change in the source, and strips its unchanged context lines.
 fn find<'a>(lines: &[&str], change: &Change<'a>) -> Result<Edit<'a>, String> {
-    let (old, new) = (change.old, change.new);
+    let old = change.old;
+    let new = change.new;
     // Empty lines are ignored.
     let existing: Vec<(usize, &str)> = lines
         .iter()

@@ -1,4 +1,5 @@
-//! Mutation testing: builds a copy of the sources that has bugs behind a switch, and checks that they are detected.
+//! Mutation testing: builds a copy of the sources that has bugs behind a switch, and checks that they are
+//! detected.
 
 pub(crate) mod cargo;
 pub(crate) mod copy;

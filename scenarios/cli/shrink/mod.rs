@@ -211,8 +211,8 @@ impl Search<'_> {
         None
     }
 
-    /// Returns in how many other worlds a plan fails, up to `RELIABLE_FAILURES`. Testing a long plan would take too
-    /// long, so it is assumed to be as reliable as the best one.
+    /// Returns in how many other worlds a plan fails, up to `RELIABLE_FAILURES`. Testing a long plan would
+    /// take too long, so it is assumed to be as reliable as the best one.
     fn measure_reliability(&mut self, plan: &Plan) -> u64 {
         if plan.steps() > MAX_MEASURED_STEPS {
             return self.reliability;

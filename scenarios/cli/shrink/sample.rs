@@ -103,7 +103,8 @@ fn keep_adjacent_faults(injections: &mut Vec<Injection>, longest_ms: u64, rng: &
 /// Returns the plan with a new seed and a uniformly random subset of its steps removed.
 pub(super) fn thinned(plan: &Plan, rng: &mut Rng) -> Plan {
     let one_in = 2 + rng.below(7);
-    let (injections, operations) = (plan.injections.len(), edit::operations(plan));
+    let injections = plan.injections.len();
+    let operations = edit::operations(plan);
     let mut thin = Plan { seed: rng.u64() >> 16, ..plan.clone() };
     // Iterate backwards, because a removal shifts the later indexes.
     for i in (0..injections).rev().filter(|_| rng.chance(1, one_in)).collect::<Vec<_>>() {

@@ -161,7 +161,8 @@ fn move_last_user(plan: &Plan, to: usize) -> Plan {
         && to < last
     {
         plan.users[to] = steps;
-        let (old, new) = (format!("/user{last}"), format!("/user{to}"));
+        let old = format!("/user{last}");
+        let new = format!("/user{to}");
         rewrite_paths(&mut plan, |path| match path.strip_prefix(old.as_str()) {
             Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{new}{rest}"),
             _ => path.to_owned(),

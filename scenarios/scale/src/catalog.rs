@@ -1,4 +1,5 @@
-//! Generates the directory from which the first master starts, by applying the changes that clients would cause.
+//! Generates the directory from which the first master starts, by applying the changes that clients would
+//! cause.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -100,12 +101,14 @@ fn generate(options: &Options) -> Result<Files> {
     (0..options.files).try_for_each(|number| builder.upload(number))?;
     builder.mkdir("/deleted")?;
     for number in 0..options.files / FILES_PER_TRASH_ENTRY {
-        let (path, undelete_ms) = (format!("/deleted/{number}"), config.undelete_ms);
+        let path = format!("/deleted/{number}");
+        let undelete_ms = config.undelete_ms;
         builder.mkdir(&path)?;
         builder.apply(Change::Delete { identity: user(), path, recursive: false, undelete_ms })?;
     }
     for mount in 0..options.mounts {
-        let (path, limits) = (home_of(mount), QuotaLimits { bytes: Some(1 << 50), ..QuotaLimits::default() });
+        let path = home_of(mount);
+        let limits = QuotaLimits { bytes: Some(1 << 50), ..QuotaLimits::default() };
         builder.mkdir(&path)?;
         if mount < MAX_QUOTAS {
             builder.apply(Change::SetQuota { identity: as_root(), path, limits, merge: false })?;
@@ -150,7 +153,8 @@ impl Builder {
             let keeping = Some(Keeping { class: StorageClass::Hot, replicas: STORAGE.replication });
             self.apply(Change::SetClass { identity: as_root(), path: directory_of(number), keeping })?;
         }
-        let (path, options) = (path_of(number), STORAGE);
+        let path = path_of(number);
+        let options = STORAGE;
         let begin = Change::BeginUpload { identity: user(), path, replace: false, mode: 0o644, options };
         let MasterReply::Upload { upload, .. } = self.apply(begin)? else {
             return Err("the catalog did not begin an upload".into());

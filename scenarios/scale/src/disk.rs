@@ -12,7 +12,8 @@ const ACCESS_TIME: Span = Span(50_000);
 const SYNC_TIME: Span = Span::from_ms(1);
 /// 500 MB/s.
 const NANOS_PER_BYTE: u64 = 2;
-/// The name under which a master writes its own checkpoint. Only a restart would read it, so its bytes are discarded.
+/// The name under which a master writes its own checkpoint. Only a restart would read it, so its bytes are
+/// discarded.
 const NEW_CHECKPOINT: &str = "checkpoint.new";
 
 pub(crate) type Files = BTreeMap<String, Vec<u8>>;
@@ -75,7 +76,8 @@ impl Disk {
                 if *create {
                     self.files.entry(path.name.to_string()).or_default();
                 }
-                let (file, mut at) = (self.file(path)?, *offset as usize);
+                let file = self.file(path)?;
+                let mut at = *offset as usize;
                 for part in data.iter().filter(|_| &*path.name != NEW_CHECKPOINT) {
                     file.resize(file.len().max(at + part.len()), 0);
                     file[at..at + part.len()].copy_from_slice(part);

@@ -215,7 +215,8 @@ impl Host {
 
     /// Returns the names of the mounts' requests that were answered.
     fn perform_effects(&mut self, duration: Span, network: &mut Network) -> Result<Vec<&'static str>> {
-        let (mut answered, delay) = (Vec::new(), duration + LATENCY);
+        let mut answered = Vec::new();
+        let delay = duration + LATENCY;
         for effect in self.effects.drain() {
             match effect {
                 Effect::Send { to: Peer::Conn(conn), message } => match (self.conns.get(&conn), message) {

@@ -1,8 +1,9 @@
 //! `cairn-scale`: measures the master in a cluster that is too large to run on one machine.
 //!
-//! The masters are the real state machines. Chunkservers, mounts, disks and the network are emulated, and one event
-//! queue drives them all in virtual time. Each step of a master advances that master's clock by the processor time
-//! that it took, so an overloaded master causes real timeouts and elections. Start reading at [`phases`].
+//! The masters are the real state machines. Chunkservers, mounts, disks and the network are emulated, and one
+//! event queue drives them all in virtual time. Each step of a master advances that master's clock by the
+//! processor time that it took, so an overloaded master causes real timeouts and elections. Start reading at
+//! [`phases`].
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod catalog;

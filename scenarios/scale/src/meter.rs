@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use cairn_core_types::time::Span;
 
-/// Reading the thread's processor clock costs more than most steps. A shorter interruption than this goes unnoticed.
+/// Reading the thread's processor clock costs more than most steps. A shorter interruption than this goes
+/// unnoticed.
 const RESOLUTION: Duration = Duration::from_micros(200);
 
 thread_local! {
@@ -82,8 +83,9 @@ impl Cost {
 
     /// Returns one of `parts` equal shares, which does not count as a step of its own.
     pub(crate) fn share(self, parts: u64) -> Cost {
-        let (time, allocations, bytes) =
-            (Span(self.time.0 / parts), self.allocations / parts, self.bytes / parts);
+        let time = Span(self.time.0 / parts);
+        let allocations = self.allocations / parts;
+        let bytes = self.bytes / parts;
         Cost { count: 0, time, longest: Span::ZERO, allocations, bytes }
     }
 }
@@ -103,14 +105,17 @@ impl Meter {
         if self.wall.elapsed() > RESOLUTION {
             *self = Meter::new();
         }
-        let (allocations, bytes, started) = (ALLOCATIONS.get(), ALLOCATED_BYTES.get(), Instant::now());
+        let allocations = ALLOCATIONS.get();
+        let bytes = ALLOCATED_BYTES.get();
+        let started = Instant::now();
         let result = step();
         let mut elapsed = started.elapsed();
         if elapsed > RESOLUTION {
             elapsed = (processor_time() - self.processor).saturating_sub(started - self.wall).min(elapsed);
         }
         let time = Span(elapsed.as_nanos() as u64);
-        let (allocations, bytes) = (ALLOCATIONS.get() - allocations, ALLOCATED_BYTES.get() - bytes);
+        let allocations = ALLOCATIONS.get() - allocations;
+        let bytes = ALLOCATED_BYTES.get() - bytes;
         (result, Cost { count: 1, time, longest: time, allocations, bytes })
     }
 }

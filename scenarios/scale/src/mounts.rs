@@ -138,7 +138,8 @@ impl Mount {
     }
 
     fn choose_activity(&mut self, workload: Workload, network: &mut Network) {
-        let (file, dice) = (network.rng.below(self.files), network.rng.below(100));
+        let file = network.rng.below(self.files);
+        let dice = network.rng.below(100);
         let locate = || MasterRequest::Locate { path: path_of(file), offset: 0, length: STORAGE.chunk_bytes };
         let only_reads = workload == Workload::FillLog && self.index >= LOG_FILLERS;
         match (if only_reads { Workload::Reads } else { workload }, self.home) {
@@ -147,7 +148,8 @@ impl Mount {
             (_, None) => self.push("mount", MasterRequest::Stat { path: self.home_path.clone() }),
             (_, Some(_)) if self.is_holder => self.push("renew", MasterRequest::Renew { holder: self.pack }),
             (Workload::FillLog, Some(file)) => {
-                let (name, value) = ("user.blob".into(), Some(vec![dice as u8; XATTR_BYTES]));
+                let name = "user.blob".into();
+                let value = Some(vec![dice as u8; XATTR_BYTES]);
                 let request = MasterRequest::SetXattr { file, name, value, exists: None };
                 self.script.extend(std::iter::repeat_n(("setxattr", request), XATTRS_IN_A_ROW));
             }
@@ -161,8 +163,10 @@ impl Mount {
                 80..85 => self.push("open", MasterRequest::Stat { path: path_of(file) }),
                 85..90 => self.make_move_and_remove_directory(home),
                 90..95 => {
-                    let (path, kind) = (format!("{}/{}", numbered(home), self.number), FileKind::Regular);
-                    let (target, options) = (String::new(), STORAGE);
+                    let path = format!("{}/{}", numbered(home), self.number);
+                    let kind = FileKind::Regular;
+                    let target = String::new();
+                    let options = STORAGE;
                     self.push("create", MasterRequest::MakeNode { path, mode: 0o644, kind, target, options });
                 }
                 _ => {
@@ -177,7 +181,9 @@ impl Mount {
 
     fn make_move_and_remove_directory(&mut self, home: FileId) {
         let [from, to] = ["new", "old"].map(|name| format!("{}/{name}", numbered(home)));
-        let (path, kind, target) = (format!("{from}/"), FileKind::Regular, String::new());
+        let path = format!("{from}/");
+        let kind = FileKind::Regular;
+        let target = String::new();
         self.push("mkdir", MasterRequest::MakeNode { path, mode: 0o755, kind, target, options: STORAGE });
         self.push("rename", MasterRequest::Move { from, to: to.clone(), replace: false, keep_ms: None });
         self.push("rmdir", MasterRequest::Unlink { path: to, directory: true, keep_ms: None });
@@ -188,9 +194,10 @@ impl Mount {
         match (name, reply) {
             ("mount", MasterReply::Status(status)) => {
                 self.home = Some(status.node);
-                match self.is_holder {
-                    true => self.acquire_delegation(status.node),
-                    false => self.push("begin pack", MasterRequest::BeginPack { options: STORAGE }),
+                if self.is_holder {
+                    self.acquire_delegation(status.node)
+                } else {
+                    self.push("begin pack", MasterRequest::BeginPack { options: STORAGE })
                 }
             }
             ("open", MasterReply::Status(status)) => self.hold_and_lock(status.node),
@@ -210,16 +217,19 @@ impl Mount {
     }
 
     fn acquire_delegation(&mut self, home: FileId) {
-        let (path, host) = (format!("{}/delegated/", numbered(home)), format!("host-{}", self.index));
+        let path = format!("{}/delegated/", numbered(home));
+        let host = format!("host-{}", self.index);
         let change = DelegatedChange::Borrow { path, mode: 0o755, host };
         let steps = vec![Step { number: Step::KNOWS_QUOTAS_AND_ACLS, at: CREATED, change, precise: None }];
-        let (holder, pack) = (FileId(0), FileId(0));
+        let holder = FileId(0);
+        let pack = FileId(0);
         self.push("delegate", MasterRequest::Changes { holder, pack, first: 0, steps, options: STORAGE });
     }
 
     /// The hold stays, as that of a file that remains open.
     fn hold_and_lock(&mut self, file: FileId) {
-        let (holder, hold) = (self.pack, vec![Hold { file, is_writable: false }]);
+        let holder = self.pack;
+        let hold = vec![Hold { file, is_writable: false }];
         self.push("hold", MasterRequest::HoldFiles { holder, hold, release: Vec::new() });
         for kind in [LockKind::Shared, LockKind::Free] {
             let lock = Lock { owner: 1, kind, ..Lock::default() };

@@ -1,4 +1,5 @@
-//! The event queue, through which masters, chunkservers and mounts reach each other, and what is counted in a phase.
+//! The event queue, through which masters, chunkservers and mounts reach each other, and what is counted in a
+//! phase.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +106,8 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(masters: usize) -> Network {
-        let (rng, counts) = (Rng::stream(1, "network"), Counts::default());
+        let rng = Rng::stream(1, "network");
+        let counts = Counts::default();
         Network { now: Time::ZERO, rng, counts, masters, events: BTreeMap::new(), serial: 0 }
     }
 

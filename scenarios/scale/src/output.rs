@@ -7,7 +7,8 @@ use crate::meter::Cost;
 use crate::options::Options;
 use crate::phases::{Phase, PhaseResult, Results, seconds};
 
-/// A phase's table omits inputs that have no step this long, unless they take this share of the leader's time.
+/// A phase's table omits inputs that have no step this long, unless they take this share of the leader's
+/// time.
 const NOTABLE_STEP: Span = Span::from_ms(2);
 const NOTABLE_PERCENT: u64 = 3;
 const MAX_LISTED_ERRORS: usize = 5;
@@ -46,7 +47,8 @@ fn format_figure(value: Option<f64>) -> String {
 
 pub(crate) fn print_phase(result: &PhaseResult) {
     let PhaseResult { phase, duration, counts, figures } = result;
-    let (total, busy) = (counts.leader_total(), percent(counts.leader_total().time, *duration));
+    let total = counts.leader_total();
+    let busy = percent(counts.leader_total().time, *duration);
     println!(
         "{}: {:.1} s, leader busy {busy:.1} %, {} elections",
         phase.name(),
@@ -80,8 +82,9 @@ pub(crate) fn print_phase(result: &PhaseResult) {
     println!("  {:36} {:>9} {:>10} {:>11} {:>12}", "input", "steps", "mean µs", "longest ms", "% of a core");
     for ((category, name), cost) in &counts.steps {
         if cost.longest >= NOTABLE_STEP || cost.time.0 * 100 >= total.time.0 * NOTABLE_PERCENT {
-            let (input, mean, longest) =
-                (format!("{category}: {name}"), mean_microseconds(cost), milliseconds(cost.longest));
+            let input = format!("{category}: {name}");
+            let mean = mean_microseconds(cost);
+            let longest = milliseconds(cost.longest);
             println!(
                 "  {input:36} {:9} {mean:10.1} {longest:11.1} {:12.1}",
                 cost.count,

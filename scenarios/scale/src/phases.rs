@@ -40,7 +40,8 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// The phases that need copies come last, so that none of their copies count as needless in another phase.
+    /// The phases that need copies come last, so that none of their copies count as needless in another
+    /// phase.
     pub(crate) const OPTIONAL: [Phase; 7] = [
         Phase::Idle,
         Phase::Load,
@@ -96,7 +97,8 @@ pub(crate) fn run(options: &Options, report: impl Fn(&PhaseResult)) -> Result<Re
     let setup = [Phase::Start].into_iter().chain((options.masters > 1).then_some(Phase::AddMasters));
     let mut phases = Vec::new();
     for phase in setup.chain(Phase::OPTIONAL.into_iter().filter(|phase| options.phases.contains(phase))) {
-        let (started, term) = (world.network.now, world.term());
+        let started = world.network.now;
+        let term = world.term();
         let figures = match phase {
             Phase::Start => world.take_over(),
             Phase::AddMasters => world.add_masters(),
@@ -210,7 +212,8 @@ impl World<'_> {
 
     /// Measures the rate of repair, and then lets the server return.
     fn lose_server(&mut self) -> Result<Figures> {
-        let (lost, replicas) = (self.network.now, self.servers[LARGE_SERVER].replica_count());
+        let lost = self.network.now;
+        let replicas = self.servers[LARGE_SERVER].replica_count();
         self.servers[LARGE_SERVER].stop();
         // The last few copies cannot keep all servers busy.
         let (first_copy, rate) = self.measure_copy_rate(replicas / 10 * 9)?;
@@ -230,7 +233,8 @@ impl World<'_> {
 
     /// Adds a tenth as many empty servers, and measures the rate of rebalancing.
     fn add_servers(&mut self) -> Result<Figures> {
-        let (added, servers) = (self.network.now, self.options.servers);
+        let added = self.network.now;
+        let servers = self.options.servers;
         for index in servers..servers + servers.div_ceil(10) {
             self.servers.push(Server::new(index, self.options.racks, None));
             self.servers[index].start(&mut self.network);
@@ -242,8 +246,8 @@ impl World<'_> {
         ])
     }
 
-    /// Returns when the first copy was ordered, and the bytes copied per second from then on. The measurement ends
-    /// early after `max_copies`.
+    /// Returns when the first copy was ordered, and the bytes copied per second from then on. The measurement
+    /// ends early after `max_copies`.
     fn measure_copy_rate(&mut self, max_copies: u64) -> Result<(Option<Time>, Option<f64>)> {
         let Some(started) = self.run_until(|world| world.network.counts.copies_ordered > 0)? else {
             return Ok((None, None));

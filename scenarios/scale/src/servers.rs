@@ -1,4 +1,5 @@
-//! An emulated chunkserver. It has the session timers of the real one, and answers orders after modelled delays.
+//! An emulated chunkserver. It has the session timers of the real one, and answers orders after modelled
+//! delays.
 
 use std::ops::RangeInclusive;
 
@@ -87,7 +88,8 @@ impl Server {
 
     /// Cuts the server off without closing its connection, as a power or network failure does.
     pub(crate) fn stop(&mut self) {
-        (self.is_running, self.copies_in_flight) = (false, 0);
+        self.is_running = false;
+        self.copies_in_flight = 0;
     }
 
     pub(crate) fn handle(&mut self, event: ServerEvent, network: &mut Network) {
@@ -178,7 +180,8 @@ impl Server {
     fn send_heartbeat(&mut self, network: &mut Network) {
         let Some(session) = &mut self.session else { return };
         session.heartbeats += 1;
-        let (sequence, acked) = (session.heartbeats, session.acked);
+        let sequence = session.heartbeats;
+        let acked = session.acked;
         let heartbeat = FromServer::Heartbeat {
             sequence,
             acked,

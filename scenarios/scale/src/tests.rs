@@ -1,4 +1,5 @@
-//! Compares two small clusters by counted work. Every step takes the same virtual time, so the runs are deterministic.
+//! Compares two small clusters by counted work. Every step takes the same virtual time, so the runs are
+//! deterministic.
 
 use cairn_core_types::config::MasterConfig;
 use cairn_core_types::time::Span;
@@ -14,7 +15,8 @@ const LARGE: usize = 4 * SMALL;
 const MAX_RATIO: f64 = 1.5;
 
 fn run(servers: usize, flags: &str) -> Results {
-    let (mounts, files) = (servers, servers * 25);
+    let mounts = servers;
+    let files = servers * 25;
     let line =
         format!("--servers {servers} --racks 6 --mounts {mounts} --files {files} --limit-seconds 30 {flags}");
     let options = Options::parse(&Vec::from_iter(line.split(' ').map(String::from))).unwrap();
@@ -30,7 +32,8 @@ fn run(servers: usize, flags: &str) -> Results {
     let results =
         phases::run(&Options { config, fixed_step: Some(Span(20_000)), ..options }, |_| {}).unwrap();
     for result in &results.phases {
-        let (phase, figures) = (result.phase, &result.figures);
+        let phase = result.phase;
+        let figures = &result.figures;
         assert!(result.counts.errors.is_empty(), "{phase:?}: {:?}", result.counts.errors);
         assert!(figures.iter().all(|(_, figure)| figure.is_some()), "{phase:?} did not finish: {figures:?}");
     }
@@ -44,7 +47,8 @@ fn counts(results: &Results, phase: Phase) -> &Counts {
 /// Returns a description of the growth, if the mean step allocates much more in the large cluster.
 fn growth(name: &str, small: Cost, large: Cost) -> Option<String> {
     let mean = |cost: Cost| [cost.allocations, cost.bytes].map(|total| total as f64 / cost.count as f64);
-    let (small, large) = (mean(small), mean(large));
+    let small = mean(small);
+    let large = mean(large);
     let has_grown = large[0] > small[0] * MAX_RATIO + 2.0 || large[1] > small[1] * MAX_RATIO + 256.0;
     has_grown.then(|| format!("{name}: allocations and bytes per step grew from {small:.0?} to {large:.0?}"))
 }

@@ -87,11 +87,13 @@ impl World<'_> {
 
     /// Runs until one leader serves, and knows this many replicas of every generated chunk.
     pub(crate) fn run_until_located(&mut self, replicas: u8) -> Result<Option<Time>> {
-        let (mut term, mut next) = (0, 1);
+        let mut term = 0;
+        let mut next = 1;
         self.run_until(|world| {
             let Some(leader) = world.leader().filter(|leader| leader.is_serving) else { return false };
             if term != world.term() {
-                (term, next) = (world.term(), 1);
+                term = world.term();
+                next = 1;
             }
             while next <= world.options.files && leader.master.good_replicas(ChunkId(next)) >= replicas {
                 next += 1;

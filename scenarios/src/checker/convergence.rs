@@ -16,8 +16,8 @@ const NAME: &str = "convergence";
 /// detection and repair, and a full scrub of everything that a run writes, several times over.
 pub const WITHIN: Span = Span::from_ms(120_000);
 
-/// A slow disk with many chunks to copy may take longer, provided that it copies `MIN_COPIES_PER_INTERVAL` chunks in every
-/// `PROGRESS_INTERVAL`.
+/// A slow disk with many chunks to copy may take longer, provided that it copies `MIN_COPIES_PER_INTERVAL`
+/// chunks in every `PROGRESS_INTERVAL`.
 const MIN_COPIES_PER_INTERVAL: u64 = 20;
 const PROGRESS_INTERVAL: Span = Span::from_ms(20_000);
 
@@ -27,7 +27,8 @@ const POLL_INTERVAL: Span = Span::from_ms(500);
 pub async fn check(cluster: &Cluster, violations: &Violations) {
     let world = &cluster.world;
     let start = world.now();
-    let (mut until, mut remaining_before) = (start + WITHIN + scan_time(cluster), u64::MAX);
+    let mut until = start + WITHIN + scan_time(cluster);
+    let mut remaining_before = u64::MAX;
     let mut result;
     let mut suspect = None;
     loop {
@@ -61,8 +62,8 @@ pub async fn check(cluster: &Cluster, violations: &Violations) {
     }
 }
 
-/// Like [`check`], after writes that may have left tails open. A small run cannot wait until the chunkservers seal
-/// idle tails, so their clocks jump to that time.
+/// Like [`check`], after writes that may have left tails open. A small run cannot wait until the chunkservers
+/// seal idle tails, so their clocks jump to that time.
 pub async fn check_after_writes(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     let idle_time = Span::from_ms(cluster.shape.chunkserver.tail_idle_ms);
     if plan.small && idle_time > WITHIN {
@@ -99,7 +100,8 @@ async fn cancel_drains(
     let Some(draining_server) = draining.find(|server| !cluster.is_lost(&server.address.0)) else {
         return Ok(());
     };
-    let (server, draining) = (draining_server.server, false);
+    let server = draining_server.server;
+    let draining = false;
     let result = master(client, MasterRequest::Drain { server, draining }).await;
     Err(format!("{} was still draining; cancelling the drain returned {result:?}", draining_server.address))
 }

@@ -1,5 +1,5 @@
-//! Checks throughout a run that the leader's status, `fsck` and metrics agree, and that they claim no replicas that the
-//! disks lack (invariant 93). It only observes, so it does not change a run.
+//! Checks throughout a run that the leader's status, `fsck` and metrics agree, and that they claim no
+//! replicas that the disks lack (invariant 93). It only observes, so it does not change a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -210,7 +210,8 @@ impl Sample<'_> {
                 "the status has {missing} missing and {lost_scratch} lost scratch chunks, but fsck has {listed:?}"
             ));
         }
-        // The status also counts some missing chunks as under-replicated, and a shard once for each of its problems.
+        // The status also counts some missing chunks as under-replicated, and a shard once for each of its
+        // problems.
         let fewest = count(&|finding| lacks_replicas(finding) && !is_missing(finding));
         let shards = count(&|finding| {
             master.catalog().chunk(finding.chunk).is_some_and(|entry| entry.group.is_some())

@@ -11,8 +11,8 @@ use crate::violation::Violations;
 
 pub const NAME: &str = "progress";
 
-/// The time limit for an operation in the absence of faults. An operation has several steps, each with the client's
-/// deadline, so a long deadline extends the limit.
+/// The time limit for an operation in the absence of faults. An operation has several steps, each with the
+/// client's deadline, so a long deadline extends the limit.
 const WITHIN: Span = Span::from_ms(60_000);
 
 const MIN_DEADLINES: u64 = 3;

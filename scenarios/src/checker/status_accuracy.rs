@@ -71,7 +71,8 @@ pub async fn check_names(client: &ClientHandle, status: &ClusterStatus) -> Resul
     {
         return Ok(());
     }
-    let (mut files, mut directories) = (0, 0);
+    let mut files = 0;
+    let mut directories = 0;
     let mut pending = vec![String::new()];
     while let Some(directory) = pending.pop() {
         let path = if directory.is_empty() { "/" } else { &directory };

@@ -1,5 +1,5 @@
-//! Records how each chunk was granted and which servers were given it, so that an exemption can be limited to the
-//! chunks that its fault affected without consulting the master.
+//! Records how each chunk was granted and which servers were given it, so that an exemption can be limited to
+//! the chunks that its fault affected without consulting the master.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,8 @@ use crate::checker::grants::grant_in;
 
 #[derive(Default)]
 pub(super) struct ChunkHistory {
-    /// The servers that a grant or an order to complete the chunk has named, or that have stored a sealed replica.
+    /// The servers that a grant or an order to complete the chunk has named, or that have stored a sealed
+    /// replica.
     servers: BTreeMap<ChunkId, BTreeSet<String>>,
     asynchronous: BTreeSet<ChunkId>,
     with_quorum_of_one: BTreeSet<ChunkId>,

@@ -1,4 +1,5 @@
-//! Counts the checks that a run skips and the faults that it withholds, so that a sweep shows what it did not verify.
+//! Counts the checks that a run skips and the faults that it withholds, so that a sweep shows what it did not
+//! verify.
 
 mod causes;
 
@@ -18,7 +19,8 @@ use crate::checker::{
 };
 use crate::violation::Violations;
 
-/// The checkers that compare one chunkserver with its own disks, whatever the masters' history and the other disks.
+/// The checkers that compare one chunkserver with its own disks, whatever the masters' history and the other
+/// disks.
 const LOCAL_CHECKERS: [&str; 8] = [
     alarms::NAME,
     batch_headers::NAME,
@@ -54,8 +56,8 @@ impl Exemptions {
 }
 
 impl Cluster {
-    /// Returns `applies`, and counts a use by the calling file if it is true. Call it last, once the check has failed,
-    /// so that an exemption that no run needs has no count.
+    /// Returns `applies`, and counts a use by the calling file if it is true. Call it last, once the check
+    /// has failed, so that an exemption that no run needs has no count.
     #[track_caller]
     pub(crate) fn exempts(&self, exemption: Exemption, applies: bool) -> bool {
         if applies {

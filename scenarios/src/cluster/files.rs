@@ -60,7 +60,8 @@ pub(crate) fn scan(file: &[u8]) -> Option<Scan> {
     Some(scan)
 }
 
-/// Paths and lengths of the segments of a master's operation log, the oldest first: their names sort by their first index.
+/// Paths and lengths of the segments of a master's operation log, the oldest first: their names sort by their
+/// first index.
 pub fn log_segments(world: &World, master: &str) -> Vec<(String, u64)> {
     let mut segments = world.files(master, 0);
     segments.retain(|(path, _)| is_log_segment(path));

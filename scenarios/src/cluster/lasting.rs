@@ -1,5 +1,5 @@
-//! Tracks faults that outlast others: the end of a short fault must not restart a lost server, resume a process
-//! in a long pause, or enlarge a nearly full disk.
+//! Tracks faults that outlast others: the end of a short fault must not restart a lost server, resume a
+//! process in a long pause, or enlarge a nearly full disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 

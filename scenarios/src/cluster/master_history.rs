@@ -1,4 +1,5 @@
-//! Remembers what the masters' disks no longer show: removed log records, and masters that an operator has abandoned.
+//! Remembers what the masters' disks no longer show: removed log records, and masters that an operator has
+//! abandoned.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

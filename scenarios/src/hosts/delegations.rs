@@ -38,8 +38,8 @@ impl Changes {
 }
 
 impl Hosts {
-    /// Updates the model with the fate of each host's unsent changes. Returns whether `current_host` has unsent
-    /// changes now.
+    /// Updates the model with the fate of each host's unsent changes. Returns whether `current_host` has
+    /// unsent changes now.
     pub(super) fn update_delegation_state(&mut self, current_host: usize) -> Result<bool, String> {
         for (name, revoked_at) in self.revocations.take_replays() {
             let host = self.clients.iter().position(|client| client.name() == name);
@@ -139,13 +139,16 @@ impl Hosts {
         let unsynced = &mut self.hosts[host].changes.unsynced;
         match synced {
             Ok(_) => self.oracle.on_synced(&unsynced.remove(&file).unwrap_or_default())?,
-            Err(ClientError::Master(MasterError::Taken { .. })) => drop(unsynced.remove(&file)),
+            Err(ClientError::Master(MasterError::Taken { .. })) => {
+                unsynced.remove(&file);
+            }
             Err(_) => {}
         }
         Ok(())
     }
 
-    /// Checks that a master already has the file as the host sees it. A crash would reveal that only within milliseconds.
+    /// Checks that a master already has the file as the host sees it. A crash would reveal that only within
+    /// milliseconds.
     async fn check_committed(&mut self, host: usize, target: Target, file: Tag) -> Result<(), String> {
         for other in (0..self.hosts.len()).filter(|other| *other != host) {
             if self.update_delegation_state(other)? {

@@ -103,8 +103,8 @@ impl Hosts {
         Ok(())
     }
 
-    /// Once per run, stalls the masters for longer than a holder may be silent, while `host` has queued changes
-    /// and another client needs its directories.
+    /// Once per run, stalls the masters for longer than a holder may be silent, while `host` has queued
+    /// changes and another client needs its directories.
     pub(super) async fn stall_during_recall(&mut self, host: usize) -> Result<(), String> {
         let world = self.cluster.world.clone();
         let duration = Span::from_ms(OUTLASTS_DELEGATIONS_MS);
@@ -124,7 +124,8 @@ impl Hosts {
 
     /// Freezes all masters, as when their virtual machines are paused. The hosts stay healthy.
     fn stall_masters(&self, duration: Span) {
-        let (world, masters) = (self.cluster.world.clone(), self.cluster.masters());
+        let world = self.cluster.world.clone();
+        let masters = self.cluster.masters();
         masters.iter().for_each(|master| world.pause(master));
         world.clone().spawn(async move {
             world.sleep(duration).await;

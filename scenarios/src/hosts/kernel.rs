@@ -1,5 +1,5 @@
-//! A model of what Linux caches for a FUSE mount: names, attributes, ACLs and pages. It keeps each for as long
-//! as `fs/fuse` may.
+//! A model of what Linux caches for a FUSE mount: names, attributes, ACLs and pages. It keeps each for as
+//! long as `fs/fuse` may.
 
 mod pages;
 
@@ -81,7 +81,8 @@ impl Kernel {
         self.inodes.get(&number).and_then(|inode| inode.expiry).is_some_and(|expiry| now < expiry)
     }
 
-    /// Takes the attributes of a reply, unless the inode was invalidated during its request. Returns whether it did.
+    /// Takes the attributes of a reply, unless the inode was invalidated during its request. Returns whether
+    /// it did.
     pub(super) fn on_attributes(&mut self, request: Request, entry: Entry, now: Time) -> bool {
         let timeout = if entry.is_old { Span(0) } else { self.timeout };
         let inode = self.inode(entry.number);

@@ -2,8 +2,8 @@
 //! single disk would give: an `open` sees everything that was closed before (invariant 64).
 //!
 //! The programs take turns, so the expected result of each call is known, and they keep files and directories
-//! open in between. `mount` runs the product below a model of the `kernel`, `program` generates calls, `model`
-//! gives a local disk's results, and `oracle` handles calls with an unknown outcome.
+//! open in between. `mount` runs the product below a model of the `kernel`, `program` generates calls,
+//! `model` gives a local disk's results, and `oracle` handles calls with an unknown outcome.
 
 mod delegations;
 mod faults;
@@ -49,7 +49,8 @@ const MOUNTED: &str = "/mounted";
 const CALLS: u64 = 250;
 const SMALL_CALLS: u64 = 80;
 
-/// How long the master retains an unlinked file in a calm run, in which the mounts' holds must keep it from then on.
+/// How long the master retains an unlinked file in a calm run, in which the mounts' holds must keep it from
+/// then on.
 const SHORT_UNLINK_GRACE: Span = Span::from_ms(3_000);
 /// The same in other runs, in which holds may expire and clocks may jump.
 const LONG_UNLINK_GRACE: Span = Span::from_ms(7 * 24 * 3_600_000);
@@ -223,7 +224,8 @@ impl Hosts {
     ) -> Option<Hosts> {
         let until = options.until;
         let root = loop {
-            let (path, mode) = (MOUNTED.to_owned(), TOP.mode());
+            let path = MOUNTED.to_owned();
+            let mode = TOP.mode();
             let _ =
                 master(&clients[0], MasterRequest::Mkdir { path: path.clone(), parents: true, mode }).await;
             if let Ok(MasterReply::Status(root)) = master(&clients[0], MasterRequest::Stat { path }).await {
@@ -352,7 +354,8 @@ impl Hosts {
         }
         self.hosts[0].mount.connect().await;
         let world = self.cluster.world.clone();
-        let (until, mut pending) = (world.now() + WITHIN, vec![ROOT_NODE]);
+        let until = world.now() + WITHIN;
+        let mut pending = vec![ROOT_NODE];
         while let Some(directory) = pending.pop() {
             match self.read_directory(directory).await? {
                 Ok(subdirectories) => pending.extend(subdirectories),

@@ -1,5 +1,5 @@
-//! A host's kernel and mount. This module plays the kernel: it turns system calls into requests, and caches the
-//! replies. The production code in [`cairn_core::mount`] serves the requests.
+//! A host's kernel and mount. This module plays the kernel: it turns system calls into requests, and caches
+//! the replies. The production code in [`cairn_core::mount`] serves the requests.
 
 mod files;
 mod locks;
@@ -125,7 +125,8 @@ impl Mount {
         let mut nodes =
             Nodes::new(&root.path, SeenAttributes::of(root, (id_of(&root.owner), id_of(&root.group))));
         nodes.set_entry_timeout(options.timeout);
-        // The model must know when data leaves the buffer, so only calls flush it. Delegations may be enabled later.
+        // The model must know when data leaves the buffer, so only calls flush it. Delegations may be enabled
+        // later.
         let timeout = Span::from_ms(cluster.shape.client.operation_deadline_ms);
         let write_settings = Settings { flush_delay: Span(u64::MAX / 4), ..Settings::new(timeout, true) };
         let settings = MountSettings {

@@ -137,13 +137,15 @@ impl TreeOracle {
         let Some(window) = self.open_window(host) else { return Ok(()) };
         window.calls.end = end;
         window.is_lost = is_lost;
-        match self.is_ahead {
-            true => self.recompute(end).map_err(|text| format!("host{host} has lost nothing, but {text}")),
-            false => Ok(()),
+        if self.is_ahead {
+            self.recompute(end).map_err(|text| format!("host{host} has lost nothing, but {text}"))
+        } else {
+            Ok(())
         }
     }
 
-    /// The master has committed queued changes of a host whose delegation it revoked during the call `revoked_at`.
+    /// The master has committed queued changes of a host whose delegation it revoked during the call
+    /// `revoked_at`.
     pub(super) fn on_replay(&mut self, host: usize, revoked_at: usize) {
         let next_call = self.next();
         let is_match = |window: &&mut Window| window.host == host && window.calls.start <= revoked_at;
@@ -158,11 +160,11 @@ impl TreeOracle {
         let may_be_lost = |change: &usize| {
             self.windows.iter().any(|window| window.is_lost && window.calls.contains(change))
         };
-        match self.is_ahead || changes.iter().any(may_be_lost) {
-            true => self
-                .recompute(self.next())
-                .map_err(|text| format!("a lost change was reported as synced: {text}")),
-            false => Ok(()),
+        if self.is_ahead || changes.iter().any(may_be_lost) {
+            self.recompute(self.next())
+                .map_err(|text| format!("a lost change was reported as synced: {text}"))
+        } else {
+            Ok(())
         }
     }
 
@@ -172,9 +174,10 @@ impl TreeOracle {
         self.worlds = (0..self.next())
             .try_fold(initial, |worlds, number| self.apply_call(worlds, number, Some(delays_until)))?;
         self.is_ahead = self.windows.iter().any(Window::is_open);
-        match self.with_late_changes(self.worlds.clone(), self.next()).is_empty() {
-            true => Err("changes that another host did not see were never replayed".to_owned()),
-            false => Ok(()),
+        if self.with_late_changes(self.worlds.clone(), self.next()).is_empty() {
+            Err("changes that another host did not see were never replayed".to_owned())
+        } else {
+            Ok(())
         }
     }
 
@@ -193,7 +196,8 @@ impl TreeOracle {
             let is_disturbed = window.is_open() || window.is_lost || !window.replays.is_empty();
             is_disturbed && delays_until.is_some_and(|until| number < until)
         };
-        let (mut next_worlds, mut expected) = (BTreeSet::new(), None);
+        let mut next_worlds = BTreeSet::new();
+        let mut expected = None;
         for mut world in self.with_late_changes(worlds, number) {
             let Some(result) = result else {
                 if call.is_change() {
@@ -217,17 +221,16 @@ impl TreeOracle {
                 next_worlds.insert(delayed);
             }
             match world.tree.accept_result(call, result) {
-                Ok(()) => drop(next_worlds.insert(world)),
+                Ok(()) => {
+                    next_worlds.insert(world);
+                }
                 Err(expected_result) => expected = Some(expected_result),
             }
         }
-        match next_worlds.is_empty() {
-            true => Err(format!(
-                "{} returned {}",
-                brief(call),
-                describe_mismatch(result.as_ref(), expected.as_ref())
-            )),
-            false => Ok(next_worlds),
+        if next_worlds.is_empty() {
+            Err(format!("{} returned {}", brief(call), describe_mismatch(result.as_ref(), expected.as_ref())))
+        } else {
+            Ok(next_worlds)
         }
     }
 
@@ -253,7 +256,8 @@ impl TreeOracle {
         worlds.into_iter().filter_map(|world| self.without_ended_queues(world, number)).collect()
     }
 
-    /// The world after the oldest queued change of a window, if that may be replayed before the call `number`.
+    /// The world after the oldest queued change of a window, if that may be replayed before the call
+    /// `number`.
     fn replay_next(&self, before: &World, window: usize, number: usize) -> Option<World> {
         if !self.windows[window].may_replay_before(number) {
             return None;
@@ -276,7 +280,8 @@ impl TreeOracle {
         (is_clean && world.tree.accept_result(call, &CallResult::Done).is_ok()).then_some(world)
     }
 
-    /// Drops the queues that can no longer be replayed. `None` if one of them has a change that must not be lost.
+    /// Drops the queues that can no longer be replayed. `None` if one of them has a change that must not be
+    /// lost.
     fn without_ended_queues(&self, mut world: World, number: usize) -> Option<World> {
         for (window, queue) in world.queued.extract_if(.., |window, _| number >= self.windows[*window].end())
         {

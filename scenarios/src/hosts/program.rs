@@ -220,7 +220,8 @@ impl Hosts {
         self.record_change(host, handle.node(), Call::Store(tag, vec![write]), sent.map(drop)).await
     }
 
-    /// Changes a byte through a shared mapping, perhaps looks at the file while the page is dirty, and syncs it.
+    /// Changes a byte through a shared mapping, perhaps looks at the file while the page is dirty, and syncs
+    /// it.
     async fn write_mapped(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         if !self.dirty_page(host, handle).await? {
             return Ok(());
@@ -231,8 +232,8 @@ impl Hosts {
         self.flush(host, handle.node()).await.map(drop)
     }
 
-    /// Changes a byte through a shared mapping. Returns whether it did. The caller must have the page written back
-    /// before the host makes another change to the file.
+    /// Changes a byte through a shared mapping. Returns whether it did. The caller must have the page written
+    /// back before the host makes another change to the file.
     async fn dirty_page(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
         if !self.flush_all(host).await? {
             return Ok(false);
@@ -247,7 +248,8 @@ impl Hosts {
         Ok(true)
     }
 
-    /// Sends all buffers of a host, before a call that may make the mount do so. Returns whether that succeeded.
+    /// Sends all buffers of a host, before a call that may make the mount do so. Returns whether that
+    /// succeeded.
     async fn flush_all(&mut self, host: usize) -> Result<bool, String> {
         for handle in self.hosts[host].handles.clone() {
             if !self.flush(host, handle.node()).await? {

@@ -1,7 +1,9 @@
-//! An operator changes the quotas of the hosts' directories while programs work in them, and the network loses the master's replies to the hosts.
+//! An operator changes the quotas of the hosts' directories while programs work in them, and the network
+//! loses the master's replies to the hosts.
 //!
-//! The limits are either tight, so that programs hit them, or just above a delegation's allowance, so that the master grants delegations and soon
-//! recalls them. No acknowledged change may be lost to a quota: see [`Revocations`](super::revocations::Revocations).
+//! The limits are either tight, so that programs hit them, or just above a delegation's allowance, so that
+//! the master grants delegations and soon recalls them. No acknowledged change may be lost to a quota: see
+//! [`Revocations`](super::revocations::Revocations).
 
 use cairn_core::error::{ClientError, Reason};
 use cairn_core::message::{ALLOWANCE_BYTES, ALLOWANCE_INODES, Identity, MasterRequest, QuotaLimits};

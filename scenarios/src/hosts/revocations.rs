@@ -1,7 +1,9 @@
-//! Watches the masters' catalogs for revoked delegations and for replays, which the hosts themselves cannot always tell.
+//! Watches the masters' catalogs for revoked delegations and for replays, which the hosts themselves cannot
+//! always tell.
 //!
-//! In a run without other faults, the delegation of a healthy mount must never be revoked, however long the master stalls.
-//! In every run, a revocation must keep the holder, because its mount cannot replay its queue otherwise.
+//! In a run without other faults, the delegation of a healthy mount must never be revoked, however long the
+//! master stalls. In every run, a revocation must keep the holder, because its mount cannot replay its queue
+//! otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -96,7 +98,8 @@ impl Revocations {
             Message::MasterRequest { body: MasterRequest::EndPack { pack }, .. } => {
                 lock(&state_handle).returned.insert(*pack);
             }
-            // Only a revocation, or the end of the pack with its data, can make an acknowledged change fail. A quota never can.
+            // Only a revocation, or the end of the pack with its data, can make an acknowledged change fail.
+            // A quota never can.
             Message::MasterReply { result: Ok(MasterReply::Changed(changed)), .. } => {
                 let Some(refusal) =
                     changed.refusal.as_ref().filter(|reason| !matches!(reason, MasterError::UploadGone(_)))

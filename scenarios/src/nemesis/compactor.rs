@@ -13,8 +13,9 @@ pub(crate) const NODE: &str = "compactor";
 
 /// Runs the leader's compactor for `duration`. The future completes when its last task has ended.
 pub(crate) fn run_in_background(cluster: &Cluster, duration: Span) -> impl Future<Output = ()> + use<> {
-    let (cluster, client, until) =
-        (cluster.clone(), cluster.start_host(NODE, root()), cluster.world.now() + duration);
+    let client = cluster.start_host(NODE, root());
+    let until = cluster.world.now() + duration;
+    let cluster = cluster.clone();
     async move {
         let mut compactor = Compactor::default();
         while cluster.world.now() < until {

@@ -59,7 +59,8 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
 
 /// Shrinks each chunkserver volume to what it holds, the space that is kept free, and a few more chunks.
 fn limit_capacity(cluster: &Cluster, free_chunks: u64) {
-    let (world, shape) = (&cluster.world, &cluster.shape);
+    let world = &cluster.world;
+    let shape = &cluster.shape;
     let mut rng = world.rng("nearly full");
     for server in cluster.server_names() {
         for volume in 0..cluster.volumes(&server) {

@@ -16,7 +16,8 @@ pub enum Fault {
     PowerCut { target: Target },
     /// The process freezes.
     Pause { target: Target },
-    /// The process freezes for longer than its leases and timeouts. The end of another pause does not resume it.
+    /// The process freezes for longer than its leases and timeouts. The end of another pause does not resume
+    /// it.
     LongPause { target: Target },
     /// All masters freeze in that way, as when the host of their virtual machines is suspended.
     PauseAllMasters,
@@ -50,8 +51,8 @@ pub enum Fault {
         /// Blocks only the direction from `target` to `other`.
         one_way: bool,
     },
-    /// A firewall drops all traffic on the port at which a chunkserver listens. Its own connections work, so its
-    /// heartbeats continue.
+    /// A firewall drops all traffic on the port at which a chunkserver listens. Its own connections work, so
+    /// its heartbeats continue.
     BlockDataPort { target: Target },
     /// The connections between two nodes are reset. Instantaneous.
     Reset { target: Target, other: Target },
@@ -198,7 +199,8 @@ pub enum Fault {
     /// All masters go down, and an operator forces the cluster to continue with one that has the complete
     /// log. The others restart at the end.
     GivenUp,
-    /// An operator removes the last master from the Raft group. After healing, it joins again with a blank disk.
+    /// An operator removes the last master from the Raft group. After healing, it joins again with a blank
+    /// disk.
     RemoveMaster,
     /// All masters go down. The first restarts on a blank disk, with the settings with which it created the
     /// cluster. The others restart at the end.
@@ -222,7 +224,8 @@ pub enum Fault {
     ChangeRack { target: Target, rack: String },
     /// The chunkservers' disks shrink until the cluster is healed.
     NearlyFull {
-        /// The most space that a volume has left, in chunks. Each volume gets between half of it and all of it.
+        /// The most space that a volume has left, in chunks. Each volume gets between half of it and all of
+        /// it.
         free_chunks: u64,
     },
     /// A compactor rewrites the chunks that have at least this percentage of dead bytes.

@@ -6,10 +6,12 @@ use super::{Fault, Undo, on_end};
 use crate::cluster::Cluster;
 
 pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
-    let (node, normal) = (cluster.resolve(fault.target()), cluster.link);
+    let node = cluster.resolve(fault.target());
+    let normal = cluster.link;
     let link = match *fault {
         Fault::Split { mask, one_way } => {
-            let (mut a, mut b) = (Vec::new(), Vec::new());
+            let mut a = Vec::new();
+            let mut b = Vec::new();
             for (i, node) in cluster.node_names().into_iter().enumerate() {
                 if mask >> (i % 64) & 1 == 1 { a.push(node) } else { b.push(node) }
             }

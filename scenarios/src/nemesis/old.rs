@@ -32,8 +32,10 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
             };
             let half = cluster.server_count() / 2;
             let servers = cluster.server_names().into_iter().take(if *servers { half } else { 0 }).collect();
-            let (count, late_ms) = (*masters, *late_ms);
-            let (masters, servers) = (disk_images(cluster.masters()), disk_images(servers));
+            let count = *masters;
+            let late_ms = *late_ms;
+            let masters = disk_images(cluster.masters());
+            let servers = disk_images(servers);
             on_end(move |cluster| roll_back_disks(cluster, masters, count, servers, late_ms))
         }
         Fault::GivenUp => abandon_masters(cluster),
@@ -117,7 +119,8 @@ fn start_in(cluster: &Cluster, name: String, ms: u64) {
 /// Stops all masters and forces the cluster to continue with one that has the complete log. The others
 /// restart later.
 fn abandon_masters(cluster: &Cluster) -> Undo {
-    let (world, mut masters) = (cluster.world.clone(), cluster.masters());
+    let world = cluster.world.clone();
+    let mut masters = cluster.masters();
     let _ = cluster.committed_log.update(cluster);
     masters.iter().for_each(|name| world.kill(name));
     let mut rng: Rng = world.rng(&format!("given up at {}", world.now().0));
@@ -143,8 +146,8 @@ fn abandon_masters(cluster: &Cluster) -> Undo {
             return world.restart(&survivor);
         }
         world.restart(&survivor);
-        // The others may serve clients before the survivor is back. They overrule it after their first change.
-        // Until then it refuses to serve, and the operator keeps the side that does.
+        // The others may serve clients before the survivor is back. They overrule it after their first
+        // change. Until then it refuses to serve, and the operator keeps the side that does.
         let is_overruled = || matches!(world.state(&survivor), NodeState::Halted { failed: false, .. });
         if world.eventually(OVERRULE_TIMEOUT, is_overruled).await
             || abandoned_master_serves(&cluster_handle).await
@@ -174,7 +177,8 @@ fn keep_busy(cluster: &Cluster, changes: usize) {
     let Some(client) = cluster.clients.first().cloned() else { return };
     let mkdir = MasterRequest::Mkdir { path: BUSY.into(), parents: true, mode: 0o755 };
     for _ in 0..CONCURRENT_CHANGES {
-        let (client, mkdir) = (client.clone(), mkdir.clone());
+        let client = client.clone();
+        let mkdir = mkdir.clone();
         cluster.world.spawn(async move {
             let mut result = client.call(ClientRequest::Master(mkdir)).await;
             for i in 0..changes / CONCURRENT_CHANGES {

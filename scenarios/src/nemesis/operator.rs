@@ -1,5 +1,5 @@
-//! Injects operator actions: adding, moving and draining servers, removing a master, and changing storage classes, snapshot schedules
-//! and wall clocks.
+//! Injects operator actions: adding, moving and draining servers, removing a master, and changing storage
+//! classes, snapshot schedules and wall clocks.
 
 use cairn_core::chunkserver::Chunkserver;
 use cairn_core::id::Address;

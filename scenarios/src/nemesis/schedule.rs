@@ -12,7 +12,8 @@ use crate::plan::Injection;
 /// Injects the planned faults until `chaos_ms` have passed. Faults that last longer end when the cluster is
 /// healed.
 pub(crate) async fn chaos(cluster: &Cluster, injections: &[Injection], chaos_ms: u64) {
-    // The generators of such plans draw no fault that destroys data, or cut the power of only one chunkserver.
+    // The generators of such plans draw no fault that destroys data, or cut the power of only one
+    // chunkserver.
     cluster.exempts(Exemption::WriteQuorumOfOne, cluster.shape.max_victims() == 0);
     cluster.exempts(Exemption::PowerCut, cluster.shape.is_relaxed());
     let cue_watcher = CueWatcher::watch(&cluster.world);

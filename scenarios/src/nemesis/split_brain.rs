@@ -1,7 +1,7 @@
 //! An operator runs `--accept-backup` on the minority side of a partition, and users on that side delete
 //! everything. In half of the runs, blank masters join the accepted one. The majority must keep serving,
-//! overrule the accepted side when the partition heals, and lose nothing. The caller verifies the users' files
-//! afterwards.
+//! overrule the accepted side when the partition heals, and lose nothing. The caller verifies the users'
+//! files afterwards.
 
 use cairn_core::id::Address;
 use cairn_core::master::Master;
@@ -56,8 +56,10 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64, violations: &Violations) {
 }
 
 async fn run_partition(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Result<(), String> {
-    let (world, majority_client) = (&cluster.world, &cluster.clients[0]);
-    let (mut majority, mut servers) = (cluster.masters(), cluster.server_names());
+    let world = &cluster.world;
+    let majority_client = &cluster.clients[0];
+    let mut majority = cluster.masters();
+    let mut servers = cluster.server_names();
     let (storage, _) = classes::effective_storage(cluster);
     rng.shuffle(&mut majority);
     rng.shuffle(&mut servers);

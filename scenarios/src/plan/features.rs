@@ -86,7 +86,8 @@ impl Feature {
 pub enum Phase {
     /// Two or three servers are replaced by blank ones at once: see [`crate::checker::stripes::losses`].
     StripeLosses,
-    /// The cluster loses and drains servers, and its racks change: see [`crate::checker::stripes::shrinking`].
+    /// The cluster loses and drains servers, and its racks change: see
+    /// [`crate::checker::stripes::shrinking`].
     Shrinking,
     /// One server is very slow: see [`crate::checker::slow_server`].
     SlowServer,
@@ -134,8 +135,8 @@ impl Plan {
         }
     }
 
-    /// Returns whether all nodes go down at once after healing. Most phases belong to that part of a run. Two thirds of the
-    /// other small plans rely on the crash-recovery checks instead.
+    /// Returns whether all nodes go down at once after healing. Most phases belong to that part of a run. Two
+    /// thirds of the other small plans rely on the crash-recovery checks instead.
     pub(crate) fn has_full_restart(&self) -> bool {
         let needs_restart = |phase: &Phase| phase.is_routine() || *phase == Phase::SlowServer;
         !self.small || self.seed.is_multiple_of(3) || self.phases.iter().flatten().any(needs_restart)

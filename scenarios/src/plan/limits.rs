@@ -1,5 +1,5 @@
-//! Draws the limits of a run. Small files, logs and clusters rarely reach a production limit, so without this the
-//! code that continues after a full page, batch or queue would not run.
+//! Draws the limits of a run. Small files, logs and clusters rarely reach a production limit, so without this
+//! the code that continues after a full page, batch or queue would not run.
 
 use std::collections::BTreeMap;
 

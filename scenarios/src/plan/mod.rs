@@ -152,7 +152,8 @@ fn insert(injections: &mut Vec<Injection>, injection: Injection) {
     injections.insert(index, injection);
 }
 
-/// Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find missing replicas.
+/// Without corruption the scrubber is not needed. Slowing it down forces other mechanisms to find missing
+/// replicas.
 fn idle_scrubber_sometimes(seed: u64, shape: &mut Shape, injections: &[Injection]) {
     let rots =
         shape.is_relaxed() || injections.iter().any(|injection| injection.fault.may_corrupt_silently());
@@ -399,7 +400,8 @@ impl Plan {
         plan.shape.chunkserver.append_window_bytes = min_window(&plan.shape.client);
         let path = format!("{}/f", home(0));
         let content = Content { number: 1, length: 100_000 };
-        let (from, to) = (path.clone(), format!("{}/g", home(0)));
+        let from = path.clone();
+        let to = format!("{}/g", home(0));
         let operations = [
             Operation::Mkdir { path: home(0), parents: true },
             Operation::Put { path: path.clone(), content, replace: false, piece: 65_536, storage },

@@ -1,5 +1,5 @@
-//! Small plans: a minimal cluster with one or two features, whose users work only while a few faults last. Thirty
-//! cost about as much as one full-size plan, and try far more orders of events.
+//! Small plans: a minimal cluster with one or two features, whose users work only while a few faults last.
+//! Thirty cost about as much as one full-size plan, and try far more orders of events.
 
 use std::collections::BTreeSet;
 
@@ -115,9 +115,10 @@ fn draw_choices(rng: &mut Rng) -> Choices {
 
 fn draw_shape(rng: &mut Rng, choices: &Choices, has_mounts: bool) -> Shape {
     let mut shape = Shape { masters: choices.masters, users: 2, ..Shape::draw(rng) };
-    let servers = match choices.has(Feature::ErasureCoding) {
-        true => rng.between(5, 7),
-        false => 3 + u64::from(rng.chance(1, 3) || choices.phases.contains(&Phase::Drain)),
+    let servers = if choices.has(Feature::ErasureCoding) {
+        rng.between(5, 7)
+    } else {
+        3 + u64::from(rng.chance(1, 3) || choices.phases.contains(&Phase::Drain))
     };
     let racks = rng.between(1, 3);
     shape.servers =
@@ -126,7 +127,8 @@ fn draw_shape(rng: &mut Rng, choices: &Choices, has_mounts: bool) -> Shape {
     let master = &mut shape.master;
     master.chunk_bytes = master.chunk_bytes.min(8_192 << rng.below(4));
     master.log_segment_bytes = master.log_segment_bytes.min(2_048 << rng.below(2));
-    (master.checkpoint_bytes, master.upload_expiry_ms) = (master.log_segment_bytes, 4_000);
+    master.checkpoint_bytes = master.log_segment_bytes;
+    master.upload_expiry_ms = 4_000;
     master.remembered_clients *= if rng.chance(1, 2) || has_mounts { 4 } else { 1 };
     for storage in &mut shape.storages {
         (storage.replication, storage.quorum) = (storage.replication.min(3), storage.quorum.min(3));
@@ -134,8 +136,8 @@ fn draw_shape(rng: &mut Rng, choices: &Choices, has_mounts: bool) -> Shape {
     }
     // The run cannot end before the uploads and packs of its dead clients have expired.
     if !has_mounts {
-        (shape.master.upload_expiry_ms, shape.client.keep_upload_ms) =
-            (2_000, shape.client.keep_upload_ms / 2);
+        shape.master.upload_expiry_ms = 2_000;
+        shape.client.keep_upload_ms = shape.client.keep_upload_ms / 2;
     }
     shape.chunkserver.quarantine_ms /= 2;
     if reclaims_at_once(choices) {
@@ -200,7 +202,8 @@ fn draw_faults(rng: &mut Rng, choices: &Choices, shape: &Shape) -> (Vec<Injectio
     }
     let factor = if choices.has(Feature::ShippedTimeouts) { SHIPPED_TIME_FACTOR } else { 1 };
     for injection in &mut injections {
-        (injection.at_ms, injection.for_ms) = (injection.at_ms * factor, injection.for_ms * factor);
+        injection.at_ms = injection.at_ms * factor;
+        injection.for_ms = injection.for_ms * factor;
     }
     let ends = injections.iter().map(|injection| injection.at_ms + injection.for_ms + grace_ms);
     let chaos_ms = ends.fold(window_ms, u64::max).min(super::CHAOS_MS);
@@ -301,7 +304,8 @@ pub(super) fn draw(seed: u64) -> Plan {
             insert(&mut injections, Injection { at_ms: 0, cue: None, for_ms, fault });
         }
     }
-    let (ordinary_users, phases) = (choices.has(Feature::OrdinaryUsers), Some(choices.phases.clone()));
+    let ordinary_users = choices.has(Feature::OrdinaryUsers);
+    let phases = Some(choices.phases.clone());
     let profile = Profile::Small;
     let mut plan = Plan {
         seed,

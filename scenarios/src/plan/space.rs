@@ -32,7 +32,8 @@ pub(super) fn draw_scenario(seed: u64) -> Plan {
     if rng.chance(1, 3) {
         security::draw(rng, shape);
     }
-    let (chunk_bytes, master) = (shape.storage().chunk_bytes, &mut shape.master);
+    let chunk_bytes = shape.storage().chunk_bytes;
+    let master = &mut shape.master;
     master.chunk_bytes = chunk_bytes;
     master.min_free_bytes = 4 * chunk_bytes;
     master.garbage_allowance_bytes = chunk_bytes * if rng.chance(1, 2) { 4 } else { 64 };

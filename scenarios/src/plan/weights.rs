@@ -104,7 +104,8 @@ pub(super) struct Choices {
 
 impl Choices {
     pub(super) fn draw(seed: u64, profile: Profile) -> Choices {
-        let (mut roll, mut masters) = (Rng::stream(seed, "masters").below(100), 1);
+        let mut roll = Rng::stream(seed, "masters").below(100);
+        let mut masters = 1;
         for (count, weights) in MASTERS {
             masters = count;
             let Some(rest) = roll.checked_sub(weights[column(profile)].into()) else { break };

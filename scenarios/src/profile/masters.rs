@@ -122,10 +122,12 @@ impl Draw<'_> {
             }
             // The leader reaches the other masters, but none of the chunkservers or none of the clients.
             MasterFault::CutFromNodes => {
-                let (servers, clients) = (self.shape.servers.len(), self.shape.clients);
-                let others: Vec<Target> = match self.rng.chance(1, 2) {
-                    true => (0..servers).map(Target::Server).collect(),
-                    false => (0..clients).map(Target::Client).collect(),
+                let servers = self.shape.servers.len();
+                let clients = self.shape.clients;
+                let others: Vec<Target> = if self.rng.chance(1, 2) {
+                    (0..servers).map(Target::Server).collect()
+                } else {
+                    (0..clients).map(Target::Client).collect()
                 };
                 let cut = |other| Fault::Cut { target: Target::Master, other, one_way: false };
                 return others.into_iter().map(|other| self.injection(0, duration_ms, cut(other))).collect();

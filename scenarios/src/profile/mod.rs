@@ -162,7 +162,8 @@ impl Profile {
             && rng.chance(1, 2)
         {
             // Remove a file at the very end, so that no restart can discover the loss.
-            let (at_ms, fault) = (chaos_ms - 1, Fault::Remove { target, directory: false });
+            let at_ms = chaos_ms - 1;
+            let fault = Fault::Remove { target, directory: false };
             injections.push(Injection { at_ms, cue: None, for_ms: 1, fault });
         }
         sort_and_limit(injections)

@@ -75,7 +75,8 @@ pub(super) fn injections(draw: &mut Draw<'_>) -> Vec<Injection> {
             [rollback, vec![leader_loss]].concat()
         }
         Scenario::OldPeerMessages => {
-            let (rollback, reader) = (draw.minority_rollback(), draw.random_master());
+            let rollback = draw.minority_rollback();
+            let reader = draw.random_master();
             let lead_ms = 100 + draw.rng.below(1_500);
             let after = 300 + draw.rng.below(4_000);
             let peer_messages =

@@ -24,7 +24,8 @@ impl Draw<'_> {
             let downtime_ms = 5 + self.rng.below(300);
             let duration_ms = 500 + self.rng.below(1_500);
             injections.push(self.injection(after_ms, downtime_ms, Fault::Kill { target: Target::Client(0) }));
-            let (target, other) = (Target::Master, Target::Client(long_lived));
+            let target = Target::Master;
+            let other = Target::Client(long_lived);
             injections.push(self.injection(
                 after_ms,
                 duration_ms,

@@ -312,9 +312,10 @@ impl Draw<'_> {
         };
         let master = &self.shape.master;
         let duration_ms = master.repair_timeout_ms + 2_000 + self.rng.below(5_000);
-        let stuck_sync = match !self.shape.is_relaxed() && self.rng.chance(1, 3) {
-            true => self.failing_syncs(target.clone()),
-            false => Fault::StuckSync { target: target.clone(), names: self.rng.chance(2, 3) },
+        let stuck_sync = if !self.shape.is_relaxed() && self.rng.chance(1, 3) {
+            self.failing_syncs(target.clone())
+        } else {
+            Fault::StuckSync { target: target.clone(), names: self.rng.chance(2, 3) }
         };
         let stuck_list = Fault::StuckList { target };
         let lag_ms = duration_ms + 300 + self.rng.below(2_000);

@@ -103,7 +103,8 @@ impl Execution {
             halts::check(&self.cluster, &self.violations);
         }
         if self.begin_phase(Phase::ExcessDamage) {
-            // That phase has its own operator, who accepts a loss only after the checker has seen it reported.
+            // That phase has its own operator, who accepts a loss only after the checker has seen it
+            // reported.
             stop_operator();
             excess_damage::check(&self.cluster, &self.violations).await;
         }

@@ -59,8 +59,8 @@ impl Execution {
     }
 }
 
-/// Cuts the power of all masters and chunkservers at once or, with `only_kills` (relaxed durability), only kills
-/// their processes. Returns whether the cluster is ready again in time.
+/// Cuts the power of all masters and chunkservers at once or, with `only_kills` (relaxed durability), only
+/// kills their processes. Returns whether the cluster is ready again in time.
 async fn restart_whole_cluster(cluster: &Cluster, only_kills: bool) -> bool {
     let world = &cluster.world;
     let nodes: Vec<String> = cluster.server_names().into_iter().chain(cluster.masters()).collect();

@@ -1,6 +1,6 @@
-//! The scenarios of the profile `space`: one user fills small disks, while two other teams have a deleted file and
-//! a scheduled snapshot each (invariants 78 and 79). Deleting those of `/large` would make room, and deleting
-//! those of `/small` would not.
+//! The scenarios of the profile `space`: one user fills small disks, while two other teams have a deleted
+//! file and a scheduled snapshot each (invariants 78 and 79). Deleting those of `/large` would make room, and
+//! deleting those of `/small` would not.
 
 mod overwrites;
 
@@ -109,7 +109,8 @@ impl Scenario<'_> {
 
     /// Shrinks the disks of `servers`, and waits until the leader knows.
     async fn limit_room(&self, servers: &[String], chunks: u64) {
-        let (world, shape) = (&self.cluster.world, &self.cluster.shape);
+        let world = &self.cluster.world;
+        let shape = &self.cluster.shape;
         for server in servers {
             let used: u64 = world.files(server, 0).into_iter().map(|(_, length)| length).sum();
             let reserved = shape.chunkserver.reserve_bytes + shape.master.min_free_bytes;
@@ -211,7 +212,8 @@ impl Scenario<'_> {
             if let (1.., false) = self.restorable("/large").await? {
                 return Err("a snapshot was deleted before the trash".into());
             }
-            // A writer that outruns the heartbeats can take more of the reserve than the teams could give back.
+            // A writer that outruns the heartbeats can take more of the reserve than the teams could give
+            // back.
             self.cluster.world.sleep(Span::from_ms(self.cluster.shape.master.heartbeat_ms)).await;
         }
         if !self.cluster.shape.master.trash_yields {

@@ -1,5 +1,5 @@
-//! Overwrites a disk image with ten times the cluster's capacity. No write may fail, the garbage stays bounded,
-//! and compaction locates no more than it moves (invariant 79).
+//! Overwrites a disk image with ten times the cluster's capacity. No write may fail, the garbage stays
+//! bounded, and compaction locates no more than it moves (invariant 79).
 
 use std::sync::{Arc, Mutex};
 
@@ -28,7 +28,8 @@ struct Traffic {
 
 impl Scenario<'_> {
     pub(super) async fn overwrite_an_image(&mut self) -> CheckResult {
-        let (world, config) = (&self.cluster.world, &self.cluster.shape.master);
+        let world = &self.cluster.world;
+        let config = &self.cluster.shape.master;
         let traffic = self.watch_compactor();
         let length = IMAGE_CHUNKS * self.chunk_bytes;
         self.put(PATH, length).await?;
@@ -79,9 +80,10 @@ impl Scenario<'_> {
             return Err("the image differs from what was written".into());
         }
         let traffic = *lock(&traffic);
-        match traffic.moved > 0 && traffic.located <= 2 * traffic.listed.max(traffic.moved) {
-            true => Ok(()),
-            false => Err(format!("compaction is idle or wasteful: {traffic:?}")),
+        if traffic.moved > 0 && traffic.located <= 2 * traffic.listed.max(traffic.moved) {
+            Ok(())
+        } else {
+            Err(format!("compaction is idle or wasteful: {traffic:?}"))
         }
     }
 

@@ -23,7 +23,8 @@ impl Host {
             let duration = Span::from_ms(rng.below(3 * timeout_ms)).min(self.until.since(world.now()));
             let short_duration = Span(duration.0 / 4);
             let index = rng.below(self.files.len() as u64) as usize;
-            let (file, host) = (self.files[index], [self.client.name()]);
+            let file = self.files[index];
+            let host = [self.client.name()];
             match rng.below(9) {
                 kind @ 0..=3 => {
                     let others = if kind < 2 { self.cluster.server_names() } else { self.cluster.masters() };

@@ -1,7 +1,8 @@
 //! Checks that a file whose data cannot be stored does not delay the other files of its mount (invariant 77).
 //!
-//! It runs after healing, with an obstacle that affects only one file. That file takes all the memory it can get, and a program
-//! keeps syncing it. A mount of another client does the same work as the healthy file, and shows how fast the cluster is.
+//! It runs after healing, with an obstacle that affects only one file. That file takes all the memory it can
+//! get, and a program keeps syncing it. A mount of another client does the same work as the healthy file, and
+//! shows how fast the cluster is.
 
 use std::sync::Arc;
 
@@ -76,7 +77,8 @@ impl Host {
         {
             contents.extend([1; 8]);
         }
-        let (syncing, syncing_world) = (obstructed.clone(), world.clone());
+        let syncing = obstructed.clone();
+        let syncing_world = world.clone();
         let syncing = world.spawn(async move {
             loop {
                 let _ = syncing.mount.call(syncing.target, FileCall::Sync).await;
@@ -98,7 +100,8 @@ impl Host {
         }
         world.within(DRAIN_TIMEOUT, mount.call(obstructed.target, FileCall::Sync)).await?.ok()?;
         if let Err(text) = result {
-            // A mount that stays slow has another problem, such as a full cluster that still takes data for the control's pack.
+            // A mount that stays slow has another problem, such as a full cluster that still takes data for
+            // the control's pack.
             self.compare_speed(&healthy, &control, &mut rng).await.ok()?;
             self.violations.add(NAME, format!("with {obstacle:?} on one file, {text}"));
             return None;
@@ -151,14 +154,16 @@ impl Host {
         Some(Some(handle))
     }
 
-    /// Compares the median times of a write with `fsync`, which a single slow server or election does not change.
+    /// Compares the median times of a write with `fsync`, which a single slow server or election does not
+    /// change.
     async fn compare_speed(
         &self,
         healthy: &OpenFile,
         control: &OpenFile,
         rng: &mut Rng,
     ) -> Result<(), String> {
-        let (mut times, mut control_times) = (Vec::new(), Vec::new());
+        let mut times = Vec::new();
+        let mut control_times = Vec::new();
         let kind = if rng.chance(1, 2) { WriteKind::Mapped } else { WriteKind::Whole };
         for _ in 0..ROUNDS {
             let data = Bytes::from(vec![2; rng.between(MAX_WRITE_BYTES / 4, MAX_WRITE_BYTES) as usize]);
@@ -166,14 +171,15 @@ impl Host {
             times.push(self.time_to_sync(healthy, call.clone()).await);
             control_times.push(self.time_to_sync(control, call).await);
         }
-        let (time, control_time) = (median(times), median(control_times));
-        let (ms, control_ms) = (time.as_ms(), control_time.as_ms());
+        let time = median(times);
+        let control_time = median(control_times);
+        let ms = time.as_ms();
+        let control_ms = control_time.as_ms();
         self.cluster.world.note(format_args!("isolation: {ms} ms, and {control_ms} ms on another mount"));
-        match ms <= 4 * control_ms + self.cluster.shape.master.seal_timeout_ms / 4 {
-            true => Ok(()),
-            false => {
-                Err(format!("syncing a {kind:?} write to another takes {ms} ms instead of {control_ms} ms"))
-            }
+        if ms <= 4 * control_ms + self.cluster.shape.master.seal_timeout_ms / 4 {
+            Ok(())
+        } else {
+            Err(format!("syncing a {kind:?} write to another takes {ms} ms instead of {control_ms} ms"))
         }
     }
 
@@ -190,7 +196,8 @@ impl Host {
         }
     }
 
-    /// Pages that wait count against the kernel's limit for the whole mount, so the mount must take any number of them.
+    /// Pages that wait count against the kernel's limit for the whole mount, so the mount must take any
+    /// number of them.
     async fn write_mapped_pages(
         &self,
         file: &OpenFile,

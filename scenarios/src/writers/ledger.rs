@@ -97,7 +97,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records what the mount saves in its rescue directory, and checks that the data could never have been stored.
+    /// Records what the mount saves in its rescue directory, and checks that the data could never have been
+    /// stored.
     pub(super) fn rescue(&mut self, lost: &LostFile) -> Result<(), String> {
         let now = self.now();
         self.losses.push(now);
@@ -116,7 +117,8 @@ impl Ledger {
         if is_justified { Ok(()) } else { Err(format!("the mount gave up data because of: {}", lost.cause)) }
     }
 
-    /// Checks that each write that was accepted before `until` is in the `stored` bytes exactly once, superseded or rescued.
+    /// Checks that each write that was accepted before `until` is in the `stored` bytes exactly once,
+    /// superseded or rescued.
     pub(super) fn verify(&self, stored: &[u8], until: Moment) -> Result<(), String> {
         if !(stored.len() as u64).is_multiple_of(RECORD_BYTES) {
             return Err(format!("a write is torn: the file has {} bytes", stored.len()));

@@ -1,7 +1,8 @@
 //! Checks that a mount never drops a write that it has accepted (invariant 77).
 //!
-//! Several programs on one host write to the same files at the same time. They inherit descriptors, exit without closing, and ignore errors.
-//! Another client reads a file after each successful `fsync`, `close` and unlock, and after healing.
+//! Several programs on one host write to the same files at the same time. They inherit descriptors, exit
+//! without closing, and ignore errors. Another client reads a file after each successful `fsync`, `close` and
+//! unlock, and after healing.
 
 mod faults;
 mod isolation;
@@ -153,7 +154,8 @@ pub(crate) fn start_workload(
 /// Checks, after healing, that the mount stores all that it has kept, without any further call.
 pub(crate) async fn check(host: Option<Arc<Host>>) {
     let Some(host) = host else { return };
-    let (world, writes) = (&host.cluster.world, &host.writes);
+    let world = &host.cluster.world;
+    let writes = &host.writes;
     let deadline = world.now() + DRAIN_TIMEOUT;
     let is_drained = || {
         writes.has_crashed()
@@ -229,7 +231,8 @@ impl Host {
         access(ledgers.entry(file).or_default())
     }
 
-    /// Checks that the writes before `until` are in the cluster. Returns false if the file cannot be read now.
+    /// Checks that the writes before `until` are in the cluster. Returns false if the file cannot be read
+    /// now.
     async fn verify(&self, file: FileId, until: Moment, occasion: &str) -> bool {
         self.ledger(file, |ledger| ledger.confirmed = ledger.confirmed.max(until));
         let path = path_of(self.files.iter().position(|other| *other == file).unwrap_or_default());

@@ -60,7 +60,8 @@ impl Program {
 
     async fn open(&mut self) {
         let index = self.rng.below(self.host.files.len() as u64) as usize;
-        let (host, file) = (&self.host, self.host.files[index]);
+        let host = &self.host;
+        let file = self.host.files[index];
         let stored_growth = host.writes.step(|path| path.stored_growth());
         if let Ok(MasterReply::Status(status)) = master(&host.client, MasterRequest::StatFile { file }).await
             && !status.write_access.is_denied
@@ -156,7 +157,8 @@ impl Program {
         action: Action,
         call: impl FnOnce(Moment) -> FileCall,
     ) -> Option<Moment> {
-        let (host, target) = (&self.host, self.target(file));
+        let host = &self.host;
+        let target = self.target(file);
         let number = host.ledger(target.file, |ledger| ledger.begin(action));
         let result = host.writes.call(target, call(number)).await;
         let outcome = match &result {
@@ -173,7 +175,8 @@ impl Program {
     }
 
     async fn toggle_lock(&self, file: &Description) {
-        let (host, target) = (&self.host, self.target(file));
+        let host = &self.host;
+        let target = self.target(file);
         let whole = target.handle.is_multiple_of(2);
         let owner = Owner { file: target.file, id: if whole { target.handle } else { self.process }, whole };
         let is_held = || host.writes.step(|path| path.locks().has(owner));

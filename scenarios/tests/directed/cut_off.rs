@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Runs `work` while `cs2` is cut off. Its connections fail at once if `is_refused`, and otherwise stay silent.
+/// Runs `work` while `cs2` is cut off. Its connections fail at once if `is_refused`, and otherwise stay
+/// silent.
 async fn while_cut_off(fixture: &Fixture, is_refused: bool, work: impl Future<Output = ()>) {
     fixture.world.partition(&["cs2"], &["cs0", "cs1"]);
     let mut refuse = pin!(async {

@@ -11,7 +11,8 @@ const READ_TIMEOUT_MS: u64 = 5_000;
 /// No read in these tests may take longer.
 const MAX_READ_TIME: Span = Span::from_ms(1_000);
 
-/// A secure cluster in one rack. A read sends many requests at once, and the master does not notice a hung chunkserver.
+/// A secure cluster in one rack. A read sends many requests at once, and the master does not notice a hung
+/// chunkserver.
 fn secure_shape(servers: usize, private: bool) -> Shape {
     let mut shape = Shape { members: Some(MembersShape { private }), ..shape() };
     shape.servers = vec![ServerShape::new(0, 1); servers];
@@ -28,7 +29,8 @@ fn secure_shape(servers: usize, private: bool) -> Shape {
     shape
 }
 
-/// Stores `/f` as one stripe whose last data shard is short. Returns its content and the holders of the shards, in the order of the code.
+/// Stores `/f` as one stripe whose last data shard is short. Returns its content and the holders of the
+/// shards, in the order of the code.
 async fn store_stripe(fixture: &Fixture, data_shards: u64) -> (Content, Vec<String>) {
     let file = content(1, data_shards * CHUNK - 5_000);
     fixture.put("/f", file).await;
@@ -110,7 +112,8 @@ fn users_and_root_read_at_once_while_m_shards_are_unavailable() {
             for (number, server) in (0..).zip(&holders[..holders.len() - data_shards as usize]) {
                 inject(&fixture, failures[(seed + number * (seed / 12)) as usize % 4], server);
             }
-            let (decodes, clients) = (fixture.count(is_decode), &fixture.cluster.clients);
+            let decodes = fixture.count(is_decode);
+            let clients = &fixture.cluster.clients;
             let root = fixture.clone();
             let root = fixture.world.spawn(async move {
                 expect_fast_read(&root, &root.cluster.clients[0], file, &format!("root, seed {seed}")).await;
@@ -195,7 +198,8 @@ fn replicated_read_survives_two_hung_replicas_and_times_out_with_three() {
 #[test]
 fn stale_reader_decodes_while_there_is_no_leader() {
     for (seed, failure) in (0..).zip([Failure::Dead, Failure::Hung]) {
-        // Simulated clients have no certificates, and followers sign only where those are required. `cli::commands::degraded` covers that.
+        // Simulated clients have no certificates, and followers sign only where those are required.
+        // `cli::commands::degraded` covers that.
         let shape = Shape { masters: 3, members: None, ..secure_shape(7, false) };
         run_scenario_on(seed, shape, false, async move |fixture| {
             let (file, holders) = store_stripe(&fixture, 4).await;

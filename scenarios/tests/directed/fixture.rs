@@ -223,7 +223,8 @@ impl Fixture {
 
     /// Starts writing a file.
     pub(crate) async fn create(&self, path: &str) -> HandleId {
-        let (path, options) = (path.into(), storage().options());
+        let path = path.into();
+        let options = storage().options();
         match self.call(ClientRequest::Create { path, replace: false, mode: 0o644, options }).await {
             ClientResponse::Created { handle, .. } => handle,
             other => panic!("{other:?}"),

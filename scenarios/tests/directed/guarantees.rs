@@ -10,7 +10,8 @@ const RECORD_BYTES: u64 = 256;
 
 /// Returns a cluster with the default heartbeat, on which the pace of background work depends.
 fn default_heartbeat() -> Shape {
-    let (mut shape, default) = (shape(), MasterConfig::default());
+    let mut shape = shape();
+    let default = MasterConfig::default();
     shape.master.heartbeat_ms = default.heartbeat_ms;
     shape.master.dead_after_ms = default.dead_after_ms;
     shape.master.lease_ms = default.lease_ms;
@@ -54,7 +55,8 @@ fn appends_to_a_deleted_log_are_rejected_within_a_second_and_acknowledged_ones_a
             // Vary the position between two background steps.
             fixture.sleep_ms(4_000 + 190 * seed).await;
             fixture.request(MasterRequest::Delete { path: "/log".into(), recursive: false }).await;
-            let (deleted, mut records) = (fixture.world.now(), 1);
+            let deleted = fixture.world.now();
+            let mut records = 1;
             while append(&fixture, handle, records).await.is_ok() {
                 let late = fixture.world.now().since(deleted);
                 assert!(late <= Span::from_ms(1_000), "seed {seed}: accepted after {late:?}");
@@ -97,7 +99,8 @@ fn appends_and_followers_keep_working_without_a_master() {
 #[test]
 fn file_that_is_open_in_a_deleted_snapshot_never_returns_the_data_of_a_later_one() {
     run_scenario_on(5, shape(), false, async move |fixture| {
-        let (old, new) = (content(1, CHUNK), content(2, CHUNK));
+        let old = content(1, CHUNK);
+        let new = content(2, CHUNK);
         let snapshot = || MasterRequest::CreateSnapshot { path: "/".into(), name: "s".into() };
         fixture.put("/f", old).await;
         fixture.request(snapshot()).await;

@@ -72,7 +72,8 @@ fn copy_of_a_log_has_all_acknowledged_records() {
         for number in 0..3 {
             append(&fixture, handle, number, None).await.expect("a record");
         }
-        let (sources, to) = (vec!["/log".into()], "/copy".into());
+        let sources = vec!["/log".into()];
+        let to = "/copy".into();
         let copy = MasterRequest::Concat { sources, to, replace: false, mode: 0o644 };
         let copied = fixture.request(copy).await;
         let MasterReply::Status(status) = copied else { panic!("{copied:?}") };
@@ -112,7 +113,8 @@ fn log_continues_after_losing_the_replica_with_unacknowledged_data() {
     run_scenario_on(55, log_shape(), true, async move |fixture| {
         let handle = fixture.open_log().await;
         append(&fixture, handle, 0, None).await.expect("a record");
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         let grant = cluster.last_grant().expect("the log has a chunk");
         let members: Vec<String> = grant.addresses.iter().map(|address| address.0.to_string()).collect();
         let [primary, others @ ..] = &members[..] else { panic!("{members:?}") };
@@ -142,7 +144,8 @@ fn append_succeeds_in_a_secure_cluster_after_a_replica_is_replaced() {
     secure.chunkserver.tail_idle_ms = 60_000;
     for seed in 80..83 {
         run_scenario_on(seed, secure.clone(), true, async move |fixture| {
-            let (world, cluster) = (&fixture.world, &fixture.cluster);
+            let world = &fixture.world;
+            let cluster = &fixture.cluster;
             let append = async |client: usize| {
                 let path = "/log".into();
                 let first = client as u32;

@@ -88,7 +88,8 @@ fn orders_before_the_fence_change_nothing() {
     run_reaching("orders_before_the_fence", async |world| {
         let isolated = IsolatedServers::start(world).await;
         let grant = isolated.write("cs0", 5, b"abc").await;
-        let (chunk, version) = (grant.chunk, grant.version);
+        let chunk = grant.chunk;
+        let version = grant.version;
         let crc = crc32fast::hash(b"abcdef");
         isolated.complete("cs0", &grant, "cs1", 6, crc).await;
         assert_eq!(isolated.last_vote(), None);
@@ -184,7 +185,8 @@ async fn start_sealing(world: &World, servers: u64) -> (Grant, RequestId) {
 
 async fn vote(world: &World, grant: &Grant, position: usize, vote: Vote) {
     let incarnation = grant.members[position].incarnation();
-    let (chunk, version) = (grant.chunk, grant.version);
+    let chunk = grant.chunk;
+    let version = grant.version;
     let vote = FromServer::Vote { chunk, version, incarnation, vote, marks: Vec::new() };
     ScriptedPeer::send(world, &grant.addresses[position].0, dial(MASTER), vote).await;
     sleep_ms(world, 10).await;

@@ -35,14 +35,16 @@ fn new_cluster_elects_a_leader_after_all_masters_restart_and_one_loses_its_disk(
 #[test]
 fn partitioned_leader_serves_no_stale_reads() {
     run_for_each_seed(50..62, async move |fixture, seed| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         // Client 0 knows the leader, and stays on its side of the partition.
         fixture.put("/f", content(1, CHUNK)).await;
         let leader = cluster.leader();
         let others = fixture.all_but(|node| node == leader || node == "client0");
         world.partition(&[leader.as_str()], &others);
         let is_created = Arc::new(AtomicBool::new(false));
-        let (writer, created) = (cluster.clients[1].clone(), is_created.clone());
+        let writer = cluster.clients[1].clone();
+        let created = is_created.clone();
         let creation = world.spawn(async move {
             mkdir(&writer, "/new").await.expect("the majority serves");
             created.store(true, Ordering::Relaxed);
@@ -67,7 +69,8 @@ fn partitioned_leader_serves_no_stale_reads() {
 #[test]
 fn next_leader_rejects_the_delayed_duplicate_of_a_rejected_request() {
     run_for_each_seed(62..64, async move |fixture, _| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         fixture.put("/f", content(1, CHUNK)).await;
         let leader = cluster.leader();
         // The first attempt goes to a follower, which redirects it.
@@ -116,7 +119,8 @@ async fn break_leaders_disk(
 #[test]
 fn leader_with_a_broken_disk_keeps_serving_reads_if_no_other_can_be_elected() {
     run_for_each_seed(64..68, async move |fixture, seed| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         let (leader, down) =
             break_leaders_disk(&fixture, seed, |world, _, follower| world.kill(follower)).await;
         assert!(mkdir(&cluster.clients[1], "/new").await.is_err(), "seed {seed}: the disk still works");
@@ -134,7 +138,8 @@ fn leader_with_a_broken_disk_keeps_serving_reads_if_no_other_can_be_elected() {
 #[test]
 fn leader_with_a_broken_disk_keeps_serving_reads_if_a_follower_has_just_died_or_its_disk_hangs() {
     run_for_each_seed(0..4, async move |fixture, seed| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         let (leader, follower) = break_leaders_disk(&fixture, seed, |_, _, _| {}).await;
         let has_died = seed < 2;
         if has_died {
@@ -174,7 +179,8 @@ fn leader_with_a_broken_disk_hands_over_to_a_follower_that_reaches_a_majority() 
 fn cluster_restarts_after_an_outage_without_the_master_that_lost_its_disk() {
     run_for_each_seed(70..76, async move |fixture, seed| {
         let lost = 1 + seed as usize % 2;
-        let (world, masters) = (&fixture.world, fixture.cluster.masters());
+        let world = &fixture.world;
+        let masters = fixture.cluster.masters();
         masters.iter().for_each(|name| world.power_cut(name));
         world.wipe_volume(&masters[lost], 0);
         masters.iter().filter(|name| **name != masters[lost]).for_each(|name| world.restart(name));
@@ -194,7 +200,8 @@ fn master_whose_clock_was_stepped_as_a_follower_frees_the_trash_as_the_leader() 
     let mut shape = Shape { masters: 3, ..shape() };
     shape.master.undelete_ms = 2_000;
     run_scenario_on(76, shape, true, async move |fixture| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         fixture.put("/f", content(1, CHUNK)).await;
         fixture.sleep_ms(5_000).await;
         let leader = cluster.leader();
@@ -217,7 +224,8 @@ fn master_whose_clock_was_stepped_as_a_follower_frees_the_trash_as_the_leader() 
 #[test]
 fn clock_step_of_a_follower_does_not_expire_the_trash_when_it_takes_over() {
     run_scenario_on(77, Shape { masters: 3, ..shape() }, false, async move |fixture| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         fixture.put("/f", content(1, CHUNK)).await;
         let delete = Operation::Delete { path: "/f".into(), recursive: false };
         assert_eq!(fixture.perform(&delete).await, Outcome::Done);
@@ -241,7 +249,8 @@ fn is_unavailable(message: &Message, text: &str) -> bool {
 #[test]
 fn lagging_follower_does_not_suggest_accepting_a_backup_during_an_election() {
     run_for_each_seed(78..79, async move |fixture, _| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         let mut masters = cluster.masters();
         masters.sort_by_key(|name| *name == cluster.leader());
         let [lagging, current, leader] = &masters[..] else { panic!("{masters:?}") };
@@ -276,7 +285,8 @@ fn impaired_leader_transfers_leadership() {
     }
 }
 
-/// The deposed leader's uncommitted records span two segments, and the second one also has the records that replace them.
+/// The deposed leader's uncommitted records span two segments, and the second one also has the records that
+/// replace them.
 #[test]
 fn logs_agree_after_a_segment_with_replaced_records_is_removed() {
     for seed in 40..42 {
@@ -284,7 +294,8 @@ fn logs_agree_after_a_segment_with_replaced_records_is_removed() {
         shape.master.log_segment_bytes = 16_384;
         shape.master.checkpoint_bytes = 2_048;
         run_scenario_on(seed, shape, true, async move |fixture| {
-            let (world, cluster) = (&fixture.world, &fixture.cluster);
+            let world = &fixture.world;
+            let cluster = &fixture.cluster;
             let name = |kind: &str, number: u32| format!("/{kind}-{number}-{}", "x".repeat(200));
             assert_eq!(cluster.leader(), MASTER, "only the first master removes segments");
             let segment_length = || {
@@ -347,8 +358,10 @@ fn a_leader_with_too_few_chunkservers_for_a_write_transfers_leadership_once() {
     {
         let servers = (0..servers).map(|i| ServerShape::new(i, 1)).collect();
         run_scenario_on(60, Shape { masters, servers, ..shape() }, true, async move |fixture| {
-            let (world, cluster) = (&fixture.world, &fixture.cluster);
-            let (leader, servers) = (cluster.leader(), cluster.server_names());
+            let world = &fixture.world;
+            let cluster = &fixture.cluster;
+            let leader = cluster.leader();
+            let servers = cluster.server_names();
             world.partition(&[&leader], &servers[reached..]);
             // This follower cannot reach the leader's chunkservers, and has too few without them.
             let cut_off_follower =
@@ -385,7 +398,8 @@ fn leadership_stays_when_no_master_reaches_enough_chunkservers() {
 #[test]
 fn majority_keeps_serving_when_a_partitioned_master_accepts_its_backup() {
     run_for_each_seed(80..86, async move |fixture, seed| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         fixture.put("/f", content(1, CHUNK)).await;
         let leader = cluster.leader();
         let lone = cluster.masters().into_iter().find(|name| *name != leader).expect("there are three");
@@ -434,7 +448,8 @@ async fn reported_age_ms(reader: &ClientHandle) -> Option<u64> {
 #[test]
 fn stale_read_meets_its_bound_or_reports_its_age() {
     run_for_each_seed(90..96, async move |fixture, seed| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         let leader = cluster.leader();
         let follower = cluster.masters().into_iter().find(|name| *name != leader).expect("there are three");
         let reader = reader(&fixture, std::slice::from_ref(&follower));
@@ -490,7 +505,8 @@ fn stale_reader_sees_its_own_writes() {
 #[test]
 fn stale_reader_reads_files_while_a_majority_of_masters_is_down() {
     run_for_each_seed(97..101, async move |fixture, seed| {
-        let (world, masters) = (&fixture.world, fixture.cluster.masters());
+        let world = &fixture.world;
+        let masters = fixture.cluster.masters();
         let file = content(1, 3 * CHUNK + 5);
         fixture.put("/f", file).await;
         fixture.sleep_ms(2_500).await;

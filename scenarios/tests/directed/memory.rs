@@ -43,7 +43,8 @@ fn scratch_files_survive_while_one_replica_has_power() {
         let mkdir = Operation::Mkdir { path: "/scratch".into(), parents: false };
         assert_eq!(fixture.perform(&mkdir).await, Outcome::Done);
         set_class(&fixture, "/scratch", StorageClass::Scratch).await;
-        let (small, large) = (content(1, 3_000), content(2, 2 * CHUNK + 5));
+        let small = content(1, 3_000);
+        let large = content(2, 2 * CHUNK + 5);
         fixture.put("/scratch/small", small).await;
         fixture.put("/scratch/large", large).await;
         until_converged(&fixture).await;

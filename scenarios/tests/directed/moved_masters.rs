@@ -7,7 +7,8 @@ use super::*;
 
 /// Starts a new master on a copy of the disk of `original`, and returns its name.
 fn start_copy(fixture: &Fixture, original: &str, number: usize) -> String {
-    let (world, shape) = (&fixture.world, &fixture.cluster.shape);
+    let world = &fixture.world;
+    let shape = &fixture.cluster.shape;
     let name = master_name(shape.masters + number);
     let every_address: Vec<String> = (0..2 * shape.masters).map(master_name).collect();
     world.start_master_with_peers(&name, shape.master.clone(), &every_address);
@@ -49,10 +50,12 @@ enum Cut {
     AfterFirstApply,
 }
 
-/// Freezes a master and clones it. Then a partition puts the clone and the original each with one other master.
+/// Freezes a master and clones it. Then a partition puts the clone and the original each with one other
+/// master.
 fn expect_one_history(seed: u64, clones_leader: bool, cut: Cut) {
     run_scenario_on(seed, Shape { masters: 3, ..shape() }, false, async move |fixture| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         fixture.sleep_ms(1_500).await;
         let mut masters = cluster.masters();
         masters.sort_by_key(|name| *name != cluster.leader());
@@ -97,7 +100,8 @@ fn clone_and_original_never_both_form_a_majority() {
     }
 }
 
-/// Replaces a frozen follower with a clone, and resumes the original. Returns the names of the original and the clone.
+/// Replaces a frozen follower with a clone, and resumes the original. Returns the names of the original and
+/// the clone.
 async fn run_beside_clone(fixture: &Fixture) -> (String, String) {
     fixture.sleep_ms(1_500).await;
     let leader = fixture.cluster.leader();
@@ -140,14 +144,12 @@ fn master_that_replaces_its_stopped_clone_keeps_running() {
 fn moves_are_logged_however_many_masters_have_moved() {
     for (masters, moving) in [(2, 1), (3, 1), (3, 2), (3, 3), (5, 3), (5, 5)] {
         run_scenario_on(7, Shape { masters, ..shape() }, false, async move |fixture| {
-            let (world, mut names) = (&fixture.world, fixture.cluster.masters());
+            let world = &fixture.world;
+            let mut names = fixture.cluster.masters();
             mkdir(&fixture.cluster.clients[0], "/before").await.expect("the cluster serves");
             names.iter().for_each(|name| world.kill(name));
             for (number, name) in names.iter_mut().enumerate() {
-                match number < moving {
-                    true => *name = start_copy(&fixture, name, number),
-                    false => world.restart(name),
-                }
+                if number < moving { *name = start_copy(&fixture, name, number) } else { world.restart(name) }
             }
             let are_logged =
                 || names.iter().all(|name| names.iter().all(|moved| has_logged(&fixture, name, moved)));
@@ -165,7 +167,8 @@ fn moves_are_logged_however_many_masters_have_moved() {
 #[test]
 fn leader_that_fails_before_logging_a_move_is_named_and_awaited() {
     run_scenario_on(8, Shape { masters: 3, ..shape() }, false, async move |fixture| {
-        let (world, mut names) = (&fixture.world, fixture.cluster.masters());
+        let world = &fixture.world;
+        let mut names = fixture.cluster.masters();
         names.sort_by_key(|name| *name != fixture.cluster.leader());
         names[..2].iter().for_each(|name| world.kill(name));
         names[1] = start_copy(&fixture, &names[1], 0);

@@ -16,7 +16,8 @@ fn restored_log_waits_for_a_chunkserver_that_joined_after_the_backup() {
     let mut shape = three_servers();
     shape.chunkserver.tail_idle_ms = 300;
     run_scenario_on(61, shape, false, async move |fixture| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         let handle = fixture.open_log().await;
         let record = content(1, 256).bytes(0, 256);
         fixture.call(ClientRequest::Append { handle, record, expected: None }).await;

@@ -93,7 +93,8 @@ impl ScriptedPeer {
             .expect("the scripted peer is running")
     }
 
-    /// Returns the connection, registration and session of a server that has registered with the scripted peer.
+    /// Returns the connection, registration and session of a server that has registered with the scripted
+    /// peer.
     pub(crate) fn server(world: &World, name: &str, server: &str) -> Option<(Peer, FromServer, SessionId)> {
         let known = |scripted_peer: &ScriptedPeer| scripted_peer.servers.get(&Address::new(server)).cloned();
         let (conn, registration, session) = world.inspect(name, known)??;
@@ -136,7 +137,8 @@ pub(crate) async fn request(world: &World, body: MasterRequest) -> Result<Master
 }
 
 async fn send_request(world: &World, body: MasterRequest) -> RequestId {
-    let (client, request) = (ClientId(7), RequestId(world.now().0));
+    let client = ClientId(7);
+    let request = RequestId(world.now().0);
     send(
         world,
         MASTER,
@@ -185,7 +187,8 @@ pub(crate) async fn first_grant(world: &World, upload: UploadId) -> Grant {
 
 /// Requests the seal as the writer, without waiting for it.
 pub(crate) async fn request_seal(world: &World, upload: UploadId, grant: &Grant) -> RequestId {
-    let (chunk, version) = (grant.chunk, grant.version);
+    let chunk = grant.chunk;
+    let version = grant.version;
     send_request(world, MasterRequest::SealChunk { upload, chunk, version, length: None }).await
 }
 

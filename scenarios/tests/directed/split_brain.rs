@@ -1,4 +1,5 @@
-//! `--accept-backup` on one of several masters: by mistake, while the others serve behind a partition, and rightly, when they are down.
+//! `--accept-backup` on one of several masters: by mistake, while the others serve behind a partition, and
+//! rightly, when they are down.
 
 use super::masters::mkdir;
 use super::*;
@@ -13,7 +14,8 @@ enum Restart {
     Nothing,
     /// The majority's masters, one after the other.
     Rolling,
-    /// The majority's masters and all chunkservers. The chunkservers return first, and find only the accepted master.
+    /// The majority's masters and all chunkservers. The chunkservers return first, and find only the accepted
+    /// master.
     Everything,
     /// The same, but the accepted side is switched off first, so the masters never meet.
     WithoutAcceptedSide,
@@ -47,7 +49,8 @@ async fn put_single(client: &ClientHandle, path: &str, number: u32) {
 }
 
 async fn append(client: &ClientHandle, first: u32) -> Outcome {
-    let (path, lengths) = ("/log".to_owned(), vec![100]);
+    let path = "/log".to_owned();
+    let lengths = vec![100];
     perform(
         client,
         &Operation::Append { path, first, lengths, storage: storage(), at_once: false, alone: false },
@@ -87,7 +90,8 @@ async fn delete_permanently(client: &ClientHandle, path: String) {
 }
 
 async fn restart_at_heal(fixture: &Fixture, restart: Restart, majority: &[String], accepted: &[String]) {
-    let (world, servers) = (&fixture.world, fixture.cluster.server_names());
+    let world = &fixture.world;
+    let servers = fixture.cluster.server_names();
     match restart {
         Restart::Nothing => world.heal_all(),
         Restart::Rolling => {
@@ -116,8 +120,10 @@ async fn restart_at_heal(fixture: &Fixture, restart: Restart, majority: &[String
 /// The majority must keep running with all its data, and the accepted side must stop.
 fn expect_majority_to_win(seed: u64, mistake: WrongAcceptance) {
     run_scenario_on(seed, cluster_of(mistake.masters), false, async move |fixture| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
-        let (majority_client, minority_client) = (&cluster.clients[0], &cluster.clients[1]);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
+        let majority_client = &cluster.clients[0];
+        let minority_client = &cluster.clients[1];
         for number in 0..SINGLE_REPLICA_FILES {
             put_single(majority_client, &format!("/single-{number}"), number).await;
         }
@@ -202,7 +208,8 @@ fn a_master_that_was_cut_off_with_the_accepted_one_rejoins_the_majority_of_five(
 fn backup_is_accepted_unless_the_other_running_masters_are_a_majority_of_five() {
     for (accepted, others) in (0..5).flat_map(|accepted| [(accepted, 1), (accepted, 2), (accepted, 3)]) {
         run_scenario_on(7, cluster_of(5), false, async move |fixture| {
-            let (world, mut masters) = (&fixture.world, fixture.cluster.masters());
+            let world = &fixture.world;
+            let mut masters = fixture.cluster.masters();
             until_served(&fixture.cluster.clients[0], "/before").await;
             fixture.sleep_ms(1_000).await;
             masters.rotate_left(accepted);
@@ -239,7 +246,8 @@ fn the_majority_wins_when_the_clock_of_the_accepted_master_is_ahead() {
 fn masters_that_were_down_stop_when_they_return_and_the_accepted_group_keeps_serving() {
     for (masters, blanks) in [(3, 0), (3, 2), (5, 2)] {
         run_scenario_on(5, cluster_of(masters), false, async move |fixture| {
-            let (world, cluster) = (&fixture.world, &fixture.cluster);
+            let world = &fixture.world;
+            let cluster = &fixture.cluster;
             let mut lost = cluster.masters();
             lost.sort_by_key(|name| *name != cluster.leader());
             let survivor = lost.pop().expect("a follower");
@@ -272,7 +280,8 @@ fn older_chunks_are_deleted_only_after_the_hold() {
     let mut shape = cluster_of(3);
     shape.master.accept_backup_hold_ms = 20_000;
     run_scenario_on(6, shape, false, async move |fixture| {
-        let (world, cluster) = (&fixture.world, &fixture.cluster);
+        let world = &fixture.world;
+        let cluster = &fixture.cluster;
         let client = &cluster.clients[0];
         let replicas =
             || cluster.server_names().iter().map(|name| cluster.chunk_files(name).len()).sum::<usize>();

@@ -30,7 +30,8 @@ impl Change {
     fn apply(&self, to: &mut Vec<u8>) {
         match self {
             Change::Write(offset, bytes) => {
-                let (from, end) = (*offset as usize, *offset as usize + bytes.len());
+                let from = *offset as usize;
+                let end = *offset as usize + bytes.len();
                 to.resize(to.len().max(end), 0);
                 to[from..end].copy_from_slice(bytes);
             }

@@ -295,7 +295,8 @@ pub(crate) mod tests {
             };
             steps.into_iter().filter_map(length).map(u64::from).collect::<Vec<u64>>()
         };
-        let (often, rarely) = (draw(Lengths::OftenLarge), draw(Lengths::RarelyLarge));
+        let often = draw(Lengths::OftenLarge);
+        let rarely = draw(Lengths::RarelyLarge);
         assert!(rarely.iter().sum::<u64>() * 2 < often.iter().sum::<u64>());
         assert!(rarely.iter().any(|length| *length > u64::from(workload_params.file_bytes) * 3 / 4));
     }

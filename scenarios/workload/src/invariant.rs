@@ -19,7 +19,8 @@ pub fn invariants() -> impl Iterator<Item = Invariant> {
     TABLE.lines().filter_map(|line| {
         let cells: Vec<&'static str> = line.split('|').map(str::trim).collect();
         let [_, number, statement, when, checked_by, ..] = cells[..] else { return None };
-        let (number, statement) = (number.parse().ok()?, statement.replace('`', ""));
+        let number = number.parse().ok()?;
+        let statement = statement.replace('`', "");
         Some(Invariant { number, statement, when: when.to_owned(), checked_by })
     })
 }

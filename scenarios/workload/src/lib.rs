@@ -4,7 +4,8 @@
 //! [`generate::steps`] generates a user's operations, [`perform::perform`] executes them through any
 //! [`perform::Caller`], [`model::Model`] checks each outcome, and the [`checker`]s inspect the final state.
 //! Concurrent operations on [`shared`] names are checked for [`linearizability`]. That workload moves
-//! much data through faults. Everything else that users see is checked against the model of the [`file_system`].
+//! much data through faults. Everything else that users see is checked against the model of the
+//! [`file_system`].
 
 pub mod appending;
 pub mod checker;

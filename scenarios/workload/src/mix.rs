@@ -1,5 +1,5 @@
-//! Operation weights that differ from seed to seed. With one fixed mix, frequent operations undo what rare ones need:
-//! a directory never fills if deletions keep pace with creations.
+//! Operation weights that differ from seed to seed. With one fixed mix, frequent operations undo what rare
+//! ones need: a directory never fills if deletions keep pace with creations.
 
 use cairn_core::rng::Rng;
 use serde::{Deserialize, Serialize};
@@ -25,8 +25,8 @@ impl Mix {
         self.0.is_none()
     }
 
-    /// Returns a number below `bound`. For each bound, a mix makes some ranges more likely and omits others, so the
-    /// arms of a `match` on the result get new weights.
+    /// Returns a number below `bound`. For each bound, a mix makes some ranges more likely and omits others,
+    /// so the arms of a `match` on the result get new weights.
     pub fn roll(self, rng: &mut Rng, bound: u64) -> u64 {
         let Some(seed) = self.0 else { return rng.below(bound) };
         let mut shape = Rng::new(u64::from(seed) << 32 | bound);

@@ -107,7 +107,8 @@ pub async fn perform(client: &impl Caller, operation: &Operation) -> Outcome {
             outcome_of_change(master(client, request).await)
         }
         Operation::Rename { from, to, replace } => {
-            let (from, to) = (from.clone(), to.clone());
+            let from = from.clone();
+            let to = to.clone();
             // `Publish` has the same semantics as a rename, so use it for some of the shared renames.
             let request = if is_shared(operation) && from < to {
                 let replaces = if *replace { Replaces::Anything } else { Replaces::Nothing };

@@ -104,7 +104,8 @@ struct Generator<'a> {
 
 impl Generator<'_> {
     fn operation(&mut self) -> Operation {
-        let (pair, side) = (self.rng.below(self.sharing.pairs), self.rng.below(2));
+        let pair = self.rng.below(self.sharing.pairs);
+        let side = self.rng.below(2);
         let path = name(pair, side);
         match self.workload_params.mix.roll(self.rng, 100) {
             0..14 => self.put(&path, false),

@@ -64,7 +64,8 @@ fn remove_dead_mount(mount_point: &Path) -> Result<()> {
     }
 }
 
-/// Unmounts, through `fusermount` if this user may not do so directly. With `lazy`, it detaches a mount that is in use.
+/// Unmounts, through `fusermount` if this user may not do so directly. With `lazy`, it detaches a mount that
+/// is in use.
 pub fn unmount_with_fallback(mount_point: &Path, lazy: bool) -> Result<()> {
     let flags = if lazy { UnmountFlags::DETACH } else { UnmountFlags::empty() };
     let busy_error = || {

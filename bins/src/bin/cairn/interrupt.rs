@@ -98,8 +98,8 @@ pub(crate) async fn cancel_on_signal(work: impl Future<Output = Result<()>>) -> 
     }
 }
 
-/// Runs `work`, and notifies it of a signal. It then has [`CLEANUP_TIMEOUT`] to finish. A second signal ends it at
-/// once.
+/// Runs `work`, and notifies it of a signal. It then has [`CLEANUP_TIMEOUT`] to finish. A second signal ends
+/// it at once.
 pub(crate) async fn notify_on_signal<F>(work: impl FnOnce(Stop) -> F) -> Result<()>
 where
     F: Future<Output = Result<()>>,

@@ -122,7 +122,8 @@ fn print_clap_message(error: &clap::Error) -> ExitCode {
 fn run(global: Global, command: Command) -> Result<()> {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if matches!(command, Command::Mount(_)) && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
-        // Each request wakes one more worker than it needs. The programs and the thread that reads their requests need cores too.
+        // Each request wakes one more worker than it needs. The programs and the thread that reads their
+        // requests need cores too.
         runtime
             .worker_threads(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)));
     }

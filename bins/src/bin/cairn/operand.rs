@@ -5,8 +5,8 @@ use runtime_real::client::{Cluster, FileStatus};
 
 use crate::paths::join;
 
-/// An argument of `ls`, `find` or `du`. Scripts pass the output of these commands to `rm`, so it never names a link's target in place of
-/// the link.
+/// An argument of `ls`, `find` or `du`. Scripts pass the output of these commands to `rm`, so it never names
+/// a link's target in place of the link.
 #[derive(Clone, Debug)]
 pub(crate) struct Operand {
     /// The path as the user wrote it, for output.

@@ -55,8 +55,8 @@ impl Tally {
         Ok(())
     }
 
-    /// Fails if any entry failed. `participle` is a word such as "stored". The exit code is `exit_override`, or else
-    /// the one shared by all failures.
+    /// Fails if any entry failed. `participle` is a word such as "stored". The exit code is `exit_override`,
+    /// or else the one shared by all failures.
     pub(crate) fn finish(&self, participle: &str, exit_override: Option<Exit>) -> Result<()> {
         match self.failed.get() {
             0 => Ok(()),

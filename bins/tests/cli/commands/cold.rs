@@ -39,7 +39,8 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
     let result = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]);
     assert_contains(&result.err, "erasure coding 4+2: it uses 1.5 times the file size");
     result.ok();
-    // The files are encoded in turn, because deleting one frees a stripe only if the other has no chunk in it.
+    // The files are encoded in turn, because deleting one frees a stripe only if the other has no chunk in
+    // it.
     cluster.put(files[1].0, &files[1].1);
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/d"]).ok();
     assert_contains(&cluster.cairn(&["class", "show", "/d"]).ok(), "8.0 of 8.0 MiB encoded");
@@ -172,7 +173,8 @@ fn user_reads_from_a_follower_of_a_secure_cluster_while_two_chunkservers_are_dow
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "90", "/f"]).ok();
     let lost: Vec<usize> = chunks(&cluster, "/f").iter().map(|chunk| holder(&cluster, chunk)).collect();
 
-    // Without a leader nothing is repaired. The follower must know the stripe, which a majority could commit without it.
+    // Without a leader nothing is repaired. The follower must know the stripe, which a majority could commit
+    // without it.
     let voters = cluster.await_voters(3);
     let follower = voters.iter().find(|master| master["leads"] == false).unwrap();
     let masters = others.iter_mut().chain([&mut cluster.master_daemon]);

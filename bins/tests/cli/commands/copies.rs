@@ -132,7 +132,8 @@ fn cp_preserves_times_when_it_cannot_preserve_the_owner() {
     dev.cairn(&["--user", "bob", "cp", "-r", "-p", "/tree", "/open/copy"]).ok();
     let attributes_of = |path: &str| dev.json(&["stat", path]);
     for (source, copy) in [("/tree", "/open/copy"), ("/tree/file", "/open/copy/file")] {
-        let (source, copy) = (attributes_of(source), attributes_of(copy));
+        let source = attributes_of(source);
+        let copy = attributes_of(copy);
         assert_eq!((&copy["modified_ms"], &copy["owner"]), (&source["modified_ms"], &"bob".into()));
     }
 }
@@ -160,7 +161,8 @@ fn copies_share_chunks_and_outlive_their_source() {
     dev.cairn(&["cp", "-r", "/d", "/e"]).ok();
     dev.cairn(&["concat", "/a", "/d/a", "/joined"]).ok();
     let space = dev.json(&["df"]);
-    let (files, shared) = (space["file_bytes"].as_u64().unwrap(), space["shared_bytes"].as_u64().unwrap());
+    let files = space["file_bytes"].as_u64().unwrap();
+    let shared = space["shared_bytes"].as_u64().unwrap();
     assert_eq!((files - shared, files), (3 * bytes.len() as u64, 15 * bytes.len() as u64));
     dev.cairn(&["rm", "/a", "/d/a"]).ok();
     dev.cairn(&["trash", "empty"]).ok();

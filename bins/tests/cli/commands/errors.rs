@@ -11,7 +11,8 @@ fn wrong_paths_and_names() {
     let mut output = String::new();
     let mut record = |arguments: &[&str]| {
         let result = dev.cairn(arguments);
-        let (line, error) = (dev.scrub(&arguments.join(" ")), dev.scrub(result.err.trim_end()));
+        let line = dev.scrub(&arguments.join(" "));
+        let error = dev.scrub(result.err.trim_end());
         output.push_str(&format!(
             "{}\n  {} {error}\n",
             line.replace(&long_path, "/[256 bytes]"),

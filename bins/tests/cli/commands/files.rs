@@ -114,7 +114,8 @@ fn trees_round_trip_through_put_and_get() {
     let download_dir = dev.home().join("back");
     dev.cairn(&["get", "-r", "/into/tree", download_dir.to_str().unwrap()]).ok();
     for name in ["top", "a/one", "a/b/two"] {
-        let (original, copy) = (Path::new(tree).join(name), download_dir.join(name));
+        let original = Path::new(tree).join(name);
+        let copy = download_dir.join(name);
         assert!(fs::read(original).unwrap() == fs::read(copy).unwrap(), "{name} differs");
     }
     assert!(download_dir.join("empty").is_dir());

@@ -27,7 +27,8 @@ fn interrupted_put_aborts_its_upload() {
         assert_eq!(output.status.signal(), Some(signal.as_raw()));
         assert_eq!(Finished::of(output).without_waiting_note().err, format!("cairn: {message}\n"));
         drop(stdin);
-        // The command waits only a few seconds for the response. An upload that is not aborted stays for an hour.
+        // The command waits only a few seconds for the response. An upload that is not aborted stays for an
+        // hour.
         until("the upload is aborted", || {
             let status = dev.json(&["status"]);
             status["uploads"] == 0 && status["open_chunks"] == 0

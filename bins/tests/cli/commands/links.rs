@@ -69,7 +69,8 @@ fn symlinks_do_not_redirect_changes_to_unintended_paths() {
     assert_eq!(mode(), before);
 }
 
-/// `/app` with a directory `v1`, a link `current` to it, a link `config` to a file in it, and a dangling link `previous`.
+/// `/app` with a directory `v1`, a link `current` to it, a link `config` to a file in it, and a dangling link
+/// `previous`.
 fn start_with_links() -> Dev {
     let dev = Dev::start();
     dev.write_local("app/v1/sub/file", b"one\n");

@@ -114,7 +114,8 @@ fn append_keeps_whole_records_read_before_a_signal() {
 fn tail_follows_a_name_across_rotation() {
     let dev = Dev::start();
     let mut follower = KillOnDrop(dev.spawn(&["tail", "-F", "/log"]));
-    let (mut output_lines, mut notes) = (lines(follower.0.stdout.take()), lines(follower.0.stderr.take()));
+    let mut output_lines = lines(follower.0.stdout.take());
+    let mut notes = lines(follower.0.stderr.take());
     assert_eq!(
         notes.find(|note| !note.starts_with(WAITING_NOTE)).unwrap(),
         "cairn: /log: does not exist yet"

@@ -39,7 +39,8 @@ fn assert_intact(cluster: &Daemons, paths: &[String]) {
 /// chunkserver seems slow, and a short or odd chunk stays replicated.
 fn is_encoded(cluster: &Daemons, path: &str) -> bool {
     let report = cluster.json(&["class", "show", path]);
-    let (encoded, not_encoded) = (report["coded_bytes"].as_u64().unwrap(), &report["not_encoded_bytes"]);
+    let encoded = report["coded_bytes"].as_u64().unwrap();
+    let not_encoded = &report["not_encoded_bytes"];
     encoded > 0
         && report["bytes"]
             == encoded + not_encoded["short"].as_u64().unwrap() + not_encoded["unmatched"].as_u64().unwrap()
@@ -79,7 +80,8 @@ fn one_client_writes_new_and_changed_files_into_a_pack_for_each_class() {
 fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
     let cluster = with_erasure_coding();
     store_interleaved(&cluster, &["/cold", "/plain"], 60);
-    let (cold, plain) = (paths("/cold", 0..60), paths("/plain", 0..60));
+    let cold = paths("/cold", 0..60);
+    let plain = paths("/plain", 0..60);
     assert!(!cluster.chunks_of(&cold).is_disjoint(&cluster.chunks_of(&plain)));
 
     cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]).ok();
@@ -87,11 +89,13 @@ fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
     until("the separated files are encoded", || is_encoded(&cluster, "/cold"));
     assert_intact(&cluster, &[cold, plain].concat());
 
-    // The files were modified less than `cold_after_ms` ago, so only compaction can tell that their new chunks are due.
+    // The files were modified less than `cold_after_ms` ago, so only compaction can tell that their new
+    // chunks are due.
     cluster.cairn(&["rm", "/cold/*[147]", "/plain/*[147]"]).ok();
     cluster.cairn(&["trash", "empty"]).ok();
     let remaining = || (0..60).filter(|n| ![1, 4, 7].contains(&(n % 10)));
-    let (cold, plain) = (paths("/cold", remaining()), paths("/plain", remaining()));
+    let cold = paths("/cold", remaining());
+    let plain = paths("/plain", remaining());
     let before = cluster.chunks_of(&cold[10..]);
     // A compaction skips chunks whose pack has not ended, and may return before the new chunks are encoded.
     until("the cold files have moved and are encoded again", || {
@@ -105,7 +109,8 @@ fn mixed_packs_are_separated_and_compaction_keeps_cold_files_encoded() {
 #[test]
 fn wait_covers_the_open_pack_of_an_ended_writer_and_explains_the_rest() {
     let cluster = with_erasure_coding();
-    // Two chunks of a pack, of which the second is still open. The first files have short chunks of their own.
+    // Two chunks of a pack, of which the second is still open. The first files have short chunks of their
+    // own.
     store_interleaved(&cluster, &["/cold"], 53);
     cluster.cairn(&["rm", "/cold/30"]).ok();
     let result = cluster.cairn(&["class", "set", "cold", "--wait", "--timeout", "120", "/cold"]);

@@ -35,7 +35,8 @@ fn du_from_counters_equals_a_walk_and_includes_unreadable_subdirectories() {
         ("/d/a", [1000, 1, 0]),
         ("/d/.snapshot/first/private", [234, 1, 1]),
     ] {
-        let (counted, walked) = (cluster.json(&["du", path]), cluster.json(&["du", "--walk", path]));
+        let counted = cluster.json(&["du", path]);
+        let walked = cluster.json(&["du", "--walk", path]);
         for (key, total) in ["bytes", "files", "directories"].into_iter().zip(totals) {
             assert_eq!([&counted[key], &walked[key]], [total; 2], "{key} of {path}");
         }

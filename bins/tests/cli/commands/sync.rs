@@ -22,7 +22,8 @@ fn tree_contents(top: &Path) -> Vec<(String, Vec<u8>, u32, SystemTime)> {
     let mut pending = vec![top.to_owned()];
     while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
-            let (path, metadata) = (entry.path(), entry.metadata().unwrap());
+            let path = entry.path();
+            let metadata = entry.metadata().unwrap();
             let name = path.strip_prefix(top).unwrap().to_str().unwrap().to_owned();
             if metadata.is_dir() {
                 entries.push((name, Vec::new(), metadata.permissions().mode(), SystemTime::UNIX_EPOCH));

@@ -48,7 +48,8 @@ struct EarlierMaster {
 
 impl EarlierMaster {
     fn start() -> EarlierMaster {
-        let (current, runtime) = (Dev::start(), tokio::runtime::Runtime::new().unwrap());
+        let current = Dev::start();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
         let address = runtime.block_on(async {
             let master = Channel::from_shared(format!("http://{}", current.master())).unwrap().connect_lazy();
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -158,7 +159,8 @@ fn du_walks_and_quota_and_acl_commands_explain_that_the_master_is_too_old() {
 
 #[test]
 fn mirror_and_feeds_ask_for_an_upgrade() {
-    let (earlier, current) = (EarlierMaster::start(), Dev::start());
+    let earlier = EarlierMaster::start();
+    let current = Dev::start();
     earlier.cairn_line("mkdir -p /d/below").ok();
     current.cairn_line("mkdir -p /d/below").ok();
     let run = |source: &str| format!("mirror run /d /copy --source-master {source}");

@@ -1,4 +1,5 @@
-//! The keys of `--json` output: those in `docs/reference/json.md`, and the released ones in `tests/released/json-keys.txt`.
+//! The keys of `--json` output: those in `docs/reference/json.md`, and the released ones in
+//! `tests/released/json-keys.txt`.
 
 #[path = "../../released/listing.rs"]
 mod listing;
@@ -7,7 +8,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// Lists whose entries exist only at certain moments. Their contents would make the comparison depend on timing.
+/// Lists whose entries exist only at certain moments. Their contents would make the comparison depend on
+/// timing.
 const TRANSIENT: [&str; 3] = [".backlog", ".recalls", ".strangers"];
 
 /// Adds a line `path: type` for `value` and for everything in it.
@@ -32,7 +34,8 @@ fn describe(value: &Value, path: &str, facts: &mut BTreeSet<String>) {
     facts.insert(format!("{path}: {kind}"));
 }
 
-/// The released keys that are gone or have another type. `null` fits any type, because many values are null until they are known.
+/// The released keys that are gone or have another type. `null` fits any type, because many values are null
+/// until they are known.
 fn incompatibilities<'a>(released: &'a BTreeSet<String>, current: &BTreeSet<String>) -> Vec<&'a str> {
     let is_still_printed = |fact: &str| {
         let (path, kind) = fact.rsplit_once(' ').expect("a path and a type");
@@ -47,7 +50,8 @@ fn incompatibilities<'a>(released: &'a BTreeSet<String>, current: &BTreeSet<Stri
 struct Facts(BTreeSet<String>);
 
 impl Facts {
-    /// Adds the output of a command. Its exit code is ignored, because `fsck` and `doctor` fail when they have findings.
+    /// Adds the output of a command. Its exit code is ignored, because `fsck` and `doctor` fail when they
+    /// have findings.
     fn add(&mut self, name: &str, result: &Finished) {
         assert!(!result.out.is_empty(), "`{name}` printed nothing: {}", result.err);
         for line in result.text().lines() {

@@ -1,4 +1,5 @@
-//! Released programs keep working: their JSON keys stay, their data opens, and the command works with their masters.
+//! Released programs keep working: their JSON keys stay, their data opens, and the command works with their
+//! masters.
 
 mod earlier_master;
 mod json_keys;

@@ -36,10 +36,8 @@ fn write_that_a_new_quota_overtakes_is_stored_and_the_next_one_is_refused() {
 #[ignore = "slow"]
 fn default_mount_that_must_stop_rescues_its_buffers_and_fails() {
     let Some(mut cluster) = mountable_daemons() else { return };
-    let (mount, rescue) = (
-        Mount::unmounted_on_drop(&cluster, cluster.create_local_dir("here")),
-        cluster.create_local_dir("rescue"),
-    );
+    let mount = Mount::unmounted_on_drop(&cluster, cluster.create_local_dir("here"));
+    let rescue = cluster.create_local_dir("rescue");
     let options = format!("rescue={}", rescue.display());
     let mut process = spawn_mount(cluster.cairn_command(&[
         "--timeout",
@@ -63,7 +61,8 @@ fn sendfile_sees_the_length_that_open_found() {
     let local = Mount::new(&dev, "cached", &["-o", "actimeo=3600"]);
     for length in [1_000, 9_000, 10, 5_000] {
         fs::write(remote.path("f"), random_bytes(1, length)).unwrap();
-        let (source, copy) = (File::open(local.path("f")).unwrap(), dev.home().join("copy"));
+        let source = File::open(local.path("f")).unwrap();
+        let copy = dev.home().join("copy");
         let target = File::create(&copy).unwrap();
         while sendfile(&target, &source, None, MIB).unwrap() > 0 {}
         assert!(fs::read(copy).unwrap() == random_bytes(1, length), "the copy of {length} bytes differs");

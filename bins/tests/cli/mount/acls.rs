@@ -12,7 +12,8 @@ const ACCESS: &str = "system.posix_acl_access";
 const DEFAULT: &str = "system.posix_acl_default";
 const GUEST: u32 = 54_321;
 
-/// Encodes an ACL with one named user: the permissions of the owner, that user, the group, the mask and others.
+/// Encodes an ACL with one named user: the permissions of the owner, that user, the group, the mask and
+/// others.
 fn acl(permissions: [u16; 5]) -> Vec<u8> {
     let entries = [1_u16, 2, 4, 0x10, 0x20].into_iter().zip(permissions).flat_map(|(tag, bits)| {
         let id = if tag == 2 { GUEST } else { u32::MAX };
@@ -54,7 +55,8 @@ fn acls_are_stored_inherited_and_follow_the_mode() {
     let remote = Mount::new(&dev, "there", &["-o", "actimeo=0"]);
     for (name, options) in [("private", "rw"), ("shared", "allow_other"), ("queued", "writeback")] {
         let mount = Mount::new(&dev, name, &["-o", options]);
-        let (team, file) = (mount.path(name), mount.path(name).join("file"));
+        let team = mount.path(name);
+        let file = mount.path(name).join("file");
         fs::create_dir(&team).unwrap();
         assert_eq!([get(&team, ACCESS), get(&team, DEFAULT)], [Err(Errno::NODATA), Err(Errno::NODATA)]);
         set(&team, DEFAULT, &acl([7, 7, 5, 7, 0])).unwrap();

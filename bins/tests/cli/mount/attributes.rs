@@ -9,7 +9,8 @@ use super::*;
 #[test]
 fn times_keep_their_nanoseconds_on_both_sides_of_1970() {
     let Some((_dev, local, remote)) = mounted_twice() else { return };
-    let (epoch, offset) = (SystemTime::UNIX_EPOCH, Duration::new(460_339_200, 123_456_789));
+    let epoch = SystemTime::UNIX_EPOCH;
+    let offset = Duration::new(460_339_200, 123_456_789);
     for (name, time) in [("after", epoch + offset), ("before", epoch - offset), ("zero", epoch)] {
         let mut file = File::create(local.path(name)).unwrap();
         file.write_all(b"scan")

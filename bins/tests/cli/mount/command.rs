@@ -58,7 +58,8 @@ fn mount_in_another_namespace_appears_only_there() {
     container.args(["--mount", "sh", "-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut container = KillOnDrop(container.spawn().unwrap());
     assert_eq!(lines(container.0.stdout.take()).next().unwrap(), "ready");
-    let (id, mount_arg) = (container.0.id().to_string(), mount_point.to_str().unwrap());
+    let id = container.0.id().to_string();
+    let mount_arg = mount_point.to_str().unwrap();
     let inside = PathBuf::from(format!("/proc/{id}/root{mount_arg}"));
     let mount = || spawn_mount(dev.cairn_command(&["mount", "-f", "-N", &id, mount_arg]));
 

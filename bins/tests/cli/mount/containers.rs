@@ -114,7 +114,8 @@ impl Detached {
         let namespace = Detached::user_namespace(dev)?;
         let tree = Detached::bind(path);
         let attributes = [libc::MOUNT_ATTR_IDMAP, 0, 0, namespace.as_raw_fd() as u64];
-        let (descriptor, size) = (tree.0.as_raw_fd(), size_of_val(&attributes));
+        let descriptor = tree.0.as_raw_fd();
+        let size = size_of_val(&attributes);
         // SAFETY: the array has the layout of `struct mount_attr`.
         let result = unsafe {
             libc::syscall(
@@ -153,7 +154,8 @@ fn each_capability_permits_what_it_does_on_a_local_disk() {
     for (index, (user, capabilities)) in cases.into_iter().enumerate() {
         let outcomes = |top: &Path| {
             let home = top.join(index.to_string());
-            let (file, new) = (home.join("file"), home.join("new"));
+            let file = home.join("file");
+            let new = home.join("new");
             private_directory(&home, ANN);
             let errors = as_user(user, capabilities, || {
                 [

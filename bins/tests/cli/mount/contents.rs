@@ -139,7 +139,8 @@ fn open_files_accept_writes_again_after_an_outage() {
 fn fallocate_and_seek_handle_holes() {
     let Some((dev, mount)) = mounted() else { return };
     let file = File::options().read(true).write(true).create_new(true).open(mount.path("image")).unwrap();
-    let (middle, end) = (20 * MIB as u64, 64 * MIB as u64);
+    let middle = 20 * MIB as u64;
+    let end = 64 * MIB as u64;
     fallocate(&file, FallocateFlags::KEEP_SIZE, 0, end).unwrap();
     assert_eq!(file.metadata().unwrap().len(), 0);
     fallocate(&file, FallocateFlags::empty(), 0, end).unwrap();
@@ -203,7 +204,8 @@ fn attributes_of_a_new_file_wait_for_close_unless_they_remove_permissions() {
         assert_eq!(mode, 0o640);
         modified
     };
-    // A process that another test spawns closes its copy of the descriptor. That sends the deferred time concurrently with the write.
+    // A process that another test spawns closes its copy of the descriptor. That sends the deferred time
+    // concurrently with the write.
     assert!(
         ["a", "b", "c"].into_iter().any(|name| mtime_after_write(name) > 1_000_000),
         "a write sets the time"

@@ -16,7 +16,8 @@ fn sample(mount: &Mount, index: u64) -> PathBuf {
 
 /// Writes a data set through one mount, and returns it with another that has looked up all names.
 fn data_set(dev: &Dev) -> (Mount, Mount) {
-    let (writer, reader) = (Mount::new(dev, "writer", &[]), Mount::new(dev, "reader", LONG_CACHE));
+    let writer = Mount::new(dev, "writer", &[]);
+    let reader = Mount::new(dev, "reader", LONG_CACHE);
     fs::create_dir(writer.path("set")).unwrap();
     (0..FILES).for_each(|index| fs::write(sample(&writer, index), contents(index)).unwrap());
     (0..FILES).for_each(|index| assert!(sample(&reader, index).exists()));

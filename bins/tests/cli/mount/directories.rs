@@ -21,7 +21,8 @@ fn programs_stay_in_their_directory_when_another_takes_its_name() {
         dev.cairn(&["mkdir", "-p", path]).ok();
         dev.put(&format!("{path}/data"), text.as_bytes());
     }
-    let (mount, below) = (Mount::new(&dev, "all", &[]), Mount::new(&dev, "below", &["--path", "/top/site"]));
+    let mount = Mount::new(&dev, "all", &[]);
+    let below = Mount::new(&dev, "below", &["--path", "/top/site"]);
     let site = File::open(mount.path("top/site")).unwrap();
     dev.cairn(&["mv", "/top", "/aside"]).ok();
     dev.cairn(&["mv", "/next", "/top"]).ok();
@@ -145,7 +146,8 @@ fn first_read_long_after_the_open_shows_the_entries_of_another_mount() {
     assert!(read_entries(&directory).iter().any(|(name, _)| name == "new"));
 }
 
-/// One `getdents64` call with a buffer that holds a few long names. Returns each name with the offset that follows it.
+/// One `getdents64` call with a buffer that holds a few long names. Returns each name with the offset that
+/// follows it.
 fn read_entries(directory: &File) -> Vec<(String, u64)> {
     let mut buffer = [std::mem::MaybeUninit::uninit(); 1024];
     let mut reader = rustix::fs::RawDir::new(directory, &mut buffer);
@@ -204,7 +206,8 @@ fn a_listing_that_resumes_on_new_descriptors_skips_no_entry_while_listed_files_a
     let created: Vec<String> = (0..100).map(|number| format!("{number:020}")).collect();
     created.iter().for_each(|name| fs::write(path.join(name), b"").unwrap());
 
-    let (mut listed, mut position) = (Vec::new(), 0);
+    let mut listed = Vec::new();
+    let mut position = 0;
     while let entries @ [.., (_, last)] = &read_entries_after(&path, position)[..] {
         for (name, _) in entries.iter().filter(|(name, _)| !name.starts_with('.')) {
             fs::remove_file(path.join(name)).unwrap();
@@ -267,7 +270,8 @@ fn open_sees_a_directory_or_link_that_another_mount_has_just_replaced() {
     let Some((dev, remote)) = mounted() else { return };
     for (mode, options) in [("default", &[][..]), ("writeback", &["-o", "writeback"])] {
         let local = Mount::new(&dev, mode, &[&LONG_CACHE, options].concat());
-        let (renamed, linked) = (format!("{mode}-renamed"), format!("{mode}-linked"));
+        let renamed = format!("{mode}-renamed");
+        let linked = format!("{mode}-linked");
         let run_dir = remote.path(&renamed);
         assert_every_open_sees_the_latest(&local.path(&renamed), &run_dir, |step| {
             save_checkpoint(&run_dir.join("next"), step);
@@ -331,7 +335,8 @@ fn listing_does_not_move_a_directory_back_to_its_old_name() {
     assert_eq!(name.file_name().unwrap(), "renamed");
 }
 
-/// Runs a test in a new directory of a mount in each mode. The second path is that directory in another mount.
+/// Runs a test in a new directory of a mount in each mode. The second path is that directory in another
+/// mount.
 fn in_both_modes(test: impl Fn(&Path, &Path)) {
     let Some((dev, remote)) = mounted() else { return };
     for (mode, options) in [("default", &[][..]), ("writeback", &["-o", "writeback"])] {
@@ -402,7 +407,8 @@ fn rename_and_link_advance_ctime_and_other_mounts_see_the_same_times() {
         fs::write(local.join("a"), b"x").unwrap();
         let written = times(local.join("a"));
         fs::rename(local.join("a"), local.join("b")).unwrap();
-        let (renamed, directory) = (times(local.join("b")), times(local.into()));
+        let renamed = times(local.join("b"));
+        let directory = times(local.into());
         assert!(renamed.0 == written.0 && renamed.1 > written.1, "{written:?} {renamed:?}");
         assert_eq!((times(remote.join("b")), times(remote.into())), (renamed, directory));
         fs::hard_link(local.join("b"), local.join("c")).unwrap();

@@ -122,7 +122,8 @@ fn no_handle_opens_a_file_outside_the_mounted_directory() {
         dev.cairn(&["rm", &format!("/{trashed}")]).ok();
         dev.cairn(&["snapshot", "create", &format!("/{top}"), "now"]).ok();
         let mount = Mount::new(&dev, options, &["--path", &format!("/{top}"), "-o", options]);
-        // The upper bits of the inode number select the snapshot, which shares the tables of the whole cluster.
+        // The upper bits of the inode number select the snapshot, which shares the tables of the whole
+        // cluster.
         let mut in_snapshot = never_inside[1];
         in_snapshot[2] |= handle_of(&mount.path(".snapshot/now/stays"))[2] & 0xfff0_0000;
         assert!(
@@ -200,7 +201,8 @@ fn handles_survive_eviction_a_remote_rename_and_a_restart_until_the_deletion() {
         eventually("the cached handles are stale", || {
             (is_stale(&file) && is_stale(&directory)).then_some(())
         });
-        // Another test's child process holds copies of earlier descriptors until its `exec`, which keeps their inodes cached.
+        // Another test's child process holds copies of earlier descriptors until its `exec`, which keeps
+        // their inodes cached.
         eventually("the evicted handles are stale", || {
             evict(&mount);
             (is_stale(&file) && is_stale(&directory) && is_stale(&link)).then_some(())
@@ -211,7 +213,8 @@ fn handles_survive_eviction_a_remote_rename_and_a_restart_until_the_deletion() {
 #[test]
 fn set_id_bits_and_devices_take_effect_only_on_request() {
     let Some(dev) = dev_if_mountable() else { return };
-    let (no_set_id, no_devices) = (StatVfsMountFlags::NOSUID, StatVfsMountFlags::NODEV);
+    let no_set_id = StatVfsMountFlags::NOSUID;
+    let no_devices = StatVfsMountFlags::NODEV;
     for (options, expected) in
         [("rw", no_set_id | no_devices), ("suid,dev,nodev", no_devices), ("dev", no_set_id)]
     {

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Runs a script in a mount namespace that has the helper, with `$at` in the fstab `$fstab`. `show` prints the mount's type and flags.
+/// Runs a script in a mount namespace that has the helper, with `$at` in the fstab `$fstab`. `show` prints
+/// the mount's type and flags.
 fn with_fstab_line(dev: &Dev, options: &str, script: &str) -> String {
     let mount_point = dev.create_local_dir(&format!("at-{options}"));
     let helpers = dev.create_local_dir(&format!("sbin-{options}"));

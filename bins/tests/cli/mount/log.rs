@@ -67,7 +67,8 @@ fn mount_serves_while_its_log_is_full_or_cannot_be_opened_yet() {
 #[test]
 #[cfg_attr(not(debug_assertions), ignore = "only debug builds panic on request")]
 fn mount_saves_its_buffers_and_exits_after_a_panic() {
-    // The first panic hits a task that serves a call, and the second the client that holds the write-back queue.
+    // The first panic hits a task that serves a call, and the second the client that holds the write-back
+    // queue.
     for (name, mode, trigger) in
         [("default", "rw", "resumed a listing"), ("queue", "writeback", "lost 127.0.0.1")]
     {

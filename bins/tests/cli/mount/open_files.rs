@@ -51,7 +51,8 @@ fn unnamed_file_appears_only_when_it_is_linked() {
     let Some(dev) = dev_if_mountable() else { return };
     for (name, options) in [("direct", "rw"), ("queued", "writeback")] {
         let mount = Mount::new(&dev, name, &["-o", options]);
-        let (directory, flags) = (mount.path(name), OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC);
+        let directory = mount.path(name);
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         fs::create_dir(&directory).unwrap();
         let mut file = File::from(rustix::fs::open(&directory, flags, Mode::RUSR | Mode::WUSR).unwrap());
         file.write_all(b"complete").unwrap();

@@ -78,7 +78,8 @@ fn supplementary_groups_grant_access_and_writes_clear_setuid() {
     let Some(dev) = dev_if_mountable() else { return };
     chmod(dev.home(), 0o755);
     let mount = Mount::new(&dev, "here", &["--allow-other"]);
-    let (shared, team) = (mount.path("shared"), 54_400);
+    let shared = mount.path("shared");
+    let team = 54_400;
     fs::create_dir(&shared).unwrap();
     fs::write(shared.join("program"), b"").unwrap();
     for (path, mode) in [(shared.clone(), 0o2775), (shared.join("program"), 0o4775)] {
@@ -103,7 +104,8 @@ fn supplementary_groups_grant_access_and_writes_clear_setuid() {
     run((team - 200..=team).collect(), "mkdir many").ok();
     assert!(run(vec![team - 1], "echo x > none").err.contains("Permission denied"));
     // These changes need only write permission, not ownership, and must clear the setuid and setgid bits.
-    let (program, other) = (shared.join("program"), Mount::new(&dev, "there", &[]));
+    let program = shared.join("program");
+    let other = Mount::new(&dev, "there", &[]);
     let changes =
         ["touch program && echo x >> program", "echo x 1<> program", ": > program", "fallocate -l 9 program"];
     for change in changes {

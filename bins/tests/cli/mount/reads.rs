@@ -71,7 +71,8 @@ fn open_shows_remote_bytes_in_the_gap_before_a_buffered_write() {
     writer.write_all_at(b"end", 20_000).unwrap();
     // Closing a descriptor would store the write, so all of them stay open.
     let open_and_read = || {
-        let (file, mut start) = (File::open(here.path("file")).unwrap(), [1; 5]);
+        let file = File::open(here.path("file")).unwrap();
+        let mut start = [1; 5];
         file.read_exact_at(&mut start, 0).unwrap();
         (file, start)
     };

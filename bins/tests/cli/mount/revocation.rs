@@ -48,7 +48,8 @@ fn truncate(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Compares each call of Ann with a local disk, after `grant` has let her open the file and `revoke` has run on another host.
+/// Compares each call of Ann with a local disk, after `grant` has let her open the file and `revoke` has run
+/// on another host.
 fn compare(capabilities: CapabilitySet, grant: fn(&Path), revoke: fn(&Path)) {
     let Some((dev, mount)) = shared("actimeo=3600") else { return };
     let remote = Mount::new(&dev, "there", &["--allow-other", "-o", "actimeo=0"]);

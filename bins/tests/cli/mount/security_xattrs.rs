@@ -92,7 +92,8 @@ fn every_change_of_data_or_owner_removes_the_capabilities() {
         for (index, change) in changes.into_iter().enumerate() {
             for (host, changer) in [("local", &mount), ("remote", &remote)] {
                 let name = format!("{options}/{host}-{index}");
-                // As an archiver does it: the data and the owner are still unsent when the attributes are set.
+                // As an archiver does it: the data and the owner are still unsent when the attributes are
+                // set.
                 let mut file = File::create(mount.path(&name)).unwrap();
                 file.write_all(b"program").unwrap();
                 std::os::unix::fs::fchown(&file, Some(0), Some(0)).unwrap();

@@ -20,7 +20,8 @@ fn leave_two_servers(cluster: &mut Daemons) {
 
 /// Fills a file through a shared mapping, and has the kernel write the pages back.
 ///
-/// It closes the descriptor first. Each program that any test starts would close a copy of it, and wait for the flush.
+/// It closes the descriptor first. Each program that any test starts would close a copy of it, and wait for
+/// the flush.
 fn fill_mapping(file: File, length: usize, byte: u8, sync: Option<MsyncFlags>) {
     // SAFETY: all accesses are within the new mapping, which nothing else uses.
     unsafe {

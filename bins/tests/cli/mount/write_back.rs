@@ -5,9 +5,11 @@ use super::*;
 const FILES: u64 = 200;
 const WRITE_BACK: &[&str] = &["-o", "writeback"];
 
-/// A write-back mount in the foreground, so that a test can signal its process. Returns its mount point and its rescue directory too.
+/// A write-back mount in the foreground, so that a test can signal its process. Returns its mount point and
+/// its rescue directory too.
 fn write_back(cluster: &impl Target, arguments: &[&str]) -> (PathBuf, PathBuf, KillOnDrop, Mount) {
-    let (mount_point, rescue) = (cluster.create_local_dir("mnt"), cluster.create_local_dir("rescue"));
+    let mount_point = cluster.create_local_dir("mnt");
+    let rescue = cluster.create_local_dir("rescue");
     let options = format!("writeback,rescue={}", rescue.display());
     let mount = ["mount", "-f", "-o", &options, mount_point.to_str().unwrap()];
     let process = spawn_mount(cluster.cairn_command(&[arguments, &mount].concat()));
@@ -18,7 +20,8 @@ fn write_back(cluster: &impl Target, arguments: &[&str]) -> (PathBuf, PathBuf, K
 fn queue_file(cluster: &mut Daemons, mount_point: &Path) {
     fs::create_dir(mount_point.join("new")).unwrap();
     File::create(mount_point.join("new/stored")).unwrap().sync_all().unwrap();
-    // The master recalls the delegation once it misses the chunkservers. It notices a kill at once, but not a pause.
+    // The master recalls the delegation once it misses the chunkservers. It notices a kill at once, but not a
+    // pause.
     cluster.servers.iter().for_each(|server| server.signal(Signal::STOP));
     fs::write(mount_point.join("new/queued"), b"closed").unwrap();
     cluster.kill_servers();
@@ -46,7 +49,8 @@ fn unpack(top: &Path) {
 #[test]
 fn another_machine_sees_all_of_a_new_tree_at_once() {
     let Some(dev) = dev_if_mountable() else { return };
-    let (one, other) = (Mount::new(&dev, "one", WRITE_BACK), Mount::new(&dev, "other", &["-o", "noloans"]));
+    let one = Mount::new(&dev, "one", WRITE_BACK);
+    let other = Mount::new(&dev, "other", &["-o", "noloans"]);
     let before = records(&dev);
     unpack(&other.path("slow"));
     let between = records(&dev);
@@ -71,7 +75,8 @@ fn another_machine_sees_all_of_a_new_tree_at_once() {
 #[test]
 fn a_tree_that_another_machine_has_made_is_removed_in_few_records() {
     let Some(dev) = dev_if_mountable() else { return };
-    let (one, other) = (Mount::new(&dev, "one", WRITE_BACK), Mount::new(&dev, "other", &["-o", "noloans"]));
+    let one = Mount::new(&dev, "one", WRITE_BACK);
+    let other = Mount::new(&dev, "other", &["-o", "noloans"]);
     for n in 0..FILES {
         fs::create_dir_all(other.path(&format!("old/{}", n / 20))).unwrap();
         fs::write(other.path(&format!("old/{}/{n}", n / 20)), b"").unwrap();

@@ -7,7 +7,8 @@ use super::*;
 #[test]
 fn writes_through_a_mount_are_visible_to_other_clients() {
     let Some((dev, mount)) = mounted() else { return };
-    let (text, large) = (mount.path("text"), random_bytes(5, 2_500_000));
+    let text = mount.path("text");
+    let large = random_bytes(5, 2_500_000);
     fs::write(&text, b"one two three").unwrap();
     assert_eq!(dev.cairn(&["cat", "/text"]).ok(), "one two three");
     let file = File::options().read(true).write(true).open(&text).unwrap();
@@ -77,7 +78,8 @@ fn open_files_survive_link_and_unlink() {
 fn two_mounts_lock_and_append_to_one_file() {
     let Some((dev, local, remote)) = mounted_twice() else { return };
     let open = |mount: &Mount| appending(mount, "log", OFlags::empty());
-    let (mut one, mut other) = (open(&local), open(&remote));
+    let mut one = open(&local);
+    let mut other = open(&remote);
     flock(&one, FlockOperation::LockExclusive).unwrap();
     let refused = flock(&other, FlockOperation::NonBlockingLockExclusive);
     assert_eq!(refused, Err(Errno::WOULDBLOCK));

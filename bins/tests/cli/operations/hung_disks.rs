@@ -1,4 +1,5 @@
-//! Daemons whose disk operations hang. A lease on a file makes their `open` of it wait, which needs no privileges.
+//! Daemons whose disk operations hang. A lease on a file makes their `open` of it wait, which needs no
+//! privileges.
 
 use std::os::fd::AsRawFd;
 

@@ -65,7 +65,8 @@ fn blank_master_with_peers_creates_a_cluster_only_with_new_cluster() {
     cluster.servers[0].kill();
     cluster.master_daemon.kill();
     cluster.master_daemon.remove_flag("--new-cluster");
-    let (data, moved_data) = (cluster.data("master"), cluster.data("away"));
+    let data = cluster.data("master");
+    let moved_data = cluster.data("away");
     fs::rename(&data, &moved_data).unwrap();
     fs::create_dir(&data).unwrap();
     cluster.master_daemon.start();
@@ -126,7 +127,8 @@ fn moved_master_counts_only_after_the_other_masters_have_logged_the_move() {
     let first = leader(&cluster.await_voters(3)).to_owned();
     let followers: Vec<usize> =
         (0..3).filter(|index| master_at(&mut cluster, &mut others, *index).address() != first).collect();
-    let (moved, frozen) = (followers[0], followers[1]);
+    let moved = followers[0];
+    let frozen = followers[1];
     master_at(&mut cluster, &mut others, moved).kill();
     cluster.wait_for("the master is missed", |status| {
         status["masters"]

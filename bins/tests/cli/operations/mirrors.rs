@@ -10,7 +10,8 @@ fn run_once(source: &impl Target, target: &impl Target, arguments: &str) -> Fini
 
 #[test]
 fn mistaken_arguments_change_nothing() {
-    let (source, target) = (Dev::start(), Dev::start());
+    let source = Dev::start();
+    let target = Dev::start();
     source.cairn_line("mkdir -p /data/dir /other/dir /empty").ok();
     target.cairn_line("mkdir -p /ordinary/dir").ok();
     run_once(&source, &target, "/data /copy").ok();
@@ -38,7 +39,8 @@ fn mistaken_arguments_change_nothing() {
 
 #[test]
 fn standby_follows_its_source_and_can_be_copied_but_not_changed() {
-    let (source, target) = (Dev::start(), Dev::start());
+    let source = Dev::start();
+    let target = Dev::start();
     source.cairn_line("mkdir -p /data/dir").ok();
     source.put("/data/dir/file", b"first");
     let arguments =
@@ -62,7 +64,8 @@ fn standby_follows_its_source_and_can_be_copied_but_not_changed() {
 
 #[test]
 fn mirror_copies_long_paths_and_files_from_outside_and_moves_within_a_quota() {
-    let (source, target) = (Dev::start(), Dev::start());
+    let source = Dev::start();
+    let target = Dev::start();
     let deep = format!("/{}", "n".repeat(254)).repeat(16);
     source.cairn_line(&format!("mkdir -p /data/z /data{deep}")).ok();
     let long = format!("{deep}/file");
@@ -84,7 +87,8 @@ fn mirror_copies_long_paths_and_files_from_outside_and_moves_within_a_quota() {
 
 #[test]
 fn unfinished_first_copy_is_promoted_only_by_force() {
-    let (source, target) = (Dev::start(), Dev::start());
+    let source = Dev::start();
+    let target = Dev::start();
     source.cairn_line("mkdir /data").ok();
     source.put("/data/file", &[7; 100_000]);
     target.cairn_line("mkdir /small").ok();
@@ -97,7 +101,8 @@ fn unfinished_first_copy_is_promoted_only_by_force() {
 
 #[test]
 fn settings_that_end_with_a_renamed_directory_are_reported() {
-    let (east, west) = (Dev::start(), Dev::start());
+    let east = Dev::start();
+    let west = Dev::start();
     east.cairn_line("mkdir -p /data/team /data/stays").ok();
     for line in
         ["quota set /data/team --bytes 1000", "quota set /data/stays --bytes 1000", "feed enable /data/team"]

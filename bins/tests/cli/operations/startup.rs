@@ -44,7 +44,8 @@ fn final_error(program: &str, home: &TempDir, arguments: &[&str]) -> String {
 fn missing_directory_or_file_is_rejected() {
     let home = tempdir().unwrap();
     let mut transcript = String::new();
-    let (missing, file) = (home.path().join("missing"), home.write_local("file", b""));
+    let missing = home.path().join("missing");
+    let file = home.write_local("file", b"");
     for program in [MASTER, CHUNKSERVER] {
         for (case, data) in [("missing", missing.to_str().unwrap()), ("file", &*file)] {
             transcript +=

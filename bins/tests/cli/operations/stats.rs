@@ -50,7 +50,8 @@ fn status_stats_and_http_report_the_same_traffic() {
     assert_eq!(missing_keys(&status["servers"][0], &state["servers"][0]), [""; 0]);
     // Background work can change the log and the health between two requests.
     until("all three report the same state", || {
-        let (status, state) = (cluster.json(&["status"]), cluster.json(&["stats"]));
+        let status = cluster.json(&["status"]);
+        let state = cluster.json(&["stats"]);
         let served: Value = serde_json::from_str(&fetch_page(&cluster, "/status.json?minutes=180")).unwrap();
         assert_eq!(served["history"]["minutes"], 180);
         let keys = ["cluster", "health", "files", "chunks", "log_index"];

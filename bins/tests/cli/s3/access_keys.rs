@@ -62,7 +62,8 @@ fn creating_the_key_directory_first_does_not_grant_root() {
     cluster.cairn(&["chmod", "777", "/.s3/keys"]).ok();
     cluster.cairn(&create).assert_error(2, "has the mode 777");
     cluster.cairn(&["chmod", "700", "/.s3/keys"]).ok();
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let gateway = cluster.gateway("gateway");
+    let ann = key(&cluster, "ann");
     assert_eq!(Client::new(&gateway, "missing", Some(&ann)).get("object").0, 404);
 
     // Key files planted after the gateway has started are not trusted either.
@@ -131,7 +132,8 @@ fn access_key_is_valid_only_while_its_user_is_a_principal() {
     cluster.cairn(&["chown", "root:staff", "/shared/plans"]).ok();
     cluster.cairn(&["chmod", "640", "/shared/plans"]).ok();
     // Create these keys before authentication is enabled.
-    let (ann, bob) = (key(&cluster, "ann"), key(&cluster, "bob"));
+    let ann = key(&cluster, "ann");
+    let bob = key(&cluster, "bob");
     require_authentication(&mut cluster);
     join_as_user(&cluster, &["ann", "--groups", "staff"]);
     let gateway = cluster.gateway("gateway");
@@ -162,7 +164,8 @@ fn access_key_is_valid_only_while_its_user_is_a_principal() {
     until("ann's key is refused", || read_plans(&ann) == 403);
     // A new user with the same name does not inherit her keys.
     join_as_user(&cluster, &["ann", "--groups", "staff"]);
-    let (new, other) = (key(&cluster, "ann"), cluster.gateway("other"));
+    let new = key(&cluster, "ann");
+    let other = cluster.gateway("other");
     let read_plans = |key: &Credentials| Client::new(&other, "shared", Some(key)).get("plans").0;
     assert_eq!([&ann, &bob, &new].map(read_plans), [403, 403, 200]);
     let listed = cluster.json(&["admin", "s3-key", "list"]);
@@ -177,12 +180,11 @@ fn access_key_is_valid_only_while_its_user_is_a_principal() {
 fn has_bytes(directory: &Path, wanted: &[u8]) -> bool {
     fs::read_dir(directory).unwrap().any(|entry| {
         let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => has_bytes(&path, wanted),
+        if path.is_dir() {
+            has_bytes(&path, wanted)
+        } else {
             // The file may have been deleted since it was listed.
-            false => {
-                fs::read(path).is_ok_and(|contents| contents.windows(wanted.len()).any(|part| part == wanted))
-            }
+            fs::read(path).is_ok_and(|contents| contents.windows(wanted.len()).any(|part| part == wanted))
         }
     })
 }

@@ -1,5 +1,5 @@
-//! Generates a request for each supported operation, and for each row of additional actions, from the manual's
-//! tables. The listed actions and rights must suffice together, and each must be necessary.
+//! Generates a request for each supported operation, and for each row of additional actions, from the
+//! manual's tables. The listed actions and rights must suffice together, and each must be necessary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,7 +81,8 @@ fn policy_must_allow_every_action_of_a_request_and_deny_none() {
     for row in &requests() {
         for (feature, needs) in variants(row) {
             set_policy(&ann, std::slice::from_ref(&everything));
-            let (upload, name) = (prepare(row, &bob), row.name);
+            let upload = prepare(row, &bob);
+            let name = row.name;
             let send = |client| send_row_with(row, client, &upload, &feature);
             for (action, resource, _) in &needs {
                 let others = all_needs.iter().filter(|other| (&other.0, &other.1) != (action, resource));
@@ -105,7 +106,8 @@ fn scoped_key_needs_every_right_of_a_request_and_no_other() {
     let mut clients = BTreeMap::new();
     for row in &requests() {
         for (feature, needs) in variants(row) {
-            let (upload, name) = (prepare(row, &ann), row.name);
+            let upload = prepare(row, &ann);
+            let name = row.name;
             let mut send = |rights: Vec<&str>| {
                 let new = |rights: &String| {
                     Client::new(&gateway, "team", Some(&scoped(&cluster, &["--allow", rights])))

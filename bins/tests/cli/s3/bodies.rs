@@ -5,7 +5,8 @@ use super::*;
 const KIB: usize = 1024;
 const DELETE: &str = "<Delete><Object><Key>kept</Key></Object></Delete>";
 
-/// Stores the object `kept` and begins an upload for it. Returns the upload's id and the target of its first part.
+/// Stores the object `kept` and begins an upload for it. Returns the upload's id and the target of its first
+/// part.
 fn prepare(client: &Client) -> (String, String) {
     client.put_all(&["kept"]);
     let upload = client.begin_upload("kept", &[]);

@@ -15,10 +15,10 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
     let turns = std::sync::atomic::AtomicUsize::new(0);
     with_each_framing("sums", |_, client| {
         let algorithm = |name| ("x-amz-checksum-algorithm", name);
-        let (full, composite) =
-            (("x-amz-checksum-type", "FULL_OBJECT"), ("x-amz-checksum-type", "COMPOSITE"));
-        let (crc32, sha1) =
-            (|checksum| ("x-amz-checksum-crc32", checksum), |checksum| ("x-amz-checksum-sha1", checksum));
+        let full = ("x-amz-checksum-type", "FULL_OBJECT");
+        let composite = ("x-amz-checksum-type", "COMPOSITE");
+        let crc32 = |checksum| ("x-amz-checksum-crc32", checksum);
+        let sha1 = |checksum| ("x-amz-checksum-sha1", checksum);
         let with_part_count = format!("{COMPOSITE_SHA1}-1");
         let cases = [
             (&[][..], crc32(CRC32[0]), crc32(CRC32[1])),

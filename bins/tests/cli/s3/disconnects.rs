@@ -52,8 +52,8 @@ impl Stepped {
         self.runtime.block_on(describe)
     }
 
-    /// Sends a request, and returns its connection once the call at this position is held back. Returns `None` if
-    /// the request needs fewer calls.
+    /// Sends a request, and returns its connection once the call at this position is held back. Returns
+    /// `None` if the request needs fewer calls.
     fn send_until_call(&self, request: &[u8], position: usize) -> Option<TcpStream> {
         self.count_calls(Some(position));
         let stream = TcpStream::connect(self.gateway.address()).unwrap();
@@ -71,8 +71,8 @@ impl Stepped {
         Some(stream)
     }
 
-    /// Ends a connection, and waits until the gateway has closed its end. The gateway cannot notice the end behind a
-    /// body that it has yet to read, so the calls go on if it takes long.
+    /// Ends a connection, and waits until the gateway has closed its end. The gateway cannot notice the end
+    /// behind a body that it has yet to read, so the calls go on if it takes long.
     fn disconnect(&self, mut stream: TcpStream) {
         stream.shutdown(Shutdown::Write).unwrap();
         stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();

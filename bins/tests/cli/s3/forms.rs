@@ -25,7 +25,8 @@ fn form_upload_is_accepted_only_within_its_policy() {
     let (_cluster, _gateway, album) = start_with_bucket("album");
     let post =
         |signed_at, ends_at, file: &str| post(&album, signed_at..ends_at, &[("key", "in/${filename}")], file);
-    let (now, hours) = (Utc::now(), TimeDelta::hours(5));
+    let now = Utc::now();
+    let hours = TimeDelta::hours(5);
     let reply = post(now - hours, now + hours, "a cat");
     assert_eq!(reply.status, 204, "{reply:?}");
     assert_eq!(album.get("in/cat.jpg"), (200, b"a cat".to_vec()));

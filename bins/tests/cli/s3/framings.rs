@@ -312,8 +312,8 @@ impl Client {
         }
     }
 
-    /// Returns the text before and after the file `cat.jpg` of a form. If the client has a key, the form has a
-    /// policy that allows any values in these fields.
+    /// Returns the text before and after the file `cat.jpg` of a form. If the client has a key, the form has
+    /// a policy that allows any values in these fields.
     pub(super) fn form(
         &self,
         validity: Range<DateTime<Utc>>,

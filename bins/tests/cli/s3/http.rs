@@ -65,7 +65,8 @@ fn preconditions_apply_to_every_object_read_and_change() {
     let (_cluster, _gateway, client) = start_with_bucket("site");
     let put = || client.call("PUT", "/site/page", &[], b"0123456789");
     let etag = put().header("etag").unwrap().to_owned();
-    let (etag_list, weak) = (format!("\"x\", {etag}"), format!("W/{etag}"));
+    let etag_list = format!("\"x\", {etag}");
+    let weak = format!("W/{etag}");
     let long_ago = "Sunday, 06-Nov-94 08:49:37 GMT";
     for (method, success, when_matched) in
         [("GET", 200, 304), ("HEAD", 200, 304), ("PUT", 200, 412), ("DELETE", 204, 412)]

@@ -47,7 +47,8 @@ impl Pair {
     }
 
     pub(super) fn start_gateway(&self, cluster: &Daemons) -> Daemon {
-        let (certificate, key) = (self.write_certificate(cluster), self.write_key(cluster));
+        let certificate = self.write_certificate(cluster);
+        let key = self.write_key(cluster);
         cluster.gateway_with("https", &["--tls-cert", &certificate, "--tls-key", &key])
     }
 }
@@ -91,7 +92,8 @@ fn policy_that_requires_tls_admits_only_https() {
 #[test]
 fn renewal_takes_effect_once_both_files_match_and_keeps_open_connections() {
     let cluster = Daemons::start(2);
-    let (old, new) = (Pair::new(), Pair::new());
+    let old = Pair::new();
+    let new = Pair::new();
     let gateway = old.start_gateway(&cluster);
     let reload_failed = || http_get(gateway.http_address(), "/metrics").contains("tls_reload_failed 1\n");
     let _client_without_handshake = TcpStream::connect(gateway.address()).unwrap();
@@ -109,7 +111,8 @@ fn renewal_takes_effect_once_both_files_match_and_keeps_open_connections() {
 #[test]
 fn gateway_does_not_start_with_a_mismatched_pair_or_half_of_one() {
     let cluster = Daemons::start(1);
-    let (certificate, key) = (Pair::new().write_certificate(&cluster), Pair::new().write_key(&cluster));
+    let certificate = Pair::new().write_certificate(&cluster);
+    let key = Pair::new().write_key(&cluster);
     for (flags, message) in [
         (&["--tls-cert", &certificate, "--tls-key", &key][..], "does not belong to the first certificate"),
         (&["--tls-cert", &certificate], "--tls-key"),
@@ -133,7 +136,8 @@ fn systemd_restarts_a_gateway_whose_certificate_is_outside_its_validity_period()
         let signing_key = rcgen::KeyPair::generate().unwrap();
         let pair =
             Pair(rcgen::CertifiedKey { cert: parameters.self_signed(&signing_key).unwrap(), signing_key });
-        let (certificate, key) = (pair.write_certificate(&cluster), pair.write_key(&cluster));
+        let certificate = pair.write_certificate(&cluster);
+        let key = pair.write_key(&cluster);
         let addresses = ["--master", cluster.master(), "--listen", "127.0.0.1:0", "--http-listen", ""];
         let finished = cluster
             .run(GATEWAY, &[&addresses[..], &["--tls-cert", &certificate, "--tls-key", &key]].concat());

@@ -108,7 +108,8 @@ fn pass_of_a_dead_gateway_is_resumed_at_its_cursor() {
     let file = settings_file(&cluster, "logs") + ".lifecycle";
     with_client(&cluster, "root", async |client| {
         let mut progress: Value = serde_json::from_str(&client.stat(&file).await.unwrap().notes).unwrap();
-        (progress["worker"], progress["cursor"]) = (json!("dead"), json!("a"));
+        progress["worker"] = json!("dead");
+        progress["cursor"] = json!("a");
         progress["current"] = json!({ "started_ms": progress["last"]["started_ms"], "scanned": 100 });
         client.publish(&file, &file, Replaces::Anything, progress.to_string()).await.unwrap();
         client.set_modified(&file, UnixMs(1)).await.unwrap();
@@ -172,11 +173,12 @@ fn every_kind_of_restore_resets_the_age_but_not_the_modification_time() {
         cluster.cairn(&["rm", "-r", path]).ok();
         ann.put_all(&["clock"]);
         let before = stat("/logs/clock").modified;
-        match is_from_snapshot {
-            true => with_client(&cluster, "root", async |client| {
+        if is_from_snapshot {
+            with_client(&cluster, "root", async |client| {
                 client.restore_snapshot("/logs", "daily", "undo").await.unwrap()
-            }),
-            false => drop(cluster.cairn(&["restore", path]).ok()),
+            })
+        } else {
+            drop(cluster.cairn(&["restore", path]).ok())
         }
         let restored = stat("/logs/a/b/c");
         assert!(restored.changed >= before && restored.modified_at() == modified, "{path}: {restored:?}");

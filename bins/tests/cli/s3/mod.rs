@@ -97,7 +97,8 @@ fn connect(address: &str, request: &[u8]) -> TcpStream {
 
 /// Sends `action` as a presigned request and returns the connection.
 fn send<'a, A: S3Action<'a>>(address: &str, action: &A, headers: &str, body: &[u8]) -> TcpStream {
-    let (method, url) = (A::METHOD, action.sign(Duration::from_secs(600)));
+    let method = A::METHOD;
+    let url = action.sign(Duration::from_secs(600));
     let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
     let host = format!("{}:{}", url.host_str().unwrap(), url.port().unwrap());
     let head = format!("{method} {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{headers}\r\n");
@@ -249,7 +250,8 @@ fn key(cluster: &Daemons, user: &str) -> Credentials {
 /// Starts a cluster and a gateway, and creates an access key for ann.
 fn start() -> (Daemons, Daemon, Credentials) {
     let cluster = Daemons::start(2);
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let gateway = cluster.gateway("gateway");
+    let ann = key(&cluster, "ann");
     (cluster, gateway, ann)
 }
 

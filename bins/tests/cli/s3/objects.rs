@@ -7,10 +7,11 @@ use super::*;
 #[test]
 fn objects_are_files_through_any_gateway_and_survive_crashes() {
     let mut cluster = Daemons::start(3);
-    let (mut one, other) = (cluster.gateway("g1"), cluster.gateway("g2"));
+    let mut one = cluster.gateway("g1");
+    let other = cluster.gateway("g2");
     let ann = key(&cluster, "ann");
-    let (first_client, second_client) =
-        (bucket_of_ann(&cluster, &one, "photos", &ann), Client::new(&other, "photos", Some(&ann)));
+    let first_client = bucket_of_ann(&cluster, &one, "photos", &ann);
+    let second_client = Client::new(&other, "photos", Some(&ann));
 
     let bytes = random_bytes(3, 3_000_000);
     assert_eq!(first_client.put("2026/a b.raw", "", &bytes).0, 200);
@@ -58,7 +59,8 @@ fn objects_are_files_through_any_gateway_and_survive_crashes() {
 fn gateway_with_stale_reads_lists_without_a_majority_of_masters() {
     let mut cluster = Daemons::start(2);
     let mut others = cluster.add_masters();
-    let (gateway, ann) = (cluster.gateway_with("gateway", &["--stale", "5s"]), key(&cluster, "ann"));
+    let gateway = cluster.gateway_with("gateway", &["--stale", "5s"]);
+    let ann = key(&cluster, "ann");
     let client = new_bucket(&gateway, "photos", &ann);
     assert_eq!(client.put("may", "", b"roses").0, 200);
     assert_eq!(client.get("may"), (200, b"roses".to_vec()), "object reads are not stale");
@@ -77,7 +79,8 @@ fn gateway_with_stale_reads_lists_without_a_majority_of_masters() {
 #[test]
 fn delete_bucket_removes_only_buckets_without_objects() {
     let cluster = Daemons::start(2);
-    let (gateway, root) = (cluster.gateway("gateway"), key(&cluster, "root"));
+    let gateway = cluster.gateway("gateway");
+    let root = key(&cluster, "root");
     let delete = |bucket: &str| {
         let client = Client::new(&gateway, bucket, Some(&root));
         client.send_signed(client.bucket.delete_bucket(&root), &[], b"").status

@@ -1,4 +1,5 @@
-//! Checks the tables of operations in `docs/reference/s3-compatibility.md`: sends each request as listed, as every kind of user.
+//! Checks the tables of operations in `docs/reference/s3-compatibility.md`: sends each request as listed, as
+//! every kind of user.
 
 use super::*;
 
@@ -25,7 +26,8 @@ pub(super) fn rows() -> Vec<Row> {
     let row = |(table, line): (&str, &'static str)| {
         let cells: Vec<&str> = line.strip_prefix("| `")?.split('|').map(|cell| cell.trim()).collect();
         let (method, target) = cells[1].trim_matches('`').split_once(' ').unwrap();
-        let (name, expected) = (cells[0].trim_matches('`'), cells[2].replace('`', ""));
+        let name = cells[0].trim_matches('`');
+        let expected = cells[2].replace('`', "");
         let [action, right] =
             [3, 4].map(|column| cells.get(column).map_or("", |cell| cell.trim_matches('`')));
         Some(Row {
@@ -43,7 +45,8 @@ pub(super) fn rows() -> Vec<Row> {
 
 /// Returns a policy that denies a user one action in a bucket.
 pub(super) fn denial(bucket: &str, action: &str, user: &str) -> String {
-    let (principal, resource) = (format!("arn:aws:iam:::user/{user}"), format!("arn:aws:s3:::{bucket}*"));
+    let principal = format!("arn:aws:iam:::user/{user}");
+    let resource = format!("arn:aws:s3:::{bucket}*");
     let statement = serde_json::json!({ "Effect": "Deny", "Principal": { "AWS": principal }, "Action": action, "Resource": resource });
     format!("{{\"Statement\": {statement}}}")
 }
@@ -114,10 +117,12 @@ fn every_s3_operation_responds_as_documented() {
     }
     cluster.cairn(&["chmod", "711", "/passage"]).ok();
     cluster.cairn(&["admin", "s3-public", "public"]).ok();
-    let (owner, rows) = (client_for("own", Some(&ann)), rows());
+    let owner = client_for("own", Some(&ann));
+    let rows = rows();
     assert_eq!(rows.len(), 112);
     for row in &rows {
-        let (name, expected) = (row.name, &*row.expected);
+        let name = row.name;
+        let expected = &*row.expected;
         let mut upload = String::new();
         if row.target.contains("uploadId") {
             upload = owner.begin_upload("key", &[]);
@@ -142,11 +147,13 @@ fn every_s3_operation_responds_as_documented() {
 
         let anonymous = send_as("own", None);
         assert!(is_refusal(&anonymous, 403), "{name} without a key: {anonymous:?}");
-        let (public, is_public) = (send_as("public", None), expected.contains("public"));
+        let public = send_as("public", None);
+        let is_public = expected.contains("public");
         let is_expected = if is_public { public.status == 200 } else { is_refusal(&public, 403) };
         assert!(is_expected, "{name}: {public:?}");
         if expected != "Any access key" {
-            let (foreign, missing) = (send_as("own", Some(&eve)), send_as("missing", Some(&eve)));
+            let foreign = send_as("own", Some(&eve));
+            let missing = send_as("missing", Some(&eve));
             // An unsupported operation may be rejected before authorization.
             let is_rejected_early =
                 |reply: &Reply| !expected.starts_with("404") && !row.is_supported && reply.code() == expected;
@@ -170,9 +177,10 @@ fn every_s3_operation_responds_as_documented() {
 
         let needs_new_bucket = ["CreateBucket", "DeleteBucket"].contains(&name);
         let response = send_as(if needs_new_bucket { "new" } else { "own" }, Some(&ann));
-        match row.is_supported {
-            true => assert!(response.status / 100 == 2, "{name}: {response:?}"),
-            false => assert_eq!(response.code(), expected, "{name}"),
+        if row.is_supported {
+            assert!(response.status / 100 == 2, "{name}: {response:?}")
+        } else {
+            assert_eq!(response.code(), expected, "{name}")
         }
         if ["DeleteObject", "DeleteObjects"].contains(&name) {
             assert_eq!((owner.get("key").0, owner.put("key", "", b"").0), (404, 200), "{name}");
@@ -200,7 +208,8 @@ fn uploads_are_listed_by_delimiter_and_page() {
     let list = |extra: &str| {
         client.call("GET", &format!("/parts?uploads&delimiter=/&max-uploads=2{extra}"), &[], b"")
     };
-    let (first, second) = (list("").text(), list("&key-marker=b").text());
+    let first = list("").text();
+    let second = list("&key-marker=b").text();
     assert!(first.contains("<Prefix>a/</Prefix>") && first.matches("<Key>").count() == 1, "{first}");
     assert_contains_all(&first, &["<NextKeyMarker>b<", "<IsTruncated>true"]);
     assert_contains_all(&second, &["<Prefix>c/</Prefix>", "<IsTruncated>false"]);

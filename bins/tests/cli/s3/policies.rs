@@ -141,7 +141,8 @@ fn allow_grants_the_owners_permissions_for_the_named_keys_only() {
         [DENIED; 2]
     );
 
-    let (upload, ann_upload) = (bob.begin_upload("drop/big", &[]), ann.begin_upload("drop/anns", &[]));
+    let upload = bob.begin_upload("drop/big", &[]);
+    let ann_upload = ann.begin_upload("drop/anns", &[]);
     let etag = bob.upload_part("drop/big", &upload, 1, b"part");
     let listed = bob.call("GET", "/team?uploads", &[], b"").text();
     assert!(listed.contains(&upload) && !listed.contains(&ann_upload), "{listed}");

@@ -22,14 +22,15 @@ fn private_buckets_and_objects_are_readable_only_by_their_owner() {
         );
         client
     };
-    let (own, open) =
-        (create_bucket("ann-own", &[]), create_bucket("ann-open", &[("x-amz-acl", "authenticated-read")]));
+    let own = create_bucket("ann-own", &[]);
+    let open = create_bucket("ann-open", &[("x-amz-acl", "authenticated-read")]);
     for client in [&own, &open] {
         assert_eq!(client.put("plain", "", b"text").0, 200);
     }
     let modes = cluster.cairn(&["stat", "--json", "/ann-own", "/ann-open"]).json();
     assert_eq!([&modes[0]["mode"], &modes[1]["mode"]], ["0700", "0755"]);
-    let (bob_private, bob_open) = (client_for("ann-own", &bob), client_for("ann-open", &bob));
+    let bob_private = client_for("ann-own", &bob);
+    let bob_open = client_for("ann-open", &bob);
     assert_eq!((bob_private.get("plain").0, bob_open.get("plain").0), (403, 200));
     let list = |client: &Client| client.send_signed(client.bucket.list_objects_v2(Some(&bob)), &[], b"");
     assert_eq!(bob_private.send_signed(bob_private.bucket.head_bucket(Some(&bob)), &[], b"").status, 403);
@@ -87,7 +88,8 @@ fn multipart_upload_is_hidden_from_and_protected_against_other_users() {
     cluster.cairn(&["mkdir", "/shared"]).ok();
     cluster.cairn(&["chmod", "777", "/shared"]).ok();
     let client_for = |key| Client::new(&gateway, "shared", Some(key));
-    let (ann_client, bob_client) = (client_for(&ann), client_for(&bob));
+    let ann_client = client_for(&ann);
+    let bob_client = client_for(&bob);
     let upload = ann_client.begin_upload("merger", &[]);
     let part = ann_client.upload_part("merger", &upload, 1, &random_bytes(1, 1000));
     for directory in cluster.cairn(&["ls", "/.s3"]).ok().lines() {
@@ -129,7 +131,8 @@ fn only_the_owner_can_make_a_bucket_public() {
     cluster.cairn(&["mkdir", "/old"]).ok();
     cluster.put("/old/file", b"old");
     set_public_flag("root", "/old");
-    let (gateway, ann) = (cluster.gateway("gateway"), key(&cluster, "ann"));
+    let gateway = cluster.gateway("gateway");
+    let ann = key(&cluster, "ann");
     assert_eq!(Client::new(&gateway, "old", None).get("file").0, 200);
     let ann_client = new_bucket(&gateway, "photos", &ann);
     cluster.cairn(&["--user", "ann", "chmod", "777", "/photos"]).ok();

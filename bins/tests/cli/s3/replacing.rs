@@ -48,8 +48,9 @@ fn delete_objects_is_batched_and_checks_each_condition() {
         client.send_signed(action, &[], body.as_bytes()).text()
     };
     let records = || cluster.status().unwrap()["log_index"].as_u64().unwrap();
-    let (objects, before): (String, u64) =
-        ((0..300).map(|number| format!("<Object><Key>tree/{number}</Key></Object>")).collect(), records());
+    let objects: String =
+        (0..300).map(|number| format!("<Object><Key>tree/{number}</Key></Object>")).collect();
+    let before: u64 = records();
     let response = delete(&format!("<Delete>{objects}<Object><Key>made/by/gateway</Key></Object></Delete>"));
     let record_count = records() - before;
     assert_eq!(response.matches("<Deleted>").count(), 301, "{response}");

@@ -10,7 +10,8 @@ fn an_object_that_is_replaced_while_it_is_read_is_the_old_or_the_new_one() {
     let is_finished = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writers = (1..4_u8).map(|number| {
-            let (client, is_finished) = (&client, &is_finished);
+            let client = &client;
+            let is_finished = &is_finished;
             scope.spawn(move || {
                 while !is_finished.load(Ordering::Relaxed) {
                     assert_eq!(client.put("latest.json", "", &[number; 500]).0, 200);

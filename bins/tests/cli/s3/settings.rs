@@ -57,8 +57,8 @@ fn requests_fail_while_settings_cannot_be_read() {
 fn cors_rules_of_a_bucket_replace_the_gateways_origins() {
     let cluster = Daemons::start(2);
     let gateway = cluster.gateway_with("gateway", &["--allow-origin", "https://all.test"]);
-    let (ann, browser) =
-        (new_bucket(&gateway, "site", &key(&cluster, "ann")), Client::new(&gateway, "site", None));
+    let ann = new_bucket(&gateway, "site", &key(&cluster, "ann"));
+    let browser = Client::new(&gateway, "site", None);
     let preflight = |origin, method, names| {
         let requested =
             [("access-control-request-method", method), ("access-control-request-headers", names)];

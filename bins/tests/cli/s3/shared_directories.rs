@@ -105,7 +105,8 @@ fn only_unchanged_directories_of_the_gateway_go_with_their_last_object() {
     with_client(&cluster, "root", async |client| {
         client.set_class("/team/class", Some(StorageClass::Hot), 0).await.unwrap();
         let file = client.stat("/team/xattr").await.unwrap().node;
-        let (name, value) = ("user.a".into(), Some(Vec::new()));
+        let name = "user.a".into();
+        let value = Some(Vec::new());
         client
             .master(runtime_real::client::MasterRequest::SetXattr { file, name, value, exists: None })
             .await
@@ -137,8 +138,8 @@ fn files_with_any_name_and_time_are_objects() {
         client.write(&path, "old").await.unwrap();
         client.set_modified_at(&path, UnixNs::from_nanos(-86_400_500_000_000)).await.unwrap();
     });
-    let (url, listed) =
-        ("men%C2%91FA%C2%910A.txt", ann.call("GET", "/team?encoding-type=url", &[], b"").text());
+    let url = "men%C2%91FA%C2%910A.txt";
+    let listed = ann.call("GET", "/team?encoding-type=url", &[], b"").text();
     assert_contains_all(&listed, &[url, "1969-12-30T23:59:59"]);
     let target = format!("/team/{url}");
     let modified = || ann.call("HEAD", &target, &[], b"").header("last-modified").unwrap().to_owned();

@@ -84,7 +84,8 @@ fn secure_clusters_mirror_a_bucket_then_fail_over_and_back() {
     if !may_mount() {
         return;
     }
-    let (east, west) = (secure_cluster(), secure_cluster());
+    let east = secure_cluster();
+    let west = secure_cluster();
     east.cairn_line("mkdir -p /team/dir /team/secret").ok();
     east.cairn_line("chown -R ann /team").ok();
     east.put("/team/secret/key", b"hidden");
@@ -102,7 +103,8 @@ fn secure_clusters_mirror_a_bucket_then_fail_over_and_back() {
     west.cairn_line(&format!("mirror run --once /team /team --source-master {}", east.master()))
         .assert_error(3, "source cluster");
     run_once(&east, &west, &[]).ok();
-    let (above, at) = (Mounted::new(&west, "all", &[]), Mounted::new(&west, "team", &["--path", "/team"]));
+    let above = Mounted::new(&west, "all", &[]);
+    let at = Mounted::new(&west, "team", &["--path", "/team"]);
     let copies = [above.1.join("team"), at.1.clone()];
     for copy in &copies {
         await_equal(&source, copy);

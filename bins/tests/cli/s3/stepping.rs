@@ -1,5 +1,5 @@
-//! A fixture for tests that examine every operation call by call: a gateway whose calls to the master are counted
-//! and can be held back, and one request for each operation with the state that it needs.
+//! A fixture for tests that examine every operation call by call: a gateway whose calls to the master are
+//! counted and can be held back, and one request for each operation with the state that it needs.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -167,7 +167,8 @@ impl Stepped {
         assert_eq!(reply.status / 100, 2, "{method} {target}: {reply:?}");
     }
 
-    /// Empties the bucket and removes its settings and unfinished uploads. Its directory and its history stay.
+    /// Empties the bucket and removes its settings and unfinished uploads. Its directory and its history
+    /// stay.
     pub(super) fn clear(&self) {
         let delete = |path: String| self.root.delete(path, true);
         let clear_bucket = async {

@@ -118,7 +118,8 @@ fn bench_prints_a_row_and_its_progress_before_it_ends() {
         .args(["bench", "--size", "1MiB", "--row-seconds", "0", "--reads", "4000000000", "--dir"])
         .arg(home.path());
     let mut bench = KillOnDrop(bench.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
-    let (mut rows, mut steps) = (lines(bench.0.stdout.take()), lines(bench.0.stderr.take()));
+    let mut rows = lines(bench.0.stdout.take());
+    let mut steps = lines(bench.0.stderr.take());
     assert!(rows.any(|line| line.starts_with("hot read, sync")));
     assert!(steps.any(|line| line.contains("read 4 KiB at random places")));
     // Unlike a kill, this lets it stop its daemons.

@@ -40,7 +40,8 @@ pub(super) async fn measure(
     let limit = run.limit.divided_by(SEQUENTIAL_ROUNDS);
     let appender = open(cluster, storage).await?;
     let count = records.div_ceil(SEQUENTIAL_DIVISOR);
-    let (mut cairn_times, mut baseline_times) = (Vec::new(), Vec::new());
+    let mut cairn_times = Vec::new();
+    let mut baseline_times = Vec::new();
     // Alternate with the baseline, so that both see the same noise.
     for _ in 0..SEQUENTIAL_ROUNDS {
         let dir = dir.clone();
@@ -82,7 +83,8 @@ async fn concurrent_appends(
     limit: Limit,
 ) -> Result<Measurement> {
     let records_per_writer = u64::from(records.div_ceil(WRITERS));
-    let (mut cairn_rates, mut baseline_rates) = (Vec::new(), Vec::new());
+    let mut cairn_rates = Vec::new();
+    let mut baseline_rates = Vec::new();
     for _ in 0..CONCURRENT_ROUNDS {
         let opening: Vec<_> = (0..WRITERS).map(|_| open(cluster, storage)).collect();
         let writers =

@@ -27,9 +27,9 @@ const ALIGNMENT: usize = 4096;
 /// The length of the file that [`small_reads`] reads.
 const SMALL_READS_BYTES: u64 = 16 << 20;
 
-/// Returns the total bytes per second with which the disk stores `files` new files of up to `bytes` each, written
-/// concurrently and fdatasynced at the end. Also returns whether the file system supports direct I/O; if not, the
-/// writes go through the page cache.
+/// Returns the total bytes per second with which the disk stores `files` new files of up to `bytes` each,
+/// written concurrently and fdatasynced at the end. Also returns whether the file system supports direct I/O;
+/// if not, the writes go through the page cache.
 pub(super) fn disk(dir: &Path, bytes: u64, files: u32, limit: Limit) -> Result<(f64, bool)> {
     std::fs::create_dir_all(dir)?;
     // The chunkservers' buffers: aligned, and in huge pages, which some disks write twice as fast.
@@ -76,8 +76,8 @@ pub(super) fn disk(dir: &Path, bytes: u64, files: u32, limit: Limit) -> Result<(
     Ok(measured)
 }
 
-/// Returns the reads per second when `readers` connections on loopback each request 4 KiB at a time from random
-/// places of a file in the page cache.
+/// Returns the reads per second when `readers` connections on loopback each request 4 KiB at a time from
+/// random places of a file in the page cache.
 pub(super) fn small_reads(dir: &Path, count: u32, readers: u32, limit: Limit) -> Result<f64> {
     let path = stream_file(dir, SMALL_READS_BYTES)?;
     let file = File::open(&path)?;
@@ -85,7 +85,8 @@ pub(super) fn small_reads(dir: &Path, count: u32, readers: u32, limit: Limit) ->
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let mut pairs = Vec::new();
     for _ in 0..readers {
-        let (client, (server, _)) = (connect(listener.local_addr()?.port())?, listener.accept()?);
+        let client = connect(listener.local_addr()?.port())?;
+        let (server, _) = listener.accept()?;
         server.set_nodelay(true)?;
         pairs.push([client, server]);
     }

@@ -1,4 +1,5 @@
-//! `cairn bench degraded`: in a secure cluster with one chunkserver down, an ordinary user's read of an erasure-coded file, compared with root's.
+//! `cairn bench degraded`: in a secure cluster with one chunkserver down, an ordinary user's read of an
+//! erasure-coded file, compared with root's.
 
 use std::path::Path;
 use std::time::Instant;
@@ -49,7 +50,8 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     })
     .await?;
 
-    // The master reconstructs a shard when a client asks for its location, so both readers get the locations before the failure.
+    // The master reconstructs a shard when a client asks for its location, so both readers get the locations
+    // before the failure.
     let mut readers = [user.open(PATH).await?, root.open(PATH).await?];
     let file_extents = extents(&root, PATH, size).await?;
     let holder = &file_extents
@@ -79,8 +81,8 @@ pub(super) async fn measure(out: Output, dir: &Path, size: u64) -> Result<()> {
     report(out, "ROOT", &[measurement], &stop_cluster(daemons)?)
 }
 
-/// Stores the file in exactly one stripe's chunks. A slow chunkserver makes the client seal a chunk early, and the
-/// additional chunk would never be encoded.
+/// Stores the file in exactly one stripe's chunks. A slow chunkserver makes the client seal a chunk early,
+/// and the additional chunk would never be encoded.
 async fn store_whole_chunks(root: &Cluster, chunk_size: u64) -> Result<()> {
     let size = chunk_size * CHUNKS;
     for _ in 0..UPLOAD_ATTEMPTS {

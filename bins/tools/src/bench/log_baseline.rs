@@ -84,8 +84,8 @@ impl GroupCommit {
     }
 }
 
-/// Returns the latencies of up to `count` records, each of which makes two TCP round trips on loopback and is then
-/// written and fdatasynced once.
+/// Returns the latencies of up to `count` records, each of which makes two TCP round trips on loopback and is
+/// then written and fdatasynced once.
 pub(super) fn sequential_syncs(
     dir: &Path,
     count: usize,

@@ -143,7 +143,8 @@ pub(crate) async fn run(out: Output, args: BenchArgs) -> Result<()> {
         return report(out, "NATIVE CLIENT", &measurements, &stop_cluster(daemons)?);
     }
     let mut run = Run::printing(&progress, Limit::from_ms(args.row_ms));
-    let (size, storage) = (args.size.0, args.storage);
+    let size = args.size.0;
+    let storage = args.storage;
     large_files(&mut run, &cluster, dir, size, storage).await.context("large files")?;
     if args.reads > 0 && size > 0 {
         reads::random(&mut run, &cluster, dir, &args).await.context("random reads")?;
@@ -272,7 +273,8 @@ async fn large_files(
         )?;
 
         warm(cluster, &path).await?;
-        // Alternate with the baseline, so that both see the same noise, including the writeback of the upload.
+        // Alternate with the baseline, so that both see the same noise, including the writeback of the
+        // upload.
         let baseline_dir = baseline_root.clone();
         let file = blocking(move || baseline::stream_file(&baseline_dir, bytes)).await?;
         let timer = limit.start();
@@ -396,7 +398,8 @@ async fn listing(run: &mut Run<'_>, cluster: &Cluster, entries: u32) -> Result<(
     ))
 }
 
-/// Runs `work` for the numbers below `count`, `concurrency` at a time, while the timer allows. Returns how many ran.
+/// Runs `work` for the numbers below `count`, `concurrency` at a time, while the timer allows. Returns how
+/// many ran.
 async fn parallel<F, T>(count: u32, concurrency: u32, timer: Timer, mut work: F) -> Result<u32>
 where
     F: FnMut(u32) -> T,

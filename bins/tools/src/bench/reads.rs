@@ -1,4 +1,5 @@
-//! Benchmarks of small reads: a data set of small files that another client wrote, and random places of one file.
+//! Benchmarks of small reads: a data set of small files that another client wrote, and random places of one
+//! file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -125,7 +126,8 @@ pub(super) fn read_tree(top: &Path, readers: u32, limit: Limit) -> Result<f64> {
         }
     }
     arrange(&mut files, readers);
-    let (next, read) = (AtomicU64::new(0), AtomicU64::new(0));
+    let next = AtomicU64::new(0);
+    let read = AtomicU64::new(0);
     baseline::in_threads(readers, |_| {
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed);

@@ -47,7 +47,8 @@ pub(super) struct Timer {
 }
 
 impl Timer {
-    /// Whether another operation may start after `completed` of them. The first always may, so every row has a value.
+    /// Whether another operation may start after `completed` of them. The first always may, so every row has
+    /// a value.
     pub(super) fn allows_more(self, completed: u64) -> bool {
         completed == 0 || self.limit.0.is_none_or(|limit| self.started.elapsed() < limit)
     }

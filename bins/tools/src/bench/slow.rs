@@ -25,7 +25,8 @@ pub(super) const MIN_RECORDS: u32 = 2_000;
 /// The slow chunkserver is alternately stopped for this long and run for `RUN_TIME`.
 const STOP_TIME: Duration = Duration::from_millis(198);
 const RUN_TIME: Duration = Duration::from_millis(2);
-/// Time allowed for the cluster to detect the slow server. A replica that delays no client may never be flagged.
+/// Time allowed for the cluster to detect the slow server. A replica that delays no client may never be
+/// flagged.
 const DETECTION_TIME: Duration = Duration::from_secs(6);
 /// How long each workload runs between two checks for the slow flag.
 const WARM_UP_MS: u64 = 200;
@@ -109,7 +110,8 @@ struct Workloads<'a> {
 }
 
 impl Workloads<'_> {
-    /// Runs the workloads until the master has flagged a slow server, and once more for the client to avoid it.
+    /// Runs the workloads until the master has flagged a slow server, and once more for the client to avoid
+    /// it.
     async fn warm_up(&self) -> Result<()> {
         let started = Instant::now();
         let mut is_detected = false;

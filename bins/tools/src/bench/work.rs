@@ -28,7 +28,8 @@ pub(super) async fn store(create: CreateFile, bytes: u64) -> Result<f64> {
     Ok(store_within(create, bytes, Limit::NONE).await?.1)
 }
 
-/// Writes up to `bytes`, and returns the file's length and the bytes per second, including the time to close it.
+/// Writes up to `bytes`, and returns the file's length and the bytes per second, including the time to close
+/// it.
 pub(super) async fn store_within(create: CreateFile, bytes: u64, limit: Limit) -> Result<(u64, f64)> {
     let pieces = pieces(bytes);
     let mut written = 0;
@@ -54,7 +55,8 @@ pub(super) async fn read_all(cluster: &Cluster, path: &str, bytes: u64) -> Resul
     Ok(bytes as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Brings a file into the chunkservers' page cache, which they bypass when a replica is read for the first time.
+/// Brings a file into the chunkservers' page cache, which they bypass when a replica is read for the first
+/// time.
 pub(super) async fn warm(cluster: &Cluster, path: &str) -> Result<()> {
     for _ in 0..2 {
         get(cluster, path).await?;

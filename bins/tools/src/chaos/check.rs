@@ -197,7 +197,8 @@ fn verify_chunk(
     let mut holders = Vec::new();
     for (address, volume) in volumes {
         let Ok(bytes) = std::fs::read(volume.join(&name)) else { continue };
-        let (start, end) = (extent.chunk_offset as usize, (extent.chunk_offset + extent.length) as usize);
+        let start = extent.chunk_offset as usize;
+        let end = (extent.chunk_offset + extent.length) as usize;
         if bytes.len() as u64 != extent.chunk.length || bytes.get(start..end) != Some(&expected_bytes[..]) {
             return Err(format!("the replica in {} differs from the written data", volume.display()));
         }

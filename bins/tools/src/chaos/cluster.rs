@@ -215,8 +215,8 @@ impl ChaosCluster {
         self.masters.iter().position(|master| *master.address == *leader.address.0).map(Participant::Master)
     }
 
-    /// Waits until all masters except `excluded`, which is down, have every change acknowledged so far, so that
-    /// no change is only on its disk. Returns the leader, or `None` on timeout.
+    /// Waits until all masters except `excluded`, which is down, have every change acknowledged so far, so
+    /// that no change is only on its disk. Returns the leader, or `None` on timeout.
     pub(super) async fn wait_caught_up_except(&self, excluded: usize) -> Option<Participant> {
         // Reuse one client: a new one would try the dead master first each time.
         let client = self.client();

@@ -76,7 +76,8 @@ fn flip_below(path: &Path, length: u64, rng: &mut Rng) -> Result<Option<String>>
     if length == 0 {
         return Ok(None);
     }
-    let (offset, bit) = (rng.below(length), rng.below(8));
+    let offset = rng.below(length);
+    let bit = rng.below(8);
     let flip = || {
         let file = File::options().read(true).write(true).open(path)?;
         let mut byte = [0];

@@ -1,4 +1,5 @@
-//! Time limits for liveness checks. A daemon that waits for a processor has violated nothing, so that time does not count.
+//! Time limits for liveness checks. A daemon that waits for a processor has violated nothing, so that time
+//! does not count.
 
 use std::time::{Duration, Instant};
 

@@ -170,7 +170,8 @@ mod tests {
         let error = compare(&[history(&[5, 6, 7]), history(&[5, 9, 7])]).unwrap_err();
         assert_eq!(error, "master and master2 have different records under the number 3");
         // The difference is now only in the checkpoints.
-        let (mut one, mut other) = (history(&[5, 6, 7]), history(&[5, 9, 7]));
+        let mut one = history(&[5, 6, 7]);
+        let mut other = history(&[5, 9, 7]);
         for history in [&mut one, &mut other] {
             for (index, (op, payload)) in history.records.iter().take(3) {
                 history.catalog.apply(&read_record(*index, *op, payload).unwrap());

@@ -44,8 +44,8 @@ enum Undo {
         master: usize,
         age: Duration,
     },
-    /// Rolls back `master`, which formed the majority with `leader` while `lagging` was stopped. Then `lagging`
-    /// resumes and the leader is stopped.
+    /// Rolls back `master`, which formed the majority with `leader` while `lagging` was stopped. Then
+    /// `lagging` resumes and the leader is stopped.
     SwapOld {
         master: usize,
         age: Duration,
@@ -369,7 +369,8 @@ impl Injector {
                 return Ok(Undo::EndNetworkFault(cluster.network.add_fault(cut).await?));
             }
             Fault::OldDisk { master, age, freezes } => {
-                let (master, age) = (*master, *age);
+                let master = *master;
+                let age = *age;
                 // With five masters, two would have to miss the changes.
                 if *freezes
                     && cluster.masters() == 3

@@ -317,7 +317,8 @@ impl ChaosRun<'_> {
         let seed = self.args.seed;
         let injections = self.round_config.draw(&mut Rng::stream(seed, &format!("round {round}")));
         self.log.announce(&format!("round {round}"))?;
-        let (workload_params, violations) = (&self.workload_params, &self.violations);
+        let workload_params = &self.workload_params;
+        let violations = &self.violations;
         let round = Round { access: cluster.access(), seed, number: round, workload_params, violations };
         let mounts =
             if self.args.mount { Some(MountWorkload::start(&round, self.run_dir).await?) } else { None };

@@ -1,6 +1,6 @@
 //! The network of a chaos run. A proxy in front of every daemon delays, resets or corrupts the traffic
-//! between two participants. Partitions are made by the switch, which drops packets, or by the proxies, which hold
-//! data back.
+//! between two participants. Partitions are made by the switch, which drops packets, or by the proxies, which
+//! hold data back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,8 +23,8 @@ const BUFFER_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NetworkFault {
-    /// Blocks traffic from `senders` to `receivers`, and back unless `one_way`. If a connection survives, its data
-    /// arrives later: TCP retransmits it, or the proxy has held it.
+    /// Blocks traffic from `senders` to `receivers`, and back unless `one_way`. If a connection survives, its
+    /// data arrives later: TCP retransmits it, or the proxy has held it.
     Cut { senders: Vec<Participant>, receivers: Vec<Participant>, one_way: bool },
     /// Delays all traffic to and from one participant.
     Slow(Participant, Duration),
@@ -265,8 +265,8 @@ impl Proxy {
         let _ = (inbound.set_nodelay(true), outbound.set_nodelay(true));
         let mut watched = faults.clone();
         let closed_cleanly = {
-            let ((inbound_read, inbound_write), (outbound_read, outbound_write)) =
-                (inbound.split(), outbound.split());
+            let (inbound_read, inbound_write) = inbound.split();
+            let (outbound_read, outbound_write) = outbound.split();
             let mut backward_rng = rng.clone();
             let _ = backward_rng.u64();
             let forward = forward_bytes(

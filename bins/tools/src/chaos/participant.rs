@@ -45,7 +45,8 @@ pub(super) fn owner(
 
 /// Finds the inode of a socket in the text of `/proc/net/tcp` (see proc(5) for the columns).
 fn inode(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let (local, remote) = (hex(local)?, hex(remote)?);
+    let local = hex(local)?;
+    let remote = hex(remote)?;
     table.lines().find_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
         (fields.next()? == local && fields.next()? == remote).then_some(())?;

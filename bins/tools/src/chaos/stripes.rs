@@ -42,7 +42,8 @@ pub(super) fn compare(
 /// Reads a shard, which must be on exactly the servers that the master lists.
 fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], shard: &GroupMember) -> Result<Vec<u8>, String> {
     let SealedChunk { chunk, length, crc, .. } = shard.chunk;
-    let (mut holders, mut contents) = (BTreeSet::new(), Vec::new());
+    let mut holders = BTreeSet::new();
+    let mut contents = Vec::new();
     for (address, volume) in volumes {
         let Ok(bytes) = std::fs::read(volume.join(chunk_path(cluster, chunk))) else { continue };
         if (bytes.len() as u64, crc32fast::hash(&bytes)) != (length, crc) {
@@ -52,9 +53,10 @@ fn read(cluster: ClusterId, volumes: &[(String, PathBuf)], shard: &GroupMember) 
         contents = bytes;
     }
     let listed: BTreeSet<&str> = shard.replicas.iter().map(|replica| &*replica.address.0).collect();
-    match holders == listed {
-        true => Ok(contents),
-        false => Err(format!("the master lists {listed:?} for shard {chunk}, but it is on {holders:?}")),
+    if holders == listed {
+        Ok(contents)
+    } else {
+        Err(format!("the master lists {listed:?} for shard {chunk}, but it is on {holders:?}"))
     }
 }
 

@@ -1,6 +1,6 @@
 //! A kernel-level test network. Each participant has its own network namespace, connected by a veth pair to a
-//! central namespace, the switch, in which the proxies run. No packets are forwarded: a participant reaches another
-//! only through that participant's proxy.
+//! central namespace, the switch, in which the proxies run. No packets are forwarded: a participant reaches
+//! another only through that participant's proxy.
 //!
 //! ```text
 //!   home of A                      switch                       home of B
@@ -78,9 +78,9 @@ fn mac_address(participant: Participant, end: u8) -> String {
 }
 
 impl Switch {
-    /// Builds the network for `participants`. The users stay in this process's namespace, which must be private to
-    /// this run. `namespaces_dir` is an empty directory on a file system that can be unmounted together with its
-    /// submounts.
+    /// Builds the network for `participants`. The users stay in this process's namespace, which must be
+    /// private to this run. `namespaces_dir` is an empty directory on a file system that can be unmounted
+    /// together with its submounts.
     pub(super) async fn build(namespaces_dir: &Path, participants: Vec<Participant>) -> Result<Switch> {
         let daemons = participants
             .iter()
@@ -116,8 +116,8 @@ impl Switch {
         &self.sockets
     }
 
-    /// Returns a command prefix that runs a program in the namespace of `participant`. It execs, so the pid is the
-    /// program's.
+    /// Returns a command prefix that runs a program in the namespace of `participant`. It execs, so the pid
+    /// is the program's.
     pub(super) fn launcher(&self, participant: Participant) -> Result<Vec<String>> {
         let path = self.namespaces_dir.join(participant.to_string());
         let path = path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?;
@@ -159,10 +159,11 @@ fn namespace_of(participant: Participant) -> Option<String> {
     (participant != Participant::Users).then(|| participant.to_string())
 }
 
-/// Returns the `ip` commands for the switch's end of a participant's link. Neighbour entries are static, because
-/// drop rules would also drop ARP requests and so affect other participants.
+/// Returns the `ip` commands for the switch's end of a participant's link. Neighbour entries are static,
+/// because drop rules would also drop ARP requests and so affect other participants.
 fn switch_end_commands(participant: Participant) -> Vec<String> {
-    let (switch_mac, host_mac) = (mac_address(participant, 1), mac_address(participant, 2));
+    let switch_mac = mac_address(participant, 1);
+    let host_mac = mac_address(participant, 2);
     let namespace =
         namespace_of(participant).map_or_else(|| std::process::id().to_string(), |name| format!("./{name}"));
     vec![
@@ -230,8 +231,8 @@ async fn batch(namespaces_dir: &Path, batches: Batches) -> Result<()> {
     Ok(())
 }
 
-/// Returns a command that runs in `namespaces_dir`. Namespaces are given as relative paths, because the full path may
-/// contain spaces.
+/// Returns a command that runs in `namespaces_dir`. Namespaces are given as relative paths, because the full
+/// path may contain spaces.
 fn command(name: &str, namespaces_dir: &Path) -> Command {
     let mut command = Command::from(tool(name));
     command.current_dir(namespaces_dir).kill_on_drop(true);
@@ -316,7 +317,8 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let far = switch.sockets().bound(proxy_address(USERS)).await.unwrap().connect(address);
         let (far, near) = tokio::join!(far, listener.accept());
-        let (mut far, mut near) = (far.unwrap(), near.unwrap().0);
+        let mut far = far.unwrap();
+        let mut near = near.unwrap().0;
         switch.drop_packets(&[(USERS, MASTER)], &[]).await.unwrap();
         near.write_u8(5).await.unwrap();
         assert!(receives(&mut far, 5).await);

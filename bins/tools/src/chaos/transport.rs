@@ -1,5 +1,5 @@
-//! The transport between the participants: either loopback, where the kernel cannot tell them apart, or a virtual
-//! switch with one link per participant.
+//! The transport between the participants: either loopback, where the kernel cannot tell them apart, or a
+//! virtual switch with one link per participant.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -66,8 +66,8 @@ impl Transport {
         }
     }
 
-    /// Identifies the participant that opened a connection to a proxy: by its address, or by which of `processes`
-    /// owns the socket.
+    /// Identifies the participant that opened a connection to a proxy: by its address, or by which of
+    /// `processes` owns the socket.
     pub(super) async fn sender(
         &self,
         peer: SocketAddr,

@@ -121,7 +121,8 @@ mod tests {
             return;
         }
         let dir = tempfile::tempdir().unwrap();
-        let (disk, mount_point) = (dir.path().join("disk"), dir.path().join("place"));
+        let disk = dir.path().join("disk");
+        let mount_point = dir.path().join("place");
         std::fs::create_dir(&disk).unwrap();
         std::fs::create_dir(&mount_point).unwrap();
         let mut volume = Volume::mounted(disk, mount_point.clone()).unwrap();

@@ -33,7 +33,8 @@ impl Catalog {
         change: &Change,
     ) -> Result<(Option<&Identity>, [&str; 2]), MasterError> {
         change.check_limits(check_limit)?;
-        let (identity, paths) = (change.user(), change.paths());
+        let identity = change.user();
+        let paths = change.paths();
         paths.into_iter().try_for_each(check_length)?;
         identity.map_or(Ok(()), permission::check_identity)?;
         Ok((identity, paths))

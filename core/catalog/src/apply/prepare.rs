@@ -76,7 +76,8 @@ impl Catalog {
                 self.prepare_set_quota(identity, path, *limits, *merge)
             }
             &Change::SetAcl { ref identity, file, ref access, ref default, remove_default, ref expected } => {
-                let (access, default) = (access.as_ref(), default.as_ref());
+                let access = access.as_ref();
+                let default = default.as_ref();
                 self.prepare_set_acl(
                     SetAcl { identity, file, access, default, remove_default },
                     expected.as_ref(),
@@ -273,7 +274,8 @@ impl Catalog {
                 self.prepare_lock(identity, *holder, *file, lock)
             }
             Change::SetAttributes { identity, file, mode, owner, group, modified } => {
-                let (owner, group) = (owner.as_deref(), group.as_deref());
+                let owner = owner.as_deref();
+                let group = group.as_deref();
                 let requested = NewAttributes {
                     node: *file,
                     mode: *mode,
@@ -284,7 +286,8 @@ impl Catalog {
                 self.prepare_set_attributes(identity, requested)
             }
             Change::SetAttributesNs { identity, file, mode, owner, group, modified } => {
-                let (owner, group) = (owner.as_deref(), group.as_deref());
+                let owner = owner.as_deref();
+                let group = group.as_deref();
                 let requested =
                     NewAttributes { node: *file, mode: *mode, owner, group, modified: Some(*modified) };
                 self.prepare_set_attributes(identity, requested)

@@ -1,6 +1,7 @@
-//! Only the owner of a file or directory, or root, may set its storage class. Moving it must not get around that rule, although a move needs
-//! permissions on the two directories only. When another user moves a node, the class that applied to it until then stays with it as a *floor*:
-//! classes above the node can raise its redundancy, but not lower it. The floor ends when the owner or root moves the node or sets its class.
+//! Only the owner of a file or directory, or root, may set its storage class. Moving it must not get around
+//! that rule, although a move needs permissions on the two directories only. When another user moves a node,
+//! the class that applied to it until then stays with it as a *floor*: classes above the node can raise its
+//! redundancy, but not lower it. The floor ends when the owner or root moves the node or sets its class.
 
 use super::max_keeping;
 use super::resolve::{NameClass, default_class};
@@ -26,8 +27,8 @@ const CLASSES: [StorageClass; 4] =
 pub(super) struct Floor {
     /// The class of the former location.
     pub(super) class: Option<Keeping>,
-    /// The former location had the cluster-wide class: that of the root directory, or else the default. It is resolved on each use, so that root
-    /// can still change it for all files.
+    /// The former location had the cluster-wide class: that of the root directory, or else the default. It is
+    /// resolved on each use, so that root can still change it for all files.
     pub(super) includes_default: bool,
 }
 
@@ -52,7 +53,8 @@ impl Floor {
     }
 }
 
-/// All floors, by node. A row has one byte for `includes_default`, followed by class and replicas if the floor has a class.
+/// All floors, by node. A row has one byte for `includes_default`, followed by class and replicas if the
+/// floor has a class.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Floors(pub(crate) Tree);
 
@@ -112,7 +114,8 @@ impl Catalog {
     }
 
     fn update_floor_on_rename(&mut self, user: &str, rename: &Rename<'_>) {
-        let (id, node) = (rename.node, self.namespace.existing_node(rename.node));
+        let id = rename.node;
+        let node = self.namespace.existing_node(rename.node);
         if node.parent == rename.to.parent || matches!(node.kind, Kind::Special(..)) {
             return;
         }
@@ -125,7 +128,8 @@ impl Catalog {
 
     fn update_floor_on_restore(&mut self, user: &str, restore: &Restore) {
         let Some(deleted) = self.trash.entry(restore.entry) else { return };
-        let (id, former) = (deleted.node, self.directory_for(&deleted.path).unwrap_or(ROOT));
+        let id = deleted.node;
+        let former = self.directory_for(&deleted.path).unwrap_or(ROOT);
         if self.may_set_class(user, id) {
             return self.remove_floors(id);
         }
@@ -138,8 +142,9 @@ impl Catalog {
         self.classes.floors.set(id, floor);
     }
 
-    /// A link followed by an unlink is a move. So if `user` removes a name of another user's file from a directory whose class `user` does not
-    /// control, the class of that name becomes a floor for the remaining names.
+    /// A link followed by an unlink is a move. So if `user` removes a name of another user's file from a
+    /// directory whose class `user` does not control, the class of that name becomes a floor for the
+    /// remaining names.
     pub(crate) fn update_floor_on_unlink(&mut self, user: &str, name: FileId) {
         let Node { kind: Kind::HardLink(file), parent, .. } = self.namespace.existing_node(name) else {
             return;
@@ -183,8 +188,8 @@ impl Catalog {
         user == ROOT_USER || self.owner_name(id) == Some(user)
     }
 
-    /// Whether the file `to`, which has replaced another, takes over that file's class. A class that lowers its redundancy is taken over only if
-    /// its owner or root both chose the class and did the replacing.
+    /// Whether the file `to`, which has replaced another, takes over that file's class. A class that lowers
+    /// its redundancy is taken over only if its owner or root both chose the class and did the replacing.
     pub(super) fn may_inherit(&self, from: FileId, keeping: Keeping, to: FileId, is_by_owner: bool) -> bool {
         let is_own_choice = self.owner_name(from).is_some_and(|owner| self.may_set_class(owner, to));
         if self.rules.level < levels::CLASS_INHERITANCE || is_by_owner && is_own_choice {

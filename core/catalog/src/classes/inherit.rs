@@ -21,7 +21,8 @@ impl Catalog {
         self.inherit_class_from(from, to, true);
     }
 
-    /// As [`Catalog::inherit_class`]. `is_by_owner` is false if a user other than its owner or root has moved the file there.
+    /// As [`Catalog::inherit_class`]. `is_by_owner` is false if a user other than its owner or root has moved
+    /// the file there.
     pub(crate) fn inherit_class_from(&mut self, from: FileId, to: FileId, is_by_owner: bool) {
         // A class is set on a file. Only earlier levels passed it to a hard link.
         let file = |name| {
@@ -52,17 +53,18 @@ impl Catalog {
         }
     }
 
-    /// Copies the original storage options of `from` to its recreation `to`, which lacks them if its snapshot was
-    /// taken at an earlier feature level.
+    /// Copies the original storage options of `from` to its recreation `to`, which lacks them if its snapshot
+    /// was taken at an earlier feature level.
     pub(crate) fn inherit_original_options(&mut self, from: FileId, to: FileId) {
         let original = |id| {
             let StorageOptions { replication, quorum, .. } =
                 self.classes.original_options(id, self.namespace.node(id)?.file()?);
             Some([replication, quorum].to_vec())
         };
-        let row = match self.rules.level >= levels::CLASS_INHERITANCE {
-            true => original(from).filter(|live| original(to).as_ref() != Some(live)),
-            false => self.classes.stored.get(&key(from.0)).map(<[u8]>::to_vec),
+        let row = if self.rules.level >= levels::CLASS_INHERITANCE {
+            original(from).filter(|live| original(to).as_ref() != Some(live))
+        } else {
+            self.classes.stored.get(&key(from.0)).map(<[u8]>::to_vec)
         };
         if let Some(row) = row {
             self.classes.stored.insert(&key(to.0), &row);

@@ -1,4 +1,5 @@
-//! Storage classes of files that share chunks: which pack takes a file's data, and what the users of one chunk require together.
+//! Storage classes of files that share chunks: which pack takes a file's data, and what the users of one
+//! chunk require together.
 
 use alloc::collections::BTreeMap;
 
@@ -19,7 +20,8 @@ pub struct Requirement {
 }
 
 impl Requirement {
-    /// Files with equal values lose nothing by sharing a chunk. Encoded data has one replica, whatever number its class names.
+    /// Files with equal values lose nothing by sharing a chunk. Encoded data has one replica, whatever number
+    /// its class names.
     pub fn storage(self) -> (StorageClass, u8) {
         let Keeping { class, replicas } = self.keeping;
         (class, if class == StorageClass::Cold { 0 } else { replicas })
@@ -37,7 +39,8 @@ pub struct SharedDemand {
     has_other_key: bool,
     /// Some file is due for erasure coding.
     pub wants_cold: bool,
-    /// The chunk was open, or extents were moved out of it, during the scan: the next scan may find something else.
+    /// The chunk was open, or extents were moved out of it, during the scan: the next scan may find something
+    /// else.
     pub is_stale: bool,
 }
 
@@ -54,7 +57,8 @@ impl SharedDemand {
         self.held = Some(self.held.map_or(keeping, |held| max_keeping(held, keeping)));
     }
 
-    /// The least that satisfies all users. Deleted files and packs count like snapshots: they allow erasure coding, which is as safe, and nothing lower.
+    /// The least that satisfies all users. Deleted files and packs count like snapshots: they allow erasure
+    /// coding, which is as safe, and nothing lower.
     pub fn keeping(&self) -> Option<Keeping> {
         match (self.files, self.held) {
             (Some((_, required)), Some(held)) => Some(target_if_in_snapshot(required, held)),
@@ -62,7 +66,8 @@ impl SharedDemand {
         }
     }
 
-    /// Whether files of different classes need the chunk stored differently. A difference in age alone is temporary.
+    /// Whether files of different classes need the chunk stored differently. A difference in age alone is
+    /// temporary.
     pub fn is_mixed(&self) -> bool {
         self.has_other_storage && self.has_other_key
     }
@@ -81,7 +86,8 @@ impl Catalog {
         PackKey::of_class(keeping, age.unwrap_or(0))
     }
 
-    /// Adds pack keys to the file attributes in a reply. They are not logged, so a repeated reply has the current ones.
+    /// Adds pack keys to the file attributes in a reply. They are not logged, so a repeated reply has the
+    /// current ones.
     pub fn fill_pack_keys(&self, reply: &mut MasterReply) {
         if self.classes.assigned.is_empty() {
             return;
@@ -113,14 +119,16 @@ impl Catalog {
         Some(Requirement { keeping, key: self.class_key(id, wanted) })
     }
 
-    /// The first chunk of a cold file that is too young for erasure coding; `None` for a file of another class.
+    /// The first chunk of a cold file that is too young for erasure coding; `None` for a file of another
+    /// class.
     pub fn first_young_chunk(&self, id: FileId, now: UnixMs) -> Option<ChunkId> {
         let keeping = self.keeping_for(id).filter(|keeping| keeping.class == StorageClass::Cold)?;
         Some(self.demand_of(id, keeping, now).first_young_chunk)
     }
 
     pub fn bytes_by_chunk(&self, id: FileId) -> BTreeMap<ChunkId, u64> {
-        let (node, mut bytes) = (self.namespace.node(id), BTreeMap::new());
+        let node = self.namespace.node(id);
+        let mut bytes = BTreeMap::new();
         if let Some(file) = node.as_ref().and_then(Node::file) {
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
                 *bytes.entry(extent.chunk).or_default() += extent.span;

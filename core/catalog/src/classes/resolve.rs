@@ -1,4 +1,5 @@
-//! Resolves the storage class that applies to a file or directory from its names, the directories above them, and their floors.
+//! Resolves the storage class that applies to a file or directory from its names, the directories above them,
+//! and their floors.
 
 use alloc::vec::Vec;
 
@@ -33,8 +34,8 @@ pub(super) fn default_class(replicas: u8) -> Keeping {
 }
 
 impl Catalog {
-    /// The class that applies to a file or directory, and whether a path leads to it. `None` is the default class, which has `default_replicas`.
-    /// Callers that need only the medium may pass 0.
+    /// The class that applies to a file or directory, and whether a path leads to it. `None` is the default
+    /// class, which has `default_replicas`. Callers that need only the medium may pass 0.
     pub(crate) fn resolve_class(&self, id: FileId, default_replicas: u8) -> (Option<Source>, bool) {
         let default = default_class(default_replicas);
         if self.namespace.links_of(id).next().is_none() {
@@ -46,7 +47,8 @@ impl Catalog {
         let classes = names.iter().map(|name| self.with_floor(*name, default));
         let rank = |keeping: Keeping| (keeping.class, keeping.replicas);
         if self.rules.level < levels::CLASS_INHERITANCE {
-            // Records of earlier levels chose one name, and ranked the default class as if it had no replicas.
+            // Records of earlier levels chose one name, and ranked the default class as if it had no
+            // replicas.
             let chosen =
                 classes.max_by_key(|class| rank(class.map_or(default_class(0), |(_, keeping)| keeping)));
             return (chosen.flatten(), is_reachable);
@@ -60,7 +62,8 @@ impl Catalog {
         (source.map(|(source, _)| source).zip(combined), is_reachable)
     }
 
-    /// The files and directories whose `cold` settings decide when the chunks of a cold file are erasure-coded.
+    /// The files and directories whose `cold` settings decide when the chunks of a cold file are
+    /// erasure-coded.
     pub(super) fn cold_sources(&self, id: FileId) -> Vec<FileId> {
         if self.rules.level < levels::CLASS_INHERITANCE {
             return self.resolve_class(id, 0).0.into_iter().map(|(source, _)| source).collect();

@@ -72,7 +72,8 @@ impl Catalog {
         demands: &mut Demands,
     ) -> Keeping {
         let Owner::File(owner) = chunk.owner else { return chunk.keeping() };
-        let (mut class, mut replicas) = (StorageClass::Scratch, 0);
+        let mut class = StorageClass::Scratch;
+        let mut replicas = 0;
         for file in self.chunks.sharers_of(id).chain([owner]) {
             let demand = demands.entry(file).or_insert_with(|| {
                 let node = self.namespace.node(file)?;
@@ -83,7 +84,8 @@ impl Catalog {
             });
             let Some(demand) = demand else { continue };
             let keeping = demand.map_or_else(|| chunk.keeping(), |demand| demand.of(id, chunk));
-            (class, replicas) = (class.max(keeping.class), replicas.max(keeping.replicas));
+            class = class.max(keeping.class);
+            replicas = replicas.max(keeping.replicas);
         }
         if replicas == 0 { chunk.keeping() } else { Keeping { class, replicas } }
     }
@@ -156,8 +158,8 @@ impl Catalog {
     /// Returns whether a file and its chunks match their class, and the number of entries examined.
     ///
     /// Requirements for partially referenced chunks are accumulated in `shared`, because only a scan of all
-    /// files shows how few replicas suffice. `on_lowerable` receives the chunks whose target could be lowered unless
-    /// a snapshot contains them.
+    /// files shows how few replicas suffice. `on_lowerable` receives the chunks whose target could be lowered
+    /// unless a snapshot contains them.
     pub fn matches_class(
         &self,
         id: FileId,
@@ -231,8 +233,8 @@ impl Catalog {
             let Some(mut node) = self.namespace.node(*id) else { continue };
             let Some(file) = node.file().cloned() else { continue };
             let Some(wanted) = self.effective_class_of(*id, &file) else { continue };
-            let (stored, options) =
-                (self.classes.original_options(*id, &file), self.options_for(*id, &file, wanted));
+            let stored = self.classes.original_options(*id, &file);
+            let options = self.options_for(*id, &file, wanted);
             let original = (options != stored).then_some([stored.replication, stored.quorum]);
             self.classes.stored.remove(&key(id.0));
             match (&mut node.kind, original) {

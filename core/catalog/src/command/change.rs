@@ -4,15 +4,19 @@
 //!
 //! - `level`: the [feature level](levels) that introduced it. A released level never gains a change.
 //! - `user`: the user who requested it, or `None` if the master makes it on its own.
-//! - `paths`: up to two paths that it changes. The catalog checks their length, and rejects a path inside a snapshot.
-//! - `limits`: the [`Limit`]s on its other fields, which keep the record within the log's maximum size. The first one that fails decides the error.
-//! - `touches`: the parts of the namespace that it [`Touch`]es. The master recalls the delegations on them first. It is empty if the change alters
-//!   no name, attribute or byte that the holder of a delegation may have cached.
+//! - `paths`: up to two paths that it changes. The catalog checks their length, and rejects a path inside a
+//!   snapshot.
+//! - `limits`: the [`Limit`]s on its other fields, which keep the record within the log's maximum size. The
+//!   first one that fails decides the error.
+//! - `touches`: the parts of the namespace that it [`Touch`]es. The master recalls the delegations on them
+//!   first. It is empty if the change alters no name, attribute or byte that the holder of a delegation may
+//!   have cached.
 //!
 //! The expressions see the fields by reference.
 //!
 //! The table is ordered by op code and not by subject, because it generates one enum whose order is fixed.
-//! `cairn-master log --json` prints the names of changes and fields, so a renamed one needs `#[serde(rename)]`.
+//! `cairn-master log --json` prints the names of changes and fields, so a renamed one needs
+//! `#[serde(rename)]`.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -324,7 +328,8 @@ changes! {
         length: u64,
         /// CRC32 of its content.
         crc: u32,
-        /// Sequence numbers of the most recent writers, at most [`MAX_WRITER_SEQUENCES`](super::MAX_WRITER_SEQUENCES).
+        /// Sequence numbers of the most recent writers, at most
+        /// [`MAX_WRITER_SEQUENCES`](super::MAX_WRITER_SEQUENCES).
         marks: Vec<WriterMark>,
         /// When it was last written to.
         modified: UnixMs,
@@ -413,8 +418,8 @@ changes! {
         limits: [Limit::Account(name, groups)],
         touches: [],
     }
-    /// See [`cairn_core_types::message::MasterRequest::Join`]. The caller has no credential but the secret, so only
-    /// valid requests are logged.
+    /// See [`cairn_core_types::message::MasterRequest::Join`]. The caller has no credential but the secret,
+    /// so only valid requests are logged.
     37 = Join {
         /// SHA-256 of the secret.
         hash: access::Sha256Digest,
@@ -851,7 +856,8 @@ changes! {
         /// How far to skip, as in [`Change::Accept`].
         drawn: u64,
     } => { level: BACKUP_RECOVERY, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// Adds the lengths of the next files to the totals of their directories, which earlier levels did not keep.
+    /// Adds the lengths of the next files to the totals of their directories, which earlier levels did not
+    /// keep.
     80 = Recount {
         /// The number of nodes to visit.
         nodes: u32,
@@ -918,7 +924,8 @@ changes! {
         limits: [],
         touches: [Touch::TreeAt(from), Touch::Path(to)],
     }
-    /// Opens a holder's directories to other clients. The holder may still send its queued changes, unless they conflict.
+    /// Opens a holder's directories to other clients. The holder may still send its queued changes, unless
+    /// they conflict.
     100 = RevokeDelegations {
         /// The pack that identifies the holder.
         holder: FileId,
@@ -992,7 +999,8 @@ changes! {
         trash_entries: u64,
         snapshots: u64,
     } => { level: DURABILITY, user: None, paths: ["", ""], limits: [], touches: [] }
-    /// See [`cairn_core_types::message::MasterRequest::MoveWithWhiteout`]. The fields are those of [`Change::Move`].
+    /// See [`cairn_core_types::message::MasterRequest::MoveWithWhiteout`]. The fields are those of
+    /// [`Change::Move`].
     108 = MoveWithWhiteout {
         identity: Identity,
         from: String,

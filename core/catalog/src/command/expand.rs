@@ -1,4 +1,5 @@
-//! Expands the table in `change.rs` into the enum, the record format and the accessors for each change's properties.
+//! Expands the table in `change.rs` into the enum, the record format and the accessors for each change's
+//! properties.
 
 macro_rules! changes {
     ($($(#[$doc:meta])* $op:literal = $name:ident {

@@ -1,4 +1,5 @@
-//! The terms in which `change.rs` declares the size limits of a change and the parts of the namespace that it touches.
+//! The terms in which `change.rs` declares the size limits of a change and the parts of the namespace that it
+//! touches.
 //!
 //! They are plain data, which the catalog interprets, so that commands do not depend on the catalog.
 
@@ -31,7 +32,8 @@ pub enum Limit<'a, 'change> {
     Acl(Option<&'change Acl>),
 }
 
-/// A part of the namespace that a change reads or alters. It conflicts with a delegation on any directory above it.
+/// A part of the namespace that a change reads or alters. It conflicts with a delegation on any directory
+/// above it.
 pub enum Touch<'a> {
     /// The entry at a path, or its deepest existing ancestor.
     Path(&'a str),

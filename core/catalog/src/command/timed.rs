@@ -1,4 +1,5 @@
-//! Stores a command's precise times. Released records have no field for them, so such a command is wrapped in a record of its own op code.
+//! Stores a command's precise times. Released records have no field for them, so such a command is wrapped in
+//! a record of its own op code.
 
 use alloc::vec::Vec;
 
@@ -12,7 +13,8 @@ use cairn_core_types::time::{UnixMs, UnixNs};
 /// The op code of the wrapper. No [`Change`] may use it.
 const TIMED: u8 = 101;
 
-/// Origin and time as in every record; the client's time and that of each step; the op code and fields of the change.
+/// Origin and time as in every record; the client's time and that of each step; the op code and fields of the
+/// change.
 type Timed = (Option<(ClientId, RequestId)>, UnixMs, Option<UnixNs>, Vec<Option<StepTimes>>, u8, Vec<u8>);
 
 impl Command {
@@ -63,7 +65,8 @@ mod tests {
     #[test]
     fn precise_times_survive_the_log() {
         assert!(!Command::OPS.contains(&TIMED));
-        let (time, origin) = (UnixNs { seconds: -2, nanos: 3 }, Some((ClientId(4), RequestId(5))));
+        let time = UnixNs { seconds: -2, nanos: 3 };
+        let origin = Some((ClientId(4), RequestId(5)));
         let command = Command {
             origin: None,
             at: UnixMs(1),

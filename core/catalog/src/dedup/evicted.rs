@@ -1,7 +1,8 @@
-//! What remains of the clients that were evicted from the deduplication table: enough to reject their retries.
+//! What remains of the clients that were evicted from the deduplication table: enough to reject their
+//! retries.
 //!
-//! Each leaves its *floor*, the highest request id that has an outcome. Floors are kept in two generations, and
-//! the older one is discarded when the newer one is full. After that, only its age identifies a retry.
+//! Each leaves its *floor*, the highest request id that has an outcome. Floors are kept in two generations,
+//! and the older one is discarded when the newer one is full. After that, only its age identifies a retry.
 
 use alloc::collections::BTreeMap;
 use core::mem;
@@ -46,10 +47,12 @@ impl Evicted {
             return;
         }
         if !self.older.is_empty() {
-            // All discarded requests precede `rotated_at`. The rest is a margin for clock skew and network delay.
+            // All discarded requests precede `rotated_at`. The rest is a margin for clock skew and network
+            // delay.
             self.horizon = self.horizon.max(UnixMs(self.rotated_at.0.midpoint(at.0)));
         }
-        (self.older, self.rotated_at) = (mem::take(&mut self.newer), at);
+        self.older = mem::take(&mut self.newer);
+        self.rotated_at = at;
     }
 
     /// Follows a clock that was set back, so that recent requests do not look old. A logged step forward may

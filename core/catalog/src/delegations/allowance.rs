@@ -1,8 +1,9 @@
 //! Delegations under quotas and default ACLs.
 //!
 //! A holder acknowledges changes before the master sees them, so no quota may reject them. Each holder has an
-//! allowance for as much as it can queue. Every record of its steps that leaves this much free under its quotas refills
-//! the allowance. Otherwise the response recalls the delegations, and the rest of the allowance covers the queue.
+//! allowance for as much as it can queue. Every record of its steps that leaves this much free under its
+//! quotas refills the allowance. Otherwise the response recalls the delegations, and the rest of the
+//! allowance covers the queue.
 
 use alloc::collections::BTreeMap;
 use serde::{Deserialize, Serialize};

@@ -63,7 +63,8 @@ impl ConflictCheck<'_> {
         }
     }
 
-    /// A listing shows the entry count and times of each subdirectory, which queued changes in a delegated one alter.
+    /// A listing shows the entry count and times of each subdirectory, which queued changes in a delegated
+    /// one alter.
     fn entries(&mut self, path: &str) {
         let Some(listed) = self.catalog.node_at(path) else { return };
         self.touched.extend(self.catalog.namespace.marked_entries(listed, self.mark));

@@ -1,8 +1,9 @@
 //! Revoked delegations, whose holders may still replay their queued changes.
 //!
-//! Revocation opens a holder's directories to other clients, but keeps its step count and its reserved file ids. The holder may send the rest of its
-//! queue for a directory until another client changes something that the directory contained at the revocation. Reads do not conflict, and neither
-//! do new files: a replayed step never replaces one, and fails if it needs the same name.
+//! Revocation opens a holder's directories to other clients, but keeps its step count and its reserved file
+//! ids. The holder may send the rest of its queue for a directory until another client changes something that
+//! the directory contained at the revocation. Reads do not conflict, and neither do new files: a replayed
+//! step never replaces one, and fails if it needs the same name.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -18,10 +19,12 @@ use cairn_core_types::message::{DelegatedChange, Edit, Step};
 use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 
-/// An entry lasts until its holder ends: the mount ends it after the replay, or the master after a day of silence.
+/// An entry lasts until its holder ends: the mount ends it after the replay, or the master after a day of
+/// silence.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(crate) struct Revoked {
-    /// For each holder, the first file id allocated after the revocation. Files from there on are other clients'.
+    /// For each holder, the first file id allocated after the revocation. Files from there on are other
+    /// clients'.
     holders: BTreeMap<FileId, FileId>,
     /// Directories without a conflicting change, and their holders.
     pub(super) directories: Directories,
@@ -97,14 +100,16 @@ impl Catalog {
         self.ancestry(node).any(|id| self.revoked.directories.get(&id) == Some(&holder))
     }
 
-    /// Whether a tree lies in or contains a directory with a possible replay. It cannot be delegated, because steps are not checked for conflicts.
+    /// Whether a tree lies in or contains a directory with a possible replay. It cannot be delegated, because
+    /// steps are not checked for conflicts.
     pub(super) fn overlaps_revoked(&self, top: FileId) -> bool {
         let directories = &self.revoked.directories;
         self.ancestry(top).any(|id| directories.contains_key(&id))
             || self.namespace.has_mark_below(top, Mark::Revoked)
     }
 
-    /// The revoked directories in which a change, if it succeeds, rules out a replay. A holder's own client orders its requests itself.
+    /// The revoked directories in which a change, if it succeeds, rules out a replay. A holder's own client
+    /// orders its requests itself.
     pub(crate) fn replay_conflicts(&self, client: Option<ClientId>, change: &Change) -> BTreeSet<FileId> {
         let directories = &self.revoked.directories;
         let mut touched = self.revoked_touched_by_others(client, change);

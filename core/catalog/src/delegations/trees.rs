@@ -58,10 +58,12 @@ impl Catalog {
         if may_delegate { Ok(()) } else { Err(not_delegated()) }
     }
 
-    /// Lists a tree in the form of [`Delegation::below`](cairn_core_types::message::Delegation::below). Returns `None`
-    /// if it cannot be delegated.
+    /// Lists a tree in the form of [`Delegation::below`](cairn_core_types::message::Delegation::below).
+    /// Returns `None` if it cannot be delegated.
     pub(super) fn list_delegable_tree(&self, identity: &Identity, top: FileId) -> Option<Vec<FileStatus>> {
-        let (mut below, mut pending, mut bytes) = (Vec::new(), VecDeque::from([top]), 0);
+        let mut below = Vec::new();
+        let mut pending = VecDeque::from([top]);
+        let mut bytes = 0;
         while let Some(directory) = pending.pop_front() {
             if !self.may_list_and_search(identity, directory) {
                 return None;

@@ -65,9 +65,11 @@ impl Catalog {
         self.report(paths, Kind::Rescan, at);
     }
 
-    /// No change moves both a name and a directory above it, so the directories still have the paths that they had.
+    /// No change moves both a name and a directory above it, so the directories still have the paths that
+    /// they had.
     fn report_changes(&mut self, changes: &[(FileId, NodeChange)], at: UnixMs) {
-        // A node that is detached and attached is renamed, unless it was attached first: then it never was visible.
+        // A node that is detached and attached is renamed, unless it was attached first: then it never was
+        // visible.
         let mut first_moves: BTreeMap<FileId, &NodeChange> = BTreeMap::new();
         let mut moved_twice = BTreeSet::new();
         for (node, change) in changes {
@@ -78,7 +80,8 @@ impl Catalog {
             }
         }
         let mut reported = BTreeSet::new();
-        let (mut link_budget, mut overflowed) = (MAX_LINKS_VISITED, PathsByFeed::new());
+        let mut link_budget = MAX_LINKS_VISITED;
+        let mut overflowed = PathsByFeed::new();
         for (node, change) in changes {
             match (change, first_moves.get(node), moved_twice.contains(node)) {
                 (NodeChange::Attached { to, has_entries }, Some(NodeChange::Detached { from }), _) => {

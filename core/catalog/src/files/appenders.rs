@@ -1,5 +1,5 @@
-//! An appender's permissions are checked when it opens a tail, and chunkservers accept its records until that tail is sealed. These functions find the
-//! tails that the leader must seal because permissions have changed.
+//! An appender's permissions are checked when it opens a tail, and chunkservers accept its records until that
+//! tail is sealed. These functions find the tails that the leader must seal because permissions have changed.
 
 use crate::Catalog;
 use crate::apply::Plan;
@@ -39,8 +39,9 @@ impl Catalog {
         (may_restrict && self.tails_after(FileId(0)).next().is_some()).then_some(requested.node)
     }
 
-    /// Whether the attributes of a file, or of a directory above it, may have changed since its tail was opened. The catalog does not record when
-    /// that was, but it was after the last write that a seal has recorded.
+    /// Whether the attributes of a file, or of a directory above it, may have changed since its tail was
+    /// opened. The catalog does not record when that was, but it was after the last write that a seal has
+    /// recorded.
     pub fn may_be_restricted(&self, file: FileId) -> bool {
         let Some(node) = self.namespace.node(file) else { return false };
         // A modification time in the future was set by a user, and says nothing about writes.

@@ -50,8 +50,11 @@ pub(crate) struct PartialChunk {
 impl PartialChunk {
     pub(crate) fn of(chunks: &Tree, chunk: ChunkId) -> Option<PartialChunk> {
         let row = &mut chunks.get(&key(chunk.0))?;
-        let (flags, _, owner) = (take(row)?, take(row)?, FileId(take(row)?));
-        let (refs, goal) = (take(row)?, take(row)? as u8);
+        let flags = take(row)?;
+        let _ = take(row)?;
+        let owner = FileId(take(row)?);
+        let refs = take(row)?;
+        let goal = take(row)? as u8;
         if flags & (PARTIALLY_REFERENCED | OPEN) != PARTIALLY_REFERENCED {
             return None;
         }
@@ -130,13 +133,16 @@ impl ChunkTable {
 
     fn read(&self, id: ChunkId, mut row: &[u8]) -> Option<Chunk> {
         let row = &mut row;
-        let (flags, version, owner) = (take(row)?, ChunkVersion(take(row)? as u32), take(row)?);
+        let flags = take(row)?;
+        let version = ChunkVersion(take(row)? as u32);
+        let owner = take(row)?;
         let owner = if flags & OWNED_BY_UPLOAD != 0 {
             Owner::Upload(UploadId(owner))
         } else {
             Owner::File(FileId(owner))
         };
-        let (refs, goal) = (take(row)?, take(row)? as u8);
+        let refs = take(row)?;
+        let goal = take(row)? as u8;
         let state = if flags & OPEN != 0 {
             ChunkState::Open(self.open.get(&id)?.clone())
         } else {
@@ -216,7 +222,8 @@ impl ChunkTable {
         self.next = next;
     }
 
-    /// Whether this log allocated the id and knows the chunk's fate. A disowned chunk counts until it is removed.
+    /// Whether this log allocated the id and knows the chunk's fate. A disowned chunk counts until it is
+    /// removed.
     pub(crate) fn has_allocated(&self, chunk: ChunkId) -> bool {
         chunk < self.next && (!self.is_in_gap(chunk) || self.chunk(chunk).is_some())
     }
@@ -303,9 +310,10 @@ impl ChunkTable {
         if group.is_none() {
             self.stripes.bytes.count(&chunk, u64::saturating_sub);
         }
-        match chunk.is_live_data() {
-            true => self.put(id, &Chunk { group, ..chunk }),
-            false => drop(self.chunks.remove(&key(id.0))),
+        if chunk.is_live_data() {
+            self.put(id, &Chunk { group, ..chunk })
+        } else {
+            self.chunks.remove(&key(id.0));
         }
     }
 
@@ -325,7 +333,8 @@ impl ChunkTable {
         self.upload_bytes -= chunk.upload_bytes();
         self.shared_bytes -= chunk.bytes() * extra_references;
         self.scratch -= chunk.scratch();
-        (chunk.class, chunk.goal) = (target.class, target.replicas);
+        chunk.class = target.class;
+        chunk.goal = target.replicas;
         self.upload_bytes += chunk.upload_bytes();
         self.shared_bytes += chunk.bytes() * extra_references;
         self.scratch += chunk.scratch();
@@ -371,7 +380,8 @@ impl ChunkTable {
         for key in sharers {
             self.sharers.remove(&key);
         }
-        (chunk.is_partially_referenced, chunk.refs) = (true, chunk.refs * length);
+        chunk.is_partially_referenced = true;
+        chunk.refs = chunk.refs * length;
         self.put(id, &chunk);
     }
 
@@ -405,8 +415,8 @@ impl ChunkTable {
         }
     }
 
-    /// Releases the reference of `referrer` to `length` bytes. Returns whether it was the last one and the chunk
-    /// was removed.
+    /// Releases the reference of `referrer` to `length` bytes. Returns whether it was the last one and the
+    /// chunk was removed.
     pub(crate) fn release(&mut self, id: ChunkId, referrer: Owner, length: u32) -> bool {
         let Some(mut chunk) = self.chunk(id) else { return false };
         if chunk.is_partially_referenced {
@@ -466,7 +476,9 @@ impl ChunkTable {
         self.open.remove(&id);
         match chunk.group.zip(chunk.sealed(id)) {
             Some(((group, _), sealed)) => self.put(id, &unowned_shard(sealed, (group, ShardRole::Dead))),
-            None => drop(self.chunks.remove(&key(id.0))),
+            None => {
+                self.chunks.remove(&key(id.0));
+            }
         }
     }
 

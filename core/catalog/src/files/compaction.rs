@@ -47,16 +47,19 @@ impl Catalog {
         self.check_moved_piece(plan, &file, piece)?;
         let copy = self.extent_of(plan.pack, piece)?;
         let merging = self.merging();
-        let (range, old, new) = match current.is_hole && merging == Merging::Holes {
+        let (range, old, new) = if current.is_hole && merging == Merging::Holes {
             // A copy of any of its zeros serves the whole hole.
-            true => (start..start + current.span, current.as_data(), copy.as_hole(current.span)),
-            false => (
+            (start..start + current.span, current.as_data(), copy.as_hole(current.span))
+        } else {
+            (
                 *offset..to,
                 Extent::new(*chunk, *from, piece.length),
                 Extent { is_hole: current.is_hole, ..copy },
-            ),
+            )
         };
-        let (length, content, at) = (file.length, file.content.unwrap_or(*id), node.modified);
+        let length = file.length;
+        let content = file.content.unwrap_or(*id);
+        let at = node.modified;
         let change_time = if merging == Merging::Never { None } else { node.changed };
         let mut changes = Default::default();
         self.namespace.change(*id, node, at, |extents, file| {

@@ -23,7 +23,8 @@ use cairn_core_types::message::{Identity, MasterReply, StorageOptions};
 use cairn_core_types::time::UnixMs;
 
 /// The maximum number of extents in such a file, since one command references them all: 12.8 TB in chunks of
-/// 64 MiB. From [`levels::WHOLE_HOLES`], a copy of one file is exempt: it costs no more than restoring that file.
+/// 64 MiB. From [`levels::WHOLE_HOLES`], a copy of one file is exempt: it costs no more than restoring that
+/// file.
 const MAX_EXTENTS: usize = 200_000;
 
 /// A file to create from other files.

@@ -1,5 +1,5 @@
-//! File edits, which splice ranges of a [pack](super::packs)'s chunks into files. Chunks therefore stay write-once,
-//! and one log record can change many files.
+//! File edits, which splice ranges of a [pack](super::packs)'s chunks into files. Chunks therefore stay
+//! write-once, and one log record can change many files.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -31,12 +31,12 @@ use cairn_core_types::message::{Deletion, Edit, Edited, Identity, MasterReply, P
 use cairn_core_types::reached;
 use cairn_core_types::time::{UnixMs, UnixNs};
 
-/// The maximum number of extents that one command adds. Before [`levels::EXTENT_MERGING`], this was also the limit
-/// for an edited file.
+/// The maximum number of extents that one command adds. Before [`levels::EXTENT_MERGING`], this was also the
+/// limit for an edited file.
 const MAX_EXTENTS: u64 = 200_000;
 
-/// An edited file may have [`MAX_EDITED_EXTENTS`] extents, plus one per this number of bytes. That is twice as many as
-/// defragmentation leaves.
+/// An edited file may have [`MAX_EDITED_EXTENTS`] extents, plus one per this number of bytes. That is twice
+/// as many as defragmentation leaves.
 const BYTES_PER_EXTENT: u64 = 4_096;
 
 /// A batch of edits to apply.
@@ -46,8 +46,8 @@ pub(crate) struct EditFiles<'a> {
     edits: &'a [Edit],
     undelete_ms: u64,
     pub(crate) links: LinkBudget,
-    /// Below [`levels::WHOLE_HOLES`], the number of extents that the holes of this batch may still add. It limits the
-    /// work of one record.
+    /// Below [`levels::WHOLE_HOLES`], the number of extents that the holes of this batch may still add. It
+    /// limits the work of one record.
     hole_budget: Cell<u64>,
 }
 
@@ -263,7 +263,8 @@ impl Catalog {
         self.namespace.change(id, node, self.namespace.clock.time(at), |extents, file| {
             let replaces_all = from == 0 && to == length;
             if replaces_all {
-                (file.crc, file.is_crc_unknown) = (0, false);
+                file.crc = 0;
+                file.is_crc_unknown = false;
             }
             file.extend_crc(if replaces_all || from == length { crc } else { None }, added);
             changes = extents.replace(id, file, Replacement { range: from..to, extents: &new, merging });
@@ -365,7 +366,8 @@ impl Catalog {
         Ok(done)
     }
 
-    /// Applies [`Edit::SetAttributes`]. A file with an open tail is not changeable, so no appender can lose a permission here.
+    /// Applies [`Edit::SetAttributes`]. A file with an open tail is not changeable, so no appender can lose a
+    /// permission here.
     fn edit_attributes(
         &mut self,
         identity: &Identity,

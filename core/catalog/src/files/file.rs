@@ -18,8 +18,8 @@ pub(crate) struct Extent {
     pub(crate) length: u32,
     /// The bytes are zeros that stand for a hole in a sparse file.
     pub(crate) is_hole: bool,
-    /// The number of bytes of the file that the extent covers. It exceeds `length` only in a hole, which then repeats
-    /// the range.
+    /// The number of bytes of the file that the extent covers. It exceeds `length` only in a hole, which then
+    /// repeats the range.
     pub(crate) span: u64,
 }
 
@@ -55,8 +55,8 @@ pub(crate) struct File {
     pub(crate) length: u64,
     pub(crate) crc: u32,
     pub(crate) options: StorageOptions,
-    /// The replica count and quorum that the file was created with, if a class has changed them. They are part of the
-    /// node so that snapshots keep them.
+    /// The replica count and quorum that the file was created with, if a class has changed them. They are
+    /// part of the node so that snapshots keep them.
     pub(crate) original: Option<[u8; 2]>,
     pub(crate) extents: u32,
     /// The chunk and offset of a file with a single extent, which is the common case. Other files, and one
@@ -152,8 +152,10 @@ pub(crate) fn key(file: FileId, offset: u64) -> Vec<u8> {
 
 /// Decodes a row into file, file offset, index and extent.
 fn read(mut key: &[u8], mut row: &[u8]) -> Option<(FileId, u64, u32, Extent)> {
-    let (file, start) = (FileId(take_key(&mut key)?), take_key(&mut key)?);
-    let (index, chunk) = (take(&mut row)? as u32, ChunkId(take(&mut row)?));
+    let file = FileId(take_key(&mut key)?);
+    let start = take_key(&mut key)?;
+    let index = take(&mut row)? as u32;
+    let chunk = ChunkId(take(&mut row)?);
     let range = Extent::new(chunk, take(&mut row)? as u32, take(&mut row)? as u32);
     let extent = match row.split_first() {
         None => range,
@@ -268,14 +270,17 @@ impl Extents {
             let end = start + extent.span;
             // Each remainder of such a hole repeats the same zeros, and so needs a reference of its own.
             let is_whole_hole = extent.is_hole && merging == Merging::Holes;
-            let slice = |a: u64, b: u64| match is_whole_hole {
-                true => extent.as_hole(b - a),
-                false => Extent {
-                    offset: extent.offset + (a - start) as u32,
-                    length: (b - a) as u32,
-                    span: b - a,
-                    ..extent
-                },
+            let slice = |a: u64, b: u64| {
+                if is_whole_hole {
+                    extent.as_hole(b - a)
+                } else {
+                    Extent {
+                        offset: extent.offset + (a - start) as u32,
+                        length: (b - a) as u32,
+                        span: b - a,
+                        ..extent
+                    }
+                }
             };
             self.rows.remove(&key(id, start));
             file.extents -= 1;
@@ -305,7 +310,8 @@ impl Extents {
         changes
     }
 
-    /// Merges the extents of a range with each other and with their two neighbours. Returns how many fewer there are.
+    /// Merges the extents of a range with each other and with their two neighbours. Returns how many fewer
+    /// there are.
     fn merge(
         &mut self,
         id: FileId,
@@ -384,75 +390,79 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        #[test]
-        fn every_offset_resolves_to_its_extent(
-            lengths in proptest::collection::vec((0_u32..2, 1_u32..50), 0..300),
-            others in 0_usize..3,
-        ) {
-            let (mut extents, options) = (Extents::default(), StorageOptions::default());
-            let id = FileId(300);
-            for other in [FileId(2), FileId(299), FileId(301)] {
+            #[test]
+            fn every_offset_resolves_to_its_extent(
+                lengths in proptest::collection::vec((0_u32..2, 1_u32..50), 0..300),
+                others in 0_usize..3,
+            ) {
+                let mut extents = Extents::default();
+    let options = StorageOptions::default();
+                let id = FileId(300);
+                for other in [FileId(2), FileId(299), FileId(301)] {
+                    let mut file = File::new(options);
+                    (0..others).for_each(|_| extents.push(other, &mut file, Extent::new(ChunkId(9), 0, 1000)));
+                }
                 let mut file = File::new(options);
-                (0..others).for_each(|_| extents.push(other, &mut file, Extent::new(ChunkId(9), 0, 1000)));
-            }
-            let mut file = File::new(options);
-            let list: Vec<Extent> = lengths.iter().enumerate()
-                .map(|(i, (offset, length))| Extent::new(ChunkId(i as u64 + 1), *offset, *length)).collect();
-            list.iter().for_each(|extent| extents.push(id, &mut file, *extent));
-            prop_assert_eq!(file.length, list.iter().map(|e| u64::from(e.length)).sum::<u64>());
-            let mut position = 0;
-            for (index, extent) in list.iter().enumerate() {
-                for offset in [position, position + u64::from(extent.length) - 1] {
-                    prop_assert_eq!(extents.from(id, &file, offset).next(), Some((index as u32, position, *extent)));
-                    prop_assert_eq!(extents.from(id, &file, offset).count(), list.len() - index);
+                let list: Vec<Extent> = lengths.iter().enumerate()
+                    .map(|(i, (offset, length))| Extent::new(ChunkId(i as u64 + 1), *offset, *length)).collect();
+                list.iter().for_each(|extent| extents.push(id, &mut file, *extent));
+                prop_assert_eq!(file.length, list.iter().map(|e| u64::from(e.length)).sum::<u64>());
+                let mut position = 0;
+                for (index, extent) in list.iter().enumerate() {
+                    for offset in [position, position + u64::from(extent.length) - 1] {
+                        prop_assert_eq!(extents.from(id, &file, offset).next(), Some((index as u32, position, *extent)));
+                        prop_assert_eq!(extents.from(id, &file, offset).count(), list.len() - index);
+                    }
+                    position += u64::from(extent.length);
                 }
-                position += u64::from(extent.length);
+                prop_assert_eq!(extents.from(id, &file, file.length).next(), None);
+                for extent in list.iter().rev() {
+                    prop_assert_eq!(extents.pop(id, &mut file), Some(*extent));
+                }
+                prop_assert_eq!((extents.pop(id, &mut file), file.extents), (None, 0));
             }
-            prop_assert_eq!(extents.from(id, &file, file.length).next(), None);
-            for extent in list.iter().rev() {
-                prop_assert_eq!(extents.pop(id, &mut file), Some(*extent));
-            }
-            prop_assert_eq!((extents.pop(id, &mut file), file.extents), (None, 0));
-        }
 
-        /// Compares with a model that stores the chunk position of every byte.
-        #[test]
-        fn replacing_a_range_preserves_all_other_bytes(
-            steps in proptest::collection::vec((0_u64..40, 0_u64..30, 0_u32..20), 1..60),
-            merges in any::<bool>(),
-        ) {
-            let (mut extents, id) = (Extents::default(), FileId(7));
-            let (mut file, mut model, mut next) = (File::new(StorageOptions::default()), Vec::new(), 0_u32);
-            let positions = |extent: &Extent| {
-                let chunk = extent.chunk;
-                (extent.offset..extent.offset + extent.length).map(move |position| (chunk, position)).collect::<Vec<_>>()
-            };
-            for (from, covered, length) in steps {
-                let from = from.min(file.length);
-                // An overwrite replaces as many bytes as it writes. Only at the end of the file may the
-                // lengths differ.
-                let to = if from + covered >= file.length { file.length } else { from + u64::from(length) };
-                let to = to.min(file.length);
-                let new = Extent::new(ChunkId(3), next, length);
-                let new = if length > 0 { Vec::from([new]) } else { Vec::new() };
-                let to = if new.is_empty() { file.length } else { to.max(from) };
-                next += length;
-                let merging = if merges { Merging::Contiguous } else { Merging::Never };
-                let removed = extents.replace(id, &mut file, Replacement { range: from..to, extents: &new, merging }).removed;
-                let replaced: Vec<_> = model.splice(from as usize..to as usize, new.iter().flat_map(positions)).collect();
-                prop_assert_eq!(removed.iter().flat_map(positions).collect::<Vec<_>>(), replaced);
-                prop_assert_eq!(file.length, model.len() as u64);
-                let all: Vec<_> = extents.from(id, &file, 0).collect();
-                prop_assert_eq!(all.len(), file.extents as usize);
-                let is_contiguous = |pair: &[(u32, u64, Extent)]| pair[0].2.offset + pair[0].2.length == pair[1].2.offset;
-                prop_assert!(!merges || !all.windows(2).any(is_contiguous), "{:?}", all);
-                let mut at = 0;
-                for (_, start, extent) in &all {
-                    prop_assert_eq!(*start, at);
-                    at += u64::from(extent.length);
+            /// Compares with a model that stores the chunk position of every byte.
+            #[test]
+            fn replacing_a_range_preserves_all_other_bytes(
+                steps in proptest::collection::vec((0_u64..40, 0_u64..30, 0_u32..20), 1..60),
+                merges in any::<bool>(),
+            ) {
+                let mut extents = Extents::default();
+    let id = FileId(7);
+                let mut file = File::new(StorageOptions::default());
+    let mut model = Vec::new();
+    let mut next = 0_u32;
+                let positions = |extent: &Extent| {
+                    let chunk = extent.chunk;
+                    (extent.offset..extent.offset + extent.length).map(move |position| (chunk, position)).collect::<Vec<_>>()
+                };
+                for (from, covered, length) in steps {
+                    let from = from.min(file.length);
+                    // An overwrite replaces as many bytes as it writes. Only at the end of the file may the
+                    // lengths differ.
+                    let to = if from + covered >= file.length { file.length } else { from + u64::from(length) };
+                    let to = to.min(file.length);
+                    let new = Extent::new(ChunkId(3), next, length);
+                    let new = if length > 0 { Vec::from([new]) } else { Vec::new() };
+                    let to = if new.is_empty() { file.length } else { to.max(from) };
+                    next += length;
+                    let merging = if merges { Merging::Contiguous } else { Merging::Never };
+                    let removed = extents.replace(id, &mut file, Replacement { range: from..to, extents: &new, merging }).removed;
+                    let replaced: Vec<_> = model.splice(from as usize..to as usize, new.iter().flat_map(positions)).collect();
+                    prop_assert_eq!(removed.iter().flat_map(positions).collect::<Vec<_>>(), replaced);
+                    prop_assert_eq!(file.length, model.len() as u64);
+                    let all: Vec<_> = extents.from(id, &file, 0).collect();
+                    prop_assert_eq!(all.len(), file.extents as usize);
+                    let is_contiguous = |pair: &[(u32, u64, Extent)]| pair[0].2.offset + pair[0].2.length == pair[1].2.offset;
+                    prop_assert!(!merges || !all.windows(2).any(is_contiguous), "{:?}", all);
+                    let mut at = 0;
+                    for (_, start, extent) in &all {
+                        prop_assert_eq!(*start, at);
+                        at += u64::from(extent.length);
+                    }
+                    prop_assert_eq!(all.iter().flat_map(|(_, _, e)| positions(e)).collect::<Vec<_>>(), model.clone());
                 }
-                prop_assert_eq!(all.iter().flat_map(|(_, _, e)| positions(e)).collect::<Vec<_>>(), model.clone());
             }
         }
-    }
 }

@@ -64,7 +64,8 @@ impl Catalog {
         for (examined, (file, offset, extent)) in
             self.namespace.extents.all_from(from.file, from.offset).enumerate()
         {
-            let (place, length) = (PartPlace { file, offset }, u64::from(extent.length));
+            let place = PartPlace { file, offset };
+            let length = u64::from(extent.length);
             let before = match previous.replace((place, extent)) {
                 None if has_whole_holes => self.extent_before(place),
                 before => before.filter(|(before, _)| before.file == file),
@@ -87,7 +88,8 @@ impl Catalog {
                     return (candidates, Some(place));
                 }
                 run.extents.clear();
-                (run.place, run.bytes) = (place, 0);
+                run.place = place;
+                run.bytes = 0;
             }
             if !is_skipped && (length <= max_small_bytes || !run.extents.is_empty()) {
                 run.extents.push(extent);

@@ -1,5 +1,6 @@
-//! Holes. A hole is one extent that repeats a short range of zeros, so a client can read it from a chunk like any
-//! other extent. Below [`levels::WHOLE_HOLES`] each repetition was an extent, and such extents are merged here.
+//! Holes. A hole is one extent that repeats a short range of zeros, so a client can read it from a chunk like
+//! any other extent. Below [`levels::WHOLE_HOLES`] each repetition was an extent, and such extents are merged
+//! here.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -16,15 +17,16 @@ use cairn_core_types::levels;
 use cairn_core_types::message::Identity;
 use cairn_core_types::payload::MAX_BATCH;
 
-/// The greatest length that a hole or a concatenation can give a file. The number of extents does not bound it.
+/// The greatest length that a hole or a concatenation can give a file. The number of extents does not bound
+/// it.
 const MAX_FILE_BYTES: u64 = 1 << 50;
 /// The number of extents that one record examines.
 pub(super) const MERGE_BUDGET: usize = 20_000;
 /// The length of any range of zeros that a client has repeated is a multiple of this.
 const ZEROS_UNIT: u32 = 4_096;
 
-/// Returns the hole that covers two adjacent ones. It repeats the longer range, which takes fewer reads, or else the
-/// older one.
+/// Returns the hole that covers two adjacent ones. It repeats the longer range, which takes fewer reads, or
+/// else the older one.
 pub(super) fn joined(first: Extent, second: Extent) -> Extent {
     let zeros = core::cmp::min_by_key(first, second, |hole| (Reverse(hole.length), hole.chunk));
     zeros.as_hole(first.span + second.span)
@@ -42,8 +44,8 @@ pub(crate) fn with_holes_joined(extents: impl Iterator<Item = Extent>) -> impl I
     })
 }
 
-/// Whether two adjacent extents may be parts of one hole. Below [`levels::POSIX_FILES`] nothing marked a hole, so only
-/// its bytes tell it from repeated data.
+/// Whether two adjacent extents may be parts of one hole. Below [`levels::POSIX_FILES`] nothing marked a
+/// hole, so only its bytes tell it from repeated data.
 pub(super) fn may_be_one_hole(first: Extent, second: Extent) -> bool {
     let is_repeated = (first.chunk, first.offset) == (second.chunk, second.offset)
         && second.length <= first.length
@@ -116,7 +118,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the next ranges of a file that consist of several extents of zeros, each with the hole to replace it.
+    /// Returns the next ranges of a file that consist of several extents of zeros, each with the hole to
+    /// replace it.
     fn split_holes(&self, plan: &MergeHoles) -> Vec<(Range<u64>, Extent)> {
         let node = self.namespace.existing_node(plan.file);
         let Some(file) = node.file() else { return Vec::new() };

@@ -16,8 +16,8 @@ const SCAN_BUDGET: Limit<usize> = Limit::new("missing_data.scan_budget", 20_000,
 
 impl Catalog {
     /// Returns up to `limit` files with missing data, in id order from `first`, each with its first affected
-    /// chunk. Also returns the id at which to continue, if there may be more. `has_replica` reports whether any
-    /// replica of a chunk exists.
+    /// chunk. Also returns the id at which to continue, if there may be more. `has_replica` reports whether
+    /// any replica of a chunk exists.
     pub fn files_with_missing_data(
         &self,
         first: FileId,
@@ -31,7 +31,9 @@ impl Catalog {
             Some(Chunk { state: ChunkState::Sealed { length, .. }, .. }) => length,
             _ => u64::MAX,
         };
-        let (mut files, mut next, mut examined) = (Vec::new(), first, 0);
+        let mut files = Vec::new();
+        let mut next = first;
+        let mut examined = 0;
         // Consecutive extents are usually in the same chunk, so cache the last lookup.
         let mut last_readable = (ChunkId(0), u64::MAX);
         while examined < SCAN_BUDGET.get() && files.len() < limit {

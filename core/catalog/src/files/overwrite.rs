@@ -1,5 +1,6 @@
-//! Overwrites: atomic replacements that follow the permission rules of `open` with `O_TRUNC`. The caller needs
-//! write permission on the old file instead of its directory, and the new file gets the old one's attributes.
+//! Overwrites: atomic replacements that follow the permission rules of `open` with `O_TRUNC`. The caller
+//! needs write permission on the old file instead of its directory, and the new file gets the old one's
+//! attributes.
 
 use super::file::Contents;
 use crate::Catalog;

@@ -1,7 +1,7 @@
 //! How much of a pack's open chunk files may refer to (chunk protocol, rule 21).
 //!
-//! Only an edit makes bytes of a pack reachable: copies and snapshots reuse ranges that an edit has named. One
-//! high-water mark per open chunk therefore covers them all, and it is final once the pack has ended.
+//! Only an edit makes bytes of a pack reachable: copies and snapshots reuse ranges that an edit has named.
+//! One high-water mark per open chunk therefore covers them all, and it is final once the pack has ended.
 
 use super::chunks::{Chunk, Owner};
 use crate::Catalog;

@@ -1,5 +1,5 @@
-//! Packs. A client appends all its writes to its own *pack*, a nameless file. [Edits](super::edits) then splice
-//! ranges of the pack into files.
+//! Packs. A client appends all its writes to its own *pack*, a nameless file. [Edits](super::edits) then
+//! splice ranges of the pack into files.
 //!
 //! Data that is not yet in any file can be addressed only through its pack, and becomes unreachable when the
 //! pack ends. A pack's chunks live as long as any file or snapshot refers to a range of them.

@@ -70,7 +70,8 @@ impl Catalog {
                 notes.len()
             )));
         }
-        let (source, target) = (Path::parse(from)?, Path::parse(to)?);
+        let source = Path::parse(from)?;
+        let target = Path::parse(to)?;
         let (node, source_node) = self.namespace.find(identity, &source)?;
         let is_in_place = source.parts() == target.parts();
         let existing =
@@ -161,9 +162,10 @@ impl Catalog {
             self.namespace.put(plan.node, &Node { group, mode, acls, ..node });
         }
         self.namespace.journal.note(plan.node, NodeChange::AttributesSet);
-        match plan.notes.is_empty() {
-            true => self.namespace.metadata.remove(&key(plan.node.0)),
-            false => self.namespace.metadata.insert(&key(plan.node.0), plan.notes.as_bytes()),
+        if plan.notes.is_empty() {
+            self.namespace.metadata.remove(&key(plan.node.0))
+        } else {
+            self.namespace.metadata.insert(&key(plan.node.0), plan.notes.as_bytes())
         };
         let node = self.namespace.existing_node(plan.node);
         let mut status = self.namespace.status(plan.node, &node, plan.path);

@@ -12,8 +12,8 @@ use crate::{Catalog, Event};
 use cairn_core_types::id::FileId;
 
 impl Catalog {
-    /// Gives `extents` to the node that is created next. They go straight into the table, because a list of them could
-    /// take more memory than the file.
+    /// Gives `extents` to the node that is created next. They go straight into the table, because a list of
+    /// them could take more memory than the file.
     pub(crate) fn copy_extents(&mut self, mut file: File, extents: impl Iterator<Item = Extent>) -> Contents {
         let extents: Box<dyn Iterator<Item = Extent>> = match self.merging() {
             Merging::Holes => Box::new(with_holes_joined(extents)),

@@ -73,8 +73,8 @@ impl Catalog {
         self.chunks.snapshot_only.bytes
     }
 
-    /// Applies [`Change::FreeSnapshotChunks`](crate::command::Change::FreeKept). A garbage collection pass that began at record `since` found `chunks` in
-    /// no snapshot.
+    /// Applies [`Change::FreeSnapshotChunks`](crate::command::Change::FreeKept). A garbage collection pass
+    /// that began at record `since` found `chunks` in no snapshot.
     pub(crate) fn commit_free_snapshot_only(
         &mut self,
         chunks: &[ChunkId],

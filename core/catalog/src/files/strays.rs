@@ -9,10 +9,12 @@ use crate::{Catalog, Event};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::levels;
 
-/// The incomplete chunks that were released between the start of a master and the next allocation of a chunk id.
+/// The incomplete chunks that were released between the start of a master and the next allocation of a chunk
+/// id.
 ///
-/// A master that reaches no chunkserver cannot tell that its directory is outdated, and may end uploads and packs
-/// that the longer log completed. An allocation needs chunkservers, so it shows that they follow this log.
+/// A master that reaches no chunkserver cannot tell that its directory is outdated, and may end uploads and
+/// packs that the longer log completed. An allocation needs chunkservers, so it shows that they follow this
+/// log.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(crate) struct UnconfirmedReleases {
     /// The next chunk id at that start.

@@ -84,7 +84,8 @@ impl Stripe {
     }
 
     fn of_row(mut row: &[u8]) -> Option<Stripe> {
-        let (parity, dead_since) = (take(&mut row)? as u8, take(&mut row)?.checked_sub(1).map(UnixMs));
+        let parity = take(&mut row)? as u8;
+        let dead_since = take(&mut row)?.checked_sub(1).map(UnixMs);
         Some(Stripe {
             data: core::iter::from_fn(|| take(&mut row).map(ChunkId)).collect(),
             parity,

@@ -99,7 +99,8 @@ impl Catalog {
         self.check_whole_file_mode(mode)?;
         check_options(options)?;
         self.whole_file_slot(identity, &Path::parse(path)?, replace, mode)?;
-        let (path, identity) = (path.into(), identity.clone());
+        let path = path.into();
+        let identity = identity.clone();
         Ok(Plan::BeginUpload(Box::new(Upload { path, replace, mode, options, identity, chunks: Vec::new() })))
     }
 
@@ -280,7 +281,8 @@ impl Catalog {
         if let Some(replaced) = &plan.replaced {
             self.commit_discard(replaced, at);
         }
-        let (mut extents, mut empty) = (Vec::with_capacity(upload.chunks.len()), Vec::new());
+        let mut extents = Vec::with_capacity(upload.chunks.len());
+        let mut empty = Vec::new();
         let mut file = File::new(upload.options);
         for sealed in upload.chunks.iter().filter_map(|chunk| self.sealed(*chunk)) {
             if sealed.length == 0 {

@@ -19,7 +19,8 @@ pub(crate) struct Whiteout<'a> {
 }
 
 impl Catalog {
-    /// Returns the whiteout of `change`, before its `plan` is committed. A move that changes nothing leaves none.
+    /// Returns the whiteout of `change`, before its `plan` is committed. A move that changes nothing leaves
+    /// none.
     pub(crate) fn whiteout_left_by<'a>(&self, change: &'a Change, plan: &Plan<'_>) -> Option<Whiteout<'a>> {
         let (Change::MoveWithWhiteout { identity, .. }, Plan::Move(rename)) = (change, plan) else {
             return None;

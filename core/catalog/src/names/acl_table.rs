@@ -1,7 +1,8 @@
 //! The table of extended ACL entries, which nodes refer to by number.
 //!
 //! A mode holds the owner, mask and other bits, so neither `chmod` nor inheritance adds a row. Rows are never
-//! changed or removed. Every snapshot can therefore use the current table, and equal numbers mean equal entries.
+//! changed or removed. Every snapshot can therefore use the current table, and equal numbers mean equal
+//! entries.
 
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -101,8 +102,8 @@ fn user_key(user: &str) -> Vec<u8> {
     [&[ADDED_BY], user.as_bytes()].concat()
 }
 
-/// After the prefix come the owning group's bits. Each named entry follows as its bits, with 8 added for a group,
-/// the length of its name, and the name.
+/// After the prefix come the owning group's bits. Each named entry follows as its bits, with 8 added for a
+/// group, the length of its name, and the name.
 fn entries_key(entries: &ExtendedAcl) -> Vec<u8> {
     let mut key = Vec::from([BY_ENTRIES, entries.group]);
     for (qualifier, name, bits) in entries.named() {

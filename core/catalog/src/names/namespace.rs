@@ -139,7 +139,8 @@ impl Namespace {
     /// Returns a namespace without nodes that has the user names, group names and ACL table of `other`.
     pub(crate) fn with_names_of(other: &Namespace) -> Namespace {
         let (nodes, entries, extents, metadata, contents, links) = Default::default();
-        let (names, next) = (other.names.clone(), other.next);
+        let names = other.names.clone();
+        let next = other.next;
         Namespace {
             nodes,
             entries,
@@ -271,7 +272,8 @@ impl Namespace {
         needs: u16,
         path: &str,
     ) -> Result<(), MasterError> {
-        let (owner, group) = (self.names.text(node.owner), self.names.text(node.group));
+        let owner = self.names.text(node.owner);
+        let group = self.names.text(node.group);
         // The ACL cannot affect these callers, so it need not be read for them.
         let acl = if self.owns(identity, node) { None } else { self.acls.entries(node.acls.access) };
         let permissions = Permissions {
@@ -536,9 +538,11 @@ impl Namespace {
     }
 
     fn top_from(&self, id: FileId) -> Option<FileId> {
-        let (mut top, mut node) = (id, self.node(id)?);
+        let mut top = id;
+        let mut node = self.node(id)?;
         while let Some(parent) = self.node(node.parent) {
-            (top, node) = (node.parent, parent);
+            top = node.parent;
+            node = parent;
         }
         Some(top)
     }
@@ -559,10 +563,12 @@ impl Namespace {
     pub(crate) fn path_from_top(&self, id: FileId) -> Option<(FileId, String)> {
         let mut names = Vec::new();
         let id = self.locating_link(id);
-        let (mut top, mut node) = (id, self.node(id)?);
+        let mut top = id;
+        let mut node = self.node(id)?;
         while let Some(parent) = self.node(node.parent) {
             names.push(node.name);
-            (top, node) = (node.parent, parent);
+            top = node.parent;
+            node = parent;
         }
         let mut path = String::new();
         for name in names.iter().rev() {

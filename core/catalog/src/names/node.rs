@@ -27,7 +27,8 @@ pub(crate) struct Node {
     pub(crate) kind: Kind,
     /// The time of the last attribute change, if it came after the last write.
     pub(crate) changed: Option<UnixNs>,
-    /// The number of hard links that are in a directory. It is kept only for a file with too many to count on demand.
+    /// The number of hard links that are in a directory. It is kept only for a file with too many to count on
+    /// demand.
     pub(crate) link_count: Option<u32>,
 }
 
@@ -59,7 +60,8 @@ pub(crate) struct Weight {
     pub(crate) directories: u64,
     /// Disk space, counting all replicas.
     pub(crate) bytes: u64,
-    /// The sum of file lengths, once for each name. [`Node::weight`] has it only for a directory: see `Namespace::weight_of`.
+    /// The sum of file lengths, once for each name. [`Node::weight`] has it only for a directory: see
+    /// `Namespace::weight_of`.
     pub(crate) length: u64,
 }
 
@@ -179,7 +181,8 @@ impl Node {
         let flags = flags
             | if self.acls.access.0 > 0 { HAS_ACL } else { 0 }
             | self.acls.default.map_or(0, |_| HAS_DEFAULT_ACL);
-        let (owner, group) = (u64::from(self.owner.0), u64::from(self.group.0));
+        let owner = u64::from(self.owner.0);
+        let group = u64::from(self.group.0);
         put_each(&mut row, [flags, self.parent.0]);
         put_time(&mut row, self.modified, is_precise);
         put_each(&mut row, [owner, group, self.mode.into()]);
@@ -235,8 +238,10 @@ impl Node {
     pub(crate) fn read(mut row: &[u8]) -> Option<Node> {
         let row = &mut row;
         let flags = take(row)?;
-        let (parent, modified) = (FileId(take(row)?), take_time(row, flags)?);
-        let (owner, group) = (NameId(take(row)? as u32), NameId(take(row)? as u32));
+        let parent = FileId(take(row)?);
+        let modified = take_time(row, flags)?;
+        let owner = NameId(take(row)? as u32);
+        let group = NameId(take(row)? as u32);
         let mode = take(row)? as u16;
         let changed = if flags & HAS_CHANGE_TIME != 0 { Some(take_time(row, flags)?) } else { None };
         let link_count = if flags & HAS_LINK_COUNT != 0 { Some(take(row)? as u32) } else { None };
@@ -249,8 +254,10 @@ impl Node {
         }
         let kind = if flags & DIRECTORY != 0 {
             let entries = take(row)?;
-            let (files, directories, bytes, path_bytes) =
-                (take(row)?, take(row)?, take(row)?, take(row)? as u32);
+            let files = take(row)?;
+            let directories = take(row)?;
+            let bytes = take(row)?;
+            let path_bytes = take(row)? as u32;
             let length = if flags & HAS_LENGTH != 0 { take(row)? } else { 0 };
             Kind::Directory(Directory {
                 entries,
@@ -271,14 +278,17 @@ impl Node {
             let ([replication, quorum], rest) = rest.split_first_chunk::<2>()?;
             *row = rest;
             let durability = if flags & ASYNC != 0 { Durability::Async } else { Durability::Sync };
-            let (replication, quorum, chunk_bytes) = (*replication, *quorum, size_of_code(take(row)?));
+            let replication = *replication;
+            let quorum = *quorum;
+            let chunk_bytes = size_of_code(take(row)?);
             let options = StorageOptions { replication, quorum, chunk_bytes, durability };
             let chunk_or_count = take(row)?;
             let offset = if flags & ONE_EXTENT_AT_OFFSET != 0 { take(row)? as u32 } else { 0 };
             let inline = (flags & (ONE_CHUNK | ONE_EXTENT_AT_OFFSET) != 0)
                 .then_some((ChunkId(chunk_or_count), offset));
             let extents = if inline.is_some() { 1 } else { chunk_or_count as u32 };
-            let (mut content, mut is_crc_unknown) = (None, false);
+            let mut content = None;
+            let mut is_crc_unknown = false;
             if flags & EDITED != 0 {
                 content = Some(FileId(take(row)?)).filter(|content| content.0 != 0);
                 is_crc_unknown = take(row)? != 0;
@@ -304,13 +314,15 @@ impl Node {
     }
 }
 
-/// Encodes the distance of a time from the epoch in milliseconds. A precise time takes at most three bytes more.
+/// Encodes the distance of a time from the epoch in milliseconds. A precise time takes at most three bytes
+/// more.
 fn put_time(row: &mut Vec<u8>, time: UnixNs, is_precise: bool) {
     if !is_precise {
         return put(row, time.to_ms().0);
     }
     let nanos = UnixNs::from_nanos(time.as_nanos()).as_nanos();
-    let (ms, rest) = (nanos.unsigned_abs() / 1_000_000, nanos.unsigned_abs() % 1_000_000);
+    let ms = nanos.unsigned_abs() / 1_000_000;
+    let rest = nanos.unsigned_abs() % 1_000_000;
     put_each(row, [ms as u64, (rest as u64) << 1 | u64::from(nanos < 0)]);
 }
 
@@ -359,7 +371,9 @@ mod tests {
         let row = |nanos| {
             let time = UnixNs { seconds: 1_800_000_000, nanos };
             let kind = Kind::File(File::new(StorageOptions::default()));
-            let (owner, group, name) = (NameId(1), NameId(1), "a".into());
+            let owner = NameId(1);
+            let group = NameId(1);
+            let name = "a".into();
             let node = Node {
                 parent: FileId(1),
                 name,

@@ -1,5 +1,5 @@
-//! Paths relative to a directory id ([`cairn_core_types::path::numbered`]). The catalog replaces the id with the
-//! directory's current path when it executes a request, so all rules for that path apply.
+//! Paths relative to a directory id ([`cairn_core_types::path::numbered`]). The catalog replaces the id with
+//! the directory's current path when it executes a request, so all rules for that path apply.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,8 +15,8 @@ use cairn_core_types::message::{FileStatus, Identity};
 use cairn_core_types::path::split_numbered;
 
 impl Catalog {
-    /// Splits a relative path into its directory id and the rest. Below [`levels::RELATIVE_PATHS`] such a path is
-    /// invalid, as it is for the releases of those levels.
+    /// Splits a relative path into its directory id and the rest. Below [`levels::RELATIVE_PATHS`] such a
+    /// path is invalid, as it is for the releases of those levels.
     pub(crate) fn split_relative<'a>(&self, path: &'a str) -> Option<(FileId, &'a str)> {
         if self.rules.level >= levels::RELATIVE_PATHS { split_numbered(path) } else { None }
     }
@@ -115,13 +115,15 @@ impl Catalog {
         let Some((mut id, rest)) = self.split_relative(path).filter(|(id, _)| id.of_present() != *id) else {
             return Ok(None);
         };
-        let (rest, mut resolved_parts) = (Path::parse(if rest.is_empty() { "/" } else { rest })?, 0);
+        let rest = Path::parse(if rest.is_empty() { "/" } else { rest })?;
+        let mut resolved_parts = 0;
         if let Some(list) = self.list_of_snapshots(identity, id)? {
             let Some(name) = rest.parts().first() else { return Ok(Some(list)) };
             let (snapshots, _) =
                 self.snapshot_page(identity, list, "", PageRange { after: None, limit: usize::MAX })?;
             let found = snapshots.iter().find(|snapshot| snapshot.path == *name);
-            (id, resolved_parts) = (found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node, 1);
+            id = found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node;
+            resolved_parts = 1;
         }
         let Some(Located { namespace, id: directory, snapshot: number, .. }) =
             self.snapshot_node(identity, id)?

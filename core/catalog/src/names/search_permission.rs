@@ -18,7 +18,8 @@ use cairn_core_types::message::{FileKind, FileStatus, Identity};
 
 impl Catalog {
     /// Checks that `identity` may search every directory above a file, or above its former location if it is
-    /// deleted. Returns whether the file is deleted. A file that `identity` holds open passes, and does not count as deleted.
+    /// deleted. Returns whether the file is deleted. A file that `identity` holds open passes, and does not
+    /// count as deleted.
     pub(crate) fn check_ancestors(&self, identity: &Identity, id: FileId) -> Result<bool, MasterError> {
         if self.holds_file(identity, id, 0) {
             return Ok(false);
@@ -58,10 +59,12 @@ impl Catalog {
     ) -> Result<bool, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
         let denied = || permission::missing_bits_error(&id.to_string(), EXECUTE);
-        let (mut top, mut parent) = (name, self.namespace.node(name).ok_or_else(missing)?.parent);
+        let mut top = name;
+        let mut parent = self.namespace.node(name).ok_or_else(missing)?.parent;
         while let Some(directory) = self.namespace.node(parent) {
             self.namespace.require(identity, &directory, EXECUTE, "").map_err(|_| denied())?;
-            (top, parent) = (parent, directory.parent);
+            top = parent;
+            parent = directory.parent;
             if self.hides_working_tree(identity, top) {
                 return Err(missing());
             }
@@ -110,8 +113,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Like `check_ancestors`, when applying a record. Records of earlier feature levels were applied without this
-    /// check.
+    /// Like `check_ancestors`, when applying a record. Records of earlier feature levels were applied without
+    /// this check.
     pub(crate) fn check_ancestors_for_record(
         &self,
         identity: &Identity,
@@ -143,13 +146,15 @@ impl Catalog {
     /// list every directory on it and, for a deleted file, see the trash entry. Otherwise it is the id.
     pub fn visible_name_of(&self, identity: &Identity, id: FileId) -> String {
         let name = self.namespace.locating_link(id);
-        let (mut top, mut next) = (name, self.namespace.node(name).map(|node| node.parent));
+        let mut top = name;
+        let mut next = self.namespace.node(name).map(|node| node.parent);
         let mut is_shown = true;
         while let Some((parent, directory)) =
             next.and_then(|parent| Some((parent, self.namespace.node(parent)?)))
         {
             is_shown &= self.namespace.require(identity, &directory, READ | EXECUTE, "").is_ok();
-            (top, next) = (parent, Some(directory.parent));
+            top = parent;
+            next = Some(directory.parent);
         }
         if top != ROOT {
             is_shown &=

@@ -247,8 +247,10 @@ impl Trash {
     /// Expires an entry immediately and makes it unrestorable.
     pub(crate) fn purge(&mut self, id: TrashId) {
         let Some(deleted) = self.entries.get_mut(&id) else { return };
-        let (node, expires) = (deleted.reclaiming.unwrap_or(deleted.node), deleted.expires);
-        (deleted.is_purged, deleted.expires) = (true, UnixMs(0));
+        let node = deleted.reclaiming.unwrap_or(deleted.node);
+        let expires = deleted.expires;
+        deleted.is_purged = true;
+        deleted.expires = UnixMs(0);
         self.by_expiry.remove(&(expires, id));
         self.by_expiry.insert((UnixMs(0), id), ());
         self.retained.remove(id);
@@ -303,11 +305,16 @@ mod tests {
 
     #[test]
     fn indexes_list_only_restorable_entries_and_are_empty_after_the_last_removal() {
-        let (mut trash, mut names) = (Trash::default(), Names::default());
-        let (by, owner) = (names.intern("ann"), names.intern("bob"));
+        let mut trash = Trash::default();
+        let mut names = Names::default();
+        let by = names.intern("ann");
+        let owner = names.intern("bob");
         let ids = [(1, false), (2, false), (3, false), (4, true)].map(|(node, is_purged)| {
-            let (deleted, since, expires) = (UnixMs(1), UnixMs(1), UnixMs(10));
-            let (node, path) = (FileId(node), "/f".into());
+            let deleted = UnixMs(1);
+            let since = UnixMs(1);
+            let expires = UnixMs(10);
+            let node = FileId(node);
+            let path = "/f".into();
             trash.insert(Deleted {
                 node,
                 path,

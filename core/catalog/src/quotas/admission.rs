@@ -7,7 +7,8 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Edited, MasterReply, WriteAccess};
 
-/// A response does not visit more hard links than this. A file with more has no room, so it grows synchronously.
+/// A response does not visit more hard links than this. A file with more has no room, so it grows
+/// synchronously.
 const MAX_LINKS: usize = 16;
 
 impl Catalog {
@@ -57,7 +58,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the outermost directory with a byte limit above a file, and the bytes by which the file may grow.
+    /// Returns the outermost directory with a byte limit above a file, and the bytes by which the file may
+    /// grow.
     fn room_of(&self, file: FileId) -> Option<(FileId, u64)> {
         if self.quotas.is_empty() {
             return None;

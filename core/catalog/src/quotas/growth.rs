@@ -1,9 +1,10 @@
 //! Enforces quotas when a record is applied.
 //!
-//! A change is rejected only if it makes the usage of some limited directory grow beyond the limit. Growth is net, so
-//! deleting, truncating, overwriting, replacing with something smaller and renaming within a tree always succeed.
-//! Nothing is reserved. Acknowledged data is never rejected: the seal of a tail is not checked, and neither is a
-//! delegated step within its holder's allowance. A mount's buffered writes may exceed a limit by a fixed amount.
+//! A change is rejected only if it makes the usage of some limited directory grow beyond the limit. Growth is
+//! net, so deleting, truncating, overwriting, replacing with something smaller and renaming within a tree
+//! always succeed. Nothing is reserved. Acknowledged data is never rejected: the seal of a tail is not
+//! checked, and neither is a delegated step within its holder's allowance. A mount's buffered writes may
+//! exceed a limit by a fixed amount.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -77,7 +78,8 @@ impl Growth {
     pub(crate) fn remove(&mut self, catalog: &Catalog, entry: FileId) {
         let node = catalog.namespace.existing_node(entry);
         let Weight { length, files, directories, .. } = catalog.namespace.weight_of(entry, &node);
-        let (bytes, inodes) = (-i128::from(length), -i128::from(files + directories));
+        let bytes = -i128::from(length);
+        let inodes = -i128::from(files + directories);
         self.apply(node.parent, Delta { bytes, inodes, appendable: 0 });
     }
 
@@ -180,7 +182,8 @@ impl Catalog {
         self.check_growth(identity, growth)
     }
 
-    /// Checks that the sealed chunks of an upload would fit, so that its writer does not send the rest in vain.
+    /// Checks that the sealed chunks of an upload would fit, so that its writer does not send the rest in
+    /// vain.
     pub fn check_upload_quota(&self, upload: &Upload) -> Result<(), MasterError> {
         if self.quotas.is_empty() {
             return Ok(());
@@ -239,7 +242,8 @@ impl Catalog {
         for (id, node, delta) in self.namespace.sum_upwards(by_directory, Delta::add) {
             let (Some(limits), Some(directory)) = (self.limits_of(id), node.directory()) else { continue };
             let Weight { length, files, directories, .. } = directory.below;
-            // The length of a tail is not logged yet, so a tree accepts one only while it has a byte to spare.
+            // The length of a tail is not logged yet, so a tree accepts one only while it has a byte to
+            // spare.
             let is_full =
                 limits.bytes.is_some_and(|limit| i128::from(length) + delta.bytes.min(0) >= limit.into());
             let brings_tail = |node: &FileId| !self.is_below(*node, id) || delta.appendable > 0;
@@ -260,8 +264,8 @@ impl Catalog {
                 }) && self.namespace.top_of(id) == Some(ROOT)
                 {
                     reached!("catalog.quota_exceeded");
-                    let (directory, needs) =
-                        (self.quota_name(identity, id), u64::try_from(increase).unwrap_or(u64::MAX));
+                    let directory = self.quota_name(identity, id);
+                    let needs = u64::try_from(increase).unwrap_or(u64::MAX);
                     return Err(QuotaViolation { directory, resource, used, limit, needs }.into());
                 }
             }
@@ -287,15 +291,16 @@ impl Catalog {
         for (id, limit) in self.quotas_above(top).filter_map(|(id, limits)| Some((id, limits.snapshots?))) {
             let used = self.snapshots_under_quota(id);
             if used >= limit {
-                let (directory, resource) = (self.quota_name(identity, id), QuotaResource::Snapshots);
+                let directory = self.quota_name(identity, id);
+                let resource = QuotaResource::Snapshots;
                 return Err(QuotaViolation { directory, resource, used, limit, needs: 1 }.into());
             }
         }
         Ok(())
     }
 
-    /// Returns the open tails in the trees whose byte limit is reached if each tail has its `committed` length. It
-    /// considers only the trees that contain one of the tails `reported`.
+    /// Returns the open tails in the trees whose byte limit is reached if each tail has its `committed`
+    /// length. It considers only the trees that contain one of the tails `reported`.
     pub fn tails_over_quota(
         &self,
         reported: &BTreeSet<ChunkId>,

@@ -1,7 +1,7 @@
 //! Bounds the work of a record that changes the lengths of files with many hard links.
 //!
-//! Such a change affects the totals above every link. Consecutive edits of one file visit the links once, and are
-//! never separated, because they may be the parts of one append.
+//! Such a change affects the totals above every link. Consecutive edits of one file visit the links once, and
+//! are never separated, because they may be the parts of one append.
 
 use core::cell::Cell;
 

@@ -1,5 +1,5 @@
-//! Tells a mirror which nodes differ between two snapshots. Unlike a diff, it keeps no state between pages, and never
-//! trusts a checksum.
+//! Tells a mirror which nodes differ between two snapshots. Unlike a diff, it keeps no state between pages,
+//! and never trusts a checksum.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -40,8 +40,8 @@ impl Version<'_> {
     }
 }
 
-/// Whether a node has the same name, attributes and content in both versions. Compaction can change the extents in a
-/// snapshot, so they must not count: a cycle that resumes has to get the same answer as before.
+/// Whether a node has the same name, attributes and content in both versions. Compaction can change the
+/// extents in a snapshot, so they must not count: a cycle that resumes has to get the same answer as before.
 fn is_unchanged(id: FileId, old: Version<'_>, new: Version<'_>) -> bool {
     let (Some(a), Some(b)) = (old.namespace.node(id), new.namespace.node(id)) else { return false };
     let attributes = |node: &Node| (node.parent, node.modified, node.owner, node.group, node.mode, node.acls);
@@ -69,7 +69,8 @@ impl Catalog {
     ) -> Result<MasterReply, MasterError> {
         self.require_root(identity)?;
         let [from, to] = names.map(|name| self.own_snapshot(identity, path, name));
-        let (old, new_number) = (self.version(from?)?, to?);
+        let old = self.version(from?)?;
+        let new_number = to?;
         let new = self.version(new_number)?;
         let mut nodes = Vec::new();
         let mut scan = ChangedNodeScan::resume(position);

@@ -113,16 +113,16 @@ impl<'a> ResolvedNode<'a> {
         let without_zeros = |extent: Extent| (extent.span, (!extent.is_hole).then_some(extent));
         let ours = self.extents(file);
         let theirs = other.extents(other_file);
-        match self.extents(file).chain(other.extents(other_file)).any(Extent::repeats) {
-            true => {
-                with_holes_joined(ours).map(without_zeros).eq(with_holes_joined(theirs).map(without_zeros))
-            }
-            false => ours.eq(theirs),
+        if self.extents(file).chain(other.extents(other_file)).any(Extent::repeats) {
+            with_holes_joined(ours).map(without_zeros).eq(with_holes_joined(theirs).map(without_zeros))
+        } else {
+            ours.eq(theirs)
         }
     }
 
     fn compare(&self, other: &ResolvedNode<'_>, trusts_checksums: bool) -> bool {
-        let (a, b) = (&self.node, &other.node);
+        let a = &self.node;
+        let b = &other.node;
         let is_same = || match (&a.kind, &b.kind) {
             (Kind::Directory(_), Kind::Directory(_)) => true,
             _ if a.modified != b.modified => false,

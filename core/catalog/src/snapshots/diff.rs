@@ -232,7 +232,8 @@ impl Diff {
     /// in the other.
     fn counterpart(&mut self, side: usize, node: &Node) -> Counterpart {
         let other = 1 - side;
-        let (mut ancestors, mut at) = (Vec::from([node.clone()]), node.parent);
+        let mut ancestors = Vec::from([node.clone()]);
+        let mut at = node.parent;
         while self.directory(other, at).is_none() {
             let parent_node = self.sides[side].namespace.existing_node(at);
             at = parent_node.parent;
@@ -300,12 +301,11 @@ impl Diff {
                 (old, new, name)
             }
         };
-        let (before, after) = (
-            ResolvedNode::of_entry(&self.sides[OLD].namespace, name),
-            ResolvedNode::of_entry(&self.sides[NEW].namespace, new_name),
-        );
+        let before = ResolvedNode::of_entry(&self.sides[OLD].namespace, name);
+        let after = ResolvedNode::of_entry(&self.sides[NEW].namespace, new_name);
         if !before.looks_same(&after) || self.growing.contains(&after.id) {
-            let (from, to) = (self.path(&old)?, self.path(&new)?);
+            let from = self.path(&old)?;
+            let to = self.path(&new)?;
             let to = (to != from).then_some(to);
             self.lines.insert((false, from, DifferenceKind::Changed, to));
         }

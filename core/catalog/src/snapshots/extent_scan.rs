@@ -1,5 +1,5 @@
-//! Scans the extents of the live state and of all snapshots. A shared page is visited only once, so the number
-//! of rows depends on the number of files and changes, not on the number of snapshots.
+//! Scans the extents of the live state and of all snapshots. A shared page is visited only once, so the
+//! number of rows depends on the number of files and changes, not on the number of snapshots.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -70,7 +70,8 @@ impl ExtentScan {
         let mut versions: Vec<Version> = all
             .iter()
             .filter_map(|(number, snapshot)| {
-                let (directory, next_chunk) = (snapshot.directory, snapshot.next_chunk);
+                let directory = snapshot.directory;
+                let next_chunk = snapshot.next_chunk;
                 Some(Version {
                     number: *number,
                     directory,
@@ -122,9 +123,10 @@ impl Visited {
     /// Records an extent on a page of `version`, and returns whether it must be looked up. Extents of the
     /// live state are not recorded, because most of them do not recur.
     pub(super) fn is_new(&mut self, version: usize, location: ExtentLocation) -> bool {
-        match version > 0 && self.0.len() < MAX_VISITED.get() {
-            true => self.0.insert(location),
-            false => !self.0.contains(&location),
+        if version > 0 && self.0.len() < MAX_VISITED.get() {
+            self.0.insert(location)
+        } else {
+            !self.0.contains(&location)
         }
     }
 }
@@ -151,7 +153,9 @@ impl Ranges {
 
     /// Adds an extent, and returns the number of bytes that were new.
     pub(super) fn add(&mut self, Extent { chunk, offset, length, .. }: Extent) -> u64 {
-        let (mut from, mut to, mut overlap) = (offset, offset + length, 0);
+        let mut from = offset;
+        let mut to = offset + length;
+        let mut overlap = 0;
         loop {
             let before = self.0.range((chunk, 0)..=(chunk, to)).next_back();
             let Some((start, end)) =
@@ -160,7 +164,8 @@ impl Ranges {
                 break;
             };
             overlap += end.min(offset + length).saturating_sub(start.max(offset));
-            (from, to) = (from.min(start), to.max(end));
+            from = from.min(start);
+            to = to.max(end);
             self.0.remove(&(chunk, start));
         }
         self.0.insert((chunk, from), to);
@@ -175,17 +180,18 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        #[test]
-        fn overlapping_ranges_count_each_byte_once(parts in proptest::collection::vec((1_u64..3, 0_u32..40, 1_u32..12), 0..60)) {
-            let (mut ranges, mut bytes) = (Ranges::default(), BTreeSet::new());
-            for (chunk, offset, length) in parts {
-                let before = bytes.len();
-                let contains = (offset..offset + length).all(|byte| bytes.contains(&(chunk, byte)));
-                prop_assert_eq!(ranges.contains(Extent::new(ChunkId(chunk), offset, length)), contains);
-                bytes.extend((offset..offset + length).map(|byte| (chunk, byte)));
-                let new = ranges.add(Extent::new(ChunkId(chunk), offset, length));
-                prop_assert_eq!(new, (bytes.len() - before) as u64);
+            #[test]
+            fn overlapping_ranges_count_each_byte_once(parts in proptest::collection::vec((1_u64..3, 0_u32..40, 1_u32..12), 0..60)) {
+                let mut ranges = Ranges::default();
+    let mut bytes = BTreeSet::new();
+                for (chunk, offset, length) in parts {
+                    let before = bytes.len();
+                    let contains = (offset..offset + length).all(|byte| bytes.contains(&(chunk, byte)));
+                    prop_assert_eq!(ranges.contains(Extent::new(ChunkId(chunk), offset, length)), contains);
+                    bytes.extend((offset..offset + length).map(|byte| (chunk, byte)));
+                    let new = ranges.add(Extent::new(ChunkId(chunk), offset, length));
+                    prop_assert_eq!(new, (bytes.len() - before) as u64);
+                }
             }
         }
-    }
 }

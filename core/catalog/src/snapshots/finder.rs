@@ -127,7 +127,8 @@ impl Catalog {
     /// extent. In the `mixed` chunks, references from a pack or from retained old extents are ignored,
     /// because a move helps even if the chunk stays.
     pub fn movable(&self, finder: Finder, mixed: &BTreeSet<ChunkId>) -> Vec<LivePart> {
-        let (mut parts, mut unmovable) = (Vec::with_capacity(finder.found.len()), BTreeSet::new());
+        let mut parts = Vec::with_capacity(finder.found.len());
+        let mut unmovable = BTreeSet::new();
         for (.., number, location) in finder.found {
             // The search took time. A file that has changed since then has other data at this offset.
             if !self.has_extent_at(number, &location) {
@@ -139,7 +140,9 @@ impl Catalog {
             match movable_part {
                 Some(part) => parts.push(part),
                 None if part.is_none() && mixed.contains(&location.extent.chunk) => {}
-                None => drop(unmovable.insert(location.extent.chunk)),
+                None => {
+                    unmovable.insert(location.extent.chunk);
+                }
             }
         }
         parts.retain(|part| !unmovable.contains(&part.chunk));
@@ -168,24 +171,26 @@ impl Catalog {
         // A nameless file is a pack, or holds the old extents of moved data.
         let node = namespace.node(id).filter(|node| !node.name.is_empty())?;
         let file = node.file()?;
-        let (content, replication) =
-            (self.id_in_snapshot(number, file.content.unwrap_or(id)), file.options.replication);
+        let content = self.id_in_snapshot(number, file.content.unwrap_or(id));
+        let replication = file.options.replication;
         let place = PartPlace { file: self.id_in_snapshot(number, id), offset: offset.unwrap_or(0) };
-        let (pack_key, is_continued) = (PackKey::default(), false);
+        let pack_key = PackKey::default();
+        let is_continued = false;
         Some(LivePart { place, content, chunk, at, length, replication, pack_key, is_continued })
     }
 
     /// Lists the users of `chunk`, which must be the only chunk that `finder` searched for.
     pub fn users_of(&self, chunk: ChunkId, finder: Finder) -> ChunkUsers {
         let Some(entry) = self.chunk(chunk) else { return ChunkUsers::default() };
-        let (mut ranges, mut needed) = (Ranges::default(), 0);
+        let mut ranges = Ranges::default();
+        let mut needed = 0;
         let mut users: BTreeMap<(u16, FileId), u64> = BTreeMap::new();
         for (.., number, location) in finder.found {
             needed += ranges.add(location.extent);
             *users.entry((number, location.file)).or_default() += u64::from(location.extent.length);
         }
-        let (mut count, length) =
-            (users.len() as u64, entry.sealed(chunk).map_or(needed, |sealed| sealed.length));
+        let mut count = users.len() as u64;
+        let length = entry.sealed(chunk).map_or(needed, |sealed| sealed.length);
         let mut listed_users: Vec<ChunkUser> = users
             .into_iter()
             .take(MAX_LISTED_USERS)
@@ -197,7 +202,8 @@ impl Catalog {
         if let Owner::Upload(upload) = entry.owner {
             let path = self.upload(upload).map_or_else(String::new, |upload| upload.path.clone());
             listed_users.push(ChunkUser { kind: UserKind::Upload, path, bytes: length });
-            (count, needed) = (count + 1, length);
+            count = count + 1;
+            needed = length;
         }
         ChunkUsers { length, replicas: entry.replicas(), needed, users: listed_users, count, group: None }
     }

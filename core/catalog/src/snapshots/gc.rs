@@ -359,8 +359,8 @@ impl Catalog {
         length.saturating_sub(needed) * 100 / length.max(1)
     }
 
-    /// Returns the chunks that were at least `percent` dead in the last pass and still are, each with its dead
-    /// percentage.
+    /// Returns the chunks that were at least `percent` dead in the last pass and still are, each with its
+    /// dead percentage.
     pub fn mostly_dead(&self, uses: &Uses, percent: u8) -> BTreeMap<ChunkId, u8> {
         let may_move = |chunk: &&ChunkId| {
             self.has_level(levels::SNAPSHOT_MANAGEMENT) || self.is_after_snapshots(**chunk)

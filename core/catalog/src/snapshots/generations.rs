@@ -1,9 +1,10 @@
 //! Keeps the file ids of a deleted snapshot from ever naming the files of a later one.
 //!
-//! The id of a file in a snapshot has the snapshot's 12-bit number above the file's own id, and those numbers are reused. Each pass through them is a
-//! *generation*. The generation is XORed into the id with its bits reversed, so ids grow from the low end of the 52 bits and generations from the high
-//! end: ids below 2^40 are unique for 4,096 generations, or 16 million snapshots. A stale id then resolves to no file, whichever client sends it.
-//! Generation 0 leaves ids as earlier releases made them.
+//! The id of a file in a snapshot has the snapshot's 12-bit number above the file's own id, and those numbers
+//! are reused. Each pass through them is a *generation*. The generation is XORed into the id with its bits
+//! reversed, so ids grow from the low end of the 52 bits and generations from the high end: ids below 2^40
+//! are unique for 4,096 generations, or 16 million snapshots. A stale id then resolves to no file, whichever
+//! client sends it. Generation 0 leaves ids as earlier releases made them.
 
 use alloc::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
@@ -50,7 +51,8 @@ impl Generations {
 }
 
 impl Catalog {
-    /// Called before the log changes to `level`. If numbers were reused before generations existed, any of them may have stale ids of generation 0.
+    /// Called before the log changes to `level`. If numbers were reused before generations existed, any of
+    /// them may have stale ids of generation 0.
     pub(crate) fn start_generations(&mut self, level: u32) {
         let snapshots = &mut self.snapshots;
         let has_wrapped = snapshots.dropped + snapshots.all.len() as u64 > u64::from(snapshots.last);
@@ -62,7 +64,8 @@ impl Catalog {
         }
     }
 
-    /// An operator has accepted a backup. Clients may still hold ids of snapshots that only the abandoned log knew.
+    /// An operator has accepted a backup. Clients may still hold ids of snapshots that only the abandoned log
+    /// knew.
     pub(crate) fn skip_generations(&mut self, random: u64) {
         if self.rules.level >= levels::SNAPSHOT_GENERATIONS {
             self.snapshots.generations.current += SKIPPED + random % RANDOM_SKIPPED;

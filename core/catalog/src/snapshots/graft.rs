@@ -1,5 +1,5 @@
-//! Replaces one tree in a copy of the live namespace with an earlier version of it, row by row. Nodes keep their ids,
-//! and no chunk gains a reference that the earlier version does not have.
+//! Replaces one tree in a copy of the live namespace with an earlier version of it, row by row. Nodes keep
+//! their ids, and no chunk gains a reference that the earlier version does not have.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -26,8 +26,8 @@ pub(crate) struct Graft<'a> {
 }
 
 impl<'a> Graft<'a> {
-    /// Returns `None` if too much has changed, or a changed file also has a name outside the tree. No node may have
-    /// moved in, into or out of the tree.
+    /// Returns `None` if too much has changed, or a changed file also has a name outside the tree. No node
+    /// may have moved in, into or out of the tree.
     pub(crate) fn plan(live: &Namespace, earlier: &'a Namespace, top: FileId) -> Option<Graft<'a>> {
         let mut changed = Vec::from([top]);
         if earlier.last_entry(top).is_none() {
@@ -60,8 +60,10 @@ impl<'a> Graft<'a> {
     pub(crate) fn apply(self, namespace: &mut Namespace) {
         let Graft { earlier, top, restored, detached } = self;
         let below = |node: &Node| node.directory().map(|directory| directory.below).unwrap_or_default();
-        let (old, new) = (earlier.existing_node(top), namespace.existing_node(top));
-        let (gained, lost) = (below(&old), below(&new));
+        let old = earlier.existing_node(top);
+        let new = namespace.existing_node(top);
+        let gained = below(&old);
+        let lost = below(&new);
         namespace.update_ancestors(new.parent, namespace.existing_node(new.parent), |_, directory| {
             let total = &mut directory.below;
             total.files = total.files + gained.files - lost.files;
@@ -69,14 +71,16 @@ impl<'a> Graft<'a> {
             total.bytes = total.bytes.wrapping_add(gained.bytes).wrapping_sub(lost.bytes);
             total.length = total.length.wrapping_add(gained.length).wrapping_sub(lost.length);
         });
-        // All names are removed before any is restored, because a new node may have the name of an earlier one.
+        // All names are removed before any is restored, because a new node may have the name of an earlier
+        // one.
         for id in detached.iter().chain(&restored) {
             let Some(node) = namespace.node(*id).filter(|node| node.parent != NOWHERE) else { continue };
             namespace.entries.remove(&entry_key(node.parent, &node.name));
             namespace.put(*id, &Node { parent: NOWHERE, ..node });
         }
         for id in restored {
-            let (node, prefix) = (earlier.existing_node(id), key(id.0));
+            let node = earlier.existing_node(id);
+            let prefix = key(id.0);
             namespace.put(id, &node);
             copy_rows(&earlier.metadata, &mut namespace.metadata, &prefix);
             copy_rows(&earlier.extents.rows, &mut namespace.extents.rows, &prefix);

@@ -48,7 +48,8 @@ impl Catalog {
             (self.id_in_snapshot(number, status.id), self.id_in_snapshot(number, status.node));
     }
 
-    /// Resolves a path that passes through a standby or a `.snapshot` directory. Returns `None` for any other path.
+    /// Resolves a path that passes through a standby or a `.snapshot` directory. Returns `None` for any other
+    /// path.
     pub(crate) fn resolve_in_snapshot(
         &self,
         identity: &Identity,
@@ -218,7 +219,8 @@ impl Catalog {
                 let all = self.snapshots.of(*directory).map(|(_, snapshot)| snapshot);
                 status.length = all.clone().count() as u64;
                 status.modified = all.map(|snapshot| snapshot.at).max().unwrap_or_default();
-                // Entering a snapshot needs read permission too, and a kernel that authorizes checks only for search.
+                // Entering a snapshot needs read permission too, and a kernel that authorizes checks only for
+                // search.
                 let readable = status.mode & 0o444;
                 status.mode &= readable | readable >> 2;
                 if let Some(ExtendedAcl { group, users, groups }) = status.acl.as_deref_mut() {

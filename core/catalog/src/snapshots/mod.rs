@@ -214,7 +214,8 @@ impl Snapshots {
         cursors: Vec<FileId>,
         present: &Namespace,
     ) -> Option<()> {
-        let (mut trees, mut cursors) = (trees.into_iter(), cursors.into_iter());
+        let mut trees = trees.into_iter();
+        let mut cursors = cursors.into_iter();
         for snapshot in self.all.values_mut() {
             let mut namespace = Namespace::with_names_of(present);
             namespace.lengths.cursor = cursors.next().unwrap_or_default();
@@ -331,8 +332,8 @@ impl Catalog {
         let is_reserved = |name| self.is_mirror_snapshot(name) && self.has_level(levels::STANDBY_REPAIR);
         let competing =
             self.snapshots.of(id).filter(|(_, other)| !is_reserved(name) || is_reserved(&other.name));
-        let (count, max_total) =
-            (competing.count(), if is_reserved(name) { MAX_WITH_MIRRORS } else { MAX_SNAPSHOTS });
+        let count = competing.count();
+        let max_total = if is_reserved(name) { MAX_WITH_MIRRORS } else { MAX_SNAPSHOTS };
         if count >= MAX_PER_DIRECTORY || self.snapshots.all.len() >= max_total {
             let text = format!(
                 "{path} has {count} snapshots, and the cluster has {}; \
@@ -436,7 +437,8 @@ impl Catalog {
     /// pack.
     pub(super) fn commit_rename_snapshot(&mut self, number: u16, name: &str) {
         if let Some(snapshot) = self.snapshots.all.get_mut(&number) {
-            (snapshot.name, snapshot.by_schedule) = (name.into(), false);
+            snapshot.name = name.into();
+            snapshot.by_schedule = false;
         }
         self.snapshots.ledger.stamps.entry(number).and_modify(|stamp| stamp.period = None);
         self.snapshots.ledger.detach_from_pack(number);

@@ -63,7 +63,8 @@ impl Catalog {
         moves.entry(directory).or_default().push((location, new));
         if *keep {
             self.chunks.make_partially_referenced(old.chunk);
-            // The request may name a file outside the snapshot's directory, whose chunks the snapshot does not retain.
+            // The request may name a file outside the snapshot's directory, whose chunks the snapshot does
+            // not retain.
             self.chunks.share_if_present(old.chunk, file_id, old.length);
             retained.push(old);
         }
@@ -97,7 +98,8 @@ impl Catalog {
         }
         for (directory, moves) in moves {
             let latest = moves.iter().map(|(_, new)| new.chunk).max().unwrap_or_default();
-            let (mut files, mut rows) = (BTreeMap::new(), BTreeMap::new());
+            let mut files = BTreeMap::new();
+            let mut rows = BTreeMap::new();
             for (ExtentLocation { file, offset, extent }, new) in moves {
                 match offset {
                     None => files.insert(number::key(file.0), (extent, new)),
@@ -120,7 +122,8 @@ impl Catalog {
                 let (old, new) = rows.get(key)?;
                 file::row_after_move(key, row, *old, *new)
             };
-            let (mut changed_files, mut changed_rows) = (UpdatedPages::default(), UpdatedPages::default());
+            let mut changed_files = UpdatedPages::default();
+            let mut changed_rows = UpdatedPages::default();
             let snapshots =
                 self.snapshots.all.values_mut().filter(|snapshot| snapshot.directory == directory);
             for snapshot in snapshots {

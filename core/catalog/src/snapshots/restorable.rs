@@ -1,8 +1,8 @@
-//! Finds the bytes that only the trash, scheduled snapshots and the history of standbys need, in the order in which a
-//! full cluster would give them up.
+//! Finds the bytes that only the trash, scheduled snapshots and the history of standbys need, in the order in
+//! which a full cluster would give them up.
 //!
-//! The size of a trash entry does not show what deleting it frees: copies, hard links and snapshots may share its
-//! data, and other files may share its chunks.
+//! The size of a trash entry does not show what deleting it frees: copies, hard links and snapshots may share
+//! its data, and other files may share its chunks.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -32,7 +32,8 @@ pub enum Restorable {
     },
 }
 
-/// Bytes of a chunk that are dead once their `holders`, and those of the chunk's earlier candidates, are deleted.
+/// Bytes of a chunk that are dead once their `holders`, and those of the chunk's earlier candidates, are
+/// deleted.
 #[derive(Clone, Debug, Hash)]
 pub struct Candidate {
     pub chunk: ChunkId,
@@ -128,7 +129,8 @@ impl RestorableScan {
                     None => self.scan = None,
                 }
             } else if let Some(((_, extent), holders)) = self.deletable.pop_last() {
-                // Shared bytes belong to the candidate that is deleted last, but need the earlier ones deleted too.
+                // Shared bytes belong to the candidate that is deleted last, but need the earlier ones
+                // deleted too.
                 if !self.permanent.contains(extent) {
                     let bytes = self.count_as_live(extent);
                     self.candidates.push(Candidate { chunk: extent.chunk, bytes, holders });
@@ -258,8 +260,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the trash entries among `holders`, with their paths. It adds the older entries of the same paths,
-    /// because restoring such a path would otherwise return an outdated version without notice.
+    /// Returns the trash entries among `holders`, with their paths. It adds the older entries of the same
+    /// paths, because restoring such a path would otherwise return an outdated version without notice.
     pub fn trash_up_to(&self, holders: &BTreeSet<Restorable>) -> BTreeMap<TrashId, &str> {
         let mut entries = BTreeMap::new();
         for holder in holders.iter().rev() {
@@ -285,7 +287,8 @@ impl Catalog {
         let changes = self.snapshots.all.iter().filter_map(|(number, snapshot)| {
             self.restorable_snapshot(*number)
                 .filter(|holder| Some(holder) <= newest.get(&snapshot.directory))?;
-            let (path, name) = (self.path_of(snapshot.directory)?, snapshot.name.clone());
+            let path = self.path_of(snapshot.directory)?;
+            let name = snapshot.name.clone();
             Some(Change::DropSnapshot { identity: as_root(), path, name })
         });
         changes.collect()

@@ -182,7 +182,8 @@ impl Catalog {
     /// Returns the entries below `top`, in the snapshot or the live state, at or below which anything
     /// differs.
     fn differing_entries(&self, frozen: &Namespace, top: FileId) -> EntrySet {
-        let (namespaces, mut entries) = ([frozen, &self.namespace], EntrySet::new());
+        let namespaces = [frozen, &self.namespace];
+        let mut entries = EntrySet::new();
         let mut inside_cache = [BTreeMap::new(), BTreeMap::new()];
         let mut mark = |file: FileId| {
             for (namespace, inside_cache) in namespaces.into_iter().zip(&mut inside_cache) {
@@ -206,7 +207,8 @@ impl Catalog {
         entries
     }
 
-    /// Returns the directories that have snapshots or a quota, and all their ancestors. They must keep their ids.
+    /// Returns the directories that have snapshots or a quota, and all their ancestors. They must keep their
+    /// ids.
     fn pinned_directories(&self) -> BTreeSet<FileId> {
         let mut pinned = BTreeSet::new();
         for mut ancestor in
@@ -228,31 +230,35 @@ impl Catalog {
         scope: &Scope,
     ) -> Result<Vec<(DirectoryPair, String)>, MasterError> {
         let DirectoryPair { snapshot: old_directory, live: live_directory } = pair;
-        let (frozen, current, identity) = (plan.frozen.clone(), &self.namespace, plan.identity);
-        let (old, new) =
-            (ResolvedNode::of_entry(&frozen, old_directory), ResolvedNode::of_entry(current, live_directory));
+        let frozen = plan.frozen.clone();
+        let current = &self.namespace;
+        let identity = plan.identity;
+        let old = ResolvedNode::of_entry(&frozen, old_directory);
+        let new = ResolvedNode::of_entry(current, live_directory);
         let is_own = current.owns(identity, &new.node) && frozen.owns(identity, &old.node);
         plan.require(is_own || current.require(identity, &new.node, EXECUTE, "").is_ok())?;
-        let names: BTreeSet<Arc<str>> = match old_directory == live_directory {
-            true => scope
+        let names: BTreeSet<Arc<str>> = if old_directory == live_directory {
+            scope
                 .differing
                 .range((live_directory, "".into())..(FileId(live_directory.0 + 1), "".into()))
                 .map(|(_, name)| name.clone())
-                .collect(),
-            false => frozen
+                .collect()
+        } else {
+            frozen
                 .named_entries(old_directory, "")
                 .chain(current.named_entries(live_directory, ""))
                 .map(|(name, _)| name.into())
-                .collect(),
+                .collect()
         };
-        let (mut subdirectories, count_before) = (Vec::new(), plan.entry_count);
+        let mut subdirectories = Vec::new();
+        let count_before = plan.entry_count;
         for name in names {
-            let (original, existing) =
-                (frozen.entry(old_directory, &name), current.entry(live_directory, &name));
+            let original = frozen.entry(old_directory, &name);
+            let existing = current.entry(live_directory, &name);
             let path_below = || format!("{path}/{name}");
             if let (Some(snapshot), Some(live)) = (original, existing) {
-                let (old, new) =
-                    (ResolvedNode::of_entry(&frozen, snapshot), ResolvedNode::of_entry(current, live));
+                let old = ResolvedNode::of_entry(&frozen, snapshot);
+                let new = ResolvedNode::of_entry(current, live);
                 // A node that was elsewhere in the snapshot cannot stay, or a diff would report it as moved.
                 let is_moved = old.id != new.id && frozen.is_below(new.id, plan.top);
                 if old.is_directory() && new.is_directory() && (!is_moved || scope.pinned.contains(&new.id)) {

@@ -161,7 +161,9 @@ impl Catalog {
         };
         let mut of_kind: Vec<_> = self.scheduled(directory, kind).collect();
         of_kind.sort_by_key(|(period, stamp, _)| (*period, stamp.record));
-        let (mut surplus, mut newer_periods, mut has_jumped) = (Vec::new(), 0, false);
+        let mut surplus = Vec::new();
+        let mut newer_periods = 0;
+        let mut has_jumped = false;
         // The period of the next newer snapshot, and the offset of the wall clock from the trash clock when
         // it was taken.
         let mut next: Option<(u64, i128)> = None;
@@ -198,7 +200,8 @@ impl Catalog {
             for kind in KINDS {
                 let period = Period::of(kind, now);
                 if retained_count(schedule, kind) > 0 && !self.was_scheduled(directory, period) {
-                    let (path, name) = (path.clone(), name_of(period));
+                    let path = path.clone();
+                    let name = name_of(period);
                     if self.has_level(levels::SNAPSHOT_MANAGEMENT) {
                         due.push(Change::ScheduledSnapshot { directory, period });
                     } else if self.snapshots.number_of(directory, &name).is_none() {
@@ -220,7 +223,9 @@ impl Catalog {
 /// Formats a time as `2026-12-23T050709Z`.
 pub(crate) fn format_second(at: UnixMs) -> String {
     let seconds = at.0 / 1_000;
-    let (hours, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let hours = seconds / 3_600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{}T{:02}{minute:02}{second:02}Z", day_and_hour(hours, false), hours % 24)
 }
 

@@ -1,4 +1,5 @@
-//! What a mirror or a promotion must know about a tree: which files have lost data, and which paths have settings.
+//! What a mirror or a promotion must know about a tree: which files have lost data, and which paths have
+//! settings.
 
 use alloc::format;
 use alloc::string::String;
@@ -29,8 +30,8 @@ fn next_name(namespace: &Namespace, top: FileId, mut current: FileId) -> Option<
 }
 
 impl Catalog {
-    /// Returns a page of the names at or below `path` whose files have lost data, and the cursor of the next page. It
-    /// examines about `budget` names and extents.
+    /// Returns a page of the names at or below `path` whose files have lost data, and the cursor of the next
+    /// page. It examines about `budget` names and extents.
     pub fn lost_files(
         &self,
         identity: &Identity,
@@ -51,7 +52,8 @@ impl Catalog {
             Some(after) => next_name(namespace, top, after),
             None => Some(top),
         };
-        let (mut paths, mut examined) = (Vec::new(), 0);
+        let mut paths = Vec::new();
+        let mut examined = 0;
         while let Some(name) = next {
             let id = namespace.link_target(name);
             examined += 1;

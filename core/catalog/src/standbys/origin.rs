@@ -9,11 +9,12 @@ use cairn_core_types::levels;
 use cairn_core_types::message::INITIAL_SNAPSHOT;
 use cairn_core_types::time::UnixMs;
 
-/// A leader logs the downtime beyond this as a step of the clock. It then does not count towards trash expiry, because
-/// nothing can be restored while no master runs.
+/// A leader logs the downtime beyond this as a step of the clock. It then does not count towards trash
+/// expiry, because nothing can be restored while no master runs.
 pub const MAX_DOWNTIME_MS: u64 = 60 * 60 * 1000;
 
-/// The [sources](cairn_core_types::message::StandbyStatus::sources) of each standby that a mirror has created or updated.
+/// The [sources](cairn_core_types::message::StandbyStatus::sources) of each standby that a mirror has created
+/// or updated.
 pub(crate) type Origins = BTreeMap<FileId, Vec<u64>>;
 
 impl Catalog {
@@ -26,7 +27,8 @@ impl Catalog {
         self.standbys.0.get(&directory).map(|standby| self.snapshot_name(standby.published))
     }
 
-    /// Whether a standby is empty only because its first copy is unfinished. A demoted directory may be empty by right.
+    /// Whether a standby is empty only because its first copy is unfinished. A demoted directory may be empty
+    /// by right.
     pub fn is_unfilled_standby(&self, directory: FileId) -> bool {
         self.standbys.0.get(&directory).is_some_and(|standby| {
             (self.origins.contains_key(&directory) || standby.claim.is_some() || standby.cycle.is_some())

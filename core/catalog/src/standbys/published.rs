@@ -1,7 +1,8 @@
-//! What readers and snapshots see of a standby: its published snapshot, never the working tree of an open cycle.
+//! What readers and snapshots see of a standby: its published snapshot, never the working tree of an open
+//! cycle.
 //!
-//! A file is seen under its id in that snapshot. A directory is seen under its id in the working tree, which cycles do
-//! not change, so whoever holds a directory open follows them.
+//! A file is seen under its id in that snapshot. A directory is seen under its id in the working tree, which
+//! cycles do not change, so whoever holds a directory open follows them.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -19,7 +20,8 @@ use cairn_core_types::message::{FileStatus, Identity};
 use cairn_core_types::{invariant, levels};
 
 impl Catalog {
-    /// Whether `directory` is a standby whose working tree is incomplete. Only root may then use the ids of its files.
+    /// Whether `directory` is a standby whose working tree is incomplete. Only root may then use the ids of
+    /// its files.
     pub(crate) fn hides_working_tree(&self, identity: &Identity, directory: FileId) -> bool {
         self.standbys.0.get(&directory).is_some_and(|standby| standby.cycle.is_some())
             && !permission::is_root(identity)
@@ -43,7 +45,8 @@ impl Catalog {
         None
     }
 
-    /// Gives the status of a standby its published attributes. It keeps its id, so that a mount rooted at it advances.
+    /// Gives the status of a standby its published attributes. It keeps its id, so that a mount rooted at it
+    /// advances.
     pub(crate) fn show_published(&self, identity: &Identity, status: &mut FileStatus) {
         if let Some(namespace) =
             self.published_snapshot(identity, status.node).and_then(|number| self.snapshot_namespace(number))
@@ -52,7 +55,8 @@ impl Catalog {
         }
     }
 
-    /// Gives the directories among `statuses`, which were found at or in `path`, the ids that outlast a cycle.
+    /// Gives the directories among `statuses`, which were found at or in `path`, the ids that outlast a
+    /// cycle.
     pub(crate) fn show_lasting_ids(&self, identity: &Identity, path: &Path<'_>, statuses: &mut [FileStatus]) {
         let Some((standby, depth)) = self.standby_on(path) else { return };
         if path.parts().get(depth) == Some(&SNAPSHOT_DIRECTORY) || !self.has_level(levels::STANDBY_REPAIR) {
@@ -63,12 +67,14 @@ impl Catalog {
             if let Some((_, id, _)) =
                 self.namespace_of(status.node).filter(|(.., number)| Some(*number) == published)
             {
-                (status.id, status.node) = (id, id);
+                status.id = id;
+                status.node = id;
             }
         }
     }
 
-    /// If `id` is the lasting id of a directory inside a standby, returns the published snapshot and the path.
+    /// If `id` is the lasting id of a directory inside a standby, returns the published snapshot and the
+    /// path.
     pub(crate) fn published_directory(&self, identity: &Identity, id: FileId) -> Option<(u16, String)> {
         if self.standbys.is_empty()
             || !self.has_level(levels::STANDBY_REPAIR)
@@ -91,7 +97,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the name of a snapshot's file, if a standby has it in that version. A mount needs it to open a handle.
+    /// Returns the name of a snapshot's file, if a standby has it in that version. A mount needs it to open a
+    /// handle.
     pub(crate) fn name_in_standby(&self, identity: &Identity, id: FileId, file: &Node) -> Option<String> {
         let has_it =
             |namespace: &Namespace| file.directory().is_none() && namespace.node(id).as_ref() == Some(file);
@@ -127,11 +134,10 @@ impl Catalog {
                     || is_supported && Graft::plan(&self.namespace, published, standby).is_some()
             }
         };
-        match self.open_cycles().all(is_possible) {
-            true => Ok(()),
-            false => invalid(
-                "a mirror is updating a standby in this tree; try again when its cycle has ended".into(),
-            ),
+        if self.open_cycles().all(is_possible) {
+            Ok(())
+        } else {
+            invalid("a mirror is updating a standby in this tree; try again when its cycle has ended".into())
         }
     }
 

@@ -1,5 +1,5 @@
-//! Protects standbys: only the current mirror changes them, and the snapshots that mirrors rely on can neither vanish
-//! nor be forged.
+//! Protects standbys: only the current mirror changes them, and the snapshots that mirrors rely on can
+//! neither vanish nor be forged.
 
 use alloc::format;
 use alloc::vec::Vec;

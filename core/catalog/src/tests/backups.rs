@@ -1,11 +1,13 @@
-//! Tests that an accepted backup neither reuses the ids of the discarded log nor deletes the chunks that it may have completed.
+//! Tests that an accepted backup neither reuses the ids of the discarded log nor deletes the chunks that it
+//! may have completed.
 
 use super::*;
 
 #[test]
 fn chunks_of_uploads_unfinished_in_a_backup_are_disowned_on_expiry() {
     let mut fixture = Fixture::new();
-    let (first, second) = (fixture.begin("ann", "/f", false), fixture.begin("ann", "/g", false));
+    let first = fixture.begin("ann", "/f", false);
+    let second = fixture.begin("ann", "/g", false);
     let chunks =
         [(first, 0), (second, 0), (first, 1), (second, 1)].map(|(upload, n)| fixture.grant(upload, n));
     fixture.ok(Change::Adopt {});
@@ -135,7 +137,8 @@ fn logs_from_one_backup_allocate_different_ids_regardless_of_the_clock() {
 /// Records of earlier releases contain no random value.
 #[test]
 fn adopt_records_of_earlier_releases_keep_their_meaning() {
-    let (day, second) = (1_766_000_000_000, 1_000);
+    let day = 1_766_000_000_000;
+    let second = 1_000;
     let by_time = (day / second) << 20;
     assert_eq!(ids_after_accepting(day, 3, Change::Adopt {}), [by_time, by_time + 1, by_time, day / second]);
     let skipped = 1 << 40;

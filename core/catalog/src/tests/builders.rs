@@ -17,7 +17,9 @@ pub(super) fn create(user: &str, path: &str, mode: u16) -> Change {
 }
 
 pub(super) fn make_symlink(path: &str, target: &str) -> Change {
-    let (identity, path, target) = (caller("ann"), path.into(), target.into());
+    let identity = caller("ann");
+    let path = path.into();
+    let target = target.into();
     let kind = FileKind::Link;
     Change::MakeNode { identity, path, mode: 0o777, kind, target, options: OPTIONS }
 }
@@ -40,7 +42,8 @@ pub(super) fn delete(user: &str, path: &str, recursive: bool) -> Change {
 }
 
 pub(super) fn restore(user: &str, entry: Option<u64>, path: &str, to: Option<&str>) -> Change {
-    let (entry, to) = (entry.map(TrashId), to.map(String::from));
+    let entry = entry.map(TrashId);
+    let to = to.map(String::from);
     Change::Restore { identity: caller(user), entry, path: path.into(), to }
 }
 
@@ -49,7 +52,8 @@ pub(super) fn chmod(user: &str, path: &str, mode: u16) -> Change {
 }
 
 pub(super) fn chown(user: &str, path: &str, owner: Option<&str>, group: Option<&str>) -> Change {
-    let (owner, group) = (owner.map(String::from), group.map(String::from));
+    let owner = owner.map(String::from);
+    let group = group.map(String::from);
     Change::Chown { identity: caller(user), path: path.into(), owner, group }
 }
 
@@ -129,7 +133,9 @@ pub(super) fn set_quota(user: &str, path: &str, limits: QuotaLimits, merge: bool
 pub(super) const MINUTE: u64 = 60_000;
 
 pub(super) fn make_node(user: &str, path: &str, mode: u16, kind: FileKind, target: &str) -> Change {
-    let (identity, path, target) = (caller(user), path.into(), target.into());
+    let identity = caller(user);
+    let path = path.into();
+    let target = target.into();
     Change::MakeNode { identity, path, mode, kind, target, options: OPTIONS }
 }
 
@@ -160,12 +166,16 @@ pub(super) fn concat(user: &str, sources: &[&str], to: &str, replace: bool) -> C
 }
 
 pub(super) fn publish(user: &str, from: &str, to: &str, replaces: Replaces, notes: &str) -> Change {
-    let (from, to, notes) = (from.into(), to.into(), notes.into());
+    let from = from.into();
+    let to = to.into();
+    let notes = notes.into();
     Change::Publish { identity: caller(user), from, to, replaces, notes, undelete_ms: DAY }
 }
 
 pub(super) fn restore_snapshot(user: &str, path: &str, name: &str, keep_as: &str) -> Change {
-    let (path, name, keep_as) = (path.into(), name.into(), keep_as.into());
+    let path = path.into();
+    let name = name.into();
+    let keep_as = keep_as.into();
     Change::RestoreSnapshot { identity: caller(user), path, name, keep_as, undelete_ms: DAY }
 }
 

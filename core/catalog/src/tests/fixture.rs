@@ -101,7 +101,8 @@ impl Fixture {
     /// Writes a file in chunks of up to 4 KiB, each filled with its ordinal.
     pub(super) fn put(&mut self, user: &str, path: &str, length: u64, replace: bool) -> Vec<ChunkId> {
         let upload = self.begin(user, path, replace);
-        let (mut chunks, mut left) = (Vec::new(), length);
+        let mut chunks = Vec::new();
+        let mut left = length;
         while left > 0 {
             let ordinal = chunks.len() as u32;
             let part = left.min(4096);
@@ -229,7 +230,8 @@ impl Fixture {
 
     pub(super) fn seal_tail(&mut self, chunk: ChunkId, length: u64) {
         let modified = UnixMs(self.now);
-        let (version, marks) = (ChunkVersion(1), Vec::new());
+        let version = ChunkVersion(1);
+        let marks = Vec::new();
         self.ok(Change::SealTail { chunk, version, length, crc: 0, marks, modified });
     }
 

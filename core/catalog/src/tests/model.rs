@@ -175,7 +175,8 @@ impl Run {
             Op::Put { path, replace } => self.put(path, replace),
             Op::Rename { from, to, replace } => {
                 let expected = self.model.may_rename(&from, &to, replace);
-                let (old, new) = (from.clone(), to.clone());
+                let old = from.clone();
+                let new = to.clone();
                 let reply = self.apply(Change::Rename { identity, from, to, replace, undelete_ms: DAY });
                 assert_eq!(reply.is_ok(), expected);
                 if expected && old != new {

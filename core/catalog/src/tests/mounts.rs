@@ -17,7 +17,8 @@ fn set_attributes(user: &str, file: FileId, mode: Option<u16>, modified: Option<
 }
 
 fn posix_rename(user: &str, from: &str, to: &str, replace: bool) -> Change {
-    let (identity, keep_ms) = (caller(user), Some(MINUTE));
+    let identity = caller(user);
+    let keep_ms = Some(MINUTE);
     Change::Move { identity, from: from.into(), to: to.into(), replace, keep_ms, undelete_ms: DAY }
 }
 
@@ -132,7 +133,8 @@ fn symbolic_links_report_their_target_and_have_no_data() {
 fn a_lock_has_one_holder_and_ends_with_its_pack() {
     let mut fixture = Fixture::at_latest_level();
     let file = fixture.status_of(make_node("ann", "/db", 0o644, FileKind::Regular, "")).node;
-    let (first_pack, second_pack) = (fixture.pack("ann"), fixture.pack("ann"));
+    let first_pack = fixture.pack("ann");
+    let second_pack = fixture.pack("ann");
     let lock = |holder, owner, kind, from, to| Change::SetLock {
         identity: caller("ann"),
         holder,
@@ -264,7 +266,8 @@ proptest! {
         let mut names: BTreeMap<&str, FileId> = BTreeMap::new();
         let mut at = 0;
         for (step, from, to) in steps {
-            let (from, to) = (paths[from], paths[to]);
+            let from = paths[from];
+let to = paths[to];
             match (step, names.get(from).copied(), names.get(to).copied()) {
                 (0, None, _) => {
                     let file = fixture.status_of(make_node("ann", from, 0o644, FileKind::Regular, "")).node;

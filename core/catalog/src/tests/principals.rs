@@ -10,7 +10,8 @@ fn invite(secret: u8, role: Role, name: &str) -> Change {
 }
 
 fn invite_into(secret: u8, role: Role, name: &str, groups: Vec<String>) -> Change {
-    let (identity, name) = (caller("root"), name.into());
+    let identity = caller("root");
+    let name = name.into();
     Change::Invite { identity, hash: Sha256Digest([secret; 32]), role, name, groups, valid_ms: DAY }
 }
 
@@ -97,8 +98,11 @@ fn invalid_invitations_and_revocations_are_rejected() {
     }
     fixture.refused(invite(1, Role::Server, "ann"));
     for valid_ms in [0, 31 * DAY] {
-        let (identity, groups) = (caller("root"), Vec::new());
-        let (hash, role, name) = (Sha256Digest([1; 32]), Role::User, "ann".into());
+        let identity = caller("root");
+        let groups = Vec::new();
+        let hash = Sha256Digest([1; 32]);
+        let role = Role::User;
+        let name = "ann".into();
         fixture.refused(Change::Invite { identity, hash, role, name, groups, valid_ms });
     }
     assert!(fixture.refused(revoke("ann")).contains("ann"));
@@ -106,7 +110,8 @@ fn invalid_invitations_and_revocations_are_rejected() {
     fixture.ok(invite(1, Role::User, "ann"));
     fixture.ok(invite(1, Role::User, "ann"));
     fixture.refused(invite(1, Role::User, "bob"));
-    let (by, name) = (caller("ann"), String::from("ann"));
+    let by = caller("ann");
+    let name = String::from("ann");
     assert!(fixture.refused(Change::Revoke { identity: by, name }).contains("root"));
     // An unused invitation can be revoked.
     fixture.ok(revoke("ann"));

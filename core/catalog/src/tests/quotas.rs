@@ -13,7 +13,8 @@ fn small_file(path: &str, length: u32) -> Edit {
 }
 
 impl Fixture {
-    /// Returns a fixture in which `/q/f` has 90 of the 100 bytes that `/q` may hold, and `/out/f` has 11 bytes.
+    /// Returns a fixture in which `/q/f` has 90 of the 100 bytes that `/q` may hold, and `/out/f` has 11
+    /// bytes.
     fn limited() -> Fixture {
         let mut fixture = Fixture::with_directories(&["/q", "/q/sub", "/out"]);
         fixture.put("ann", "/q/f", 90, false);
@@ -88,7 +89,8 @@ fn a_retry_gets_the_remembered_rejection() {
 #[test]
 fn edits_and_small_files_fit_to_the_byte() {
     let mut fixture = Fixture::limited();
-    let (file, piece) = (fixture.id_of("/q/f"), Piece { at: 0, length: 20, crc: 0 });
+    let file = fixture.id_of("/q/f");
+    let piece = Piece { at: 0, length: 20, crc: 0 };
     assert!(!fixture.fits(append(file, 11)));
     assert!(!fixture.fits(Edit::Write { file, offset: 81, piece }));
     assert!(!fixture.fits(Edit::Fill { file, length: 101, piece }));
@@ -123,7 +125,9 @@ fn every_new_name_needs_an_inode() {
         Change::Mkdir { identity: caller("ann"), path: "/q/a/b".into(), parents: true, mode: 0o755 },
     );
     fixture.ok(mkdir("ann", "/q/a"));
-    let (identity, path, target) = (caller("ann"), "/q/n".into(), "t".into());
+    let identity = caller("ann");
+    let path = "/q/n".into();
+    let target = "t".into();
     for change in [
         mkdir("ann", "/q/n"),
         create("ann", "/q/n", 0o644),
@@ -142,7 +146,9 @@ fn every_new_name_needs_an_inode() {
 #[test]
 fn data_from_elsewhere_counts_in_full() {
     let mut fixture = Fixture::limited();
-    let (identity, from, to) = (caller("ann"), "/out/f".into(), "/q/n".into());
+    let identity = caller("ann");
+    let from = "/out/f".into();
+    let to = "/q/n".into();
     for change in [
         rename("ann", "/out", "/q/sub/n", false),
         copy_of("/out/f", "/q/n"),
@@ -230,7 +236,8 @@ fn a_reader_cannot_block_a_writer_by_linking_its_file_into_a_full_tree() {
 fn an_unlinked_file_must_fit_where_it_was() {
     let mut fixture = Fixture::limited();
     let file = fixture.status_of(create("ann", "/q/sub/g", 0o644)).node;
-    let (identity, path) = (caller("ann"), "/q/sub/g".into());
+    let identity = caller("ann");
+    let path = "/q/sub/g".into();
     fixture.ok(Change::Unlink { identity, path, directory: false, keep_ms: Some(DAY), undelete_ms: DAY });
     assert!(fixture.fits(append(file, 10)));
     assert!(!fixture.fits(append(file, 1)));

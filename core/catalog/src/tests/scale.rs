@@ -12,7 +12,9 @@ use cairn_core_types::message::{DelegatedChange, LockKind, MasterRequest, QuotaL
 fn delegate(directory: FileId) -> Change {
     let change = DelegatedChange::BorrowTree { directory, host: "host".into() };
     let steps = vec![Step { number: Step::KNOWS_QUOTAS_AND_ACLS, at: UnixMs(0), change, precise: None }];
-    let (identity, client, none) = (caller("ann"), ClientId(1), FileId(0));
+    let identity = caller("ann");
+    let client = ClientId(1);
+    let none = FileId(0);
     Change::Changes {
         identity,
         client,
@@ -44,7 +46,8 @@ fn lookups_beside(homes: usize) -> Vec<u64> {
     fixture.ok(set_quota("root", "/work", limits, false));
     let log = fixture.empty_file("/work/log");
     let reported = BTreeSet::from([fixture.open_tail("ann", log)]);
-    let (ann, b) = (caller("ann"), fixture.id_of("/work/b"));
+    let ann = caller("ann");
+    let b = fixture.id_of("/work/b");
     let list = MasterRequest::List { path: "/work".into(), after: None, limit: 10 };
     let apply = |catalog: &mut Catalog, change| {
         catalog
@@ -92,7 +95,8 @@ fn checkpoint_keeps_the_state_at_its_start_and_encodes_a_large_trash_in_small_pi
             fixture.empty_file(&path);
             fixture.discard(&path);
         }
-        let (image, before) = (fixture.catalog.image(), fixture.catalog.digest());
+        let image = fixture.catalog.image();
+        let before = fixture.catalog.digest();
         let at_once = image.rest.len();
         let mut purged = (1..=entries).map(TrashId);
         let pieces = all_pieces(image, || {
@@ -118,7 +122,9 @@ fn garbage_collection_finds_unneeded_chunks_in_bounded_steps() {
     fixture.ok(snapshot("ann", "/d", "s"));
     fixture.discard("/e/f");
     fixture.empty_trash();
-    let (mut pass, mut unneeded, mut is_finished) = (GcPass::new(&fixture.catalog), Vec::new(), false);
+    let mut pass = GcPass::new(&fixture.catalog);
+    let mut unneeded = Vec::new();
+    let mut is_finished = false;
     while !is_finished {
         is_finished = pass.step(&fixture.catalog, 64);
         assert!(pass.results.unneeded.len() <= 4);

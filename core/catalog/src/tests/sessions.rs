@@ -11,7 +11,9 @@ fn holds(user: &str, holder: FileId, hold: &[(FileId, bool)], release: &[FileId]
 #[test]
 fn unlocking_splits_a_range_and_the_last_unlock_frees_the_table() {
     let mut fixture = Fixture::at_latest_level();
-    let (file, holder, other) = (fixture.empty_file("/f"), fixture.pack("ann"), fixture.pack("ann"));
+    let file = fixture.empty_file("/f");
+    let holder = fixture.pack("ann");
+    let other = fixture.pack("ann");
     fixture.ok(set_lock(holder, file, range_lock(LockKind::Exclusive, 10, 29)));
     fixture.ok(set_lock(holder, file, range_lock(LockKind::Free, 11, 28)));
     fixture.ok(set_lock(other, file, range_lock(LockKind::Free, 0, u64::MAX)));
@@ -64,7 +66,8 @@ fn a_hold_grants_only_the_access_that_its_user_has() {
         (0o606, true, [true, true]),
     ] {
         let mut fixture = Fixture::with_directories(&["/d"]);
-        let (file, directory) = (fixture.status_of(create("ann", "/f", mode)).node, fixture.id_of("/d"));
+        let file = fixture.status_of(create("ann", "/f", mode)).node;
+        let directory = fixture.id_of("/d");
         let pack = fixture.pack("bob");
         let reply =
             fixture.ok(holds("bob", pack, &[(directory, false), (pack, false), (file, is_writable)], &[]));
@@ -82,7 +85,8 @@ fn a_hold_grants_only_the_access_that_its_user_has() {
 fn an_orphan_keeps_its_space_until_its_last_hold_is_released() {
     let mut fixture = Fixture::at_latest_level();
     let chunk = fixture.one_chunk("/f", 100);
-    let (file, packs) = (fixture.id_of("/f"), [fixture.pack("ann"), fixture.pack("ann")]);
+    let file = fixture.id_of("/f");
+    let packs = [fixture.pack("ann"), fixture.pack("ann")];
     fixture.ok(holds("ann", packs[0], &[(file, false)], &[]));
     fixture.ok(holds("ann", packs[1], &[(file, false)], &[]));
     let entry = fixture.discard("/f");
@@ -105,7 +109,8 @@ fn an_orphan_keeps_its_space_until_its_last_hold_is_released() {
 #[test]
 fn releasing_a_hold_leaves_a_deleted_file_restorable() {
     let mut fixture = Fixture::at_latest_level();
-    let (file, pack) = (fixture.empty_file("/f"), fixture.pack("ann"));
+    let file = fixture.empty_file("/f");
+    let pack = fixture.pack("ann");
     fixture.ok(holds("ann", pack, &[(file, true)], &[]));
     fixture.discard("/f");
     fixture.ok(holds("ann", pack, &[], &[file]));

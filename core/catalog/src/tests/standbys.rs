@@ -39,7 +39,8 @@ impl Fixture {
     }
 }
 
-/// Returns a standby `/d` that has published `a` as `.mirror-1`, and the mirror of an open cycle that has added `b`.
+/// Returns a standby `/d` that has published `a` as `.mirror-1`, and the mirror of an open cycle that has
+/// added `b`.
 fn updating() -> (Fixture, Identity) {
     let mut fixture = Fixture::with_directories(&["/other"]);
     fixture.act(StandbyAction::Create);
@@ -57,7 +58,8 @@ fn updating() -> (Fixture, Identity) {
 fn readers_see_only_what_is_published() {
     let (mut fixture, mirror) = updating();
     let mut feed = Consumer::start(&mut fixture, "/", 1 << 20);
-    let (id, unpublished) = (fixture.id_of("/d"), fixture.catalog.stat(&mirror, "/d/b").unwrap().node);
+    let id = fixture.id_of("/d");
+    let unpublished = fixture.catalog.stat(&mirror, "/d/b").unwrap().node;
     fixture.catalog = fixture.checkpointed();
     fixture.ok(make_directory(&mirror, "/d/c"));
     assert_eq!(fixture.names("/d"), ["a"]);
@@ -158,7 +160,8 @@ fn snapshots_of_mirrors_are_protected_and_free_of_quota() {
     fixture.ok(snapshot("ann", "/other", "own"));
     fixture.ok(snapshot("root", "/other", ".mirror-9"));
     fixture.refused_for("root", drop_snapshot("ann", "/other", ".mirror-9"));
-    let (identity, path) = (caller("ann"), "/other".into());
+    let identity = caller("ann");
+    let path = "/other".into();
     fixture
         .refused_for("root", Change::DeleteWithSnapshots { identity, path, recursive: true, undelete_ms: 0 });
 }
@@ -178,7 +181,9 @@ fn changed_nodes_are_listed_with_their_paths_in_both_snapshots() {
     fixture.edit("ann", pack, vec![append(grown, 5), append(linked, 5)]);
     fixture.ok(snapshot("root", "/d", "new"));
 
-    let (root, mut lines, mut next) = (caller("root"), Vec::new(), Some(Vec::new()));
+    let root = caller("root");
+    let mut lines = Vec::new();
+    let mut next = Some(Vec::new());
     while let Some(position) = next {
         let page = fixture.catalog.list_changed_nodes(&root, "/d", ["old", "new"], &position);
         let Ok(MasterReply::ChangedNodes { nodes, next: following }) = page else { panic!("{page:?}") };

@@ -17,7 +17,9 @@ impl Fixture {
     }
 
     fn walk(&self, directory: FileId) -> (u64, u64, u64) {
-        let (mut bytes, mut files, mut directories) = (0, 0, 0);
+        let mut bytes = 0;
+        let mut files = 0;
+        let mut directories = 0;
         for entry in self.catalog.children(directory) {
             let is_counted = self.catalog.recount_cursor().is_none_or(|cursor| entry.node < cursor);
             let below = if entry.directory {
@@ -25,8 +27,9 @@ impl Fixture {
             } else {
                 (entry.length * u64::from(is_counted), 1, 0)
             };
-            (bytes, files, directories) =
-                (bytes + below.0, files + below.1, directories + below.2 + u64::from(entry.directory));
+            bytes = bytes + below.0;
+            files = files + below.1;
+            directories = directories + below.2 + u64::from(entry.directory);
         }
         let stored = self.catalog.counters(directory).unwrap();
         assert_eq!(
@@ -139,9 +142,12 @@ proptest! {
         fixture.directories(&["/a", "/b", "/a/a"]);
         let (pack, _) = fixture.open_pack("root");
         for (index, (kind, path, other, number)) in steps.into_iter().enumerate() {
-            let (path, other, identity) = (PATHS[path], PATHS[other], caller("root"));
+            let path = PATHS[path];
+let other = PATHS[other];
+let identity = caller("root");
             let node = |path| fixture.catalog.stat(&identity, path).map_or(FileId(0), |status| status.node);
-            let (file, second) = (node(path), node(other));
+            let file = node(path);
+let second = node(other);
             let edit = |edits| Change::Edit { identity: identity.clone(), pack, edits, undelete_ms: DAY };
             let piece = Some(Piece { at: 0, length: number, crc: 0 });
             let make = Edit::Make { path: other.into(), replace: true, mode: 0o644, modified: None, piece };

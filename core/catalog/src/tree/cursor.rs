@@ -30,7 +30,8 @@ impl<'a> Cursor<'a> {
         if let Some(Page::Leaf(leaf)) = page {
             // The prefix that this entry shares with its predecessor is also a prefix of `from`, so `from`
             // can serve as the previous key.
-            (cursor.leaf, cursor.at) = (Some(leaf), leaf.seek(from).at);
+            cursor.leaf = Some(leaf);
+            cursor.at = leaf.seek(from).at;
         }
         cursor
     }
@@ -42,14 +43,16 @@ impl<'a> Cursor<'a> {
                 self.at = next;
                 return Some((&self.key, value));
             }
-            (self.leaf, self.at) = (self.next_leaf(), 0);
+            self.leaf = self.next_leaf();
+            self.at = 0;
         }
     }
 
     /// Advances two cursors that are at the same key past the rest of the pages that they share.
     fn skip_with(&mut self, other: &mut Cursor<'_>) {
         let Some((leaf, _)) = self.leaf.zip(other.leaf).filter(|(a, b)| ptr::eq(*a, *b)) else { return };
-        (self.at, other.at) = (leaf.len(), leaf.len());
+        self.at = leaf.len();
+        other.at = leaf.len();
         while self.ancestors.last().zip(other.ancestors.last()).is_some_and(|(a, b)| ptr::eq(a.0, b.0)) {
             self.ancestors.pop();
             other.ancestors.pop();
@@ -85,8 +88,10 @@ impl Tree {
         fn value<'a>(cursor: &mut Cursor<'a>) -> Option<&'a [u8]> {
             cursor.next().map(|(_, value)| value)
         }
-        let (mut a, mut b) = (self.from(from), other.from(from));
-        let (mut value_a, mut value_b) = (value(&mut a), value(&mut b));
+        let mut a = self.from(from);
+        let mut b = other.from(from);
+        let mut value_a = value(&mut a);
+        let mut value_b = value(&mut b);
         let mut compared = 0;
         loop {
             let order = match (value_a, value_b) {
@@ -137,27 +142,29 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn all_differences_are_found_in_steps(
-            entries in 0_u16..600,
-            changes in proptest::collection::vec((any::<bool>(), 0_u16..1_300, proptest::option::of(0_u8..2)), 0..200),
-            budget in 1_usize..50,
-        ) {
-            let original = tree(entries);
-            let mut trees = [original.clone(), original];
-            for (second, key, value) in changes {
-                let (tree, key) = (&mut trees[usize::from(second)], key.to_be_bytes());
-                match value {
-                    Some(value) => tree.insert(&key, &[value]),
-                    None => tree.remove(&key),
-                };
+            #[test]
+            fn all_differences_are_found_in_steps(
+                entries in 0_u16..600,
+                changes in proptest::collection::vec((any::<bool>(), 0_u16..1_300, proptest::option::of(0_u8..2)), 0..200),
+                budget in 1_usize..50,
+            ) {
+                let original = tree(entries);
+                let mut trees = [original.clone(), original];
+                for (second, key, value) in changes {
+                    let tree = &mut trees[usize::from(second)];
+    let key = key.to_be_bytes();
+                    match value {
+                        Some(value) => tree.insert(&key, &[value]),
+                        None => tree.remove(&key),
+                    };
+                }
+                let mut found = Vec::new();
+    let mut next = Some(Vec::new());
+                while let Some(from) = next {
+                    next = trees[0].differences(&trees[1], &from, budget, |key| found.push(key.to_vec()));
+                }
+                let keys = (0_u16..1_300).map(|key| key.to_be_bytes().to_vec());
+                prop_assert_eq!(found, keys.filter(|key| trees[0].get(key) != trees[1].get(key)).collect::<Vec<_>>());
             }
-            let (mut found, mut next) = (Vec::new(), Some(Vec::new()));
-            while let Some(from) = next {
-                next = trees[0].differences(&trees[1], &from, budget, |key| found.push(key.to_vec()));
-            }
-            let keys = (0_u16..1_300).map(|key| key.to_be_bytes().to_vec());
-            prop_assert_eq!(found, keys.filter(|key| trees[0].get(key) != trees[1].get(key)).collect::<Vec<_>>());
         }
-    }
 }

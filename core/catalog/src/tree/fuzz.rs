@@ -12,7 +12,8 @@ fn read(file: &[u8], piece: usize) -> Option<Image> {
 }
 
 fn keys(tree: &Tree) -> Vec<Vec<u8>> {
-    let (mut entries, mut keys) = (tree.from(&[]), Vec::new());
+    let mut entries = tree.from(&[]);
+    let mut keys = Vec::new();
     while let Some((key, _)) = entries.next() {
         keys.push(key.to_vec());
     }

@@ -122,7 +122,9 @@ fn put_header(out: &mut Vec<u8>, body_bytes: u64, crc: u32, kind: u8) {
 impl ImageWriter {
     /// Creates a writer for an image that starts at file offset `offset`.
     pub fn new(offset: u64, image: Image) -> ImageWriter {
-        let (path, roots, written) = (Vec::new(), Vec::new(), WrittenPages::default());
+        let path = Vec::new();
+        let roots = Vec::new();
+        let written = WrittenPages::default();
         let rest = Rest::Measuring { at: Progress::default(), length: 0, crc: 0 };
         ImageWriter { offset, image, path, roots, written, rest }
     }
@@ -132,8 +134,9 @@ impl ImageWriter {
         self.offset
     }
 
-    /// Returns the next piece, which is not empty, or `None` at the end. The work is proportional to `min_bytes`. A
-    /// piece has at least that size, except for the last one and those that are returned while the end is measured.
+    /// Returns the next piece, which is not empty, or `None` at the end. The work is proportional to
+    /// `min_bytes`. A piece has at least that size, except for the last one and those that are returned while
+    /// the end is measured.
     pub fn next_piece(&mut self, min_bytes: usize) -> Option<Vec<u8>> {
         self.measure(min_bytes.saturating_mul(MEASURED_PIECES));
         // An empty piece would end a transfer, so the pages of the trees must last until all is measured.
@@ -162,7 +165,8 @@ impl ImageWriter {
         let is_complete = self.image.tables.encode(&self.image.rest, &mut at, budget, &mut bytes);
         let mut hasher = crc32fast::Hasher::new_with_initial(crc);
         hasher.update(&bytes);
-        let (length, crc) = (length + bytes.len() as u64, hasher.finalize());
+        let length = length + bytes.len() as u64;
+        let crc = hasher.finalize();
         self.rest =
             if is_complete { Rest::Measured { length, crc } } else { Rest::Measuring { at, length, crc } };
     }
@@ -184,7 +188,8 @@ impl ImageWriter {
                 None => (INNER, inner.write(child_offsets)),
             },
         };
-        let (address, is_shared) = (address_of(page), *is_shared && self.image.shares);
+        let address = address_of(page);
+        let is_shared = *is_shared && self.image.shares;
         self.path.pop();
         let at = self.put(out, if is_shared { kind | SHARED } else { kind }, &body);
         if is_shared {
@@ -339,8 +344,11 @@ impl ImageReader {
 
     fn inner(&mut self, body: &[u8]) -> Option<Subtree> {
         let (leaf, count) = Leaf::parse(body)?;
-        let (mut inner, mut entries, mut height) = (Inner::default(), 0, None);
-        let (mut at, mut key) = (0, Vec::new());
+        let mut inner = Inner::default();
+        let mut entries = 0;
+        let mut height = None;
+        let mut at = 0;
+        let mut key = Vec::new();
         for number in 0..count {
             let (mut value, next) = leaf.step(at, &mut key)?;
             let child = self.resolve_child(number::take(&mut value)?)?;
@@ -360,7 +368,8 @@ impl ImageReader {
     fn end(&mut self, mut body: &[u8]) -> Option<Image> {
         let mut trees = Vec::new();
         for _ in 0..number::take(&mut body)? {
-            let (len, root) = (number::take(&mut body)?, number::take(&mut body)?);
+            let len = number::take(&mut body)?;
+            let root = number::take(&mut body)?;
             let root = self.resolve_child(root).filter(|root| root.entries == len)?;
             trees.push(Tree { root: root.page, len });
         }

@@ -56,7 +56,9 @@ impl Leaf {
     /// Validates `bytes` as a leaf, and returns it with its number of entries.
     pub(super) fn parse(bytes: &[u8]) -> Option<(Leaf, u64)> {
         let leaf = Leaf { bytes: Vec::from(bytes) };
-        let (mut at, mut entries, mut key) = (0, 0, Vec::new());
+        let mut at = 0;
+        let mut entries = 0;
+        let mut key = Vec::new();
         while at < bytes.len() {
             let entry = leaf.entry(at)?;
             let rest = &leaf.bytes[entry.rest];
@@ -67,7 +69,8 @@ impl Leaf {
             }
             key.truncate(entry.shared);
             key.extend_from_slice(rest);
-            (at, entries) = (entry.value.end, entries + 1);
+            at = entry.value.end;
+            entries = entries + 1;
         }
         Some((leaf, entries))
     }
@@ -90,7 +93,8 @@ impl Leaf {
             }
         };
         let end = at.checked_add(rest)?;
-        let (rest, value) = (at..end, end..end.checked_add(value)?);
+        let rest = at..end;
+        let value = end..end.checked_add(value)?;
         (value.end <= self.bytes.len()).then_some(Entry { shared, rest, value })
     }
 
@@ -109,7 +113,8 @@ impl Leaf {
     }
 
     pub(super) fn seek(&self, key: &[u8]) -> Position {
-        let (mut at, mut shared) = (0, 0);
+        let mut at = 0;
+        let mut shared = 0;
         while let Some(entry) = self.entry(at) {
             match entry.shared.cmp(&shared) {
                 // The entry differs from the search key at the same byte as its predecessor, so it also sorts
@@ -119,7 +124,8 @@ impl Leaf {
                 // sorts after the key.
                 Ordering::Less => break,
                 Ordering::Equal => {
-                    let (rest, wanted) = (&self.bytes[entry.rest.clone()], &key[shared..]);
+                    let rest = &self.bytes[entry.rest.clone()];
+                    let wanted = &key[shared..];
                     let common_length = common_prefix_length(rest, wanted);
                     match rest[common_length..].first().cmp(&wanted[common_length..].first()) {
                         Ordering::Less => shared += common_length,
@@ -170,7 +176,8 @@ impl Leaf {
     }
 
     fn splice(&mut self, range: Range<usize>, new: &[u8]) {
-        let (old, end) = (self.bytes.len(), range.start + new.len());
+        let old = self.bytes.len();
+        let end = range.start + new.len();
         let length = old - range.len() + new.len();
         if length > self.bytes.capacity() {
             self.bytes.reserve_exact(length.next_multiple_of(CAPACITY_STEP) - old);
@@ -190,7 +197,8 @@ impl Leaf {
     /// or `None` if there is only one entry.
     pub(super) fn split(&mut self, before_last: bool) -> Option<(Box<[u8]>, Leaf)> {
         let wanted = if before_last { self.len() } else { self.len() / 2 };
-        let (mut at, mut key) = (0, Vec::new());
+        let mut at = 0;
+        let mut key = Vec::new();
         loop {
             let entry = self.entry(at)?;
             key.truncate(entry.shared);
@@ -217,7 +225,8 @@ impl Leaf {
     /// Adds the entries of the page that follows.
     pub(super) fn append(&mut self, next: &Leaf) {
         let Some(first) = next.entry(0) else { return };
-        let (mut at, mut last) = (0, Vec::new());
+        let mut at = 0;
+        let mut last = Vec::new();
         while let Some((_, end)) = self.step(at, &mut last) {
             at = end;
         }

@@ -98,7 +98,8 @@ impl Tree {
         let (is_new, split) = Arc::make_mut(&mut self.root).insert(key, value);
         if let Some((from, right)) = split {
             let left = core::mem::take(&mut self.root);
-            let (keys, children) = (Vec::from([from]), Vec::from([left, Arc::new(right)]));
+            let keys = Vec::from([from]);
+            let children = Vec::from([left, Arc::new(right)]);
             self.root = Arc::new(Page::Inner(Inner { keys, children }));
         }
         self.len += u64::from(is_new);
@@ -197,10 +198,13 @@ impl Page {
             }
             Page::Leaf(leaf) => {
                 let stop = leaf.seek(end).at;
-                let (mut at, mut key, mut last) = (0, Vec::new(), None);
+                let mut at = 0;
+                let mut key = Vec::new();
+                let mut last = None;
                 while at < stop {
                     let (value, next) = leaf.step(at, &mut key)?;
-                    (at, last) = (next, Some(value));
+                    at = next;
+                    last = Some(value);
                 }
                 last.map(|value| (key, value))
             }
@@ -258,7 +262,8 @@ impl Inner {
         if self.children[left].fullness() + self.children[left + 1].fullness() > 75 {
             return;
         }
-        let (from, right) = (self.keys.remove(left), self.children.remove(left + 1));
+        let from = self.keys.remove(left);
+        let right = self.children.remove(left + 1);
         match (Arc::make_mut(&mut self.children[left]), &*right) {
             (Page::Leaf(left), Page::Leaf(right)) => left.append(right),
             (Page::Inner(left), Page::Inner(right)) => {

@@ -72,22 +72,25 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn numbers_round_trip_and_keys_sort_numerically(a in any_length(), b in any_length()) {
-            let (mut plain, mut first, mut second) = (Vec::new(), Vec::new(), Vec::new());
-            put(&mut plain, a);
-            put_key(&mut first, a);
-            put_key(&mut second, b);
-            prop_assert_eq!(first.cmp(&second), a.cmp(&b));
-            let (mut plain, mut key) = (&plain[..], &first[..]);
-            prop_assert_eq!((take(&mut plain), take_key(&mut key)), (Some(a), Some(a)));
-            prop_assert!(plain.is_empty() && key.is_empty());
-        }
+            #[test]
+            fn numbers_round_trip_and_keys_sort_numerically(a in any_length(), b in any_length()) {
+                let mut plain = Vec::new();
+    let mut first = Vec::new();
+    let mut second = Vec::new();
+                put(&mut plain, a);
+                put_key(&mut first, a);
+                put_key(&mut second, b);
+                prop_assert_eq!(first.cmp(&second), a.cmp(&b));
+                let mut plain = &plain[..];
+    let mut key = &first[..];
+                prop_assert_eq!((take(&mut plain), take_key(&mut key)), (Some(a), Some(a)));
+                prop_assert!(plain.is_empty() && key.is_empty());
+            }
 
-        #[test]
-        fn decoding_arbitrary_bytes_as_a_number_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
-            take(&mut &bytes[..]);
-            take_key(&mut &bytes[..]);
+            #[test]
+            fn decoding_arbitrary_bytes_as_a_number_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
+                take(&mut &bytes[..]);
+                take_key(&mut &bytes[..]);
+            }
         }
-    }
 }

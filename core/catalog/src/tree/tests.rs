@@ -20,7 +20,8 @@ fn value() -> impl Strategy<Value = Vec<u8>> {
 }
 
 pub(super) fn entries(tree: &Tree, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (mut cursor, mut all) = (tree.from(from), Vec::new());
+    let mut cursor = tree.from(from);
+    let mut all = Vec::new();
     while let Some((key, value)) = cursor.next() {
         all.push((key.to_vec(), value.to_vec()));
     }
@@ -38,7 +39,8 @@ proptest! {
         steps in proptest::collection::vec((key(), proptest::option::weighted(0.6, value())), 0..400),
         probe in key(),
     ) {
-        let (mut tree, mut model) = (Tree::default(), Model::new());
+        let mut tree = Tree::default();
+let mut model = Model::new();
         let mut copy = (tree.clone(), model.clone());
         for (number, (key, value)) in steps.iter().enumerate() {
             if number == steps.len() / 2 {
@@ -149,7 +151,8 @@ proptest! {
             }
             trees.push(next);
         }
-        let (mut walk, mut seen) = (Walk::through(trees.iter().cloned()), Vec::new());
+        let mut walk = Walk::through(trees.iter().cloned());
+let mut seen = Vec::new();
         while walk.next_page(|_, key, value| seen.push((key.to_vec(), value.to_vec()))) {}
         let all: alloc::collections::BTreeSet<_> = trees.iter().flat_map(|tree| entries(tree, &[])).collect();
         prop_assert_eq!(seen.iter().cloned().collect::<alloc::collections::BTreeSet<_>>(), all);

@@ -36,7 +36,8 @@ impl Walk {
             match &*page {
                 Page::Inner(_) => self.ancestors.push((page, 0)),
                 Page::Leaf(leaf) => {
-                    let (mut at, mut key) = (0, Vec::new());
+                    let mut at = 0;
+                    let mut key = Vec::new();
                     while let Some((value, next)) = leaf.step(at, &mut key) {
                         each(self.next_tree - 1, &key, value);
                         at = next;

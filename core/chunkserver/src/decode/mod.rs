@@ -213,7 +213,8 @@ impl Decodes {
         }
     }
 
-    /// Completes a request if k shards have arrived. Otherwise reads more shards, or fails it if too few are left.
+    /// Completes a request if k shards have arrived. Otherwise reads more shards, or fails it if too few are
+    /// left.
     fn advance_decode(&mut self, env: &mut ReadContext, key: u64) {
         let Some(mut decode) = self.active.remove(&key) else { return };
         let result = match decode.decode(env.cx.gf_kernel) {

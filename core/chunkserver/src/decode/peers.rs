@@ -60,7 +60,8 @@ impl Peers {
         ));
     }
 
-    /// When a shard read is late. With the default timeouts, this equals the time after which a client tries a second replica.
+    /// When a shard read is late. With the default timeouts, this equals the time after which a client tries
+    /// a second replica.
     pub(super) fn late_after(&self, timeout: Span) -> Span {
         let late = self.average_read_time.map_or(timeout.0 / 200, |average| average.0 * 4);
         Span(late.clamp(timeout.0 / 2_000, timeout.0 / 40))
@@ -86,7 +87,8 @@ mod tests {
 
     #[test]
     fn full_table_evicts_an_entry_only_for_a_new_key() {
-        let (mut peers, last) = (Peers::default(), MAX_ENTRIES.get() as u64);
+        let mut peers = Peers::default();
+        let last = MAX_ENTRIES.get() as u64;
         (1..=last).chain([last]).for_each(|server| peers.suspect(Time::ZERO, ServerId(server)));
         assert!(peers.is_suspect(ServerId(1)));
         peers.suspect(Time::ZERO, ServerId(last + 1));

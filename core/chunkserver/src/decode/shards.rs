@@ -96,9 +96,11 @@ impl Decode {
             || self.fetches.iter().any(|fetch| fetch.shard == shard && fetch.late_at.is_some())
     }
 
-    /// The next shard to read and the sources to send the read to, unless k shards are expected already or none is left.
+    /// The next shard to read and the sources to send the read to, unless k shards are expected already or
+    /// none is left.
     ///
-    /// A shard with an unknown location is requested from all of its sources at once. Only the holder replies with data.
+    /// A shard with an unknown location is requested from all of its sources at once. Only the holder replies
+    /// with data.
     pub(super) fn next_sources(
         &mut self,
         peers: &Peers,

@@ -152,7 +152,8 @@ pub(super) struct Journal {
     waking: bool,
     /// The file size above which the journal is rewritten.
     rewrite_at: u64,
-    /// A replica's state has changed in a way that no appended record expresses, since the last rewrite took its snapshot.
+    /// A replica's state has changed in a way that no appended record expresses, since the last rewrite took
+    /// its snapshot.
     is_rewrite_requested: bool,
     /// The file size after the last attempt to rewrite it.
     compacted_size: u64,

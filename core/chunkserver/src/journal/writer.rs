@@ -113,7 +113,8 @@ impl Journals {
         }
         let number = journal.number + 1;
         let (pieces, end) = encode_journal_file(owner, boot, journal.next_index, records);
-        (journal.rewriting, journal.is_rewrite_requested) = (true, false);
+        journal.rewriting = true;
+        journal.is_rewrite_requested = false;
         journal.switch = Some((install(volume, number, pieces), Some((number, end))));
         self.step_rewrite(cx, volume);
     }

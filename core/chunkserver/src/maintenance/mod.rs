@@ -1,4 +1,5 @@
-//! Background checks of the stored replicas: `scrub` verifies their bytes, and `report` looks for missing files and sends block reports.
+//! Background checks of the stored replicas: `scrub` verifies their bytes, and `report` looks for missing
+//! files and sends block reports.
 
 pub(super) mod position;
 pub(super) mod report;

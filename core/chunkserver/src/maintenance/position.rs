@@ -1,8 +1,8 @@
-//! The position of a volume's scrubber, and the file that keeps it across restarts. A pass over a large disk takes
-//! weeks, so a scrubber that started over would never reach the later chunks.
+//! The position of a volume's scrubber, and the file that keeps it across restarts. A pass over a large disk
+//! takes weeks, so a scrubber that started over would never reach the later chunks.
 //!
-//! `scrub-position`: `magic (8) | version (4) | cursor (8) | last (8) | crc32 (4)`, little-endian. It is overwritten
-//! in place, because a torn or missing file only restarts the pass.
+//! `scrub-position`: `magic (8) | version (4) | cursor (8) | last (8) | crc32 (4)`, little-endian. It is
+//! overwritten in place, because a torn or missing file only restarts the pass.
 
 use alloc::vec::Vec;
 
@@ -25,7 +25,8 @@ const WRITE_INTERVAL: Span = Span::from_ms(2_000);
 pub struct Position {
     /// The chunk that was visited last.
     pub cursor: ChunkId,
-    /// The newest chunk when the pass began. Without this limit, a pass would not end while writers are faster.
+    /// The newest chunk when the pass began. Without this limit, a pass would not end while writers are
+    /// faster.
     pub last: ChunkId,
 }
 

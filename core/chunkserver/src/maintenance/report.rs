@@ -1,7 +1,8 @@
-//! Block reports: the server scans its directories for missing files, and then reports its replicas to the master.
+//! Block reports: the server scans its directories for missing files, and then reports its replicas to the
+//! master.
 //!
-//! The leader fetches a report page by page, and only the pages that differ from what it knows. A master of an earlier
-//! release is sent all pages at once. See `docs/internals/block-reports.md`.
+//! The leader fetches a report page by page, and only the pages that differ from what it knows. A master of
+//! an earlier release is sent all pages at once. See `docs/internals/block-reports.md`.
 
 use core::hash::{Hash, Hasher};
 use core::ops::RangeInclusive;

@@ -1,4 +1,5 @@
-//! The scan that precedes each block report: it finds replicas whose files are missing or have the wrong length.
+//! The scan that precedes each block report: it finds replicas whose files are missing or have the wrong
+//! length.
 //!
 //! A directory is not listed again if it is unchanged since a scan found all its replicas complete. With a
 //! million chunks, listing everything would take half a core. A truncation does not change the directory, so
@@ -19,7 +20,8 @@ use cairn_core_types::limits::Limit;
 use cairn_core_types::message::ReplicaState;
 use cairn_core_types::{invariant_violated, reached};
 
-/// The maximum number of directories of one volume that are examined at once, which leaves its disk to clients.
+/// The maximum number of directories of one volume that are examined at once, which leaves its disk to
+/// clients.
 pub(crate) const MAX_DIRS_IN_FLIGHT: Limit<usize> = Limit::new("scan.directories_in_flight", 8, 1);
 
 /// A volume's index, and the lowest byte of the chunk ids in one of its directories.
@@ -50,8 +52,8 @@ impl Scan {
         change <= self.changes_at_start
     }
 
-    /// Marks the replicas of a directory whose files are missing or have the wrong length as damaged. Returns whether
-    /// the result stays valid for as long as the directory does not change.
+    /// Marks the replicas of a directory whose files are missing or have the wrong length as damaged. Returns
+    /// whether the result stays valid for as long as the directory does not change.
     fn check_dir(&self, cx: &mut Context, store: &mut Store, dir_key: DirKey, entries: &[Entry]) -> bool {
         // The length of each data file, and whether there is a sidecar.
         let mut files: BTreeMap<ChunkId, (Option<u64>, bool)> = BTreeMap::new();

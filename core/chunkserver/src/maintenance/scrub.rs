@@ -336,7 +336,8 @@ fn can_scrub(store: &Store, chunk: ChunkId) -> bool {
         // The file of an empty replica may not exist yet.
         ReplicaState::Open => replica.length > 0,
         ReplicaState::Fenced => replica.length > 0 && !store.locks.is_locked(chunk),
-        // Damaged sealed replicas are scrubbed too: the error may have been transient, and this may be the last replica.
+        // Damaged sealed replicas are scrubbed too: the error may have been transient, and this may be the
+        // last replica.
         _ => replica.unsealed.is_none() && !store.locks.is_locked(chunk),
     })
 }

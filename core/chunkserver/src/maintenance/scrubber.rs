@@ -1,8 +1,9 @@
-//! The order in which one volume's replicas are scrubbed: passes in the order of chunk ids, and suspects in between.
+//! The order in which one volume's replicas are scrubbed: passes in the order of chunk ids, and suspects in
+//! between.
 //!
-//! An unsealed replica that fails its check is not marked as damaged at once: it could then no longer vote, and two
-//! such replicas would block the seal although the third could repair both. It becomes a *suspect*. The scrubber
-//! requests the chunk's seal, and then checks the sealed replica out of turn.
+//! An unsealed replica that fails its check is not marked as damaged at once: it could then no longer vote,
+//! and two such replicas would block the seal although the third could repair both. It becomes a *suspect*.
+//! The scrubber requests the chunk's seal, and then checks the sealed replica out of turn.
 
 use alloc::collections::BTreeSet;
 use core::ops::Bound::{Excluded, Included};

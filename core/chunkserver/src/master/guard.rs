@@ -36,7 +36,8 @@ pub(crate) struct Guard {
     master_requires_tokens: Option<bool>,
     /// Whether the current master understands rejection reports.
     master_accepts_reports: bool,
-    /// Authenticated connections. `token_holders` holds the unauthenticated ones that presented a valid token.
+    /// Authenticated connections. `token_holders` holds the unauthenticated ones that presented a valid
+    /// token.
     proven: BTreeSet<Peer>,
     token_holders: BTreeSet<Peer>,
     /// Connections to close once their response has been sent.
@@ -86,9 +87,9 @@ impl Guard {
         [("keys", self.keys.len()), ("proven connections", self.proven.len())]
     }
 
-    /// Handles [`cairn_core_types::message::ToServer::Keys`]. As with leases, a key's lifetime is measured from the
-    /// sending of the last message that the master responded to, so no key stays valid longer than the master
-    /// assumes.
+    /// Handles [`cairn_core_types::message::ToServer::Keys`]. As with leases, a key's lifetime is measured
+    /// from the sending of the last message that the master responded to, so no key stays valid longer than
+    /// the master assumes.
     pub(super) fn on_keys(&mut self, keys: Vec<TokenKey>, closed: bool, since: Time) {
         for TokenKey { number, secret, left_ms } in keys {
             let until = since + ms(left_ms);
@@ -119,7 +120,8 @@ impl Guard {
         self.check_token(cx, from, Access { token, chunk, right: &right })
     }
 
-    /// Checks that the master issued exactly this ticket for these bytes, and decrypts the ticket's read tokens with `key`.
+    /// Checks that the master issued exactly this ticket for these bytes, and decrypts the ticket's read
+    /// tokens with `key`.
     pub(crate) fn admit_ticket(
         &mut self,
         cx: &mut Context,
@@ -133,7 +135,8 @@ impl Guard {
         if self.requires_tokens(cx) {
             self.check_token(cx, from, Access { token, chunk: ticket.wanted_shard().chunk, right: &right })?;
         }
-        // While authentication is being enabled, the sources may require tokens although this chunkserver does not.
+        // While authentication is being enabled, the sources may require tokens although this chunkserver
+        // does not.
         let mut secrets = self.keys.values().map(|(secret, _)| secret);
         if let Some(secret) = token.and_then(|token| secrets.rfind(|secret| token.allows(secret, &right))) {
             ticket.decrypt(&digest.wrap_key(key, secret));

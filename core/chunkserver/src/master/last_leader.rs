@@ -143,7 +143,8 @@ impl LastKnownLeader {
         self.position_step(cx, None);
     }
 
-    /// Writes the position elsewhere if it is being written to `volume`. The late step leaves an older position at worst.
+    /// Writes the position elsewhere if it is being written to `volume`. The late step leaves an older
+    /// position at worst.
     pub(super) fn skip_hung_volume(&mut self, cx: &mut Context, volumes: &Volumes, volume: u16) {
         if self.writing.take_if(|(_, written)| written.volume == volume).is_some() {
             cx.out.ignore(|continuation| *continuation == Continuation::Position);
@@ -248,7 +249,8 @@ mod tests {
     #[test]
     fn most_recent_run_wins_among_several_files() {
         let at = |run, began, index| LogPosition { run, began: UnixMs(began), index };
-        let (old, young) = (at(90, 1_000, 95), at(50, 2_000, 60));
+        let old = at(90, 1_000, 95);
+        let young = at(50, 2_000, 60);
         for order in [[old, young], [young, old]] {
             let mut last_leader = LastKnownLeader::default();
             order.into_iter().for_each(|position| last_leader.load(&encode(position, None)));

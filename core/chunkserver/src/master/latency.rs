@@ -62,8 +62,8 @@ impl Latencies {
         self.round_trips.record(self.heartbeat_lateness + after);
     }
 
-    /// Returns the measurements for a heartbeat that is sent `heartbeat_lateness` after it was due, while an earlier one
-    /// has been unacknowledged for `oldest_unacknowledged`.
+    /// Returns the measurements for a heartbeat that is sent `heartbeat_lateness` after it was due, while an
+    /// earlier one has been unacknowledged for `oldest_unacknowledged`.
     pub(crate) fn measure_for_heartbeat(
         &mut self,
         heartbeat_lateness: Span,

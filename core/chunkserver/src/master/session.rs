@@ -278,7 +278,8 @@ impl Session {
         cx.out.send(master, register);
     }
 
-    /// Shows the other masters that this server reaches them, so that the leader can tell which of them would reach more chunkservers.
+    /// Shows the other masters that this server reaches them, so that the leader can tell which of them would
+    /// reach more chunkservers.
     fn probe_other_masters(&mut self, cx: &mut Context, store: &Store, guard: &mut Guard) {
         if cx.now < self.next_probe {
             return;
@@ -287,7 +288,8 @@ impl Session {
         let leader = self.master_peer();
         let others: Vec<Peer> = self.masters.learned().iter().cloned().map(Peer::Dial).collect();
         for peer in others.into_iter().filter(|peer| Some(peer) != leader.as_ref()) {
-            // A master closes the connection of a probe. If the last one is still open, further probes would only queue up on it.
+            // A master closes the connection of a probe. If the last one is still open, further probes would
+            // only queue up on it.
             close_master(cx, guard, peer.clone());
             self.register_with(cx, store, peer, PROBES);
         }
@@ -383,7 +385,8 @@ impl Session {
         }
     }
 
-    /// Returns whether a message is from the current master. A candidate that accepts the registration becomes that master.
+    /// Returns whether a message is from the current master. A candidate that accepts the registration
+    /// becomes that master.
     pub(crate) fn admit_master(
         &mut self,
         cx: &mut Context,

@@ -93,8 +93,9 @@ impl JobKind for Completing {
             (Phase::Syncing(_), JobEvent::Disk { result: Err(error) }) => {
                 reached!("complete.sync_failed");
                 if env.store.replicas.get(&self.job.chunk).is_some_and(|replica| replica.length == 0) {
-                    // An empty prefix has nothing to lose, so its vote is still valid. The next attempt writes
-                    // every byte again, and does not rely on pages that this sync may have marked clean.
+                    // An empty prefix has nothing to lose, so its vote is still valid. The next attempt
+                    // writes every byte again, and does not rely on pages that this sync may have marked
+                    // clean.
                     self.job.log_job_error(env, "can't be completed", &error);
                 } else {
                     // The last block of the acknowledged prefix was rewritten, and its state is now unknown.

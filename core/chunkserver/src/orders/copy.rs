@@ -42,7 +42,8 @@ pub(super) struct Copying {
     moves: bool,
     /// The old replica is removed only after the new files are in place.
     keeps_old: bool,
-    /// The old replica was on a volume that hung when the job started, so the job must not wait for its files.
+    /// The old replica was on a volume that hung when the job started, so the job must not wait for its
+    /// files.
     avoids_old: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Drops a replica: stops its stream, has the journal forget it, and moves its files into the quarantine (chunk protocol, rule 14).
+//! Drops a replica: stops its stream, has the journal forget it, and moves its files into the quarantine
+//! (chunk protocol, rule 14).
 
 use alloc::format;
 

@@ -1,8 +1,9 @@
 //! Keeps the jobs that wait for a hung disk from holding up repairs.
 //!
-//! The master learns at once that an order will not be done soon. If it then orders a copy to another volume of this server, the chunk's
-//! stuck job is *parked*: its events are held back while the copy runs. If the copy succeeds, the job is discarded together with the old replica.
-//! Otherwise the job continues, so parking is only one more delay.
+//! The master learns at once that an order will not be done soon. If it then orders a copy to another volume
+//! of this server, the chunk's stuck job is *parked*: its events are held back while the copy runs. If the
+//! copy succeeds, the job is discarded together with the old replica. Otherwise the job continues, so parking
+//! is only one more delay.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -40,7 +41,8 @@ impl Jobs {
         }
     }
 
-    /// Starts or rejects an order if the chunk's job waits for a hung disk. Returns false if the order is to be queued as usual.
+    /// Starts or rejects an order if the chunk's job waits for a hung disk. Returns false if the order is to
+    /// be queued as usual.
     pub(super) fn bypass_stuck_job(
         &mut self,
         env: &mut JobContext,
@@ -63,7 +65,8 @@ impl Jobs {
         }
     }
 
-    /// Discards or resumes the chunk's parked job, after the copy has ended. Returns whether it has resumed one.
+    /// Discards or resumes the chunk's parked job, after the copy has ended. Returns whether it has resumed
+    /// one.
     pub(super) fn unpark(&mut self, env: &mut JobContext, chunk: ChunkId) -> bool {
         let Some(Parked { task, events }) = self.parked.remove(&chunk) else { return false };
         let volume = task.job().volume;
@@ -98,7 +101,8 @@ fn hung_volume_of(task: &Task, store: &Store) -> Option<u16> {
     own.into_iter().chain(old.map(|replica| replica.volume)).find(|volume| store.volumes[*volume].is_hung())
 }
 
-/// Reports that an order has failed, if the master reserves one of its streams for it. Returns whether it does.
+/// Reports that an order has failed, if the master reserves one of its streams for it. Returns whether it
+/// does.
 pub(super) fn reject(env: &mut JobContext, order: &ToServer, reason: &str) -> bool {
     let error = Some(reason.into());
     env.cx.send_to_master(match *order {

@@ -1,5 +1,5 @@
-//! Executes the master's orders, one job at a time for each chunk. [`Jobs`] queues orders and passes events to the jobs. `job` has what all
-//! jobs share, and each kind of job has its own file.
+//! Executes the master's orders, one job at a time for each chunk. [`Jobs`] queues orders and passes events
+//! to the jobs. `job` has what all jobs share, and each kind of job has its own file.
 
 mod complete;
 mod copy;
@@ -103,7 +103,8 @@ impl Jobs {
         assert!(self.parked.keys().all(|chunk| self.is_running(*chunk)), "a job is parked for no copy");
     }
 
-    /// Updates the chunk's lock, through which other components see its job. Every change of `running` or `waiting` is followed by this.
+    /// Updates the chunk's lock, through which other components see its job. Every change of `running` or
+    /// `waiting` is followed by this.
     fn update_lock(&self, locks: &mut Locks, chunk: ChunkId) {
         let Some(task) = self.running.get(&chunk) else { return locks.unlock(chunk) };
         let is_drop = |order: &ToServer| matches!(order, ToServer::Drop { .. });
@@ -263,7 +264,8 @@ impl Jobs {
         let depends_on_volume = |task: &&Task| task.job().volume == volume || task.awaits_old_journal();
         if let Some(task) = self.get(chunk).filter(depends_on_volume) {
             if self.parked.contains_key(&chunk) {
-                // The old replica's volume may respond by now, and a new copy would then change the files of the parked job.
+                // The old replica's volume may respond by now, and a new copy would then change the files of
+                // the parked job.
                 hung::reject(env, &task.job().order, "the volume has failed");
                 return self.suspend_or_finish(env, chunk, None);
             }

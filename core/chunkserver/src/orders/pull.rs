@@ -339,8 +339,8 @@ impl Jobs {
         self.change_pulls(env, Pull::resume);
     }
 
-    /// Fails the job of `chunk` if one of its pulls is refused and has received no data. The job's tokens may have
-    /// expired, and the next order's tokens would expire in the queue while the job retries.
+    /// Fails the job of `chunk` if one of its pulls is refused and has received no data. The job's tokens may
+    /// have expired, and the next order's tokens would expire in the queue while the job retries.
     pub(super) fn abandon_refused_pull(&mut self, env: &mut JobContext, chunk: ChunkId) {
         let Some(task) = self.running.get_mut(&chunk).and_then(Option::as_mut) else { return };
         let id = task.job().id;

@@ -1,9 +1,9 @@
 //! Restores a damaged, unsealed replica so that it can vote again (chunk protocol, rule 6).
 //!
 //! The journal still has the acknowledged length and its checksums. The job fetches those bytes from other
-//! replicas if there are any, and then verifies, rewrites and syncs every block. The rewrite is needed because a
-//! failed sync may have left the only good copy in pages that are marked clean. The replica never gets shorter,
-//! and stays damaged unless every step succeeds.
+//! replicas if there are any, and then verifies, rewrites and syncs every block. The rewrite is needed
+//! because a failed sync may have left the only good copy in pages that are marked clean. The replica never
+//! gets shorter, and stays damaged unless every step succeeds.
 
 use alloc::{format, vec};
 use core::fmt::Display;

@@ -4,8 +4,8 @@
 //! record written → journal synced → READY. A crash before the last step has acknowledged nothing. After it,
 //! the journal has the length and the checksums, and the data was durable before them. For small writes the
 //! journal holds the data too, and the chunk file is not synced; see also `early_journal.rs`. With `async`
-//! durability there are no syncs, and both files stay in the page cache. Records are staged in order, so the READY
-//! length always ends on a record boundary.
+//! durability there are no syncs, and both files stay in the page cache. Records are staged in order, so the
+//! READY length always ends on a record boundary.
 
 use alloc::format;
 use alloc::string::ToString;

@@ -1,10 +1,11 @@
-//! Journals a small record while its chunk write is in flight, which saves a writer that waits for each record one
-//! round trip to the disk.
+//! Journals a small record while its chunk write is in flight, which saves a writer that waits for each
+//! record one round trip to the disk.
 //!
-//! The acknowledged prefix grows only when the chunk write has ended. Reads and volume syncs depend on that prefix,
-//! so they never cover unwritten bytes, and the journal keeps the bytes until a sync that started after the write.
-//! READY waits for both the write and the journal. If the write fails, the stream stops without READY, and the
-//! replica votes without the record. Until the journal is rewritten, a restart recovers it like any unacknowledged record.
+//! The acknowledged prefix grows only when the chunk write has ended. Reads and volume syncs depend on that
+//! prefix, so they never cover unwritten bytes, and the journal keeps the bytes until a sync that started
+//! after the write. READY waits for both the write and the journal. If the write fails, the stream stops
+//! without READY, and the replica votes without the record. Until the journal is rewritten, a restart
+//! recovers it like any unacknowledged record.
 
 use alloc::boxed::Box;
 
@@ -26,12 +27,15 @@ pub(super) fn start(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
     // The first record also has to create the file and log the grant.
     let is_alone = stream.queue.len() == 1 && acknowledged > 0;
     let Some(staged) = stream.queue.front().filter(|staged| is_alone && staged.ends_batch) else { return };
-    let (record, end) = (staged.record, staged.end);
-    // Recovery cannot write the record back to a full disk, so a write that may fail for lack of space goes first.
+    let record = staged.record;
+    let end = staged.end;
+    // Recovery cannot write the record back to a full disk, so a write that may fail for lack of space goes
+    // first.
     let free_bytes = store.volumes[volume].usable_bytes().unwrap_or(0);
     let has_space =
         free_bytes.saturating_sub(store.volumes[volume].written()) > cx.setup.config.reserve_bytes;
-    // A rewrite between two batches could drop the bytes of a failed write, and keep the READY record that follows them.
+    // A rewrite between two batches could drop the bytes of a failed write, and keep the READY record that
+    // follows them.
     let fits_one_batch =
         (end - acknowledged) as usize + size_of_val(&*staged.marks) <= JOURNAL_BATCH_BYTES.get() / 2;
     if !fits_one_batch {
@@ -65,8 +69,8 @@ pub(super) fn on_written(cx: &mut Context, store: &mut Store, id: StreamId) {
     }
 }
 
-/// Rewrites the journal without the early record if its chunk write has failed. Otherwise a restart would have to
-/// write it to the same disk, and would count the replica as damaged until that succeeds.
+/// Rewrites the journal without the early record if its chunk write has failed. Otherwise a restart would
+/// have to write it to the same disk, and would count the replica as damaged until that succeeds.
 pub(super) fn on_write_failed(cx: &mut Context, store: &mut Store, id: StreamId, record: u64) {
     let Some(StreamView { volume, stream, .. }) =
         store.replicas.stream_view(id.chunk).filter(|view| view.id == id)

@@ -1,8 +1,8 @@
-//! The write pipeline: records travel down (`append`), READY travels up (`ready`), and the primary of a file's tail serves many writers and
-//! waiting readers (`tail`).
+//! The write pipeline: records travel down (`append`), READY travels up (`ready`), and the primary of a
+//! file's tail serves many writers and waiting readers (`tail`).
 //!
-//! [`Pipelines`] decides whether a chunk may be opened. From then on, the stream's state is part of its replica in the store, because
-//! jobs stop and end it, so the other steps are functions of the store.
+//! [`Pipelines`] decides whether a chunk may be opened. From then on, the stream's state is part of its
+//! replica in the store, because jobs stop and end it, so the other steps are functions of the store.
 
 mod append;
 mod early_journal;

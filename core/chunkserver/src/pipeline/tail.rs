@@ -1,4 +1,5 @@
-//! The primary of a file's tail: passes batches through the gate (`stream/gate.rs`) into the pipeline, and serves readers that wait for new bytes.
+//! The primary of a file's tail: passes batches through the gate (`stream/gate.rs`) into the pipeline, and
+//! serves readers that wait for new bytes.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -55,7 +56,8 @@ pub(super) fn append_batches(env: &mut ReadContext, chunk: ChunkId, version: Chu
         let Some(gate) = stream.gate.as_deref_mut() else {
             return invariant_violated!(env.cx.out, "the running tail {chunk} has no gate");
         };
-        // A small record would wait for the same journal sync as the one in flight, so let more batches join it.
+        // A small record would wait for the same journal sync as the one in flight, so let more batches join
+        // it.
         if is_busy && gate.held_bytes() < env.cx.setup.config.small_write_bytes {
             return notify_gate_clients(env, chunk, version);
         }
@@ -127,8 +129,8 @@ pub(crate) fn remove_from_gates(store: &mut Store, peer: &Peer) {
     }
 }
 
-/// Requests a seal of each tail that is idle or has lost a replica. Also fails waiting readers if the lease has expired, since this server
-/// may then not know the committed length.
+/// Requests a seal of each tail that is idle or has lost a replica. Also fails waiting readers if the lease
+/// has expired, since this server may then not know the committed length.
 pub(crate) fn gate_housekeeping(cx: &mut Context, store: &mut Store) {
     let timeout = ms(cx.setup.config.tail_idle_ms);
     for chunk in store.replicas.open().iter().copied().collect::<Vec<ChunkId>>() {

@@ -2,13 +2,14 @@
 //! moved to the quarantine.
 //!
 //! Duplicates are moved one at a time, in a crash-safe order: as with a drop, the journal forgets a replica
-//! after its sidecar is moved, and an unsealed one without a sidecar before its file is moved. No duplicate is
-//! moved while a power loss could still destroy the replica that stays.
+//! after its sidecar is moved, and an unsealed one without a sidecar before its file is moved. No duplicate
+//! is moved while a power loss could still destroy the replica that stays.
 //!
-//! If the preferred replica is damaged or unsealed, the duplicate may be the only good one. Such a fallback stays
-//! in place with its journal records, where the next startup finds it, until the preferred replica is sealed and
-//! intact, or is dropped. If the preferred replica is in memory and the fallback is on a disk, or the fallback's
-//! version is unknown, the fallback stays until the master orders a drop or a copy of the chunk.
+//! If the preferred replica is damaged or unsealed, the duplicate may be the only good one. Such a fallback
+//! stays in place with its journal records, where the next startup finds it, until the preferred replica is
+//! sealed and intact, or is dropped. If the preferred replica is in memory and the fallback is on a disk, or
+//! the fallback's version is unknown, the fallback stays until the master orders a drop or a copy of the
+//! chunk.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -29,7 +30,8 @@ use cairn_core_types::limits::Limit;
 use cairn_core_types::message::ReplicaState;
 use cairn_core_types::reached;
 
-/// Deferred duplicates wait until the queue is shorter than this. A whole disk may be deferred, and each step visits the queue.
+/// Deferred duplicates wait until the queue is shorter than this. A whole disk may be deferred, and each step
+/// visits the queue.
 const MAX_QUEUED_DEFERRED: Limit<usize> = Limit::new("duplicates.queued_deferred", 256, 1);
 
 /// A replica to be quarantined in favor of one on another volume.

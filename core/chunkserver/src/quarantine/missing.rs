@@ -1,7 +1,8 @@
-//! Forgets quarantined files that were removed from outside, so that their bytes are not reported until they are due.
+//! Forgets quarantined files that were removed from outside, so that their bytes are not reported until they
+//! are due.
 //!
-//! Cleanups remove all files or the oldest. Each round therefore probes a few of the oldest, one at a time, and goes
-//! on for as long as it finds missing ones.
+//! Cleanups remove all files or the oldest. Each round therefore probes a few of the oldest, one at a time,
+//! and goes on for as long as it finds missing ones.
 
 use alloc::format;
 

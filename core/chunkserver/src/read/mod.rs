@@ -106,7 +106,8 @@ impl Reads {
         self.start_read(cx, store, read);
     }
 
-    /// Reads a range of a local shard for a degraded read. Unless this fails at once, the result goes to [`Event::ShardRead`] later.
+    /// Reads a range of a local shard for a degraded read. Unless this fails at once, the result goes to
+    /// [`Event::ShardRead`] later.
     pub(super) fn read_own_shard(
         &mut self,
         cx: &mut Context,

@@ -42,7 +42,8 @@ pub(super) struct RecoveryContext<'a> {
 pub(super) enum RecoveryEnd {
     /// The volume is in service.
     Ready,
-    /// The volume takes no writes. The caller installs its sealed replicas with [`Recovery::install_read_only`].
+    /// The volume takes no writes. The caller installs its sealed replicas with
+    /// [`Recovery::install_read_only`].
     ReadOnly(Box<Recovery>),
     /// The volume cannot be used.
     Failed,

@@ -153,7 +153,8 @@ impl Recovery {
         }
     }
 
-    /// Creates a directory that was removed from outside, before the redo or a repair moves a file through it.
+    /// Creates a directory that was removed from outside, before the redo or a repair moves a file through
+    /// it.
     fn restore_if_removed(&mut self, volume: u16, name: &str, listing: &DiskResult) {
         if *listing == Err(DiskError::NotFound) {
             self.script.step(DiskRequest::MakeDir(DiskPath::new(volume, name)));
@@ -357,8 +358,8 @@ impl Recovery {
         self.start_reads(env, volume);
     }
 
-    /// Starts to read the journaled sidecars again whose block checksums were discarded. Without the journal, they must be
-    /// rewritten and their data verified. Returns whether there are any.
+    /// Starts to read the journaled sidecars again whose block checksums were discarded. Without the journal,
+    /// they must be rewritten and their data verified. Returns whether there are any.
     pub(super) fn reread_journaled_sidecars(
         &mut self,
         env: &mut RecoveryContext,
@@ -558,7 +559,8 @@ impl Recovery {
         cx.fail_volume(volume, "it is not writable", &DiskError::ReadOnly(reason.into()));
     }
 
-    /// Starts to serve the replicas of a read-only volume. The caller must have routed the volume's failure first.
+    /// Starts to serve the replicas of a read-only volume. The caller must have routed the volume's failure
+    /// first.
     pub(crate) fn install_read_only(self, env: &mut RecoveryContext, volume: u16) {
         self.install_recovered(env, volume);
         env.cx.out.disk(DiskRequest::Space { volume }, Continuation::Space { volume });

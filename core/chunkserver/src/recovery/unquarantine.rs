@@ -23,9 +23,8 @@ impl Recovery {
                 continue;
             }
             self.script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
-            let path_of = |meta| match meta {
-                true => names::meta(volume, cluster, chunk),
-                false => names::data(volume, cluster, chunk),
+            let path_of = |meta| {
+                if meta { names::meta(volume, cluster, chunk) } else { names::data(volume, cluster, chunk) }
             };
             let missing_sidecar = if found.meta { None } else { sidecar };
             for file in missing_sidecar.into_iter().chain([data]) {

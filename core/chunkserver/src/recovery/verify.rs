@@ -157,7 +157,8 @@ impl Recovery {
             // Keep every byte of a damaged replica for investigation.
             let damaged = self.damage_reasons.contains_key(chunk) || self.replay.damaged.contains_key(chunk);
             let length = match (sealed, &found.sidecar, replayed) {
-                // Truncate even if the journal has no record of the surplus, as for most unacknowledged bytes.
+                // Truncate even if the journal has no record of the surplus, as for most unacknowledged
+                // bytes.
                 (true, Some(sidecar), _) => sidecar.sealed.length,
                 (false, _, Some(replayed)) if !damaged => replayed.length,
                 _ => continue,
@@ -227,9 +228,10 @@ impl Recovery {
                         // Data that is still in the journal is not lost: a later startup writes it back once
                         // there is space.
                         let is_lost = unsealed.pieces.is_empty();
-                        let (level, problem) = match is_lost {
-                            true => (Level::Alarm, "has lost acknowledged data"),
-                            false => (Level::Warn, "is unusable for now, but the journal has its data"),
+                        let (level, problem) = if is_lost {
+                            (Level::Alarm, "has lost acknowledged data")
+                        } else {
+                            (Level::Warn, "is unusable for now, but the journal has its data")
                         };
                         env.cx.out.note(level, format!("volume {volume}: {chunk} {problem}: {reason}"));
                         env.cx.counters.damage_found += u64::from(is_lost);
@@ -252,7 +254,8 @@ impl Recovery {
                         chunk,
                         Evidence { found: &found, damage_record, damage_reason: reason },
                     );
-                    // A failed read proves nothing, so the scrubber or the next startup verifies the data again.
+                    // A failed read proves nothing, so the scrubber or the next startup verifies the data
+                    // again.
                     let is_unverified = reason.is_some() && self.unreadable_chunks.contains(&chunk);
                     replica.damage_is_transient |= is_unverified && damage_record.is_none();
                     replica.may_be_intact |= is_unverified;

@@ -1,4 +1,5 @@
-//! Which replicas have changed since the last block report. A directory scan must not judge a replica that changed while it ran.
+//! Which replicas have changed since the last block report. A directory scan must not judge a replica that
+//! changed while it ran.
 
 use alloc::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! The chunks that a job is working on. A job may cut, move or replace a replica's files, so other components must not judge them
-//! meanwhile. Only `orders/` changes this table; it lets lower layers see the jobs without depending on them.
+//! The chunks that a job is working on. A job may cut, move or replace a replica's files, so other components
+//! must not judge them meanwhile. Only `orders/` changes this table; it lets lower layers see the jobs
+//! without depending on them.
 
 use alloc::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use cairn_core_types::id::ChunkId;
 
 /// What other components need to know about a chunk's job.
 ///
-/// While the job executes a step, the lock shows only the queued orders, so a job never counts its own reservation.
+/// While the job executes a step, the lock shows only the queued orders, so a job never counts its own
+/// reservation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lock {
     /// The job or a queued order drops the replica.

@@ -1,4 +1,5 @@
-//! The in-memory record of a replica, and the tables that are kept by chunk: checksums, tombstones, locks and recent changes.
+//! The in-memory record of a replica, and the tables that are kept by chunk: checksums, tombstones, locks and
+//! recent changes.
 
 pub(super) mod blocks;
 pub(super) mod changes;

@@ -24,7 +24,8 @@ pub enum Contents {
         crc: u32,
     },
     Damaged {
-        /// Whether the journal has the damage, if it needs to. Otherwise the next process may check the replica again.
+        /// Whether the journal has the damage, if it needs to. Otherwise the next process may check the
+        /// replica again.
         is_recorded: bool,
     },
 }
@@ -36,7 +37,8 @@ pub struct Prefix {
     pub grant: Grant,
     pub position: u8,
     pub writer: WriterId,
-    /// The length that other nodes may rely on. The journal records of the rest of `length` may still be in flight.
+    /// The length that other nodes may rely on. The journal records of the rest of `length` may still be in
+    /// flight.
     pub acknowledged: u64,
     pub length: u64,
     /// The last record, the block checksums and each writer's last batch, as of `length`.
@@ -48,8 +50,8 @@ pub struct Prefix {
 }
 
 impl Replica {
-    /// Returns the length that may have been reported to other nodes. The latest bytes that a job has added to an
-    /// unsealed replica may not be acknowledged yet, so such a replica reports 0.
+    /// Returns the length that may have been reported to other nodes. The latest bytes that a job has added
+    /// to an unsealed replica may not be acknowledged yet, so such a replica reports 0.
     pub(crate) fn reported_length(&self, has_job: bool) -> u64 {
         match self.unsealed.as_deref() {
             Some(Unsealed { stream: Some(stream), position, .. }) => {

@@ -126,8 +126,8 @@ impl Replica {
         self.unsealed.as_ref()?.stream.as_ref()?.early.as_deref()
     }
 
-    /// Returns the records that extend the journaled prefix by the early record, unless the stream has stopped
-    /// and will never report it as READY.
+    /// Returns the records that extend the journaled prefix by the early record, unless the stream has
+    /// stopped and will never report it as READY.
     pub(crate) fn early_journal_records(&self) -> Vec<Record> {
         let Some(unsealed) = self.unsealed.as_ref() else { return Vec::new() };
         let stream = unsealed.stream.as_ref().filter(|stream| stream.early.is_some() && !stream.stopped);
@@ -144,7 +144,8 @@ impl Replica {
         else {
             return Vec::new();
         };
-        let (chunk, version) = (unsealed.grant.chunk, self.version);
+        let chunk = unsealed.grant.chunk;
+        let version = self.version;
         let mut records = Vec::from_iter((!marks.is_empty()).then_some(Record::Marks { chunk, marks }));
         records.push(Record::Bytes { chunk, version, offset, bytes });
         records.push(Record::Ready { chunk, version, length: end, record, first_block, crcs });

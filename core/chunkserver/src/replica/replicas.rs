@@ -95,8 +95,8 @@ impl Replicas {
         core::iter::successors(first_from(0), move |dir| first_from(dir.checked_add(1)?))
     }
 
-    /// Returns a replica that must exist, because the caller has just found it or holds its lock. `None` is a violated
-    /// invariant, and the caller must abandon its operation.
+    /// Returns a replica that must exist, because the caller has just found it or holds its lock. `None` is a
+    /// violated invariant, and the caller must abandon its operation.
     #[track_caller]
     pub(crate) fn require(&self, cx: &mut Context, chunk: ChunkId) -> Option<&Replica> {
         required(cx, chunk, "replica", self.get(&chunk))

@@ -193,7 +193,8 @@ mod tests {
         };
         insta::assert_snapshot!(hex(&sidecar));
         let provisional = Sidecar { unsynced: Some(BootId(0x0d0c_0b0a)), ..sidecar };
-        let (first, second) = (hex(&provisional), hex(&Sidecar { unsynced: None, ..provisional }));
+        let first = hex(&provisional);
+        let second = hex(&Sidecar { unsynced: None, ..provisional });
         let body = &second[24..second.len() - 8];
         assert_eq!(
             first[..first.len() - 8],

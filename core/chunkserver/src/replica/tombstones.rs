@@ -1,4 +1,5 @@
-//! Tombstones: a chunk version that was fenced before it was opened here must never be opened (chunk protocol, rule 3).
+//! Tombstones: a chunk version that was fenced before it was opened here must never be opened (chunk
+//! protocol, rule 3).
 
 use alloc::collections::BTreeMap;
 use core::ops::Deref;

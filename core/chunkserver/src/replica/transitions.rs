@@ -1,5 +1,5 @@
-//! All changes of a replica's state and durability. A change toward less trust is always allowed. A change toward more
-//! trust checks its precondition, and leaves the replica unchanged if that fails.
+//! All changes of a replica's state and durability. A change toward less trust is always allowed. A change
+//! toward more trust checks its precondition, and leaves the replica unchanged if that fails.
 //!
 //! ```text
 //! Open → Fenced → Sealed (a new `Replica`)
@@ -35,14 +35,16 @@ impl Replica {
         self.state = ReplicaState::Damaged;
     }
 
-    /// Takes the replica out of service while a copy replaces its files, so that reads of the old files are not mistaken for
-    /// reads of the new ones. A journal rewrite must not record this as damage, because a crash may still undo the copy.
+    /// Takes the replica out of service while a copy replaces its files, so that reads of the old files are
+    /// not mistaken for reads of the new ones. A journal rewrite must not record this as damage, because a
+    /// crash may still undo the copy.
     pub(crate) fn mark_being_replaced(&mut self) {
         self.damage_is_transient |= self.state != ReplicaState::Damaged;
         self.state = ReplicaState::Damaged;
     }
 
-    /// Returns a damaged, sealed replica to service. Its files must be durable, because the journal then forgets it.
+    /// Returns a damaged, sealed replica to service. Its files must be durable, because the journal then
+    /// forgets it.
     pub(crate) fn reinstate_sealed(&mut self, chunk: ChunkId) -> Result<(), Violation> {
         let is_on_disk = matches!(self.stored, Stored::Durable | Stored::Recovered);
         if self.state != ReplicaState::Damaged || self.unsealed.is_some() || !is_on_disk {
@@ -73,7 +75,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Releases an unsealed replica's journaled data, if any, after that was rewritten to its file and synced.
+    /// Releases an unsealed replica's journaled data, if any, after that was rewritten to its file and
+    /// synced.
     pub(crate) fn mark_written_back(&mut self) {
         if let Some(Logged::Pieces(_)) = self.logged.as_deref() {
             self.logged = None;
@@ -97,7 +100,8 @@ impl Replica {
             self.logged = None;
         }
         if self.logged.is_some() {
-            // The replica may be only in the page cache, or only in the journal, from which the next startup restores it.
+            // The replica may be only in the page cache, or only in the journal, from which the next startup
+            // restores it.
             self.stored = Stored::Inherited;
         } else {
             self.damage_is_transient = false;

@@ -1,4 +1,5 @@
-//! The queue, on each volume, of sealed replicas that are not durable yet. `orders/flush.rs` makes them durable one at a time.
+//! The queue, on each volume, of sealed replicas that are not durable yet. `orders/flush.rs` makes them
+//! durable one at a time.
 
 use alloc::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Appends records to a volume's journal, and rewrites the journal from the replicas in memory when it has grown too long.
+//! Appends records to a volume's journal, and rewrites the journal from the replicas in memory when it has
+//! grown too long.
 
 use alloc::vec::Vec;
 

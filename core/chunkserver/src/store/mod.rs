@@ -1,7 +1,8 @@
 //! Local storage: the volumes, the replicas on them and their journals.
 //!
-//! Each part of [`Store`] keeps its own fields private. The methods in this folder are the operations that span several parts, such as
-//! logging a record or marking a replica as damaged. The store knows nothing about requests, jobs or recovery.
+//! Each part of [`Store`] keeps its own fields private. The methods in this folder are the operations that
+//! span several parts, such as logging a record or marking a replica as damaged. The store knows nothing
+//! about requests, jobs or recovery.
 
 mod damage;
 pub(super) mod flush_queue;

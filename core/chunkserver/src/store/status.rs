@@ -60,7 +60,8 @@ impl Store {
             .collect()
     }
 
-    /// Returns whether the chunk's replica is on a volume that hangs. The master must not count on it, so it is not reported.
+    /// Returns whether the chunk's replica is on a volume that hangs. The master must not count on it, so it
+    /// is not reported.
     pub(crate) fn is_on_hung_volume(&self, chunk: ChunkId) -> bool {
         // A block report asks about every replica, so avoid the lookup.
         self.volumes.iter().any(Volume::is_hung)
@@ -99,7 +100,8 @@ impl Store {
         cx.send_to_master(FromServer::ReplicaChanged(report));
     }
 
-    /// Handles [`cairn_core_types::message::ToServer::Confirm`]: reports whether this server holds the shard durably.
+    /// Handles [`cairn_core_types::message::ToServer::Confirm`]: reports whether this server holds the shard
+    /// durably.
     pub(crate) fn on_confirm(&mut self, cx: &mut Context, group: ChunkId, sealed: SealedChunk) {
         let chunk = sealed.chunk;
         let error = match self.replicas.get(&chunk) {

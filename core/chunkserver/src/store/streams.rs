@@ -1,4 +1,5 @@
-//! The operations on a write stream that both the pipeline and jobs need: acknowledging written records, and stopping the stream.
+//! The operations on a write stream that both the pipeline and jobs need: acknowledging written records, and
+//! stopping the stream.
 
 use alloc::format;
 use alloc::vec::Vec;

@@ -1,4 +1,5 @@
-//! Schedules and completes the volume syncs that make journaled small writes durable in their files. `journal/write_back.rs` describes the order.
+//! Schedules and completes the volume syncs that make journaled small writes durable in their files.
+//! `journal/write_back.rs` describes the order.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;

@@ -124,8 +124,8 @@ impl Gate {
         self.waiting_reads.push(read);
     }
 
-    /// Accepts, rejects or deduplicates a part of a batch. `last_ready` is the writer's last batch that is READY here.
-    /// Returns whether a complete batch was queued.
+    /// Accepts, rejects or deduplicates a part of a batch. `last_ready` is the writer's last batch that is
+    /// READY here. Returns whether a complete batch was queued.
     pub(crate) fn receive(
         &mut self,
         cx: &mut Context,
@@ -172,7 +172,8 @@ impl Gate {
         true
     }
 
-    /// Assigns offsets from `start` on to as many queued batches as fit into one merged batch, and declines those that cannot be placed.
+    /// Assigns offsets from `start` on to as many queued batches as fit into one merged batch, and declines
+    /// those that cannot be placed.
     pub(crate) fn assign_offsets(&mut self, cx: &mut Context, start: u64, capacity: u64) -> Merged {
         let Gate { chunk, version, .. } = *self;
         let mut marks = Vec::new();
@@ -220,7 +221,8 @@ impl Gate {
         Merged { marks, parts }
     }
 
-    /// Responds to the writers whose batches are decided. Returns the waiting reads that can be served now, cut to the readable length.
+    /// Responds to the writers whose batches are decided. Returns the waiting reads that can be served now,
+    /// cut to the readable length.
     pub(crate) fn respond(&mut self, cx: &mut Context, committed: u64, ready: u64) -> Vec<WaitingRead> {
         let Gate { chunk, version, .. } = *self;
         let mut responses = Vec::new();

@@ -1,5 +1,6 @@
-//! The state of an open replica's write stream: staged records, and how far each replica of the pipeline is READY. `gate` orders the
-//! batches of many writers, and `dedup` remembers each writer's last batch. `pipeline/` drives this state.
+//! The state of an open replica's write stream: staged records, and how far each replica of the pipeline is
+//! READY. `gate` orders the batches of many writers, and `dedup` remembers each writer's last batch.
+//! `pipeline/` drives this state.
 
 pub(super) mod dedup;
 pub(super) mod gate;
@@ -46,8 +47,8 @@ pub(super) struct Stream {
     /// The checksum of the partial block that ends at `staged_end`.
     pub(super) partial_block_crc: u32,
     pub(super) queue: VecDeque<StagedRecord>,
-    /// The first record of the queue, if it was journaled before its chunk write ended. It stays if that write
-    /// fails.
+    /// The first record of the queue, if it was journaled before its chunk write ended. It stays if that
+    /// write fails.
     pub(super) early: Option<Box<EarlyRecord>>,
     /// The number of disk operations in flight.
     pub(super) ops_in_flight: u32,
@@ -160,7 +161,8 @@ impl Stream {
         });
     }
 
-    /// Returns the end of the written prefix that may be acknowledged, or `acknowledged` if the queue has none.
+    /// Returns the end of the written prefix that may be acknowledged, or `acknowledged` if the queue has
+    /// none.
     pub(super) fn written_end(&self, acknowledged: u64) -> u64 {
         self.queue
             .iter()

@@ -1,4 +1,5 @@
-//! Checks the chunkserver's structure: folders form layers without cycles, and only a few files at the top can reach all components.
+//! Checks the chunkserver's structure: folders form layers without cycles, and only a few files at the top
+//! can reach all components.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -72,7 +73,8 @@ fn first_segments(path: &str) -> Vec<&str> {
     if !path.starts_with('{') {
         return Vec::from([segment_at(0)]);
     }
-    let (mut depth, mut segments) = (0, Vec::new());
+    let mut depth = 0;
+    let mut segments = Vec::new();
     for (at, c) in path.char_indices() {
         depth += i32::from(c == '{') - i32::from(c == '}');
         match (c, depth) {

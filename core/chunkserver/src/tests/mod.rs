@@ -1,5 +1,5 @@
-//! Tests, filed by component. They use one of two fixtures: [`Server`] scripts everything around one chunkserver and traces its
-//! exact effects, and [`World`] connects three chunkservers.
+//! Tests, filed by component. They use one of two fixtures: [`Server`] scripts everything around one
+//! chunkserver and traces its exact effects, and [`World`] connects three chunkservers.
 
 mod server;
 mod server_steps;

@@ -59,7 +59,8 @@ fn read_of_several_parts_is_answered_when_all_have_arrived() {
 
 #[test]
 fn each_state_serves_its_versions_and_its_length() {
-    let (served, beyond) = ("c2 reply 1 0..3", "c2 reply 1: BeyondEnd of 3");
+    let served = "c2 reply 1 0..3";
+    let beyond = "c2 reply 1: BeyondEnd of 3";
     // The states, each with the versions that it serves, its own version, and the error beyond its end.
     let rows: [(Step, Range<u32>, u32, &str); 3] = [
         (|_| (), 1..2, 1, "c2 reply 1: Busy"),
@@ -245,7 +246,8 @@ fn too_many_reads_of_one_connection_are_refused() {
     world.store(&[0], 5, b"bytes");
     world.nodes[0].hanging_op = Some("Read {");
     for read in 1..=3 {
-        let (chunk, version) = (ChunkId(5), V2);
+        let chunk = ChunkId(5);
+        let version = V2;
         world.queue_from_client(
             0,
             ReadMessage::Request { read, chunk, version, offset: 0, length: 5, token: None },

@@ -33,7 +33,8 @@ fn only_changes_after_a_report_are_kept() {
 
 #[test]
 fn checksum_cache_fills_exactly_and_a_replaced_table_counts_once() {
-    let (mut checksum_cache, half) = (ChecksumCache::default(), 2 * 1024 * 1024);
+    let mut checksum_cache = ChecksumCache::default();
+    let half = 2 * 1024 * 1024;
     for chunk in [1, 2, 2, 1] {
         checksum_cache.put(ChunkId(chunk), vec![0; half - 1]);
     }
@@ -50,8 +51,10 @@ fn reads_are_whole_blocks_and_each_block_needs_its_checksum() {
         [0, 131_071, 131_072, u32::MAX].map(read_step),
         [BLOCK_BYTES, BLOCK_BYTES, 2 * BLOCK_BYTES, MIB]
     );
-    let (end, second) = (2 * BLOCK_BYTES + 9, BLOCK_BYTES);
-    let (checksums, read) = (payload(0..end).crcs, payload(second..end));
+    let end = 2 * BLOCK_BYTES + 9;
+    let second = BLOCK_BYTES;
+    let checksums = payload(0..end).crcs;
+    let read = payload(second..end);
     assert_eq!(first_bad_block(&read, end - second, &checksums), None);
     assert_eq!(first_bad_block(&read, end - second, &checksums[..2]), Some(2 * BLOCK_BYTES));
     assert_eq!(first_bad_block(&read, end - second + 1, &checksums), Some(2 * BLOCK_BYTES));

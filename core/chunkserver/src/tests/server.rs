@@ -1,5 +1,6 @@
-//! The fixture for one chunkserver with an exact clock. The test controls its disk, masters and peers, and asserts its effects in
-//! the notation of `trace.rs`. `server_steps.rs` has the messages that tests send to it.
+//! The fixture for one chunkserver with an exact clock. The test controls its disk, masters and peers, and
+//! asserts its effects in the notation of `trace.rs`. `server_steps.rs` has the messages that tests send to
+//! it.
 
 use alloc::collections::VecDeque;
 
@@ -248,7 +249,8 @@ impl Server {
     /// Returns the message that opens the next session.
     pub(super) fn registered(&mut self) -> ToServer {
         self.session.0 += 1;
-        let (session, block_report_ms) = (self.session, self.block_report_ms);
+        let session = self.session;
+        let block_report_ms = self.block_report_ms;
         ToServer::Registered {
             cluster: CLUSTER,
             session,
@@ -472,7 +474,8 @@ impl Server {
         else {
             panic!("no metrics");
         };
-        let (name, label) = (format!("cairn_{name}"), ("volume".into(), format!("{}", self.volume)));
+        let name = format!("cairn_{name}");
+        let label = ("volume".into(), format!("{}", self.volume));
         let metric = metrics.iter().find(|m| m.name == name && m.label.as_ref().is_none_or(|l| *l == label));
         metric.expect(&name).value as u64
     }

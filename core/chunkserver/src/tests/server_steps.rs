@@ -6,7 +6,8 @@ use super::*;
 
 /// Returns the bytes that every test chunk has in this range.
 pub(super) fn payload(range: Range<u64>) -> Payload {
-    let (skip, length) = ((range.start % 251) as usize, (range.end - range.start) as usize);
+    let skip = (range.start % 251) as usize;
+    let length = (range.end - range.start) as usize;
     let bytes = Bytes::from(pattern(251).repeat((skip + length) / 251 + 1));
     Payload::new(range.start, bytes.slice(skip..skip + length))
 }
@@ -100,13 +101,15 @@ impl Server {
     }
 
     pub(super) fn copy(&mut self, sealed: SealedChunk, sources: &[&str]) {
-        let (sources, volume) = (addresses(sources), self.volume_id(self.volume));
+        let sources = addresses(sources);
+        let volume = self.volume_id(self.volume);
         self.order(ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves: false });
     }
 
     /// Orders a copy from the source `a` to a volume.
     pub(super) fn copy_to(&mut self, volume: u16, sealed: SealedChunk, moves: bool) {
-        let (sources, volume) = (addresses(&["a"]), self.volume_id(volume));
+        let sources = addresses(&["a"]);
+        let volume = self.volume_id(volume);
         self.order(ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves });
     }
 
@@ -162,13 +165,15 @@ impl Server {
 
     /// Reports the failure of the downstream replica of chunk 5 at this position.
     pub(super) fn fail_replica(&mut self, position: u64) {
-        let (server, error) = (ServerId(100 + position), ChunkError::NoSpace);
+        let server = ServerId(100 + position);
+        let error = ChunkError::NoSpace;
         self.receive(self.downstream(), AppendMessage::Failed { chunk: CHUNK, version: V1, server, error });
     }
 
     /// Sends read number 1 for chunk 5 on a connection.
     pub(super) fn read(&mut self, from: u64, version: ChunkVersion, range: Range<u64>) {
-        let (offset, length) = (range.start, (range.end - range.start) as u32);
+        let offset = range.start;
+        let length = (range.end - range.start) as u32;
         let request = ReadMessage::Request { read: 1, chunk: CHUNK, version, offset, length, token: None };
         self.receive(conn(from), request);
     }

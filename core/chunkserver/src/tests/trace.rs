@@ -90,9 +90,12 @@ pub(super) fn record_kinds(records: &[Record]) -> String {
 
 pub(super) fn disk_event(request: &DiskRequest) -> String {
     let path = request.path().map(short_path).unwrap_or_default();
-    let with_range = |verb: &str, offset, length| match path.contains("data") {
-        true => format!("{verb} {path} {}", range(offset, length)),
-        false => format!("{verb} {path}"),
+    let with_range = |verb: &str, offset, length| {
+        if path.contains("data") {
+            format!("{verb} {path} {}", range(offset, length))
+        } else {
+            format!("{verb} {path}")
+        }
     };
     match request {
         DiskRequest::Write { path: file, offset: 1.., data, .. } if path.ends_with("journal") => {

@@ -243,7 +243,8 @@ impl World {
                 self.nodes[node].session = session;
                 self.nodes[node].server = *server;
                 self.nodes[node].volumes = volumes.iter().map(|v| v.volume).collect();
-                let (heartbeat_ms, block_report_ms) = (1_000, 5_000);
+                let heartbeat_ms = 1_000;
+                let block_report_ms = 5_000;
                 self.order(
                     node,
                     ToServer::Registered {
@@ -390,7 +391,8 @@ impl World {
             state.boot += 1;
             state.disk.crash();
         }
-        let (volumes, certified) = (self.volumes, self.certified);
+        let volumes = self.volumes;
+        let certified = self.certified;
         let setup = setup(node, state.boot, state.process, &self.config);
         let setup = ChunkserverSetup { volumes, certified, media: self.media.clone(), ..setup };
         state.machine = Chunkserver::new(setup);

@@ -75,8 +75,12 @@ impl World {
     /// Orders a replica to complete itself from `source` up to the vote `longer`.
     pub(super) fn complete(&mut self, node: usize, grant: &Grant, longer: Vote, source: &str) {
         let Vote::Prefix { length, crc } = longer else { panic!("{longer:?}") };
-        let (chunk, version, incarnation) = (grant.chunk, V1, grant.members[node].incarnation());
-        let (sources, marks, tokens) = (addresses(&[source]), Vec::new(), <_>::default());
+        let chunk = grant.chunk;
+        let version = V1;
+        let incarnation = grant.members[node].incarnation();
+        let sources = addresses(&[source]);
+        let marks = Vec::new();
+        let tokens = <_>::default();
         let order = ToServer::Complete { tokens, chunk, version, incarnation, length, crc, sources, marks };
         self.deliver_order(node, order);
     }
@@ -88,7 +92,8 @@ impl World {
     /// Orders server 0 to copy a chunk from server 1 to one of its volumes. With `moves`, the copy replaces
     /// its own replica.
     pub(super) fn copy_to(&mut self, volume: u16, sealed: SealedChunk, moves: bool) {
-        let (sources, volume) = (addresses(&["cs1"]), self.nodes[0].volumes[usize::from(volume)]);
+        let sources = addresses(&["cs1"]);
+        let volume = self.nodes[0].volumes[usize::from(volume)];
         self.deliver_order(0, ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves });
     }
 
@@ -226,7 +231,8 @@ pub(super) fn data(chunk: u64, record: u64, offset: u64, bytes: &[u8]) -> Append
 }
 
 pub(super) fn sealed(chunk: u64, bytes: &[u8]) -> SealedChunk {
-    let (length, crc) = (bytes.len() as u64, crc32fast::hash(bytes));
+    let length = bytes.len() as u64;
+    let crc = crc32fast::hash(bytes);
     SealedChunk { chunk: ChunkId(chunk), version: V2, length, crc }
 }
 
@@ -266,7 +272,8 @@ pub(super) fn pattern(length: usize) -> Vec<u8> {
 
 /// Returns an order to copy a chunk to a server.
 pub(super) fn copy(world: &World, node: usize, sealed: SealedChunk, sources: &[&str]) -> ToServer {
-    let (sources, volume) = (addresses(sources), world.nodes[node].volumes[0]);
+    let sources = addresses(sources);
+    let volume = world.nodes[node].volumes[0];
     ToServer::Copy { sealed, sources, tokens: <_>::default(), volume, moves: false }
 }
 

@@ -1,7 +1,7 @@
 //! Handles a subdirectory that was removed or made unwritable while the chunkserver runs.
 //!
-//! An operation that fails for lack of its directory is repeated once that exists again, durably. Its caller sees
-//! only a slow operation. Nothing is checked until an operation fails.
+//! An operation that fails for lack of its directory is repeated once that exists again, durably. Its caller
+//! sees only a slow operation. Nothing is checked until an operation fails.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -18,8 +18,8 @@ fn parent(path: &DiskPath) -> DiskPath {
     DiskPath::new(path.volume, path.name.rsplit_once('/').map_or("", |(parent, _)| parent))
 }
 
-/// Returns whether an operation needs nothing that its directory held. A sidecar, for example, must not be written
-/// for a chunk file that is gone.
+/// Returns whether an operation needs nothing that its directory held. A sidecar, for example, must not be
+/// written for a chunk file that is gone.
 fn is_repeatable(request: &DiskRequest) -> bool {
     match request {
         DiskRequest::Rename { to, .. } => to.name.starts_with("quarantine/"),
@@ -31,8 +31,8 @@ fn is_repeatable(request: &DiskRequest) -> bool {
 }
 
 impl Volumes {
-    /// Examines the result of an operation. `name_change` is its request if that changes a directory. Returns what to
-    /// resume, or `None` while a directory is being restored.
+    /// Examines the result of an operation. `name_change` is its request if that changes a directory. Returns
+    /// what to resume, or `None` while a directory is being restored.
     pub(crate) fn on_disk_result(
         &mut self,
         cx: &mut Context,

@@ -79,7 +79,8 @@ const INODES_PER_CHUNK: u64 = 4;
 pub(super) struct Volume {
     identity: Identity,
     state: VolumeState,
-    /// Whether its disk does not complete operations. This is independent of the state, because their results still count.
+    /// Whether its disk does not complete operations. This is independent of the state, because their results
+    /// still count.
     is_hung: bool,
     /// The staging files that jobs may have left behind, because they were discarded while the disk hung.
     leftovers: Vec<DiskPath>,
@@ -90,8 +91,8 @@ pub(super) struct Volume {
     fault: VolumeCondition,
     /// Total and free bytes of the file system, once known.
     space: Option<(u64, u64)>,
-    /// Free inodes at the last measurement. `inodes_used` estimates the inodes used since, and `inodes_used_at_poll` is its
-    /// value when the in-flight measurement started.
+    /// Free inodes at the last measurement. `inodes_used` estimates the inodes used since, and
+    /// `inodes_used_at_poll` is its value when the in-flight measurement started.
     files: u64,
     inodes_used: u64,
     inodes_used_at_poll: u64,
@@ -339,7 +340,8 @@ impl Volumes {
         })
     }
 
-    /// Records and logs a failure. Returns whether sealed replicas are still served, or `None` if the failure changes nothing.
+    /// Records and logs a failure. Returns whether sealed replicas are still served, or `None` if the failure
+    /// changes nothing.
     pub(super) fn set_failed(
         &mut self,
         cx: &mut Context,

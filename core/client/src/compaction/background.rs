@@ -19,8 +19,8 @@ impl Compactor {
     /// The pause after a failed step.
     pub const RETRY_INTERVAL: Span = Span::from_ms(1_000);
 
-    /// Requests a task for the compactor beside `master`, and runs it. Returns the pause before the next step.
-    /// Requires root.
+    /// Requests a task for the compactor beside `master`, and runs it. Returns the pause before the next
+    /// step. Requires root.
     ///
     /// # Errors
     /// Fails if the leader rejects a request or is unreachable.

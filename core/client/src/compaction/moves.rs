@@ -13,7 +13,8 @@ use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ExtentPlan, FilePlan, LivePart};
 use cairn_core_types::payload::BLOCK_BYTES;
 
-/// The most extents in one call. The client may have to split some, and merges calls into records of 1,000 moves.
+/// The most extents in one call. The client may have to split some, and merges calls into records of 1,000
+/// moves.
 const MAX_MOVES_PER_CALL: Limit<usize> = Limit::new("compactor.moves_per_call", 250, 1);
 
 /// An extent with its data.
@@ -40,8 +41,8 @@ pub(super) async fn fetch<C: Caller>(caller: &C, mut extents: Vec<ExtentPlan>) -
     }
 }
 
-/// Reads extents of the chunk that `source` locates. A chunkserver verifies whole blocks, so extents that are less
-/// than a block apart share one read.
+/// Reads extents of the chunk that `source` locates. A chunkserver verifies whole blocks, so extents that are
+/// less than a block apart share one read.
 pub(super) async fn read_chunk<C: Caller>(
     caller: &C,
     source: &ExtentPlan,
@@ -85,7 +86,9 @@ pub(super) async fn commit_moves<C: Caller>(
         return Ok(Cleaned::default());
     };
     let edit = |ExtentCopy { part, data, shares }: &ExtentCopy| {
-        let (offset, chunk, at) = (part.place.offset, part.chunk, part.at);
+        let offset = part.place.offset;
+        let chunk = part.chunk;
+        let at = part.at;
         FileEdit::Move { offset, chunk, at, data: data.clone(), keep, shares: *shares }
     };
     let request = ClientRequest::Edit {
@@ -100,7 +103,8 @@ pub(super) async fn commit_moves<C: Caller>(
     };
     let mut total = Cleaned::default();
     for ExtentCopy { part, .. } in copies {
-        let (offset, bytes) = (part.place.offset, u64::from(part.length));
+        let offset = part.place.offset;
+        let bytes = u64::from(part.length);
         match skipped.range(offset..offset + bytes).next() {
             Some(_) => total.left += 1,
             None => total.add(Cleaned { parts: 1, bytes, left: 0 }),
@@ -117,7 +121,8 @@ pub(super) async fn commit_all<C: Caller>(
     total: &mut Cleaned,
     stuck_chunks: &mut BTreeSet<ChunkId>,
 ) -> Result<(), ClientError> {
-    // A call covers one chunk at most, so that a full cluster can free each before it needs room for the next.
+    // A call covers one chunk at most, so that a full cluster can free each before it needs room for the
+    // next.
     let key =
         |ExtentCopy { part, .. }: &ExtentCopy| (part.place.file, part.chunk, part.replication, part.pack_key);
     let mut calls: Vec<&[ExtentCopy]> = Vec::new();

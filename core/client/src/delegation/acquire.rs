@@ -21,9 +21,9 @@ use cairn_core_types::path::split_numbered;
 use cairn_core_types::time::{Span, Time, UnixMs};
 use cairn_core_types::{reached, violation};
 
-/// An existing directory is requested after this many namespace changes within [`BURST_WINDOW`]. The threshold
-/// doubles after an unprofitable delegation, up to a rate that a program can still reach with synchronous
-/// changes.
+/// An existing directory is requested after this many namespace changes within [`BURST_WINDOW`]. The
+/// threshold doubles after an unprofitable delegation, up to a rate that a program can still reach with
+/// synchronous changes.
 const MIN_BURST_CHANGES: u32 = 3;
 const MAX_BURST_CHANGES: u32 = 96;
 const BURST_WINDOW: Span = Span::from_ms(1_000);

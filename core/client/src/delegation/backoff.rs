@@ -1,4 +1,5 @@
-//! The pause in which a mount requests no delegation after a recall, so that other clients can use the directory.
+//! The pause in which a mount requests no delegation after a recall, so that other clients can use the
+//! directory.
 
 use alloc::collections::BTreeMap;
 
@@ -16,8 +17,8 @@ pub(super) struct Backoff {
     until: Time,
     /// The length of the latest pause.
     pause: Span,
-    /// The mount's changes in flight that may affect an ancestor of a delegated directory, and whether each was
-    /// in flight at a recall.
+    /// The mount's changes in flight that may affect an ancestor of a delegated directory, and whether each
+    /// was in flight at a recall.
     tree_changes: BTreeMap<CallId, bool>,
 }
 
@@ -59,8 +60,8 @@ impl Backoff {
         self.tree_changes.remove(&call);
     }
 
-    /// Ends the pause if the mount caused the recall itself, as `tar` does when it sets the mode of an ancestor.
-    /// Such a change stays in flight until the delegations are returned.
+    /// Ends the pause if the mount caused the recall itself, as `tar` does when it sets the mode of an
+    /// ancestor. Such a change stays in flight until the delegations are returned.
     pub(super) fn on_returned(&mut self) {
         if self.tree_changes.values().any(|was_in_flight| *was_in_flight) {
             self.until = Time::ZERO;
@@ -76,9 +77,12 @@ mod tests {
 
     #[test]
     fn recall_pauses_delegations_unless_a_change_of_the_mount_waits_for_it() {
-        let (file, mode) = (FileId(7), Some(0o755));
+        let file = FileId(7);
+        let mode = Some(0o755);
         let chmod = MasterRequest::SetAttributes { file, mode, owner: None, group: None, modified: None };
-        let (chmod, mut backoff, now) = (ClientRequest::Master(chmod), Backoff::default(), Time::ZERO);
+        let chmod = ClientRequest::Master(chmod);
+        let mut backoff = Backoff::default();
+        let now = Time::ZERO;
         for (waits, pause_s) in [(false, 1), (false, 2), (true, 0), (false, 1), (false, 2), (false, 4)] {
             backoff.on_sent(CallId(1), &chmod);
             backoff.on_recall(now);

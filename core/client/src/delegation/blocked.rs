@@ -1,7 +1,8 @@
 //! Serving programs while the queue is blocked because the cluster is full.
 //!
-//! Normally every request waits behind the queue. That would leave no way to free space through this mount, so reads and deletions overtake a blocked
-//! queue. A deletion that overtakes a write departs from the prefix guarantee, which is why the mount saves the queue on a local disk first.
+//! Normally every request waits behind the queue. That would leave no way to free space through this mount,
+//! so reads and deletions overtake a blocked queue. A deletion that overtakes a write departs from the prefix
+//! guarantee, which is why the mount saves the queue on a local disk first.
 
 use super::memory::{self, LocalOutcome};
 use super::{Call, Delegated, Holding, Out, Wait};
@@ -116,7 +117,8 @@ impl Delegated {
         let is_deletion = matches!(call.request, ClientRequest::Master(MasterRequest::Unlink { .. }));
         match shortage.error.clone() {
             _ if may_overtake => self.forward(call),
-            // While a change waits, the kernel holds its directory's lock, which would keep `ls` and `rm` out.
+            // While a change waits, the kernel holds its directory's lock, which would keep `ls` and `rm`
+            // out.
             Some(no_space) if memory::depends_on_earlier_changes(&call.request) && !is_deletion => {
                 self.out.push_back(Out::Reply(call.id, Err(no_space.into())));
             }

@@ -1,5 +1,5 @@
-//! The timestamps of changes that are served from memory. They must be those that the master stores later, and come from the clock that stamps
-//! the host's other changes.
+//! The timestamps of changes that are served from memory. They must be those that the master stores later,
+//! and come from the clock that stamps the host's other changes.
 
 use super::Delegated;
 use cairn_core_types::message::SKEW_MS;

@@ -1,7 +1,8 @@
 //! What a mount does after it had to discard acknowledged changes.
 //!
-//! The cluster must hold a prefix of the host's operations. A later change anywhere in the mount may depend on a lost one: a job's completion marker,
-//! or the deletion of a file whose copy was lost. So every change and every sync fails until an operator acknowledges the loss.
+//! The cluster must hold a prefix of the host's operations. A later change anywhere in the mount may depend
+//! on a lost one: a job's completion marker, or the deletion of a file whose copy was lost. So every change
+//! and every sync fails until an operator acknowledges the loss.
 
 use cairn_core_types::error::{ClientError, MasterError};
 
@@ -37,7 +38,8 @@ impl Losses {
         if self.is_fenced { Err(loss_error()) } else { Ok(()) }
     }
 
-    /// Allows changes again. A loss that the mount has not seen yet cannot be the one that the operator means.
+    /// Allows changes again. A loss that the mount has not seen yet cannot be the one that the operator
+    /// means.
     pub(super) fn acknowledge(&mut self) -> Result<(), ClientError> {
         self.is_fenced = self.unreported.is_some();
         self.check()

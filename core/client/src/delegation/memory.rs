@@ -94,7 +94,8 @@ pub(super) fn is_change(request: &ClientRequest) -> bool {
     }
 }
 
-/// Whether a call may depend on earlier changes. Locks, holds and their packs must still be taken and released after a loss.
+/// Whether a call may depend on earlier changes. Locks, holds and their packs must still be taken and
+/// released after a loss.
 pub(super) fn depends_on_earlier_changes(request: &ClientRequest) -> bool {
     use MasterRequest::{AcquireLock, BeginPack, EndPack, HoldFiles, SetLock};
     is_change(request)
@@ -313,7 +314,8 @@ impl Memory {
         }
     }
 
-    /// With `allows_outdated_listing`, a listing shows forgotten files with their last known attributes, because the master's would lack queued names.
+    /// With `allows_outdated_listing`, a listing shows forgotten files with their last known attributes,
+    /// because the master's would lack queued names.
     pub(super) fn read(
         &self,
         request: &ClientRequest,

@@ -27,7 +27,8 @@ const MAX_STEP_AGE: Span = Span::from_ms(5_000);
 /// The most data in one step.
 pub(super) const MAX_STEP_BYTES: u64 = 4 << 20;
 
-// A step adds at most one name, and no more bytes than it carries. Whatever is queued therefore fits into the allowance, which no quota can reject.
+// A step adds at most one name, and no more bytes than it carries. Whatever is queued therefore fits into the
+// allowance, which no quota can reject.
 const _: () = assert!(
     MAX_ENTRIES as u64 <= ALLOWANCE_INODES && MAX_QUEUED_BYTES as u64 + MAX_STEP_BYTES <= ALLOWANCE_BYTES
 );
@@ -178,7 +179,8 @@ impl Queue {
         self.entries().filter(changes_file).filter_map(|entry| entry.files.first().copied())
     }
 
-    /// Drops the queued data of a file that is being deleted. Its steps stay, as timestamps, because the master counts steps.
+    /// Drops the queued data of a file that is being deleted. Its steps stay, as timestamps, because the
+    /// master counts steps.
     pub(super) fn discard_data(&mut self, file: FileId) {
         for Queued { entry, unstored_pieces, .. } in &mut self.entries {
             if let DelegatedChange::Edits { edits } = &mut entry.step.change
@@ -316,7 +318,8 @@ impl Queue {
 
     /// Builds the next request. One is in flight at a time, and further steps accumulate meanwhile.
     fn send_steps(&mut self, now: Time) -> Option<QueueAction> {
-        // A file whose data was dropped must not stay in the cluster, empty, while its deletion waits behind other data.
+        // A file whose data was dropped must not stay in the cluster, empty, while its deletion waits behind
+        // other data.
         if self.has_discarded && self.entries.iter().any(|queued| queued.unstored_pieces > 0) {
             return None;
         }

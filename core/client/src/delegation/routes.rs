@@ -1,7 +1,8 @@
 //! Serves the check of a whole path, which precedes every `open`, from memory.
 //!
-//! The mount knows its delegated trees, but not the directories above them. It asks the master once whether a path leads to a delegated directory.
-//! The answer holds as long as the delegation, because moving any ancestor recalls it.
+//! The mount knows its delegated trees, but not the directories above them. It asks the master once whether a
+//! path leads to a delegated directory. The answer holds as long as the delegation, because moving any
+//! ancestor recalls it.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -24,7 +25,8 @@ pub(super) struct RouteCheck {
 }
 
 impl Delegated {
-    /// Asks whether a call's path enters a delegated tree, if that is not known yet. Otherwise it returns the call.
+    /// Asks whether a call's path enters a delegated tree, if that is not known yet. Otherwise it returns the
+    /// call.
     pub(super) fn check_route(&mut self, call: Call, checked_bytes: usize) -> Option<Call> {
         let (Some(holding), ClientRequest::Master(MasterRequest::Stat { path })) =
             (&self.holding, &call.request)

@@ -1,5 +1,6 @@
-//! The pack keys of directories in which small files are created. A new file has the storage class of its directory, so one `Stat` per directory tells
-//! which pack takes the file. The request runs while the file is being written.
+//! The pack keys of directories in which small files are created. A new file has the storage class of its
+//! directory, so one `Stat` per directory tells which pack takes the file. The request runs while the file is
+//! being written.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -80,7 +81,8 @@ impl Client {
         result: &Result<MasterReply, ClientError>,
         effects: &mut ClientEffects,
     ) {
-        // After an error the files are stored anyway, which reports the error that applies to each. The next file asks again.
+        // After an error the files are stored anyway, which reports the error that applies to each. The next
+        // file asks again.
         let (key, until) = match result {
             Ok(MasterReply::Status(status)) => (status.pack_key, self.now + KEY_TTL),
             _ => (PackKey::default(), self.now),

@@ -28,7 +28,8 @@ impl Client {
         result: Result<MasterReply, ClientError>,
         effects: &mut ClientEffects,
     ) {
-        // The callers of the other jobs have given up, so those must not move to a new pack if this one has expired.
+        // The callers of the other jobs have given up, so those must not move to a new pack if this one has
+        // expired.
         if self.now > sent + ms(self.config.operation_deadline_ms)
             && let Some(pack) = self.packs.packs.get_mut(&number)
         {

@@ -83,11 +83,15 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
             (1..steps).map(|done| from + done * step).chain([*length]).map(fill).collect()
         }
         FileEdit::Move { offset, chunk, at, data, keep, .. } => split(data, &|part_offset, piece| {
-            let (offset, from) = (offset + part_offset, at + part_offset as u32);
+            let offset = offset + part_offset;
+            let from = at + part_offset as u32;
             Edit::Move { file, offset, chunk: *chunk, from, piece, keep: *keep }
         }),
         FileEdit::Make { path, replace, mode, data } => {
-            let (path, replace, mode, modified) = (path.clone(), *replace, *mode, None);
+            let path = path.clone();
+            let replace = *replace;
+            let mode = *mode;
+            let modified = None;
             let piece = Some(piece(data)).filter(|_| !data.is_empty());
             Vec::from([Part {
                 edit: Edit::Make { path, replace, mode, modified, piece },
@@ -100,7 +104,10 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
             Vec::from([Part { edit: Edit::Publish { path, replaces, mode, notes, piece }, bytes: data }])
         }
         FileEdit::SetAttributes { mode, owner, group, modified } => {
-            let (mode, owner, group, modified) = (*mode, owner.clone(), group.clone(), *modified);
+            let mode = *mode;
+            let owner = owner.clone();
+            let group = group.clone();
+            let modified = *modified;
             without_data(Edit::SetAttributes { file, mode, owner, group, modified })
         }
         FileEdit::Batch { admit: None, .. } => Vec::new(),

@@ -1,4 +1,5 @@
-//! The paths that a cycle must visit: those that differ between the base and the next snapshot, and their ancestors.
+//! The paths that a cycle must visit: those that differ between the base and the next snapshot, and their
+//! ancestors.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -35,7 +36,9 @@ impl Changes {
         let mut changes = Changes { includes_all: versions.base.is_none(), ..Changes::default() };
         let mut remaining = versions.base.map(|base| (base, Vec::new()));
         while let Some((base, position)) = remaining {
-            let (path, from, to) = (source.path.into(), base.into(), versions.next.into());
+            let path = source.path.into();
+            let from = base.into();
+            let to = versions.next.into();
             let (nodes, next) =
                 match source.master(MasterRequest::ListChangedNodes { path, from, to, position }).await? {
                     MasterReply::ChangedNodes { nodes, next } => (nodes, next),

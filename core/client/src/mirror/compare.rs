@@ -51,8 +51,8 @@ impl LostFiles {
 /// How far the data of the source is read.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Depth {
-    /// Not at all, if the copy has the source's time and its data has the source's recorded checksum. The link between
-    /// the sites is what a resync must spare.
+    /// Not at all, if the copy has the source's time and its data has the source's recorded checksum. The
+    /// link between the sites is what a resync must spare.
     Checksum,
     Bytes,
 }
@@ -65,7 +65,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         Ok(names)
     }
 
-    /// Whether a repair pass leaves the working tree's file in place. `is_complete` says that the mirror has finished it.
+    /// Whether a repair pass leaves the working tree's file in place. `is_complete` says that the mirror has
+    /// finished it.
     pub(super) async fn can_keep(self, entry: &Entry, is_complete: bool, lost: &LostFiles) -> Result<bool> {
         let Some(copy) = entry.existing.as_ref().filter(|_| entry.has_file_of_its_length()) else {
             return Ok(false);
@@ -92,8 +93,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         {
             return Ok(false);
         }
-        let (wanted, present) =
-            (self.mirror.source.xattrs(source.node).await?, self.mirror.target.xattrs(copy.node).await?);
+        let wanted = self.mirror.source.xattrs(source.node).await?;
+        let present = self.mirror.target.xattrs(copy.node).await?;
         Ok(wanted.len() == present.len() && wanted.iter().all(|xattr| present.contains(xattr)))
     }
 
@@ -126,7 +127,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         (copy, copy_reader): (&FileStatus, HandleId),
         depth: Depth,
     ) -> Result<Vec<Range>> {
-        let (source, target) = (&self.mirror.source, &self.mirror.target);
+        let source = &self.mirror.source;
+        let target = &self.mirror.target;
         let looks_equal = (file.length, file.modified_at(), file.holes, copy.holes)
             == (copy.length, copy.modified_at(), 0, 0);
         if let Some(crc) = file.known_crc().filter(|_| looks_equal && depth == Depth::Checksum) {
@@ -151,10 +153,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
                 let shared_end = candidate.end.min(copy.length).max(candidate.start);
                 for start in (candidate.start..shared_end).step_by(PIECE_BYTES.get() as usize) {
                     let length = PIECE_BYTES.get().min(shared_end - start);
-                    let (wanted, found) = (
-                        source.read(reader, start, length).await?,
-                        target.read(copy_reader, start, length).await?,
-                    );
+                    let wanted = source.read(reader, start, length).await?;
+                    let found = target.read(copy_reader, start, length).await?;
                     for (index, (a, b)) in
                         wanted.chunks(BLOCK_BYTES).zip(found.chunks(BLOCK_BYTES)).enumerate()
                     {

@@ -1,4 +1,5 @@
-//! Pairs the names of the source's snapshot with those of a tree at the target, depth first and in name order.
+//! Pairs the names of the source's snapshot with those of a tree at the target, depth first and in name
+//! order.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -119,18 +120,21 @@ impl<'a, S: Caller, T: Caller> Cursor<'a, S, T> {
     }
 
     async fn read_page(&self, frame: &mut Frame) -> Result<()> {
-        let (source, target) = (&self.versions.mirror.source, &self.versions.mirror.target);
+        let source = &self.versions.mirror.source;
+        let target = &self.versions.mirror.target;
         let Some(existing) = &frame.directory.existing else {
             return Err(target.unexpected(&frame.directory));
         };
         // A path through `.snapshot` could exceed the limit on its length.
-        let (in_next, in_tree) = (&numbered(frame.directory.source.node), &numbered(existing.node));
+        let in_next = &numbered(frame.directory.source.node);
+        let in_tree = &numbered(existing.node);
         let mut page: BTreeMap<String, Pair> = BTreeMap::new();
         if frame.is_relocated {
             let wanted = source.list(in_next.clone(), frame.last_name.clone(), self.page_entries).await?;
-            let present = match existing.length > 0 {
-                true => target.list(in_tree.clone(), frame.last_name.clone(), self.page_entries).await?,
-                false => (Vec::new(), false),
+            let present = if existing.length > 0 {
+                target.list(in_tree.clone(), frame.last_name.clone(), self.page_entries).await?
+            } else {
+                (Vec::new(), false)
             };
             // Beyond the end of an incomplete listing, a missing name proves nothing.
             let incomplete = [&wanted, &present].into_iter().filter(|(_, more)| *more);

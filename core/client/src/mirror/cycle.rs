@@ -49,8 +49,8 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
     ) -> Result<Option<CycleReport>> {
         let checked = self.check(options).await?;
         let standby = self.target.standby(StandbyAction::Claim).await?;
-        let (token, id) =
-            (FencingToken(standby.token.unwrap_or_default()), global_id(checked.cluster, standby.directory));
+        let token = FencingToken(standby.token.unwrap_or_default());
+        let id = global_id(checked.cluster, standby.directory);
         self.target.identity = Some(token.identity());
 
         // No other process can commit from here on, so this inventory stays valid.
@@ -59,7 +59,8 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
         let start = self.start(&inventory, (&standby, id), checked.is_empty, options)?;
         let pair = start.base.map_or(id, |base| base.pair);
         let in_progress = inventory.in_progress(&standby);
-        // The creator of a snapshot that existed before the claim is fenced, so it can no longer begin a cycle with it.
+        // The creator of a snapshot that existed before the claim is fenced, so it can no longer begin a
+        // cycle with it.
         let abandoned = checked.source_snapshots.iter().filter(|snapshot| {
             snapshot.pair == pair
                 && Some(*snapshot) > start.base
@@ -92,7 +93,8 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
             (next, MirrorProgress::default(), begun.published)
         };
 
-        // Expired snapshots may hold the space that this cycle needs. The master keeps those that the standby needs.
+        // Expired snapshots may hold the space that this cycle needs. The master keeps those that the standby
+        // needs.
         let history = inventory.history(pair);
         let keep = usize::from(options.mirror.keep.max(1)).max(if options.spares_history {
             history.len()
@@ -164,7 +166,8 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
             target.standby(StandbyAction::Create).await?;
             return Ok(Checked { cluster, source_snapshots: Vec::new(), is_empty: true });
         };
-        let (inventory, is_empty) = (self.inventory().await?, published.length == 0);
+        let inventory = self.inventory().await?;
+        let is_empty = published.length == 0;
         self.start(&inventory, (standby, global_id(cluster, standby.directory)), is_empty, options)?;
         Ok(Checked { cluster, source_snapshots: inventory.source, is_empty })
     }
@@ -232,7 +235,8 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
         let snapshot =
             MasterRequest::CreateSnapshot { path: self.source.path.into(), name: next.name.clone() };
         self.source.master(snapshot).await?;
-        let (base, rewind) = (start.base_name().map(String::from), start.rewind);
+        let base = start.base_name().map(String::from);
+        let rewind = start.rewind;
         let begun = self.target.standby(StandbyAction::Begin { base, next: next.name.clone(), rewind }).await;
         if let Err(MirrorError::Request {
             error: ClientError::Master(MasterError::InvalidArgument(_)), ..
@@ -260,8 +264,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         target.standby(commit).await.map(|_| has_s3_settings)
     }
 
-    /// Whether the cause of `error` is in the cycle's snapshot, and no longer in the source. A new snapshot discards
-    /// the work that is done, so an outage is no reason to take one.
+    /// Whether the cause of `error` is in the cycle's snapshot, and no longer in the source. A new snapshot
+    /// discards the work that is done, so an outage is no reason to take one.
     async fn is_obsolete(self, error: &MirrorError) -> Result<bool> {
         let source = &self.mirror.source;
         let is_rejected = matches!(
@@ -277,9 +281,10 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         let is_gone = !path.is_empty() && source.find(live.clone()).await?.is_none();
         if *side == Side::Source {
             let was_lost = source.has_lost(self.in_next(path)).await?;
-            return Ok(match is_gone {
-                true => was_lost || error.is_unreadable_at(Side::Source),
-                false => was_lost && !source.has_lost(live).await?,
+            return Ok(if is_gone {
+                was_lost || error.is_unreadable_at(Side::Source)
+            } else {
+                was_lost && !source.has_lost(live).await?
             });
         }
         let is_full = matches!(
@@ -290,11 +295,13 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         if is_gone || !(is_full || is_over_quota) {
             return Ok(is_gone && (is_full || is_rejected));
         }
-        let (then, now) = (source.usage(self.in_next("")).await?, source.usage(source.path.into()).await?);
-        Ok(match is_over_quota {
-            true => now.bytes < then.bytes || now.files + now.directories < then.files + then.directories,
+        let then = source.usage(self.in_next("")).await?;
+        let now = source.usage(source.path.into()).await?;
+        Ok(if is_over_quota {
+            now.bytes < then.bytes || now.files + now.directories < then.files + then.directories
+        } else {
             // An outage of chunkservers has the same errors, so a small change does not count.
-            false => now.bytes < then.bytes - then.bytes / 10,
+            now.bytes < then.bytes - then.bytes / 10
         })
     }
 }

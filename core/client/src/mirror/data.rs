@@ -1,6 +1,6 @@
-//! Copies the data of one file. If the base has a predecessor, the target clones its own copy of that, and only the ranges
-//! that differ are sent. Data is skipped only if the source has it under the same content id or in the same place of the same
-//! chunk, or in a repair pass after a [comparison](super::compare).
+//! Copies the data of one file. If the base has a predecessor, the target clones its own copy of that, and
+//! only the ranges that differ are sent. Data is skipped only if the source has it under the same content id
+//! or in the same place of the same chunk, or in a repair pass after a [comparison](super::compare).
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -90,7 +90,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         match self.patch_predecessor(entry).await {
             Ok(Some(patched)) => return Ok(patched),
             Ok(None) => {}
-            // The clone has too many extents, or its predecessor was excluded. Any other cause will fail the whole copy too.
+            // The clone has too many extents, or its predecessor was excluded. Any other cause will fail the
+            // whole copy too.
             Err(MirrorError::Request {
                 side: Side::Target,
                 error:
@@ -124,14 +125,14 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
 
     /// Returns the file of the base that this one comes from.
     async fn predecessor_in_base(self, base: &str, entry: &Entry) -> Result<Option<Predecessor>> {
-        let (source, new) = (&self.mirror.source, &entry.source);
+        let source = &self.mirror.source;
+        let new = &entry.source;
         let old_path = entry.origin.path.as_ref().unwrap_or(&entry.path);
         let Some(old) = self.regular_file(source, base, old_path).await? else { return Ok(None) };
-        let ranges = match entry.origin.keeps_content {
-            true => differing_ranges(&[], &source.extents_of(new, old.length).await?, old.length),
-            false => {
-                differing_ranges(&source.extents_of(&old, 0).await?, &source.extents_of(new, 0).await?, 0)
-            }
+        let ranges = if entry.origin.keeps_content {
+            differing_ranges(&[], &source.extents_of(new, old.length).await?, old.length)
+        } else {
+            differing_ranges(&source.extents_of(&old, 0).await?, &source.extents_of(new, 0).await?, 0)
         };
         Ok(Some(Predecessor {
             path: self.mirror.target.in_snapshot(base, old_path),
@@ -142,7 +143,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
 
     /// Returns the file that the standby publishes at the same path, if it can be read.
     async fn published_predecessor(self, published: &str, entry: &Entry) -> Result<Option<Predecessor>> {
-        let (target, path) = (&self.mirror.target, self.mirror.target.in_snapshot(published, &entry.path));
+        let target = &self.mirror.target;
+        let path = self.mirror.target.in_snapshot(published, &entry.path);
         let Some(old) = self.regular_file(target, published, &entry.path).await? else { return Ok(None) };
         if target.has_lost(path.clone()).await? {
             return Ok(None);
@@ -166,7 +168,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
 
     /// Returns `None`, having changed nothing, if no file of the target shares data with this one.
     async fn patch_predecessor(self, entry: &Entry) -> Result<Option<(FileStatus, u64)>> {
-        let (mirror, new) = (self.mirror, &entry.source);
+        let mirror = self.mirror;
+        let new = &entry.source;
         let predecessor = match (self.base, self.published) {
             (Some(base), _) if new.length > 0 => self.predecessor_in_base(base, entry).await?,
             (None, Some(published)) if new.length > 0 => self.published_predecessor(published, entry).await?,
@@ -200,7 +203,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         copy: &FileStatus,
         mut ranges: Vec<Range>,
     ) -> Result<u64> {
-        // Each hole that is sent separately brings its own zeros, so one extension makes all those beyond the end.
+        // Each hole that is sent separately brings its own zeros, so one extension makes all those beyond the
+        // end.
         if ranges.iter().any(|range| range.is_hole && range.end > copy.length) {
             self.edit(copy, Vec::from([FileEdit::Grow { from: copy.length, length: source.length }])).await?;
             ranges
@@ -219,7 +223,9 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     }
 
     async fn send_pieces(self, reader: HandleId, copy: &FileStatus, ranges: &[Range]) -> Result<u64> {
-        let (mut pieces, mut bytes, mut sent) = (Vec::new(), 0, 0);
+        let mut pieces = Vec::new();
+        let mut bytes = 0;
+        let mut sent = 0;
         for (index, range) in ranges.iter().enumerate() {
             let step = if range.is_hole { MAX_HOLE_BYTES } else { PIECE_BYTES.get() };
             let mut start = range.start;
@@ -240,17 +246,19 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     }
 
     async fn edit_for(self, reader: HandleId, Range { start, end, is_hole }: Range) -> Result<FileEdit> {
-        Ok(match is_hole {
-            true => FileEdit::Hole { offset: start, length: end - start },
-            false => FileEdit::Write {
+        Ok(if is_hole {
+            FileEdit::Hole { offset: start, length: end - start }
+        } else {
+            FileEdit::Write {
                 offset: start,
                 data: self.mirror.source.read(reader, start, end - start).await?,
-            },
+            }
         })
     }
 
     async fn edit(self, file: &FileStatus, edits: Vec<FileEdit>) -> Result<()> {
-        let (storage, pack_key) = ((file.replication, 0), file.pack_key);
+        let storage = (file.replication, 0);
+        let pack_key = file.pack_key;
         self.mirror
             .target
             .call(ClientRequest::Edit { file: file.node, storage, pack_key, edits })
@@ -267,7 +275,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
 
     async fn upload_from(self, reader: HandleId, entry: &Entry) -> Result<FileStatus> {
         let target = &self.mirror.target;
-        let (path, options) = (self.in_working_tree(&entry.path), StorageOptions::default());
+        let path = self.in_working_tree(&entry.path);
+        let options = StorageOptions::default();
         let handle = match target
             .call(ClientRequest::Create { path, replace: false, mode: INITIAL_MODE, options })
             .await?
@@ -360,14 +369,15 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn exactly_the_bytes_that_differ_are_sent(old in file(), new in file()) {
-            let (before, after) = (bytes_of(&old), bytes_of(&new));
-            let expected = (0..after.len()).filter(|at| before.get(*at) != after.get(*at));
-            let expected: Vec<(u64, bool)> = expected.map(|at| (at as u64, after[at].is_none())).collect();
-            let ranges = differing_ranges(&old, &new, 0);
-            let sent = ranges.iter().flat_map(|range| (range.start..range.end).map(|at| (at, range.is_hole)));
-            prop_assert_eq!(sent.collect::<Vec<_>>(), expected);
+            #[test]
+            fn exactly_the_bytes_that_differ_are_sent(old in file(), new in file()) {
+                let before = bytes_of(&old);
+    let after = bytes_of(&new);
+                let expected = (0..after.len()).filter(|at| before.get(*at) != after.get(*at));
+                let expected: Vec<(u64, bool)> = expected.map(|at| (at as u64, after[at].is_none())).collect();
+                let ranges = differing_ranges(&old, &new, 0);
+                let sent = ranges.iter().flat_map(|range| (range.start..range.end).map(|at| (at, range.is_hole)));
+                prop_assert_eq!(sent.collect::<Vec<_>>(), expected);
+            }
         }
-    }
 }

@@ -1,5 +1,6 @@
-//! The requests that make one name of the working tree equal to the next snapshot. A file is always replaced and never
-//! changed in place, so nothing is left of an interrupted attempt, and its other names are unaffected.
+//! The requests that make one name of the working tree equal to the next snapshot. A file is always replaced
+//! and never changed in place, so nothing is left of an interrupted attempt, and its other names are
+//! unaffected.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -46,7 +47,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     }
 
     pub(super) async fn create_directory(self, entry: &Entry) -> Result<FileStatus> {
-        let (target, path) = (&self.mirror.target, self.in_working_tree(&entry.path));
+        let target = &self.mirror.target;
+        let path = self.in_working_tree(&entry.path);
         self.vacate(entry).await?;
         target
             .master(MasterRequest::Mkdir { path: path.clone(), parents: false, mode: INITIAL_MODE })
@@ -64,7 +66,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     pub(super) async fn make_node(self, entry: &Entry) -> Result<FileStatus> {
         let FileStatus { kind, ref notes, .. } = entry.source;
         let target = if kind == FileKind::Regular { String::new() } else { notes.clone() };
-        let (path, options) = (self.in_working_tree(&entry.path), StorageOptions::default());
+        let path = self.in_working_tree(&entry.path);
+        let options = StorageOptions::default();
         self.mirror
             .target
             .status(MasterRequest::MakeNode { path, mode: INITIAL_MODE, kind, target, options })
@@ -91,12 +94,15 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         target.master(MasterRequest::Link { file, to: self.in_working_tree(&entry.path) }).await.map(drop)
     }
 
-    /// Runs after the data is written, which clears object metadata. A change of owner clears capabilities, so extended
-    /// attributes come last.
+    /// Runs after the data is written, which clears object metadata. A change of owner clears capabilities,
+    /// so extended attributes come last.
     async fn copy_attributes(self, entry: &Entry, copy: &FileStatus, old_xattrs: Vec<Xattr>) -> Result<()> {
-        let (target, source, file) = (&self.mirror.target, &entry.source, copy.node);
+        let target = &self.mirror.target;
+        let source = &entry.source;
+        let file = copy.node;
         if source.kind == FileKind::Regular && source.notes != copy.notes {
-            let (path, notes) = (self.in_working_tree(&entry.path), source.notes.clone());
+            let path = self.in_working_tree(&entry.path);
+            let notes = source.notes.clone();
             target
                 .master(MasterRequest::Publish {
                     from: path.clone(),
@@ -120,7 +126,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
                 })
                 .await?;
         }
-        let (owner, group) = (Some(source.owner.clone()), Some(source.group.clone()));
+        let owner = Some(source.owner.clone());
+        let group = Some(source.group.clone());
         let modified = source.modified_at();
         target
             .master(MasterRequest::SetAttributesNs { file, mode: Some(source.mode), owner, group, modified })

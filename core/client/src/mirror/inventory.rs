@@ -24,7 +24,8 @@ fn short_id(standby: u64) -> u32 {
 }
 
 impl MirrorSnapshot {
-    /// The token makes the name unique: no snapshot is ever created twice, so equal names mean equal contents.
+    /// The token makes the name unique: no snapshot is ever created twice, so equal names mean equal
+    /// contents.
     pub(super) fn new(
         (pair, generation): (u64, u64),
         token: FencingToken,
@@ -42,10 +43,12 @@ impl MirrorSnapshot {
 
     pub(super) fn parse(name: String) -> Option<MirrorSnapshot> {
         let mut parts = name.strip_prefix(MIRROR_SNAPSHOT_PREFIX)?.split('-');
-        let (pair, generation) = (u64::from_str_radix(parts.next()?, 16).ok()?, parts.next()?.parse().ok()?);
+        let pair = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let generation = parts.next()?.parse().ok()?;
         let _token = parts.next()?;
         let mut optional = || parts.next().map(|part| u32::from_str_radix(part, 16)).transpose().ok();
-        let (receiver, exclusions) = (optional()?, optional()?.unwrap_or(0));
+        let receiver = optional()?;
+        let exclusions = optional()?.unwrap_or(0);
         Some(MirrorSnapshot { generation, pair, name, receiver, exclusions })
     }
 
@@ -80,8 +83,8 @@ impl Inventory {
         of_pair.map(|snapshot| snapshot.generation).max().unwrap_or(0).saturating_add(1)
     }
 
-    /// Returns the source's snapshots that `next` supersedes, and the number of those that stay. The latter are from the
-    /// source's time as the standby, and may be the only copies of that history.
+    /// Returns the source's snapshots that `next` supersedes, and the number of those that stay. The latter
+    /// are from the source's time as the standby, and may be the only copies of that history.
     pub(super) fn superseded(&self, next: &MirrorSnapshot, standby: u64) -> (Vec<&MirrorSnapshot>, usize) {
         let earlier = self.source.iter().filter(|snapshot| snapshot.pair == next.pair && *snapshot != next);
         let (sent, history): (Vec<_>, Vec<_>) = earlier.partition(|snapshot| match snapshot.receiver {

@@ -22,7 +22,8 @@ pub struct Patterns<'a> {
 #[derive(Default)]
 pub(super) struct Scope<'a> {
     patterns: Option<Patterns<'a>>,
-    /// The standbys whose data comes from a directory above the target. Each round would copy both sites once more.
+    /// The standbys whose data comes from a directory above the target. Each round would copy both sites once
+    /// more.
     pub(super) left_out: BTreeSet<String>,
     /// The lag of the standbys that are copied.
     pub(super) age_ms: u64,
@@ -60,7 +61,8 @@ impl Scope<'_> {
         if text.is_empty() { 0 } else { crc32fast::hash(text.as_bytes()).max(1) }
     }
 
-    /// Takes account of a standby at `path` in the source. `above_target` has the directories that contain the target.
+    /// Takes account of a standby at `path` in the source. `above_target` has the directories that contain
+    /// the target.
     fn add_standby(&mut self, path: &str, standby: &StandbyStatus, above_target: &[u64]) {
         if !path.is_empty() && self.excludes(path, true) {
             return;

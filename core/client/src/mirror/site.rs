@@ -84,8 +84,8 @@ impl<'a, C: Caller> Site<'a, C> {
         }
     }
 
-    /// Returns the status at `path`, if it exists. A vanished snapshot also yields `None`, but then no cycle can be
-    /// committed, because the commit needs that snapshot's totals.
+    /// Returns the status at `path`, if it exists. A vanished snapshot also yields `None`, but then no cycle
+    /// can be committed, because the commit needs that snapshot's totals.
     pub(super) async fn find(&self, path: String) -> Result<Option<FileStatus>> {
         match self.status(MasterRequest::Stat { path }).await {
             Err(error) if error.is_missing() => Ok(None),
@@ -120,7 +120,8 @@ impl<'a, C: Caller> Site<'a, C> {
     }
 
     pub(super) async fn hard_links(&self, file: FileId) -> Result<Vec<String>> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             match self.master(MasterRequest::ListHardLinks { file, after }).await? {
                 MasterReply::HardLinks { paths, next } => {
@@ -135,10 +136,11 @@ impl<'a, C: Caller> Site<'a, C> {
         }
     }
 
-    /// Returns the first `limit` or more names at or below `path` whose files have lost data. Masters of release 0.3.0
-    /// report none.
+    /// Returns the first `limit` or more names at or below `path` whose files have lost data. Masters of
+    /// release 0.3.0 report none.
     pub(super) async fn lost_files(&self, path: &str, limit: usize) -> Result<Vec<String>> {
-        let (mut all, mut remaining) = (Vec::new(), self.repairs_standbys().then_some(None));
+        let mut all = Vec::new();
+        let mut remaining = self.repairs_standbys().then_some(None);
         while let Some(after) = remaining.filter(|_| all.len() < limit) {
             match self.master(MasterRequest::ListLostFiles { path: path.into(), after }).await? {
                 MasterReply::LostFiles { paths, next } => {

@@ -1,4 +1,5 @@
-//! Compares the snapshot that a standby publishes with the source's snapshot of that name. It changes nothing.
+//! Compares the snapshot that a standby publishes with the source's snapshot of that name. It changes
+//! nothing.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -82,8 +83,8 @@ pub struct VerifyReport {
     pub mismatches: u64,
 }
 
-/// Compares the standby `target` with `source` by content. If a mirror publishes a cycle meanwhile, the source deletes
-/// its snapshot, and this continues in the new one.
+/// Compares the standby `target` with `source` by content. If a mirror publishes a cycle meanwhile, the
+/// source deletes its snapshot, and this continues in the new one.
 ///
 /// # Errors
 /// Fails if the comparison is incomplete. Differences are no error.
@@ -100,7 +101,8 @@ pub async fn verify<S: Caller, T: Caller>(
         batch_entries: CONCURRENCY.get(),
         on_mismatch,
     };
-    let (mut failure, mut stalls) = (None, 0);
+    let mut failure = None;
+    let mut stalls = 0;
     loop {
         let (cluster, standbys) = mirror.target.standbys().await?;
         let standby = standbys.into_iter().find(|standby| standby.path == target.path);
@@ -147,13 +149,15 @@ impl<F: FnMut(&Mismatch)> Verifier<F> {
             return Err(MirrorError::OtherExclusions(target.path.into()));
         }
         let versions = Versions { mirror, scope: &scope, base: None, published: None, next };
-        let (tree, changes) = (target.in_snapshot(next, ""), Changes::all());
+        let tree = target.in_snapshot(next, "");
+        let changes = Changes::all();
         let lost = &[
             LostFiles::read(source, versions.in_next("")).await?,
             LostFiles::read(target, tree.clone()).await?,
         ];
         let mut cursor = Cursor::start(versions, &changes, (tree, &self.finished_path), PAGE_ENTRIES).await?;
-        let (mut batch, mut linked) = (Vec::new(), BTreeSet::<(FileId, FileId)>::new());
+        let mut batch = Vec::new();
+        let mut linked = BTreeSet::<(FileId, FileId)>::new();
         while let Some(step) = cursor.next().await? {
             let (path, entry) = match step {
                 Step::Directory(entry) if entry.has_directory() => {

@@ -1,7 +1,8 @@
-//! Makes the working tree equal to the next snapshot. Every step may be repeated, so a cycle resumes after the last path
-//! that the target has recorded.
+//! Makes the working tree equal to the next snapshot. Every step may be repeated, so a cycle resumes after
+//! the last path that the target has recorded.
 //!
-//! One pass copies the changed paths. A *repair pass* visits all paths, and replaces what is missing, lost or different.
+//! One pass copies the changed paths. A *repair pass* visits all paths, and replaces what is missing, lost or
+//! different.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -48,7 +49,8 @@ struct Pass<'a> {
     changes: &'a Changes,
     /// `Some` in a repair pass.
     lost: Option<&'a LostFiles>,
-    /// The number of entries, from the first on, that may differ from the source although the target has them.
+    /// The number of entries, from the first on, that may differ from the source although the target has
+    /// them.
     doubtful: usize,
     /// The base may lack files that are no longer excluded, and a repair pass follows.
     has_new_scope: bool,
@@ -163,8 +165,8 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
         }
     }
 
-    /// Deletes what the rest of the pass would delete or replace. The usage then only grows, so it exceeds a quota only
-    /// if the whole snapshot does. Clones come from a snapshot, so they do not need these names.
+    /// Deletes what the rest of the pass would delete or replace. The usage then only grows, so it exceeds a
+    /// quota only if the whole snapshot does. Clones come from a snapshot, so they do not need these names.
     async fn make_room(&mut self, pass: Pass<'_>) -> Result<()> {
         let mut cursor = self.cursor(pass.changes).await?;
         while let Some(step) = cursor.next().await? {
@@ -188,7 +190,8 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
 
     async fn copy(&mut self, pass: Pass<'_>) -> Result<()> {
         let mut cursor = self.cursor(pass.changes).await?;
-        let (mut batch, mut visited) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut visited = 0;
         while let Some(step) = cursor.next().await? {
             let path = match step {
                 Step::Directory(mut directory) => {
@@ -235,8 +238,8 @@ impl<'a, S: Caller, T: Caller, F: FnMut(&MirrorProgress)> Walk<'a, S, T, F> {
         Ok(())
     }
 
-    /// Returns the name to which the other names of a file are linked: one that this pass does not touch, or else the
-    /// first that it visits.
+    /// Returns the name to which the other names of a file are linked: one that this pass does not touch, or
+    /// else the first that it visits.
     async fn anchor_of(&mut self, entry: &Entry, changes: &Changes) -> Result<Option<String>> {
         let file = entry.source.node;
         if entry.source.names > 1 && !self.anchors.contains_key(&file) {

@@ -27,7 +27,8 @@ pub(crate) struct LocationCache {
 
     by_last_use: BTreeMap<u64, Key>,
     clock: u64,
-    /// The latest content ids that edits of this client have produced, each with the length of its next request.
+    /// The latest content ids that edits of this client have produced, each with the length of its next
+    /// request.
     edited: BTreeMap<FileId, u64>,
 }
 
@@ -47,8 +48,8 @@ impl LocationCache {
         }
     }
 
-    /// Returns for how many bytes to request locations. For freshly edited contents that doubles with each request,
-    /// so a few random reads locate little, and a scan needs few requests.
+    /// Returns for how many bytes to request locations. For freshly edited contents that doubles with each
+    /// request, so a few random reads locate little, and a scan needs few requests.
     pub(crate) fn next_lookahead(&mut self, content: FileId) -> u64 {
         let Some(bytes) = self.edited.get_mut(&content) else { return LOCATE_BYTES };
         core::mem::replace(bytes, (*bytes * 2).min(LOCATE_BYTES))
@@ -143,7 +144,9 @@ mod tests {
         let part = |file_offset, length, chunk| {
             let mut plan = plan(7, 0, 1);
             let extent = &mut plan.extents[0];
-            (extent.file_offset, extent.length, extent.chunk.chunk) = (file_offset, length, ChunkId(chunk));
+            extent.file_offset = file_offset;
+            extent.length = length;
+            extent.chunk.chunk = ChunkId(chunk);
             plan
         };
         for (at, chunk) in [(0, 1), (10, 2), (20, 3), (30, 4)] {

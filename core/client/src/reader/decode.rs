@@ -1,4 +1,5 @@
-//! A range of an erasure-coded chunk that a chunkserver decodes, for a reader that may not read the other shards of the stripe.
+//! A range of an erasure-coded chunk that a chunkserver decodes, for a reader that may not read the other
+//! shards of the stripe.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -10,7 +11,8 @@ use crate::action::Context;
 use cairn_core_types::id::{CallId, ServerId};
 use cairn_core_types::message::{ReadMessage, ReplicaPlace};
 
-/// After this many decoders have returned an error, the ticket is probably outdated, and the reader asks the master for a new one.
+/// After this many decoders have returned an error, the ticket is probably outdated, and the reader asks the
+/// master for a new one.
 const MAX_REJECTIONS: u32 = 3;
 
 /// The decode requests for one piece.
@@ -23,7 +25,8 @@ pub(super) struct Decoding {
 }
 
 impl Piece {
-    /// Sends the request to another decoder, unless one is working on it and is not late. Returns whether a request is in flight.
+    /// Sends the request to another decoder, unless one is working on it and is not late. Returns whether a
+    /// request is in flight.
     pub(super) fn request_decode(
         &mut self,
         cx: &mut Context<'_>,

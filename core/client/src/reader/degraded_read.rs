@@ -41,10 +41,11 @@ impl DegradedRead {
     fn available_shards<'a>(&'a self, stripe: &'a GroupPlan) -> impl Iterator<Item = (usize, &'a [u8])> {
         let offset = self.range.offset;
         stripe.members.iter().enumerate().filter_map(move |(index, shard)| {
-            match shard.chunk.length <= offset {
+            if shard.chunk.length <= offset {
                 // A shorter shard is implicitly padded with zeros.
-                true => Some((index, &[][..])),
-                false => Some((index, &self.arrived.get(&shard.chunk.chunk)?[..])),
+                Some((index, &[][..]))
+            } else {
+                Some((index, &self.arrived.get(&shard.chunk.chunk)?[..]))
             }
         })
     }
@@ -113,7 +114,9 @@ impl DegradedRead {
             .filter(|payload| payload.offset == self.range.offset && payload.len() == u64::from(length));
         let has_arrived = payload.is_some();
         match payload {
-            Some(payload) => drop(self.arrived.insert(shard, payload.bytes)),
+            Some(payload) => {
+                self.arrived.insert(shard, payload.bytes);
+            }
             None => self.failed.push((shard, flight.replica.server)),
         }
         Some((flight, has_arrived))

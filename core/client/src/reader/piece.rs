@@ -78,7 +78,8 @@ impl Piece {
         self.direct.extract_if(.., |flight| flight.read == read).next()
     }
 
-    /// Marks the overdue reads for which another source may be tried now, and returns whether there are any. The others are checked again later.
+    /// Marks the overdue reads for which another source may be tried now, and returns whether there are any.
+    /// The others are checked again later.
     pub(super) fn mark_late(&mut self, cx: &Context<'_>, sources: &mut Sources) -> bool {
         let shard_reads = self.degraded.iter_mut().flat_map(DegradedRead::flights_mut);
         let replica_reads = self.direct.iter_mut().chain(shard_reads).map(|flight| (flight, false));
@@ -93,16 +94,18 @@ impl Piece {
         has_late_read
     }
 
-    /// `winner` has completed the piece. Ends the remaining reads, and suspects the servers whose late reads it overtook.
+    /// `winner` has completed the piece. Ends the remaining reads, and suspects the servers whose late reads
+    /// it overtook.
     pub(super) fn abandon_others(&self, cx: &Context<'_>, sources: &mut Sources, winner: &Flight) {
         let until = cx.now + ms(cx.config.read_timeout_ms);
         for other in self.flights() {
             sources.finish_read(other.read, &other.replica);
             if other.is_late() && other.read < winner.read {
                 reached!("client.second_read_won");
-                match self.is_in_stripe() {
-                    true => sources.suspect_until_reply(other, until),
-                    false => sources.suspect(other.replica.server, until),
+                if self.is_in_stripe() {
+                    sources.suspect_until_reply(other, until)
+                } else {
+                    sources.suspect(other.replica.server, until)
                 }
             }
         }

@@ -138,8 +138,9 @@ impl Sources {
 
     /// Whether another source may be tried for a read that is late.
     ///
-    /// That is rationed for a server that is merely busy. It is not for one that seems to hang: all reads of an erasure-coded chunk go to one server,
-    /// and those beyond the ration would wait for the full read timeout.
+    /// That is rationed for a server that is merely busy. It is not for one that seems to hang: all reads of
+    /// an erasure-coded chunk go to one server, and those beyond the ration would wait for the full read
+    /// timeout.
     pub(super) fn may_hedge(&mut self, cx: &Context<'_>, flight: &Flight, is_decode: bool) -> bool {
         let server = flight.replica.server;
         let average_latency = if is_decode { self.average_decode_latency } else { self.average_latency };
@@ -239,7 +240,8 @@ impl Sources {
         self.suspects.len()
     }
 
-    /// Forgets expired suspicions. A chunkserver that is gone permanently never clears its own by delivering data.
+    /// Forgets expired suspicions. A chunkserver that is gone permanently never clears its own by delivering
+    /// data.
     pub(crate) fn expire_suspects(&mut self, now: Time) {
         self.suspects.retain(|_, (until, _)| *until > now);
     }
@@ -248,8 +250,8 @@ impl Sources {
         self.suspects.insert(server, (until, None));
     }
 
-    /// Suspects a server until it replies to a read that another source has served. Avoiding the only holder of a shard costs k reads for each
-    /// piece, which a short delay does not justify.
+    /// Suspects a server until it replies to a read that another source has served. Avoiding the only holder
+    /// of a shard costs k reads for each piece, which a short delay does not justify.
     pub(super) fn suspect_until_reply(&mut self, flight: &Flight, until: Time) {
         self.suspects.insert(flight.replica.server, (until, Some(flight.read)));
     }

@@ -39,8 +39,8 @@ impl Staleness {
         self.last_change = Some(now);
     }
 
-    /// Records that a master has no leader and a catalog of age `age_ms`. `search_time` is the time needed to try
-    /// all masters.
+    /// Records that a master has no leader and a catalog of age `age_ms`. `search_time` is the time needed to
+    /// try all masters.
     pub(super) fn on_leaderless_reply(
         &mut self,
         now: Time,

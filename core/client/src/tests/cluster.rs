@@ -246,7 +246,8 @@ impl Cluster {
         chunks.clear();
         for part in stored.chunks(step) {
             self.last_id += 1;
-            let (id, length) = (self.last_id, part.len() as u64);
+            let id = self.last_id;
+            let length = part.len() as u64;
             let crc = crc32fast::hash(part);
             let sealed = SealedChunk { chunk: ChunkId(id), version: ChunkVersion(2), length, crc };
             let staged = [part, &[0xee; CAPACITY as usize]].concat();
@@ -339,14 +340,17 @@ impl Cluster {
         match message {
             AppendMessage::Open { grant, position, .. } => {
                 assert_eq!((*position, address), (0, &grant.addresses[0]));
-                let (chunk, version) = (grant.chunk, grant.version);
+                let chunk = grant.chunk;
+                let version = grant.version;
                 let Delivery::Failed(error) = delivery else { return None };
                 self.chunks.get_mut(&chunk.0)?.dead = true;
                 let server = grant.members[0].server;
                 Some(AppendMessage::Failed { chunk, version, server, error: error.clone() })
             }
             AppendMessage::Data { chunk, version, record, payload, .. } => {
-                let (chunk, version, record) = (*chunk, *version, *record);
+                let chunk = *chunk;
+                let version = *version;
+                let record = *record;
                 let state = self.chunks.get_mut(&chunk.0)?;
                 if state.dead || state.sealed.is_some() {
                     return None;
@@ -540,7 +544,8 @@ impl Cluster {
 
     fn complete(&mut self, upload: UploadId, length: u64) -> Result<MasterReply, MasterError> {
         let FakeUpload { path, chunks } = self.upload(upload)?;
-        let (path, chunks) = (path.clone(), chunks.clone());
+        let path = path.clone();
+        let chunks = chunks.clone();
         let sealed: Vec<u64> = chunks.iter().map(|id| self.seal(ChunkId(*id)).length).collect();
         assert_eq!(sealed.iter().sum::<u64>(), length);
         self.uploads.remove(&upload.0);

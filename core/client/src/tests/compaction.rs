@@ -176,7 +176,8 @@ fn extents_of_a_chunk_are_located_once_read_together_and_moved_in_one_edit() {
         _ => None,
     });
     assert_eq!(client.compact(u64::MAX), counts(2, 20, 1));
-    let (requests, chunk) = (client.requests(), ChunkId(1));
+    let requests = client.requests();
+    let chunk = ChunkId(1);
     assert_eq!(
         requests[..2],
         [list(None), ClientRequest::Master(MasterRequest::LocateChunks { chunks: vec![chunk] })]

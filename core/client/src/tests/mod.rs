@@ -1,5 +1,5 @@
-//! Tests of the client, by component. Most use the [`Fixture`], in which the test responds to each message. The
-//! end-to-end tests use a [`Cluster`] that responds by itself.
+//! Tests of the client, by component. Most use the [`Fixture`], in which the test responds to each message.
+//! The end-to-end tests use a [`Cluster`] that responds by itself.
 
 mod appender;
 mod cluster;

@@ -109,8 +109,9 @@ impl Writer {
         }
     }
 
-    /// Adds a chunk if the open ones have no room for the data. A blocked write counts, because the window may
-    /// open only when the current chunk is fully committed, and the pipeline would then idle until the grant arrives.
+    /// Adds a chunk if the open ones have no room for the data. A blocked write counts, because the window
+    /// may open only when the current chunk is fully committed, and the pipeline would then idle until the
+    /// grant arrives.
     fn add_chunk_if_needed(&mut self, cx: &mut Context<'_>) {
         let are_lengths_known =
             self.streams.iter().all(|stream| stream.phase == Phase::Writing || stream.is_settled());

@@ -85,8 +85,8 @@ pub(crate) struct JoinArgs<'a> {
 }
 
 impl Access {
-    /// Authorizes a request. Replaces the client id and the identity that the caller has asserted with those under
-    /// which the request is deduplicated and runs.
+    /// Authorizes a request. Replaces the client id and the identity that the caller has asserted with those
+    /// under which the request is deduplicated and runs.
     pub(crate) fn admit(
         &mut self,
         catalog: &Catalog,

@@ -71,8 +71,8 @@ impl Signer {
 }
 
 impl Access {
-    /// Starts a new key sequence when this master becomes the leader with the logged `epoch`. `period_length` is the
-    /// length of a period.
+    /// Starts a new key sequence when this master becomes the leader with the logged `epoch`. `period_length`
+    /// is the length of a period.
     pub(crate) fn begin_keys(&mut self, now: Time, epoch: u32, period_length: Span) {
         let first = u64::from(epoch) << 32;
         self.signer = Signer { first, period_end: now + period_length, period_length, ..Signer::default() };
@@ -97,9 +97,10 @@ impl Access {
         let key = |n: u64| TokenKey {
             number: first + n,
             secret: derive_server_key(&authority.secret, first + n, server),
-            left_ms: match n < period {
-                true => previous_left,
-                false => left.saturating_add((n + 1 - period).saturating_mul(period_length)),
+            left_ms: if n < period {
+                previous_left
+            } else {
+                left.saturating_add((n + 1 - period).saturating_mul(period_length))
             },
         };
         let keys: Vec<TokenKey> =
@@ -111,8 +112,8 @@ impl Access {
         Some(ToServer::Keys { keys, closed: authority.closed })
     }
 
-    /// Returns the keys to send after the acknowledgement of a heartbeat, if it is the first heartbeat that the
-    /// server provably sent after it had received them. A chunkserver counts lifetimes from its last
+    /// Returns the keys to send after the acknowledgement of a heartbeat, if it is the first heartbeat that
+    /// the server provably sent after it had received them. A chunkserver counts lifetimes from its last
     /// acknowledged heartbeat, so after a stall the first copy can expire while its key still signs.
     pub(crate) fn resend_keys(
         &mut self,
@@ -195,7 +196,8 @@ impl Access {
         servers.map(|server| self.token(server, &right)).collect()
     }
 
-    /// Adds read tokens to a plan. With `with_byte_ranges`, each token covers only the plan's byte range of its chunk.
+    /// Adds read tokens to a plan. With `with_byte_ranges`, each token covers only the plan's byte range of
+    /// its chunk.
     pub(crate) fn sign_plan(&self, plan: &mut FilePlan, with_byte_ranges: bool) {
         let Some(authority) = &self.authority else { return };
         let key_of = |server| {
@@ -241,7 +243,8 @@ impl Access {
 
 /// The keys with which a leader or a follower signs a file's locations.
 struct PlanKeys<'a> {
-    /// The number of the current key and a chunkserver's part of it; `None` if that chunkserver cannot check tokens.
+    /// The number of the current key and a chunkserver's part of it; `None` if that chunkserver cannot check
+    /// tokens.
     key_of: &'a dyn Fn(ServerId) -> Option<(u64, Secret)>,
     /// A secret that only masters know.
     master_secret: &'a Secret,
@@ -254,8 +257,9 @@ impl PlanKeys<'_> {
         Some(Token::sign(&secret, number, server, self.is_private, right))
     }
 
-    /// Lets the reader have `bytes` of the wanted shard decoded, and lets the decoders, but not the reader, read the other shards. Without `with_byte_ranges`
-    /// some chunkservers know only tokens for whole chunks. Returns whether the ticket is still small enough to be used.
+    /// Lets the reader have `bytes` of the wanted shard decoded, and lets the decoders, but not the reader,
+    /// read the other shards. Without `with_byte_ranges` some chunkservers know only tokens for whole chunks.
+    /// Returns whether the ticket is still small enough to be used.
     fn sign_decode(
         &self,
         DecodePlan { ticket, decoders }: &mut DecodePlan,
@@ -263,9 +267,10 @@ impl PlanKeys<'_> {
         with_byte_ranges: bool,
     ) -> bool {
         for shard in &mut ticket.shards {
-            let right = match with_byte_ranges {
-                true => Right::read_within(shard.chunk, shard.version, bytes.clone()),
-                false => Right::read(shard.chunk, shard.version),
+            let right = if with_byte_ranges {
+                Right::read_within(shard.chunk, shard.version, bytes.clone())
+            } else {
+                Right::read(shard.chunk, shard.version)
             };
             for source in &mut shard.sources {
                 source.token = self.token(ticket.servers[usize::from(source.server)].0, &right);

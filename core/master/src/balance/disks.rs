@@ -21,9 +21,11 @@ const MAX_TARGET_UTILIZATION: u64 = 900;
 /// After this many fruitless passes, the remaining imbalance is assumed to be permanent: every chunk that
 /// could move is already on all emptier servers.
 const MAX_IDLE_PASSES: u32 = 50;
-/// The number of emptiest disks that are considered for one move, and the least number of fullest disks in one pass.
+/// The number of emptiest disks that are considered for one move, and the least number of fullest disks in
+/// one pass.
 const DISKS_PER_PASS: usize = 8;
-/// The least number of a server's chunks that are examined for one move. Only a few are on the disk that is too full.
+/// The least number of a server's chunks that are examined for one move. Only a few are on the disk that is
+/// too full.
 const MIN_PAGE: usize = 64;
 
 /// A volume and its utilization.
@@ -81,7 +83,9 @@ impl Balancer {
             disks.sort_by_cached_key(|disk| disk.utilization_with(0));
             let mut fullest: Vec<usize> = (0..disks.len()).collect();
             fullest.sort_by_cached_key(|disk| Reverse(disks[*disk].remaining_utilization()));
-            let (mut emptiest, mut targets, mut tried) = (0..disks.len(), Vec::new(), 0);
+            let mut emptiest = 0..disks.len();
+            let mut targets = Vec::new();
+            let mut tried = 0;
             for full in fullest {
                 if tried == sources || env.cluster.is_spent(budget) || !env.has_room_for_moves() {
                     break;
@@ -109,8 +113,8 @@ impl Balancer {
         has_started
     }
 
-    /// Starts moving one of the next `page` chunks of `full` to one of the `empty` disks. Returns that disk's number
-    /// and the chunk's length.
+    /// Starts moving one of the next `page` chunks of `full` to one of the `empty` disks. Returns that disk's
+    /// number and the chunk's length.
     fn move_one_from(
         &mut self,
         env: &mut BalanceEnv<'_>,
@@ -131,8 +135,8 @@ impl Balancer {
         env.begin_move(plan).then_some((to, plan.order.sealed.length))
     }
 
-    /// Finds a chunk on `full` that one of the `empty` disks may take without becoming as full as the source. Also
-    /// returns the work of the search.
+    /// Finds a chunk on `full` that one of the `empty` disks may take without becoming as full as the source.
+    /// Also returns the work of the search.
     fn find_move(
         &mut self,
         env: &BalanceEnv<'_>,
@@ -140,11 +144,13 @@ impl Balancer {
         empty: &[(usize, &Disk)],
         page: usize,
     ) -> (Option<(usize, PlannedMove)>, u64) {
-        let (cx, locations) = (env.cx, &env.cluster.locations);
+        let cx = env.cx;
+        let locations = &env.cluster.locations;
         let floor = cx.config.min_free_bytes;
         let cursor = self.cursors.entry(full.volume).or_default();
         let mut chunks = locations.held_after(full.server, *cursor);
-        let (mut found, mut work) = (None, 0);
+        let mut found = None;
+        let mut work = 0;
         for _ in 0..page {
             if found.is_some() || work >= MAX_STEP_WORK / DISKS_PER_PASS as u64 {
                 break;

@@ -29,10 +29,11 @@ use cairn_core_types::message::{SealedChunk, StorageClass};
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
-/// The interval between the steps of a scan that may find work. At the default `step_budget`, it covers 100 million
-/// chunks in under two hours.
+/// The interval between the steps of a scan that may find work. At the default `step_budget`, it covers 100
+/// million chunks in under two hours.
 const SCAN_INTERVAL: Span = Span::from_ms(60);
-/// The work of examining a chunk's replicas for a move, and of doing so for a shard, whose whole stripe matters.
+/// The work of examining a chunk's replicas for a move, and of doing so for a shard, whose whole stripe
+/// matters.
 const CHUNK_WORK: u64 = 4;
 const SHARD_WORK: u64 = 100;
 
@@ -42,7 +43,8 @@ pub(crate) struct Balancer {
     racks: FewRacks,
     /// The cursor of the scan for chunks on the wrong medium.
     cursor: ChunkId,
-    /// Until when that scan waits for busy servers. Each move extends this, so a hung copy cannot stop the scan.
+    /// Until when that scan waits for busy servers. Each move extends this, so a hung copy cannot stop the
+    /// scan.
     wait_deadline: Time,
     /// Per volume, the cursor of the scan for chunks to move off it.
     cursors: BTreeMap<VolumeId, ChunkId>,
@@ -170,18 +172,22 @@ impl Balancer {
         let work = env.cluster.budget();
         let has_medium = [StorageClass::Hot, StorageClass::Scratch]
             .map(|class| (class, env.cluster.has_best_medium(class)));
-        let (mut deferred, mut last, mut examined) = (None, self.cursor, 0);
+        let mut deferred = None;
+        let mut last = self.cursor;
+        let mut examined = 0;
         for (chunk, entry) in cx.catalog.chunks_after(Some(self.cursor)).take(budget) {
             if has_medium.contains(&(entry.class, true)) && self.move_to_its_medium(env, chunk) == Some(false)
             {
                 deferred.get_or_insert(chunk);
             }
-            (last, examined) = (chunk, examined + 1);
+            last = chunk;
+            examined = examined + 1;
             if env.cluster.is_spent(work) {
                 break;
             }
         }
-        // Resume at the first deferred move. A file's chunks are adjacent, so a full pass would otherwise move only a few.
+        // Resume at the first deferred move. A file's chunks are adjacent, so a full pass would otherwise
+        // move only a few.
         if let Some(chunk) = deferred
             && cx.now < self.wait_deadline
         {

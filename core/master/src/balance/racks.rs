@@ -27,14 +27,16 @@ impl FewRacks {
         self.len
     }
 
-    /// Whether some chunks have not been examined since the racks changed, or since the scan began to find violations.
+    /// Whether some chunks have not been examined since the racks changed, or since the scan began to find
+    /// violations.
     pub(super) fn is_urgent(&self) -> bool {
         self.unexamined > 0
     }
 
     /// Scans one page of all chunks.
     pub(super) fn scan(&mut self, cx: &Context, cluster: &Cluster) {
-        let (budget, changes) = (cx.config.step_budget as usize, cluster.roster.rack_changes());
+        let budget = cx.config.step_budget as usize;
+        let changes = cluster.roster.rack_changes();
         if !cluster.roster.has_several_racks() {
             *self = FewRacks { rack_changes: Some(changes), ..FewRacks::default() };
             return;
@@ -45,7 +47,9 @@ impl FewRacks {
         let page: Vec<ChunkId> =
             cx.catalog.chunks_after(Some(self.cursor)).take(budget).map(|(id, _)| id).collect();
         self.cursor = page.get(budget - 1).copied().unwrap_or_default();
-        let (known, was_urgent, examined) = (self.len, self.is_urgent(), page.len() as u64);
+        let known = self.len;
+        let was_urgent = self.is_urgent();
+        let examined = page.len() as u64;
         // An empty page counts too, because the chunks that remain to be examined may all have been deleted.
         self.unexamined =
             self.unexamined.saturating_sub(page.len().max(1) as u64).min(cx.catalog.counts().chunks);

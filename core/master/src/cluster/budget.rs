@@ -3,8 +3,8 @@
 
 use super::Cluster;
 
-/// The work that one part of a background step may do. A unit is about one visit of a server or one lookup of a
-/// chunk, so this takes a few milliseconds.
+/// The work that one part of a background step may do. A unit is about one visit of a server or one lookup of
+/// a chunk, so this takes a few milliseconds.
 pub(crate) const MAX_STEP_WORK: u64 = 16_000;
 
 /// The value of the cluster's work counter at which a step has to stop.

@@ -65,8 +65,8 @@ impl Cluster {
         others.find(|v| tier(v.medium, class, is_memory_durable).is_some()).map(|v| v.volume)
     }
 
-    /// Chooses servers for new replicas. `accepts` is asked only about servers that have room. On each server, one of
-    /// the best-suited volumes is drawn at random, weighted by free space.
+    /// Chooses servers for new replicas. `accepts` is asked only about servers that have room. On each
+    /// server, one of the best-suited volumes is drawn at random, weighted by free space.
     pub(crate) fn place(
         &mut self,
         wanted: Wanted<'_>,
@@ -118,8 +118,8 @@ impl Cluster {
         self.roster.pools(class, false).first().is_some_and(|(_, pool)| !pool.servers.is_empty())
     }
 
-    /// Returns the racks, each with its reachable servers that are not draining and have a volume for `class` with
-    /// `floor` bytes free. Servers and racks with several media can occur once for each.
+    /// Returns the racks, each with its reachable servers that are not draining and have a volume for `class`
+    /// with `floor` bytes free. Servers and racks with several media can occur once for each.
     pub(crate) fn racks_with_room(
         &self,
         class: StorageClass,
@@ -176,8 +176,8 @@ impl Cluster {
             .filter(move |volume| tier(volume.medium, class, is_memory_durable).is_some())
     }
 
-    /// Returns whether an open chunk has fewer members than its target, and another server could hold a replica
-    /// now. Only sealed chunks are repaired, so the chunk must then be sealed.
+    /// Returns whether an open chunk has fewer members than its target, and another server could hold a
+    /// replica now. Only sealed chunks are repaired, so the chunk must then be sealed.
     pub(crate) fn could_widen(&self, cx: &Context, chunk: ChunkId) -> bool {
         let Some(entry) = cx.catalog.chunk(chunk).filter(|entry| entry.is_granted_below_target()) else {
             return false;

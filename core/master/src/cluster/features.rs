@@ -1,4 +1,5 @@
-//! Properties that hold only if all chunkservers have them: byte-range tokens, and memory-only storage. The leader logs both.
+//! Properties that hold only if all chunkservers have them: byte-range tokens, and memory-only storage. The
+//! leader logs both.
 
 use super::Cluster;
 use crate::context::Context;

@@ -1,4 +1,5 @@
-//! The chunkservers together with their replicas, and the queries that need both. Components that place or move data work on this.
+//! The chunkservers together with their replicas, and the queries that need both. Components that place or
+//! move data work on this.
 
 pub(super) mod budget;
 pub(super) mod candidates;
@@ -36,7 +37,8 @@ pub(crate) struct Cluster {
     pub(crate) roster: Roster,
     /// The source of the master's random choices, most of which are choices of chunkservers.
     pub(crate) rng: Rng,
-    /// Whether an operator has told this leader that no chunkserver unknown to a restored backup will connect.
+    /// Whether an operator has told this leader that no chunkserver unknown to a restored backup will
+    /// connect.
     pub(crate) is_restore_finished: bool,
     space_demands: SpaceDemands,
     /// The work done so far: see [`budget`].

@@ -1,8 +1,8 @@
 //! Replica placement: a pure random choice, weighted by free space and load, that uses distinct addresses and
 //! spreads over racks.
 //!
-//! The search samples servers until it has a few that no other server can outrank. It therefore finds the same racks
-//! and media as a visit of all servers, but visits many only if few can take the replica.
+//! The search samples servers until it has a few that no other server can outrank. It therefore finds the
+//! same racks and media as a visit of all servers, but visits many only if few can take the replica.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,11 +12,11 @@ use super::racks::Spread;
 use cairn_core_types::id::{Address, ServerId, VolumeId};
 use cairn_core_types::rng::Rng;
 
-/// The number of equally ranked servers among which free space and load decide. It also bounds the share of new
-/// replicas that an empty server attracts, to this multiple of the average.
+/// The number of equally ranked servers among which free space and load decide. It also bounds the share of
+/// new replicas that an empty server attracts, to this multiple of the average.
 const CHOICES: usize = 4;
-/// The number of servers that are drawn from a whole pool before its racks are searched one by one. Drawing racks
-/// first would overfill the small ones.
+/// The number of servers that are drawn from a whole pool before its racks are searched one by one. Drawing
+/// racks first would overfill the small ones.
 const DRAWS: usize = 6;
 
 /// A server that could take a replica, and the volume that would hold it.
@@ -38,8 +38,8 @@ pub(crate) struct Candidate {
     pub(crate) tier: u8,
 }
 
-/// Lower is better: whether the server is avoided, the replicas in its rack, its tier, whether it is slow, and again
-/// whether it is avoided.
+/// Lower is better: whether the server is avoided, the replicas in its rack, its tier, whether it is slow,
+/// and again whether it is avoided.
 type Rank = (bool, usize, u8, bool, bool);
 
 /// The servers to choose from.
@@ -79,8 +79,8 @@ impl Finalists {
 }
 
 impl Search<'_> {
-    /// Picks up to `count` servers, one after the other, each time from a rack with the fewest replicas so far
-    /// (counting `existing_racks`), at random with weight `free / (load + 1)`.
+    /// Picks up to `count` servers, one after the other, each time from a rack with the fewest replicas so
+    /// far (counting `existing_racks`), at random with weight `free / (load + 1)`.
     pub(super) fn choose(
         &mut self,
         count: usize,
@@ -100,20 +100,22 @@ impl Search<'_> {
         chosen
     }
 
-    /// Returns some of the best-ranked servers. It searches the racks and pools in the order of their best possible rank.
+    /// Returns some of the best-ranked servers. It searches the racks and pools in the order of their best
+    /// possible rank.
     fn finalists(&mut self, spread: &Spread<'_>, chosen: &[Candidate], rng: &mut Rng) -> Vec<Candidate> {
-        let (pools, floor) = (self.pools, self.floor);
+        let pools = self.pools;
+        let floor = self.floor;
         let mut finalists = Finalists::default();
         let mut visit = |servers: &mut dyn Iterator<Item = &ServerId>, bound: Rank, rng: &mut Rng| {
             while !finalists.suffice(bound)
                 && let Some(id) = servers.next()
             {
-                // A machine that returns with a blank disk is a new server, and the old one at that address may not
-                // be declared dead yet.
+                // A machine that returns with a blank disk is a new server, and the old one at that address
+                // may not be declared dead yet.
                 let is_distinct = |c: &Candidate| chosen.iter().all(|picked| c.address != picked.address);
                 if let Some(c) = (self.candidate)(*id, rng).filter(is_distinct) {
-                    // A writer whose pipeline has a slow server also blames that server's neighbours, so `avoid`
-                    // ranks last if any server is slow.
+                    // A writer whose pipeline has a slow server also blames that server's neighbours, so
+                    // `avoid` ranks last if any server is slow.
                     let is_avoided = c.avoid && !(self.is_any_slow)();
                     finalists.offer((is_avoided, spread.rack_load(&c.rack), c.tier, c.slow, c.avoid), c);
                 }
@@ -171,7 +173,8 @@ mod tests {
     use proptest::prelude::{any, prop_assert_eq, proptest};
 
     fn choose(all: &[Candidate], count: usize, existing_racks: &[String], rng: &mut Rng) -> Vec<Candidate> {
-        let (mut best, mut any) = (Pool::default(), Pool::default());
+        let mut best = Pool::default();
+        let mut any = Pool::default();
         for c in all {
             best.update(c.server, None, (c.tier == 0).then_some((&c.rack, c.free)));
             any.update(c.server, None, Some((&c.rack, c.free)));
@@ -207,9 +210,10 @@ mod tests {
 
     /// Returns how often each server was chosen in 1,000 draws, and the distinct sets of racks.
     fn draw(table: &str, count: usize, existing_racks: &[&str]) -> String {
-        let (candidates, existing_racks) =
-            (parse(table), existing_racks.iter().copied().map(String::from).collect::<Vec<_>>());
-        let (mut counts, mut racks) = (BTreeMap::new(), BTreeSet::new());
+        let candidates = parse(table);
+        let existing_racks = existing_racks.iter().copied().map(String::from).collect::<Vec<_>>();
+        let mut counts = BTreeMap::new();
+        let mut racks = BTreeSet::new();
         let mut rng = Rng::new(1);
         for _ in 0..1000 {
             let chosen = choose(&candidates, count, &existing_racks, &mut rng);
@@ -252,7 +256,8 @@ mod tests {
     fn racks_get_replicas_in_proportion_to_their_servers() {
         let rack = |n: u64| if n < 10 { "small" } else { ["a", "b", "c"][n as usize % 3] };
         let table: String = (0..100).map(|n| format!("{n} {} 10 0\n", rack(n))).collect();
-        let (candidates, rng) = (parse(&table), &mut Rng::new(1));
+        let candidates = parse(&table);
+        let rng = &mut Rng::new(1);
         let in_small = (0..1_000).filter(|_| choose(&candidates, 1, &[], rng)[0].rack == "small").count();
         assert!((70..130).contains(&in_small), "{in_small}");
     }

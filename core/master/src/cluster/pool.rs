@@ -68,11 +68,12 @@ impl Pool {
     }
 }
 
-/// Visits every item once, from a random start and with a random stride. Unlike a shuffle, it costs nothing for the
-/// items that the caller does not take.
+/// Visits every item once, from a random start and with a random stride. Unlike a shuffle, it costs nothing
+/// for the items that the caller does not take.
 pub(super) fn random_order<'a, T>(items: &'a [T], rng: &mut Rng) -> impl Iterator<Item = &'a T> + use<'a, T> {
     let len = items.len() as u64;
-    let (start, mut stride) = (rng.below(len), 1 + rng.below(len));
+    let start = rng.below(len);
+    let mut stride = 1 + rng.below(len);
     while len > 0 && gcd(stride, len) != 1 {
         stride += 1;
     }

@@ -88,7 +88,8 @@ impl Cluster {
             .count() as u8
     }
 
-    /// The numbers of sealed chunks that are under-replicated, missing, over-replicated, and lost from memory. Parity is not considered.
+    /// The numbers of sealed chunks that are under-replicated, missing, over-replicated, and lost from
+    /// memory. Parity is not considered.
     pub(crate) fn replica_counts(&self, cx: &Context) -> (u64, u64, u64, u64) {
         let counts = cx.catalog.counts();
         self.locations.class_counts(counts.chunks - counts.open_chunks, counts.scratch_chunks)

@@ -1,8 +1,8 @@
 //! Indexes and totals over the live chunkservers, so that no request and no copy has to visit them all.
 //!
-//! The master calls [`Cluster::update_roster`] whenever a server registers, sends a heartbeat, disconnects, dies,
-//! revives or changes its drain state. In between, reservations only lower a server's free space. The pools
-//! therefore list every server that has room, and their users check each one against the registry.
+//! The master calls [`Cluster::update_roster`] whenever a server registers, sends a heartbeat, disconnects,
+//! dies, revives or changes its drain state. In between, reservations only lower a server's free space. The
+//! pools therefore list every server that has room, and their users check each one against the registry.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -29,7 +29,8 @@ struct Entry {
     is_host: bool,
     /// For each pool that it is in, the most free bytes on one volume, without reservations.
     room: [Option<u64>; 3],
-    /// The lowest and highest utilization of the spinning disks, and of the SSDs, that take part in balancing.
+    /// The lowest and highest utilization of the spinning disks, and of the SSDs, that take part in
+    /// balancing.
     utilization: [Option<(u64, u64)>; 2],
     total_bytes: u64,
     free_bytes: u64,
@@ -37,7 +38,8 @@ struct Entry {
 
 impl Entry {
     fn of(server: &Server, is_draining: bool) -> Entry {
-        let (mut room, mut utilization) = ([None; 3], [None; 2]);
+        let mut room = [None; 3];
+        let mut utilization = [None; 2];
         for volume in server.volumes.iter().filter(|_| server.is_usable()) {
             let pools: &[usize] = match volume.medium {
                 _ if !volume.writable => &[],
@@ -103,7 +105,8 @@ impl Roster {
         (narrow(self.total_bytes), narrow(self.free_bytes))
     }
 
-    /// Returns the difference in utilization between the fullest and the emptiest SSD or spinning disk, in thousandths.
+    /// Returns the difference in utilization between the fullest and the emptiest SSD or spinning disk, in
+    /// thousandths.
     pub(crate) fn imbalance(&self, is_ssd: bool) -> u64 {
         let values = || self.utilizations[usize::from(is_ssd)].keys();
         values().next_back().zip(values().next()).map_or(0, |(max, min)| max - min)
@@ -121,8 +124,8 @@ impl Roster {
         self.rack_changes
     }
 
-    /// Returns the pools for a class, best first, each with the best [`tier`](super::candidates::tier) that a server
-    /// can have which is in no earlier pool.
+    /// Returns the pools for a class, best first, each with the best [`tier`](super::candidates::tier) that a
+    /// server can have which is in no earlier pool.
     pub(super) fn pools(&self, class: StorageClass, is_memory_durable: bool) -> Vec<(u8, &Pool)> {
         let tiers: &[(u8, usize)] = match class {
             StorageClass::Scratch => &[(0, RAM), (1, DISKS)],
@@ -163,11 +166,13 @@ impl Roster {
 
     /// Adds an entry to the totals, or removes it.
     fn count(&mut self, entry: &Entry, is_added: bool) {
-        let (usable, total, free) =
-            (usize::from(entry.is_usable), u128::from(entry.total_bytes), u128::from(entry.free_bytes));
-        (self.usable, self.total_bytes, self.free_bytes) = match is_added {
-            true => (self.usable + usable, self.total_bytes + total, self.free_bytes + free),
-            false => (self.usable - usable, self.total_bytes - total, self.free_bytes - free),
+        let usable = usize::from(entry.is_usable);
+        let total = u128::from(entry.total_bytes);
+        let free = u128::from(entry.free_bytes);
+        (self.usable, self.total_bytes, self.free_bytes) = if is_added {
+            (self.usable + usable, self.total_bytes + total, self.free_bytes + free)
+        } else {
+            (self.usable - usable, self.total_bytes - total, self.free_bytes - free)
         };
         if entry.is_host {
             count_key(&mut self.hosts_by_rack, &entry.rack, is_added);

@@ -9,8 +9,8 @@ use cairn_core_types::time::{Span, Time};
 
 /// How long a demand for space stays active. A rejected writer retries within this time.
 const DEMAND_TTL: Span = Span::from_ms(10_000);
-/// How long a client counts as a compactor after it has requested work. This exceeds the time for which it may
-/// wait for space, so that it is never taken for a blocked writer.
+/// How long a client counts as a compactor after it has requested work. This exceeds the time for which it
+/// may wait for space, so that it is never taken for a blocked writer.
 const COMPACTOR_TTL: Span = Span::from_ms(180_000);
 
 /// What a lack of space has caused.
@@ -57,7 +57,8 @@ impl Capacity {
 pub(super) struct SpaceDemands {
     /// The latest demand for each [`Shortage`].
     demands: [Option<Demand>; 3],
-    /// Shards are in progress in a nearly full cluster, so erasure coding may use the space that writers leave free.
+    /// Shards are in progress in a nearly full cluster, so erasure coding may use the space that writers
+    /// leave free.
     needs_reserve: bool,
     /// The clients that count as compactors, and until when.
     compactors: BTreeMap<ClientId, Time>,
@@ -65,7 +66,8 @@ pub(super) struct SpaceDemands {
 
 impl Cluster {
     pub(crate) fn capacity(&self, cx: &Context) -> Capacity {
-        let (mut sum, mut quarantined) = (Capacity::default(), 0_u64);
+        let mut sum = Capacity::default();
+        let mut quarantined = 0_u64;
         for volume in self.servers.usable().flat_map(|(_, server)| &server.volumes) {
             sum.total = sum.total.saturating_add(volume.total_bytes);
             sum.free = sum.free.saturating_add(volume.free_bytes);
@@ -88,7 +90,8 @@ impl Cluster {
         self.space_demands.compactors.get(&client).is_some_and(|until| cx.now < *until)
     }
 
-    /// Records that a chunk of `bytes` could not be placed on `servers` chunkservers, if some volumes are full.
+    /// Records that a chunk of `bytes` could not be placed on `servers` chunkservers, if some volumes are
+    /// full.
     pub(crate) fn record_space_demand(&mut self, cx: &Context, bytes: u64, servers: u8, shortage: Shortage) {
         if self.is_any_full(cx, bytes) {
             self.space_demands.demands[shortage as usize] = Some(Demand {

@@ -1,5 +1,6 @@
-//! The leader's side of compaction where storage classes are in use: it selects chunks, [plans](plan) the moves, and releases cold data to the compactor one
-//! stripe at a time, as fast as the [new chunks](targets) are encoded. So compaction needs spare space for a few stripes, however much it moves.
+//! The leader's side of compaction where storage classes are in use: it selects chunks, [plans](plan) the
+//! moves, and releases cold data to the compactor one stripe at a time, as fast as the [new chunks](targets)
+//! are encoded. So compaction needs spare space for a few stripes, however much it moves.
 
 pub(super) mod plan;
 pub(super) mod targets;
@@ -22,7 +23,8 @@ use cairn_core_types::limits::Limit;
 use cairn_core_types::message::LivePart;
 use cairn_core_types::time::{Span, Time};
 
-/// In a nearly full cluster a stripe is emptied as a whole if this much of it is dead, and one of its shards is selected.
+/// In a nearly full cluster a stripe is emptied as a whole if this much of it is dead, and one of its shards
+/// is selected.
 const FULL_STRIPE_DEAD_PERCENT: u8 = 20;
 /// The most stripes that are written and not encoded yet.
 const MAX_STRIPES_IN_PROGRESS: Limit<usize> = Limit::new("compaction.stripes_in_progress", 4, 1);
@@ -38,7 +40,8 @@ const SETTLING_HEARTBEATS: u64 = 4;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Compaction {
     targets: Targets,
-    /// The chunks whose extents are being searched for: those with enough dead bytes, and those that are mixed.
+    /// The chunks whose extents are being searched for: those with enough dead bytes, and those that are
+    /// mixed.
     sparse: BTreeSet<ChunkId>,
     mixed: BTreeSet<ChunkId>,
     /// The number of unsuccessful compactions of each mixed chunk, and the time of the last one.
@@ -89,7 +92,8 @@ impl Compaction {
         self.attempts.clear();
     }
 
-    /// Whether a compactor other than `client` is in the middle of a step. A new plan would leave its stripe incomplete.
+    /// Whether a compactor other than `client` is in the middle of a step. A new plan would leave its stripe
+    /// incomplete.
     pub(super) fn is_busy_for(&self, now: Time, client: ClientId) -> bool {
         self.writer
             .is_some_and(|(writer, last_request)| writer != client && now < last_request + WRITER_TIMEOUT)
@@ -144,9 +148,10 @@ impl Compaction {
         dead_percent: u8,
     ) -> BTreeMap<ChunkId, u8> {
         let mut dead = cx.catalog.mostly_dead(uses, dead_percent);
-        let stripe_threshold = match cluster.capacity(cx).is_nearly_full() {
-            true => dead_percent.min(FULL_STRIPE_DEAD_PERCENT),
-            false => dead_percent,
+        let stripe_threshold = if cluster.capacity(cx).is_nearly_full() {
+            dead_percent.min(FULL_STRIPE_DEAD_PERCENT)
+        } else {
+            dead_percent
         };
         let stripe_of = |chunk: &ChunkId| Some(cx.catalog.chunk(*chunk).filter(Chunk::is_encoded)?.group?.0);
         for stripe_id in dead.keys().filter_map(stripe_of).collect::<BTreeSet<ChunkId>>() {
@@ -277,9 +282,12 @@ impl Compaction {
 /// data that is dead.
 fn packed_shards(cx: &Context, stripe_id: ChunkId, uses: &Uses) -> (Vec<ChunkId>, u8) {
     let data = cx.catalog.group(stripe_id).map_or_else(Vec::new, |group| group.data);
-    let percent = |id: &ChunkId| match cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_live_data()) {
-        true => cx.catalog.dead_percent(*id, uses),
-        false => 100,
+    let percent = |id: &ChunkId| {
+        if cx.catalog.chunk(*id).is_some_and(|chunk| chunk.is_live_data()) {
+            cx.catalog.dead_percent(*id, uses)
+        } else {
+            100
+        }
     };
     let dead = data.iter().map(percent).sum::<u64>() / data.len().max(1) as u64;
     let is_packed = |id: &ChunkId| {

@@ -1,7 +1,9 @@
-//! Plans a compaction: which extents move, into which packs, and in which order. The plan depends on its arguments alone.
+//! Plans a compaction: which extents move, into which packs, and in which order. The plan depends on its
+//! arguments alone.
 //!
-//! Extents that overlap in a chunk (copies, snapshots) form a *run*, and move together so that they stay shared. A run goes into a pack of the highest storage
-//! class that its files have. Cold runs are laid out as whole stripes: each *step* fills k packs evenly, so its k chunks can be encoded at once.
+//! Extents that overlap in a chunk (copies, snapshots) form a *run*, and move together so that they stay
+//! shared. A run goes into a pack of the highest storage class that its files have. Cold runs are laid out as
+//! whole stripes: each *step* fills k packs evenly, so its k chunks can be encoded at once.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,11 +15,14 @@ use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant;
 use cairn_core_types::message::{Keeping, LivePart, PackKey, StorageClass};
 
-/// If other classes take less than this fraction of a mixed chunk, only they move. Otherwise the chunk is emptied, since too much of it would be dead.
+/// If other classes take less than this fraction of a mixed chunk, only they move. Otherwise the chunk is
+/// emptied, since too much of it would be dead.
 const MINORITY_ONE_IN: u64 = 10;
-/// A shard may end this fraction of its length early or late, which saves cutting an extent. Shards of a stripe may differ by a quarter.
+/// A shard may end this fraction of its length early or late, which saves cutting an extent. Shards of a
+/// stripe may differ by a quarter.
 const TOLERANCE_ONE_IN: u64 = 16;
-/// The data of a step is at most this fraction of the free space. With replicas and parity it takes about four times as much for a moment.
+/// The data of a step is at most this fraction of the free space. With replicas and parity it takes about
+/// four times as much for a moment.
 const FREE_ONE_IN: u64 = 12;
 
 /// A chunk that may be compacted.
@@ -29,7 +34,8 @@ pub(super) struct Source {
     pub(super) is_sparse: bool,
     /// Its stripe, if it is erasure-coded.
     pub(super) stripe: Option<Stripe>,
-    /// In the order of their offsets in the chunk, the longest first. Deleted files and snapshots have no requirement.
+    /// In the order of their offsets in the chunk, the longest first. Deleted files and snapshots have no
+    /// requirement.
     pub(super) extents: Vec<(LivePart, Option<Requirement>)>,
 }
 
@@ -215,7 +221,8 @@ fn retain_profitable(moves: &mut Vec<Moves<'_>>, code: Code) {
     moves.retain(|shard| !shard.source.stripe.is_some_and(is_loss));
 }
 
-/// The number of stripes of `code` that `bytes` of cold data are to fill; `None` if their shards would be too short to be encoded.
+/// The number of stripes of `code` that `bytes` of cold data are to fill; `None` if their shards would be too
+/// short to be encoded.
 fn stripe_count(bytes: u64, code: Code, limits: &Limits) -> Option<u64> {
     let width = u64::from(code.data);
     // Each end of a shard may deviate by the tolerance.

@@ -1,7 +1,8 @@
 //! Follows the chunks that compaction writes cold data into, until they are erasure-coded.
 //!
-//! A new chunk counts as young, so the class scan would leave it with replicas for `cold_after_ms`, and would never lower one that only snapshots use. The
-//! leader knows where its bytes came from, and makes it cold as soon as it is sealed. A new leader does not know, and leaves it to the class scan.
+//! A new chunk counts as young, so the class scan would leave it with replicas for `cold_after_ms`, and would
+//! never lower one that only snapshots use. The leader knows where its bytes came from, and makes it cold as
+//! soon as it is sealed. A new leader does not know, and leaves it to the class scan.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -24,7 +25,8 @@ use cairn_core_types::time::{Span, Time};
 const ENCODING_TIMEOUT: Span = Span::from_ms(120_000);
 /// A shard that was not encoded counts against further steps for this long.
 const FAILURE_TTL: Span = Span::from_ms(3_600_000);
-/// The record that makes a chunk cold has no effect if the chunk's references change before it is applied. It is repeated this often.
+/// The record that makes a chunk cold has no effect if the chunk's references change before it is applied. It
+/// is repeated this often.
 const MAX_PROPOSALS: u8 = 5;
 const PROPOSAL_INTERVAL: Span = Span::from_ms(500);
 
@@ -75,7 +77,8 @@ impl Targets {
             .map(|(chunk, _)| *chunk)
     }
 
-    /// Whether `width` shards of similar length were left unencoded. Fewer only wait for partners; a full set shows that encoding does not work.
+    /// Whether `width` shards of similar length were left unencoded. Fewer only wait for partners; a full set
+    /// shows that encoding does not work.
     pub(super) fn has_failed_stripe(&self, width: usize) -> bool {
         let failed =
             |target: &Target| if let Stage::Failed(length) = target.stage { Some(length) } else { None };
@@ -95,7 +98,8 @@ pub(crate) struct TargetEnv<'a> {
 }
 
 impl Compaction {
-    /// Notes where edits put cold data. This runs before they are applied, while the chunks that they empty still exist.
+    /// Notes where edits put cold data. This runs before they are applied, while the chunks that they empty
+    /// still exist.
     pub(crate) fn record_cold_edits(&mut self, cx: &Context, scan: &mut ClassScan, change: &Change) {
         let Change::Edit { identity, pack, edits, .. } = change else { return };
         let pack = *pack;
@@ -215,7 +219,8 @@ fn next_stage(
         _ => None,
     };
     match target.stage {
-        // Later edits of the pack may name its first bytes again, so the decision has to last as long as the pack.
+        // Later edits of the pack may name its first bytes again, so the decision has to last as long as the
+        // pack.
         stage @ (Stage::Undecided | Stage::Replicated) => {
             clients.packs().contains_key(&target.pack).then_some(stage)
         }

@@ -37,7 +37,8 @@ impl Wall {
         self.pending_steps = self.pending_steps.saturating_sub(1);
     }
 
-    /// Stops waiting for proposed steps. A new leader may drop them, and this master would then never expire trash again.
+    /// Stops waiting for proposed steps. A new leader may drop them, and this master would then never expire
+    /// trash again.
     pub(crate) fn on_leadership_lost(&mut self) {
         self.has_unlogged_step |= core::mem::take(&mut self.pending_steps) > 0;
     }

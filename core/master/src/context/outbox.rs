@@ -1,7 +1,7 @@
 //! The output of a component's step. The master carries out the events in order as soon as the step returns.
 //!
-//! A step therefore does not see the results of its own events: a change that it proposes is not yet in the Raft backlog, and a seal that it
-//! requests has not started.
+//! A step therefore does not see the results of its own events: a change that it proposes is not yet in the
+//! Raft backlog, and a seal that it requests has not started.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -22,7 +22,8 @@ pub(crate) enum ComponentEvent {
     Log(Level, String),
     /// Propose a change for which no client waits.
     Propose(Change),
-    /// Propose a grant, and answer the request once it is applied. Grants are idempotent, so the outcome is not recorded for retries.
+    /// Propose a grant, and answer the request once it is applied. Grants are idempotent, so the outcome is
+    /// not recorded for retries.
     ProposeGrant(Caller, Change),
     /// Check a client's change, then propose or reject it.
     Submit(Caller, Change),

@@ -38,7 +38,8 @@ impl<K: Copy + Ord> Timers<K> {
         self.by_time.first().map(|(at, _)| *at)
     }
 
-    /// Returns the keys whose time satisfies `is_due`, earliest first. It must hold for all times up to some limit.
+    /// Returns the keys whose time satisfies `is_due`, earliest first. It must hold for all times up to some
+    /// limit.
     pub(crate) fn due(&self, is_due: impl Fn(Time) -> bool) -> impl Iterator<Item = K> {
         self.by_time.iter().take_while(move |(at, _)| is_due(*at)).map(|(_, key)| *key)
     }

@@ -1,5 +1,5 @@
-//! The reports of S3 gateways on their lifecycle passes. The catalog lists where passes are expected. There, a pass
-//! is due unless a gateway has told this leader otherwise.
+//! The reports of S3 gateways on their lifecycle passes. The catalog lists where passes are expected. There,
+//! a pass is due unless a gateway has told this leader otherwise.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

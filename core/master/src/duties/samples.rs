@@ -1,7 +1,7 @@
 //! What counts as work and as progress for each performer.
 //!
-//! Work is derived from the leader's own state, so a performer that is dead, frozen or was never started still has it.
-//! Progress is a result, never an attempt, so a performer that keeps failing makes none.
+//! Work is derived from the leader's own state, so a performer that is dead, frozen or was never started
+//! still has it. Progress is a result, never an attempt, so a performer that keeps failing makes none.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -56,8 +56,9 @@ pub(super) struct Sampler {
     snapshots: u64,
     ended_stripes: u64,
     drops: BTreeMap<ServerId, Drops>,
-    /// One chunk that needs a copy, and how many such chunks have stopped needing one. Under load there is always some
-    /// chunk whose last replica is still being sealed, so a backlog without copies alone would be no stall.
+    /// One chunk that needs a copy, and how many such chunks have stopped needing one. Under load there is
+    /// always some chunk whose last replica is still being sealed, so a backlog without copies alone would be
+    /// no stall.
     awaited_chunk: Option<ChunkId>,
     resolved_chunks: u64,
     next_search: Time,

@@ -19,7 +19,8 @@ const LIFECYCLE: &str = "lifecycle";
 pub(super) const DUTIES: [&str; 7] =
     [COMPACTION, SCRUBBING, GARBAGE_COLLECTION, REPAIR, CHECKPOINTS, SNAPSHOT_SCHEDULES, LIFECYCLE];
 
-/// One performer of a duty. Each is watched separately, so that the progress of one cannot hide the stall of another.
+/// One performer of a duty. Each is watched separately, so that the progress of one cannot hide the stall of
+/// another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
     Compactor,

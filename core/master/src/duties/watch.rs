@@ -1,10 +1,10 @@
-//! The rule by which every duty is judged: a performer is stalled if it has had work, and made no progress, for longer
-//! than its own pauses explain.
+//! The rule by which every duty is judged: a performer is stalled if it has had work, and made no progress,
+//! for longer than its own pauses explain.
 
 use cairn_core_types::time::{Span, Time};
 
-/// One observation counts for at most this fraction of the timeout. A longer gap means that the observer was frozen or
-/// out of contact, and says nothing about the performer.
+/// One observation counts for at most this fraction of the timeout. A longer gap means that the observer was
+/// frozen or out of contact, and says nothing about the performer.
 const MIN_OBSERVATIONS: u64 = 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,7 +82,8 @@ impl Watch {
 mod tests {
     use super::*;
 
-    /// Returns the second at which a performer with a pause of 5 s first counts as stalled, with a timeout of 10 s.
+    /// Returns the second at which a performer with a pause of 5 s first counts as stalled, with a timeout of
+    /// 10 s.
     fn stalls_at(seconds: impl IntoIterator<Item = u64>, sample: impl Fn(u64) -> (Work, u64)) -> Option<u64> {
         let mut watch = Watch::new(Time::ZERO, 0);
         seconds.into_iter().find(|second| {

@@ -14,8 +14,8 @@ use cairn_core_types::id::{ClientId, FileId};
 use cairn_core_types::message::{LivePart, MasterReply, PartPlace};
 use cairn_core_types::time::{Span, Time};
 
-/// A compactor that waits for the search or for its next step gets an empty page after this time, and requests
-/// again. Its operation timeout therefore limits neither.
+/// A compactor that waits for the search or for its next step gets an empty page after this time, and
+/// requests again. Its operation timeout therefore limits neither.
 const POLL_TIMEOUT: Span = Span::from_ms(1_000);
 /// The cursor offset that follows the last page of a truncated list. It requests a new list.
 const NEXT_LIST_OFFSET: u64 = u64::MAX;
@@ -159,11 +159,10 @@ impl GarbageCollector {
         self.sent_bytes += bytes;
         let file = FileId(list.since);
         let end = from.saturating_add(parts.len());
-        let next = match end < list.parts.len() || list.steps.is_some() {
-            true => Some(PartPlace { file, offset: end as u64 }),
-            false => {
-                (list.is_cut && !parts.is_empty()).then_some(PartPlace { file, offset: NEXT_LIST_OFFSET })
-            }
+        let next = if end < list.parts.len() || list.steps.is_some() {
+            Some(PartPlace { file, offset: end as u64 })
+        } else {
+            (list.is_cut && !parts.is_empty()).then_some(PartPlace { file, offset: NEXT_LIST_OFFSET })
         };
         MasterReply::Parts { parts, next }
     }

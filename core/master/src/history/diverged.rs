@@ -1,11 +1,14 @@
-//! Chunkservers between two histories: one master was started with `--accept-backup` while the others were only unreachable.
+//! Chunkservers between two histories: one master was started with `--accept-backup` while the others were
+//! only unreachable.
 //!
-//! `raft/split_brain.rs` settles which history continues when the masters meet. Chunkservers can meet either side first, so each carries the
-//! [`Lineage`](cairn_core_types::message::Lineage) of the log that it followed last:
+//! `raft/split_brain.rs` settles which history continues when the masters meet. Chunkservers can meet either
+//! side first, so each carries the [`Lineage`](cairn_core_types::message::Lineage) of the log that it
+//! followed last:
 //!
-//! - The accepted master declines a chunkserver whose group served clients after the acceptance, and keeps the replicas of older chunks for a
-//!   while: it cannot tell a lost group from one that is cut off.
-//! - The group that kept serving takes back the chunkservers of the accepted master. What they hold is no evidence that its log is an old copy.
+//! - The accepted master declines a chunkserver whose group served clients after the acceptance, and keeps
+//!   the replicas of older chunks for a while: it cannot tell a lost group from one that is cut off.
+//! - The group that kept serving takes back the chunkservers of the accepted master. What they hold is no
+//!   evidence that its log is an old copy.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -45,7 +48,8 @@ impl LogAuthorityVotes {
             && accepted.is_some_and(|accepted| raft.has_outlived(self.view(cx), accepted))
     }
 
-    /// Compares the log that a registering chunkserver followed with this one. Returns why the server is declined, if it is.
+    /// Compares the log that a registering chunkserver followed with this one. Returns why the server is
+    /// declined, if it is.
     pub(crate) fn check_history(
         &mut self,
         cx: &Context,
@@ -115,7 +119,8 @@ impl LogAuthorityVotes {
         }
     }
 
-    /// Whether a chunkserver must keep its old lineage for now: the next leader needs it to explain the server's replicas.
+    /// Whether a chunkserver must keep its old lineage for now: the next leader needs it to explain the
+    /// server's replicas.
     pub(crate) fn awaits_skipped_ids(&self, server: ServerId) -> bool {
         let returned = &self.returned;
         returned.highest_unskipped.is_some() && returned.servers.contains(&server)
@@ -127,7 +132,8 @@ impl LogAuthorityVotes {
 fn surviving_group_objection(cx: &Context, registration: &Registration) -> Option<String> {
     let accepted = cx.catalog.left_group_at()?;
     let server_lineage = registration.last_leader_lineage?;
-    // A change that lies in the future, or that this log has too, only shows that the old leader's clock was ahead.
+    // A change that lies in the future, or that this log has too, only shows that the old leader's clock was
+    // ahead.
     let is_skewed =
         server_lineage.changed > cx.wall.at(cx.now) || server_lineage.changed == cx.catalog.lineage().changed;
     (server_lineage.accepted < Some(accepted) && server_lineage.changed > accepted && !is_skewed).then(|| {

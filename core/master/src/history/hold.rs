@@ -1,4 +1,5 @@
-//! After `--accept-backup` the master keeps the replicas of older chunks for a while, in case the other masters are still running.
+//! After `--accept-backup` the master keeps the replicas of older chunks for a while, in case the other
+//! masters are still running.
 
 use alloc::format;
 

@@ -74,8 +74,8 @@ impl LogAuthorityVotes {
         self.was_followed
     }
 
-    /// Returns whether the log lists chunkservers and none has registered with this process. The agreement of the
-    /// other masters does not count, because their disks may have been rolled back too.
+    /// Returns whether the log lists chunkservers and none has registered with this process. The agreement of
+    /// the other masters does not count, because their disks may have been rolled back too.
     pub(crate) fn has_seen_no_server(&self, cx: &Context) -> bool {
         !self.was_followed && cx.catalog.places().next().is_some()
     }
@@ -132,9 +132,10 @@ impl LogAuthorityVotes {
         let Registration { server, address, .. } = registration;
         let followed = registration.last_leader_position?;
         let is_in_this_log = cx.catalog.has_passed(followed) || was_clock_ahead(cx, followed);
-        let evidence = match is_in_this_log {
-            true => String::new(),
-            false => format!("{server} at {address} has followed it up to record {}", followed.index),
+        let evidence = if is_in_this_log {
+            String::new()
+        } else {
+            format!("{server} at {address} has followed it up to record {}", followed.index)
         };
         self.record_vote(*server, is_in_this_log, &evidence, out);
         if is_in_this_log {

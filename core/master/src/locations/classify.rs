@@ -1,4 +1,5 @@
-//! Compares a sealed chunk's replicas with its target. The index, which the status counts, and `fsck` both use this.
+//! Compares a sealed chunk's replicas with its target. The index, which the status counts, and `fsck` both
+//! use this.
 
 use super::index::Health;
 use super::{Expected, Locations, Quality, RatedReplicas, Replica, StorageTarget, count_servers};
@@ -8,7 +9,8 @@ use cairn_core_types::message::Problem;
 impl Locations {
     /// Returns the number of good replicas, and the chunk's state.
     pub(super) fn classify(&self, rated: &RatedReplicas, expected: Expected) -> (u8, Health) {
-        let (mut good, mut health) = (0, Health::Unindexed);
+        let mut good = 0;
+        let mut health = Health::Unindexed;
         if let Some((_, target)) = expected {
             let is_good = |(quality, r): &(Quality, Replica)| {
                 *quality == Quality::Good && self.is_durable_for(r, target)

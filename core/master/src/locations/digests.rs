@@ -1,7 +1,9 @@
-//! Digests of each server's replicas, by range of chunk ids, so that a block report can skip what has not changed.
+//! Digests of each server's replicas, by range of chunk ids, so that a block report can skip what has not
+//! changed.
 //!
-//! A range's digest equals the chunkserver's only if listing the range would have no effect. A replica whose report
-//! the master acts on, or that its server has yet to confirm, therefore adds a value that no chunkserver computes.
+//! A range's digest equals the chunkserver's only if listing the range would have no effect. A replica whose
+//! report the master acts on, or that its server has yet to confirm, therefore adds a value that no
+//! chunkserver computes.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -45,7 +47,8 @@ impl Digests {
         self.0.remove(&server);
     }
 
-    /// Makes `ids` a range, in place of those that overlap it. `rows` are its rows with replicas of the server.
+    /// Makes `ids` a range, in place of those that overlap it. `rows` are its rows with replicas of the
+    /// server.
     pub(super) fn define(
         &mut self,
         server: ServerId,
@@ -99,7 +102,8 @@ impl Digests {
         (range.last == *ids.end()).then_some(range.digest)
     }
 
-    /// Joins adjacent ranges that fit in one page, so that the number of ranges follows the number of replicas.
+    /// Joins adjacent ranges that fit in one page, so that the number of ranges follows the number of
+    /// replicas.
     pub(super) fn merge_small_ranges(&mut self, server: ServerId) {
         let Some(ranges) = self.0.get_mut(&server) else { return };
         let mut merged: Vec<(ChunkId, Range)> = Vec::with_capacity(ranges.len());
@@ -123,13 +127,14 @@ impl Digests {
     pub(super) fn ranges_from(&self, server: ServerId, mut first: ChunkId) -> Vec<RangeDigest> {
         let mut list = Vec::new();
         for (&start, range) in self.0.get(&server).map(|ranges| ranges.range(first..)).into_iter().flatten() {
-            let next = match start == first {
-                true => RangeDigest {
+            let next = if start == first {
+                RangeDigest {
                     last: range.last,
                     digest: (range.replicas <= MAX_RANGE_PAGES * REPLICAS_PER_REPORT_PAGE.get())
                         .then_some(range.digest),
-                },
-                false => RangeDigest { last: ChunkId(start.0 - 1), digest: None },
+                }
+            } else {
+                RangeDigest { last: ChunkId(start.0 - 1), digest: None }
             };
             list.push(next);
             if next.digest.is_none()

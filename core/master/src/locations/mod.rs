@@ -418,9 +418,9 @@ impl Locations {
             || self.media.get(&volume) != Some(&Medium::Ram)
     }
 
-    /// Returns whether a replica keeps its server from being the target of a copy. A server with the chunk on a
-    /// read-only disk would report that it already has it. A replica in memory can be copied to a disk of the
-    /// same server once it is sealed.
+    /// Returns whether a replica keeps its server from being the target of a copy. A server with the chunk on
+    /// a read-only disk would report that it already has it. A replica in memory can be copied to a disk of
+    /// the same server once it is sealed.
     pub(crate) fn blocks_copy(&self, found: &(Quality, Replica), target: StorageTarget) -> bool {
         match found.0 {
             Quality::Good => self.is_durable_for(&found.1, target),
@@ -445,21 +445,27 @@ impl Locations {
 
     /// Records the medium of each of a server's volumes and whether it is read-only.
     pub(crate) fn set_volumes(&mut self, server: ServerId, volumes: &[VolumeStatus]) {
-        let (mut changed, mut is_loss) = (false, false);
+        let mut changed = false;
+        let mut is_loss = false;
         // Unreadable volumes have no id yet.
         for volume in volumes.iter().filter(|volume| volume.volume != VolumeId(0)) {
             let is_on_read_only_volume = volume.condition == Some(VolumeCondition::ReadOnly);
-            changed |= match is_on_read_only_volume {
-                true => self.read_only_volumes.insert(volume.volume),
-                false => self.read_only_volumes.remove(&volume.volume),
+            changed |= if is_on_read_only_volume {
+                self.read_only_volumes.insert(volume.volume)
+            } else {
+                self.read_only_volumes.remove(&volume.volume)
             };
             let medium = volume.medium.filter(|medium| *medium != Medium::Hdd);
             if self.media.get(&volume.volume).copied() != medium {
                 changed = true;
                 is_loss |= medium == Some(Medium::Ram);
                 match medium {
-                    Some(medium) => drop(self.media.insert(volume.volume, medium)),
-                    None => drop(self.media.remove(&volume.volume)),
+                    Some(medium) => {
+                        self.media.insert(volume.volume, medium);
+                    }
+                    None => {
+                        self.media.remove(&volume.volume);
+                    }
                 }
             }
         }

@@ -36,8 +36,8 @@ pub(crate) struct BlockReportPart<'a> {
 pub(crate) struct PageOutcome {
     /// The reported replicas that may need action.
     pub(crate) to_examine: Vec<ReplicaReport>,
-    /// The page omitted too many replicas to remove them one by one. As after the server's death, its other replicas
-    /// no longer count either, and it must report again.
+    /// The page omitted too many replicas to remove them one by one. As after the server's death, its other
+    /// replicas no longer count either, and it must report again.
     pub(crate) needs_new_report: bool,
 }
 
@@ -80,7 +80,8 @@ impl Locations {
         self.digests.ranges_from(server, first)
     }
 
-    /// Applies one part of a block report that the server has sent unasked. Each part continues the previous one.
+    /// Applies one part of a block report that the server has sent unasked. Each part continues the previous
+    /// one.
     pub(crate) fn report_part(
         &mut self,
         server: ServerId,
@@ -110,7 +111,8 @@ impl Locations {
         self.report_range(server, ids, part, expected)
     }
 
-    /// Applies a page that lists all of a server's replicas with the chunk ids `ids`. Those that it omits are removed.
+    /// Applies a page that lists all of a server's replicas with the chunk ids `ids`. Those that it omits are
+    /// removed.
     pub(crate) fn report_range(
         &mut self,
         server: ServerId,
@@ -135,7 +137,8 @@ impl Locations {
             let held = self.by_server.get(&server).into_iter().flat_map(|chunks| chunks.from(*ids.start()));
             let rows = held.take_while(|chunk| chunk <= ids.end()).map(|chunk| self.rows.get(chunk));
             self.digests.define(server, &ids, rows);
-            // Replicas that were reported before the first fetch got a grace, in case the server sends pages unasked.
+            // Replicas that were reported before the first fetch got a grace, in case the server sends pages
+            // unasked.
             let is_first_fetched =
                 number == 1 && self.progress.get(&server).is_some_and(|progress| progress.is_paged);
             let due = number + u64::from(is_first_fetched);
@@ -159,7 +162,8 @@ impl Locations {
         outcome
     }
 
-    /// Returns the server's known chunks among `ids` that `listed` lacks. It stops after [`MAX_OMISSIONS`] and one.
+    /// Returns the server's known chunks among `ids` that `listed` lacks. It stops after [`MAX_OMISSIONS`]
+    /// and one.
     fn omitted(
         &self,
         server: ServerId,

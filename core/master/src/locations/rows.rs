@@ -298,45 +298,46 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn rows_match_a_plain_map_model(steps in proptest::collection::vec(any_step(), 1..60)) {
-            let mut rows = Rows::default();
-            let mut model: BTreeMap<u64, Row> = BTreeMap::new();
-            for step in steps {
-                match step {
-                    Step::Set(chunk, health, replicas) => {
-                        let row = Row { health, replicas: replicas.into() };
-                        rows.set(ChunkId(chunk), &row);
-                        model.insert(chunk, row);
-                    }
-                    Step::ServerDies(server) => {
-                        rows.server_died(ServerId(server));
-                        for row in model.values_mut() {
-                            row.replicas.retain(|replica| replica.server.0 != server);
+            #[test]
+            fn rows_match_a_plain_map_model(steps in proptest::collection::vec(any_step(), 1..60)) {
+                let mut rows = Rows::default();
+                let mut model: BTreeMap<u64, Row> = BTreeMap::new();
+                for step in steps {
+                    match step {
+                        Step::Set(chunk, health, replicas) => {
+                            let row = Row { health, replicas: replicas.into() };
+                            rows.set(ChunkId(chunk), &row);
+                            model.insert(chunk, row);
                         }
-                    }
-                    Step::NewSession(server, lost) => {
-                        rows.new_session(ServerId(server), |volume| volume.0 != lost);
-                        for row in model.values_mut() {
-                            row.replicas
-                                .retain(|replica| replica.server.0 != server || replica.report.volume.0 != lost);
-                            for replica in row.replicas.iter_mut().filter(|replica| replica.server.0 == server) {
-                                (replica.confirmed, replica.required_from_report) = (false, 0);
+                        Step::ServerDies(server) => {
+                            rows.server_died(ServerId(server));
+                            for row in model.values_mut() {
+                                row.replicas.retain(|replica| replica.server.0 != server);
+                            }
+                        }
+                        Step::NewSession(server, lost) => {
+                            rows.new_session(ServerId(server), |volume| volume.0 != lost);
+                            for row in model.values_mut() {
+                                row.replicas
+                                    .retain(|replica| replica.server.0 != server || replica.report.volume.0 != lost);
+                                for replica in row.replicas.iter_mut().filter(|replica| replica.server.0 == server) {
+                                    replica.confirmed = false;
+    replica.required_from_report = 0;
+                                }
                             }
                         }
                     }
-                }
-                for (chunk, row) in &model {
-                    prop_assert_eq!(&rows.get(ChunkId(*chunk)).replicas, &row.replicas);
-                    if !row.replicas.is_empty() {
-                        prop_assert_eq!(rows.health(ChunkId(*chunk)), row.health);
+                    for (chunk, row) in &model {
+                        prop_assert_eq!(&rows.get(ChunkId(*chunk)).replicas, &row.replicas);
+                        if !row.replicas.is_empty() {
+                            prop_assert_eq!(rows.health(ChunkId(*chunk)), row.health);
+                        }
                     }
                 }
+                for chunk in model.keys() {
+                    rows.set(ChunkId(*chunk), &Row::default());
+                }
+                prop_assert!(rows.len() == 0 && rows.pages.is_empty());
             }
-            for chunk in model.keys() {
-                rows.set(ChunkId(*chunk), &Row::default());
-            }
-            prop_assert!(rows.len() == 0 && rows.pages.is_empty());
         }
-    }
 }

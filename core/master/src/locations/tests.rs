@@ -140,7 +140,8 @@ fn a_new_session_forgets_lost_volumes() {
 #[test]
 fn two_replicas_on_one_server_count_once() {
     let mut locations = locations();
-    let (a, b) = (replica(5, 1, 2, ReplicaState::Sealed), replica(5, 2, 2, ReplicaState::Sealed));
+    let a = replica(5, 1, 2, ReplicaState::Sealed);
+    let b = replica(5, 2, 2, ReplicaState::Sealed);
     report(&mut locations, 1, 1, &[a, b]);
     assert_eq!(locations.good(SEALED.chunk, expected(SEALED.chunk)), 1);
     assert!(locations.index().needing_cleanup_after(ChunkId(0)).eq([SEALED.chunk]));

@@ -1,7 +1,7 @@
 //! The calls that wait for file locks. Design: `docs/internals/locks.md`.
 //!
-//! A queue only delays requests. The catalog alone decides which owner holds a lock, so the queues need no log record: waiters state how long they have
-//! waited, and a new leader orders them by that.
+//! A queue only delays requests. The catalog alone decides which owner holds a lock, so the queues need no
+//! log record: waiters state how long they have waited, and a new leader orders them by that.
 
 mod queue;
 

@@ -21,8 +21,9 @@ type Held<'a> = &'a [(FileId, Lock)];
 
 /// Whether later requests stay behind a blocked waiter although their own locks are free.
 ///
-/// If they never did, overlapping readers would starve a writer. If they always did, a holder that waits for such a request, as a parent
-/// does for its child, would deadlock. The master cannot see that dependency, so it opens the gate when waiting has not helped.
+/// If they never did, overlapping readers would starve a writer. If they always did, a holder that waits for
+/// such a request, as a parent does for its child, would deadlock. The master cannot see that dependency, so
+/// it opens the gate when waiting has not helped.
 #[derive(Clone, Copy, Debug, Hash)]
 enum Gate {
     /// Closed, and no request waits at it.
@@ -78,7 +79,8 @@ impl Waiter {
             .map(|(holder, lock)| (*holder, lock.owner))
     }
 
-    /// Closes the gate again once the owner that outlasted it is gone. The holders may only be slow, so it stays closed for longer.
+    /// Closes the gate again once the owner that outlasted it is gone. The holders may only be slow, so it
+    /// stays closed for longer.
     fn update_gate(&mut self, held: Held<'_>) {
         if let Gate::OpenDuring(owner) = self.gate
             && !self.blockers(held).any(|blocker| blocker == owner)
@@ -147,10 +149,11 @@ impl Queue {
         request: &Waiter,
         is_blocking: bool,
     ) -> bool {
-        match is_blocking {
-            true => self.is_next(now, held, request, self.0.len()),
+        if is_blocking {
+            self.is_next(now, held, request, self.0.len())
+        } else {
             // Such a call may fail only because of a lock, which a waiter that has its turn is about to hold.
-            false => !self.rivals(now, request, self.0.len()).any(|rival| rival.has_turn),
+            !self.rivals(now, request, self.0.len()).any(|rival| rival.has_turn)
         }
     }
 

@@ -194,7 +194,8 @@ pub(crate) struct Checkpoints {
     bytes: u64,
     retry_at: Option<Time>,
     operations: u64,
-    /// Counts complete checkpoints, and the steps of first attempts. An attempt that is repeated may fail again.
+    /// Counts complete checkpoints, and the steps of first attempts. An attempt that is repeated may fail
+    /// again.
     progress: u64,
 }
 
@@ -258,8 +259,8 @@ impl Checkpoints {
         let CheckpointSource { config, catalog, log } = source;
         // Checkpoint a large catalog less often, so that it does not keep the disk busy.
         let threshold = config.checkpoint_bytes.max(self.bytes / 8);
-        // Records that are not applied yet also grow the log. A second checkpoint of the same record would count as
-        // its own predecessor, and leave no fallback.
+        // Records that are not applied yet also grow the log. A second checkpoint of the same record would
+        // count as its own predecessor, and leave no fallback.
         let is_repeated = self.newest == Some(catalog.applied());
         config.checkpoint_bytes > 0 && log.bytes_since_checkpoint() >= threshold && !is_repeated
     }

@@ -503,12 +503,11 @@ impl Oplog {
         invariant!(first <= self.next_index, "record {first} would leave a gap in the log");
         self.segment.continue_at(first, self.next_index);
         let Segment { end, durable_end, has_commit_index, .. } = self.segment;
-        let mut batch = match has_commit_index {
-            true => {
-                self.written_commit_index = self.commit_index;
-                BatchWriter::with_commit_index(end, durable_end, first, self.commit_index)
-            }
-            false => BatchWriter::new(end, durable_end, first),
+        let mut batch = if has_commit_index {
+            self.written_commit_index = self.commit_index;
+            BatchWriter::with_commit_index(end, durable_end, first, self.commit_index)
+        } else {
+            BatchWriter::new(end, durable_end, first)
         };
         while let Some(record) = self.queue.front() {
             let more = record.payload.len() + RECORD_OVERHEAD;

@@ -1,7 +1,7 @@
 //! Saves the catalog before the master halts, when its files no longer hold what it has acknowledged.
 //!
-//! The checkpoint gets the name of a received one. The next start therefore installs it if the log is unreadable
-//! or ends before it, and removes it otherwise.
+//! The checkpoint gets the name of a received one. The next start therefore installs it if the log is
+//! unreadable or ends before it, and removes it otherwise.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -47,7 +47,8 @@ impl Salvage {
         Salvage { reason, header: Some(header), writer: Box::new(writer), last_steps }
     }
 
-    /// Starts writing. An ordinary checkpoint uses the same file, so it must have no disk operation in flight.
+    /// Starts writing. An ordinary checkpoint uses the same file, so it must have no disk operation in
+    /// flight.
     pub(crate) fn start(&self, effects: &mut MasterEffects) {
         effects.disk(OP, DiskRequest::Remove(path(NEW_FILE_NAME)));
     }

@@ -1,4 +1,5 @@
-//! Routes what the log delivers: recovered records, committed changes, and the events that the catalog reports for them.
+//! Routes what the log delivers: recovered records, committed changes, and the events that the catalog
+//! reports for them.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -77,9 +78,10 @@ impl Master {
             self.cx.catalog = *catalog;
         }
         for (index, op, payload) in outcome.found.records {
-            let recovered = match self.cx.catalog.was_ever_replicated() {
-                true => self.restore(index, op, payload),
-                false => self.recover_record(index, op, &payload),
+            let recovered = if self.cx.catalog.was_ever_replicated() {
+                self.restore(index, op, payload)
+            } else {
+                self.recover_record(index, op, &payload)
             };
             if let Err(reason) = recovered {
                 return self.halt(reason, true, effects);
@@ -266,7 +268,8 @@ impl Master {
         }
     }
 
-    /// Proposes the next batch of the count of file lengths after an upgrade, unless one is in flight. Requests are served between the batches.
+    /// Proposes the next batch of the count of file lengths after an upgrade, unless one is in flight.
+    /// Requests are served between the batches.
     pub(super) fn step_recount(&mut self) {
         let is_due = self.cx.catalog.supports_quotas_and_acls() && self.cx.catalog.recount_cursor().is_some();
         if is_due

@@ -49,7 +49,8 @@ pub struct ReportedReplica {
     pub is_readable: bool,
     /// Whether it is readable, and stored where it counts towards the replication target.
     pub counts: bool,
-    /// Whether its server has reported it in the current session, and no other process claims that server's id.
+    /// Whether its server has reported it in the current session, and no other process claims that server's
+    /// id.
     pub is_confirmed: bool,
     /// Whether it is sealed with the logged version, length and checksum.
     pub is_good: bool,
@@ -137,7 +138,8 @@ impl<'a> Background<'a> {
     }
 
     pub fn replicas(self, chunk: ChunkId) -> Vec<ReportedReplica> {
-        let (cluster, expected) = (&self.0.cluster, self.0.cx.expected(chunk));
+        let cluster = &self.0.cluster;
+        let expected = self.0.cx.expected(chunk);
         let replicas = cluster.locations.replicas(chunk, expected).into_iter();
         replicas
             .map(|(quality, replica)| ReportedReplica {

@@ -1,4 +1,5 @@
-//! Runs a step of a component and carries out the events that it emits, in order. Proposals and replies leave the master here.
+//! Runs a step of a component and carries out the events that it emits, in order. Proposals and replies leave
+//! the master here.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -30,8 +31,8 @@ impl Master {
         self.propose_for(change, None, None);
     }
 
-    /// Proposes a change whose outcome answers the request `waiter`. With `origin`, the outcome is remembered for
-    /// retries.
+    /// Proposes a change whose outcome answers the request `waiter`. With `origin`, the outcome is remembered
+    /// for retries.
     pub(super) fn propose_for(
         &mut self,
         change: Change,
@@ -123,7 +124,8 @@ impl Master {
         }
     }
 
-    /// Completes a response with replica addresses, tokens, pack keys and write access, which the log does not record.
+    /// Completes a response with replica addresses, tokens, pack keys and write access, which the log does
+    /// not record.
     fn complete_reply(
         &self,
         mut result: Result<MasterReply, MasterError>,

@@ -23,8 +23,8 @@ use crate::stripes::Stripes;
 use crate::stripes::assessment::Assessment;
 use crate::tails::OpenTails;
 
-/// The components that only a leader uses. They are replaced as a whole when it steps down: other leaders may change
-/// the catalog before its next term, and a follower does not tell its components about those changes.
+/// The components that only a leader uses. They are replaced as a whole when it steps down: other leaders may
+/// change the catalog before its next term, and a follower does not tell its components about those changes.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct LeaderState {
     pub(crate) delegations: Delegations,
@@ -52,8 +52,8 @@ pub(crate) struct LeaderState {
 }
 
 impl LeaderState {
-    /// Returns the state with which this master follows, and begins its next term. Only the count of compaction
-    /// requests survives, because compactors compare it with the last one that they saw.
+    /// Returns the state with which this master follows, and begins its next term. Only the count of
+    /// compaction requests survives, because compactors compare it with the last one that they saw.
     pub(super) fn after_step_down(&self) -> LeaderState {
         LeaderState { gc: self.gc.after_step_down(), ..LeaderState::default() }
     }

@@ -178,15 +178,16 @@ impl Master {
                 self.close_connection(from, effects);
             }
             _ => {
-                match self.cx.access.is_closed() {
-                    true => audit(
+                if self.cx.access.is_closed() {
+                    audit(
                         self.cx.access.audit_rejection(&from, "", "its message is not meant for a master"),
                         effects,
-                    ),
-                    false => effects.note(
+                    )
+                } else {
+                    effects.note(
                         Level::Warn,
                         format!("{from} sent a message that is not for a master; closed the connection"),
-                    ),
+                    )
                 }
                 self.close_connection(from, effects);
             }
@@ -337,10 +338,7 @@ impl Master {
 
     fn continue_salvage(&mut self, input: Input<MasterCall>, effects: &mut MasterEffects) {
         let (Some(salvage), Input::DiskDone { op, result }) = (&mut self.salvage, input) else { return };
-        match self.checkpoints.owns(op) {
-            true => salvage.start(effects),
-            false => salvage.on_disk(op, result, effects),
-        }
+        if self.checkpoints.owns(op) { salvage.start(effects) } else { salvage.on_disk(op, result, effects) }
     }
 
     fn is_trusted(&self) -> bool {
@@ -418,7 +416,8 @@ impl Master {
     }
 
     fn on_clock(&mut self, clock: WallClock) {
-        // Only the leader can log a step. Any other master compares its clock with the log when it takes over.
+        // Only the leader can log a step. Any other master compares its clock with the log when it takes
+        // over.
         let catalog = self.raft.leader_term.map(|_| &self.cx.catalog);
         if let Some(step) = self.cx.wall.set(self.cx.now, clock, catalog) {
             self.propose(step);

@@ -1,6 +1,8 @@
-//! Everything that a master must remember across a crash, for the simulator's crash-recovery check (invariant 83).
+//! Everything that a master must remember across a crash, for the simulator's crash-recovery check (invariant
+//! 83).
 //!
-//! The patterns here name every field, so that a new one does not compile until it is classified as durable or volatile.
+//! The patterns here name every field, so that a new one does not compile until it is classified as durable
+//! or volatile.
 
 use crate::Master;
 use crate::context::{Context, Phase};

@@ -22,7 +22,8 @@ use cairn_core_types::message::{
     SmallFiles, StorageClass, UNBOUNDED_STALENESS,
 };
 
-/// States whether the caller may write, because in a secure cluster only the master knows the caller's groups.
+/// States whether the caller may write, because in a secure cluster only the master knows the caller's
+/// groups.
 fn status_reply(identity: &Identity, mut status: FileStatus) -> MasterReply {
     status.write_access.is_denied = !status.permissions().allows(&identity.user, &identity.groups, 0o2);
     MasterReply::Status(status)

@@ -143,8 +143,8 @@ impl Master {
         self.with_storage(|space, storage| space.next_compaction(storage, report, has_mixed_chunks))
     }
 
-    /// Executes a request, unless it must wait for a recall or a seal. It does not wait for tails that were opened
-    /// after it arrived.
+    /// Executes a request, unless it must wait for a recall or a seal. It does not wait for tails that were
+    /// opened after it arrived.
     pub(super) fn execute_request(
         &mut self,
         caller: Caller,
@@ -185,9 +185,10 @@ impl Master {
             });
         }
         if let Err(error) = sources::check_scratch_data(&self.cx, &self.cluster, &body) {
-            return match body.rules().changes {
-                true => self.reject(caller, error, effects),
-                false => self.respond(&caller, Err(error), effects),
+            return if body.rules().changes {
+                self.reject(caller, error, effects)
+            } else {
+                self.respond(&caller, Err(error), effects)
             };
         }
         if let Err(error) = self.report().check_replicas(&body) {
@@ -247,7 +248,8 @@ impl Master {
                 if caller.repeats_open_tail && grants::may_clear_set_id(&self.cx, &self.raft, identity, &args)
                 {
                     reached!("requests.duplicate_would_clear_set_id");
-                    // It may be a late duplicate. After this error, an appender of any release sends a new request.
+                    // It may be a late duplicate. After this error, an appender of any release sends a new
+                    // request.
                     let error = MasterError::NotEnoughServers { needed: 0, live: 0 };
                     return self.respond(&caller, Err(error), effects);
                 }

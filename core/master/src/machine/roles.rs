@@ -70,10 +70,7 @@ impl Master {
 
     /// Recovers a record from a log that is replicated with Raft.
     pub(super) fn restore(&mut self, index: u64, op: u8, payload: Vec<u8>) -> Result<(), String> {
-        match self.raft.restore(&self.cx.catalog, index, op, payload)? {
-            true => self.apply_restored(),
-            false => Ok(()),
-        }
+        if self.raft.restore(&self.cx.catalog, index, op, payload)? { self.apply_restored() } else { Ok(()) }
     }
 
     fn apply_restored(&mut self) -> Result<(), String> {
@@ -194,8 +191,8 @@ impl Master {
         Ok(())
     }
 
-    /// Discards all leader-only state. Disconnects every waiting peer, including `raft_waiters`, so that it retries
-    /// at the new leader.
+    /// Discards all leader-only state. Disconnects every waiting peer, including `raft_waiters`, so that it
+    /// retries at the new leader.
     fn discard_leader_state(&mut self, raft_waiters: Vec<Peer>, effects: &mut MasterEffects) {
         let sessions = self.cluster.servers.iter().filter_map(|(_, server)| server.peer.clone());
         let waiting = self.clients.waiting_peers().chain(self.leader.lock_queues.waiting_peers());

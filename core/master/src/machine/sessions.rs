@@ -33,7 +33,8 @@ use cairn_core_types::reached;
 
 /// The maximum number of volume paths stored per server, which is more than a chunkserver can have.
 const MAX_PATHS: usize = 1_000;
-/// The maximum number of servers that one step declares dead. The rest of a failed rack follows in the next steps.
+/// The maximum number of servers that one step declares dead. The rest of a failed rack follows in the next
+/// steps.
 const MAX_DEATHS_PER_STEP: Limit<usize> = Limit::new("sessions.deaths_per_step", 4, 1);
 
 impl Master {
@@ -390,7 +391,8 @@ impl Master {
         }
     }
 
-    /// Abandons the report that is being fetched from a server. Until its next one, lookups go to it if it is usable.
+    /// Abandons the report that is being fetched from a server. Until its next one, lookups go to it if it is
+    /// usable.
     fn restart_reporting(&mut self, server: ServerId) {
         self.leader.reports.abandon(server);
         let known = self.cluster.servers.by_id(server);
@@ -427,9 +429,10 @@ impl Master {
             // If the chunk was sealed without this replica, it may simply have fallen behind, and its disk is
             // fine.
             let missed_the_seal = expected.is_some_and(|(sealed, _)| replica.version < sealed.version);
-            let (level, description) = match missed_the_seal {
-                true => (Level::Info, "obsolete (see its own log)"),
-                false => (Level::Warn, "damaged"),
+            let (level, description) = if missed_the_seal {
+                (Level::Info, "obsolete (see its own log)")
+            } else {
+                (Level::Warn, "damaged")
             };
             effects.note(level, format!("{server} reports its replica of {} {description}", replica.chunk));
         }
@@ -620,7 +623,8 @@ impl Master {
         cluster: Option<ClusterId>,
         effects: &mut MasterEffects,
     ) {
-        // The leader is probed by servers that know it under another address, and counts them as connected already.
+        // The leader is probed by servers that know it under another address, and counts them as connected
+        // already.
         if self.raft.leader_term.is_none() && cluster == Some(self.cx.catalog.cluster()) {
             self.raft.callers.on_server(self.cx.now, server);
         }
@@ -640,8 +644,8 @@ fn refuse_duplicate(server: ServerId, peer: Peer, effects: &mut MasterEffects) {
     effects.send(peer, ToServer::Refused { reason });
 }
 
-/// Returns whether a chunkserver can have this version of a chunk sealed. After a restore, the granted servers of an
-/// upload may have passed its chunk on, and would seal it as empty.
+/// Returns whether a chunkserver can have this version of a chunk sealed. After a restore, the granted
+/// servers of an upload may have passed its chunk on, and would seal it as empty.
 fn may_retire(cx: &Context, chunk: ChunkId, version: ChunkVersion) -> bool {
     cx.catalog.chunk(chunk).filter(|entry| entry.version == version).is_some_and(|entry| {
         matches!(entry.owner, Owner::File(_))

@@ -68,8 +68,8 @@ impl RaftNode {
         out.push(Action::StartSingleMaster);
     }
 
-    /// Returns the voters according to the whole log. The catalog may know only those of the checkpoint, because
-    /// later records are applied only once the log is accepted.
+    /// Returns the voters according to the whole log. The catalog may know only those of the checkpoint,
+    /// because later records are applied only once the log is accepted.
     fn logged_voters(&self, view: View<'_>) -> BTreeSet<u64> {
         let members = view.catalog.masters().keys().copied();
         let mut voters: BTreeSet<u64> = members.filter(|master| view.catalog.has_vote(*master)).collect();
@@ -93,8 +93,8 @@ impl RaftNode {
         voters
     }
 
-    /// Returns whether the other masters that are running form a majority of `voters` that can elect a leader.
-    /// All of them count, because they may have become voters after this log ended.
+    /// Returns whether the other masters that are running form a majority of `voters` that can elect a
+    /// leader. All of them count, because they may have become voters after this log ended.
     fn others_can_elect_leader(&self, now: Time, voters: usize) -> bool {
         let recent = self.startup.peer_statuses.recent(now);
         recent.filter(|(_, _, status)| !status.lacks_committed && status.diverged_from.is_none()).count() * 2

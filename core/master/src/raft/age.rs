@@ -18,8 +18,8 @@ const CATCH_UP_TIMEOUT: Span = Span::from_ms(10_000);
 pub(super) struct Age {
     /// The latest time for which this master is known to have all committed records.
     current_at: Option<Time>,
-    /// The time of a status request, and the position in the leader's response. That time becomes `current_at` once
-    /// the position is applied.
+    /// The time of a status request, and the position in the leader's response. That time becomes
+    /// `current_at` once the position is applied.
     catch_up_target: Option<(Time, LogPosition)>,
 }
 

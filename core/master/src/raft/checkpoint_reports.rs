@@ -1,5 +1,5 @@
-//! Every master writes its own checkpoints, but only the leader reports to operators. So a follower tells the leader
-//! how far it has got, for as long as a checkpoint is due.
+//! Every master writes its own checkpoints, but only the leader reports to operators. So a follower tells the
+//! leader how far it has got, for as long as a checkpoint is due.
 
 use alloc::collections::BTreeMap;
 

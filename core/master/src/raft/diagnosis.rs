@@ -58,14 +58,15 @@ impl RaftNode {
         }
         if let Some((address, position)) = self.master_ahead(view) {
             let index = position.index;
-            return Err(MasterError::Outdated(match self.is_divergence_mutual(view.now) {
-                true => format!(
+            return Err(MasterError::Outdated(if self.is_divergence_mutual(view.now) {
+                format!(
                     "the master at {address} was at record {index} of another history of this cluster: {SPLIT_BRAIN_REMEDY}"
-                ),
-                false => format!(
+                )
+            } else {
+                format!(
                     "the master at {address} knows that the cluster was at record {index}, and this master's directory lacks some of that: it is \
                      an older copy. Nothing was changed. Stop this master, and start it with the right directory, or on an empty one"
-                ),
+                )
             }));
         }
         if let Some((missing, known)) = self.missing_confirmations(view) {
@@ -105,9 +106,10 @@ impl RaftNode {
         let can_catch_up = live * 2 > voters
             && self.live_voters(view).any(|(_, other)| !other.lacks_committed && other.end > own_end);
         if !can_catch_up && let Some(known) = self.newest_known(view) {
-            let remedy = match silent.is_empty() {
-                true => "start the master that has the rest".to_string(),
-                false => format!("start {}", join_names(&silent)),
+            let remedy = if silent.is_empty() {
+                "start the master that has the rest".to_string()
+            } else {
+                format!("start {}", join_names(&silent))
             };
             return format!(
                 "the reachable masters have older copies of the log (this one up to record {}; the cluster \
@@ -118,9 +120,10 @@ impl RaftNode {
         let advice = "if their addresses have changed, list them in the setting `masters`; if they are lost \
             permanently, continue with one master: see --accept-backup";
         if live * 2 <= voters {
-            return match silent.is_empty() {
-                true => "the masters are electing a leader".to_string(),
-                false => format!("no master leads: no response from {}; {advice}", join_names(&silent)),
+            return if silent.is_empty() {
+                "the masters are electing a leader".to_string()
+            } else {
+                format!("no master leads: no response from {}; {advice}", join_names(&silent))
             };
         }
         let (servers, server_reports) = self.server_reports(view);

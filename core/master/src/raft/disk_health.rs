@@ -92,7 +92,8 @@ impl RaftNode {
         }
     }
 
-    /// Returns the voters that may succeed a leader with a slow disk. `fast` are those that report a fast disk.
+    /// Returns the voters that may succeed a leader with a slow disk. `fast` are those that report a fast
+    /// disk.
     pub(super) fn successors_for_slow_disk(&self, view: View<'_>, fast: Vec<u64>) -> Vec<u64> {
         let past = self.voters_past_hung_write(view);
         // Raft transfers leadership only to a follower that has caught up.
@@ -107,8 +108,8 @@ impl RaftNode {
         move |master| progress.get(&master).cmp(&progress.get(&self.membership.me))
     }
 
-    /// Returns whether the other voters seem able to elect a leader without a write to this master's disk. Otherwise a
-    /// transfer would stop reads too. [`RaftNode::check_voters`] verifies it.
+    /// Returns whether the other voters seem able to elect a leader without a write to this master's disk.
+    /// Otherwise a transfer would stop reads too. [`RaftNode::check_voters`] verifies it.
     pub(super) fn others_can_elect(&self, view: View<'_>) -> bool {
         self.sees_majority(view) || self.callers.disk.is_other_electable(view.now)
     }
@@ -127,8 +128,8 @@ impl RaftNode {
         (has_hung_write || view.log.is_full()) && !self.others_can_elect(view)
     }
 
-    /// Returns whether this master keeps restarted masters from electing a leader: they vote only for the newest
-    /// log, but its disk cannot record a candidacy.
+    /// Returns whether this master keeps restarted masters from electing a leader: they vote only for the
+    /// newest log, but its disk cannot record a candidacy.
     pub(super) fn blocks_election(&self, view: View<'_>) -> bool {
         let raft_status = self.consensus.raft_status();
         self.pending_writes.front().is_some_and(|oldest| view.now >= oldest.since + HUNG_WRITE_TIMEOUT)

@@ -1,4 +1,5 @@
-//! Sends peer messages, and decides for each one that arrives whether its sender may be heard and what handles it.
+//! Sends peer messages, and decides for each one that arrives whether its sender may be heard and what
+//! handles it.
 
 use alloc::string::ToString;
 
@@ -47,7 +48,8 @@ impl RaftNode {
         Message::Masters(envelope.write())
     }
 
-    /// Handles a message from another master. `has_waiting_client` is set while a client waits for a response.
+    /// Handles a message from another master. `has_waiting_client` is set while a client waits for a
+    /// response.
     pub(crate) fn on_peer_message(
         &mut self,
         view: View<'_>,
@@ -142,7 +144,8 @@ impl RaftNode {
             PeerMessage::Raft(_) if is_own && !view.catalog.was_ever_replicated() => {
                 return self.respond_to_former_peer(view, sender, out);
             }
-            // The group that this master left still writes to its old id. It must not take this master in as a successor.
+            // The group that this master left still writes to its old id. It must not take this master in as
+            // a successor.
             PeerMessage::Raft(_) if is_non_member && to != me && view.catalog.adopted().is_some() => {
                 return self.respond_to_former_peer(view, sender, out);
             }

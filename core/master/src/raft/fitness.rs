@@ -31,7 +31,8 @@ const UNSERVED_CLIENT_THRESHOLD: Span = Span::from_ms(900);
 const MIN_LEADER_TENURE: Span = Span::from_ms(5_000);
 /// How long another master must be the better leader before a transfer. Also the time between two attempts.
 const SUSTAINED: Span = Span::from_ms(2_000);
-/// A shortage of chunkservers must last this long: followers go on counting a chunkserver that has died for [`CONTACT_TTL`].
+/// A shortage of chunkservers must last this long: followers go on counting a chunkserver that has died for
+/// [`CONTACT_TTL`].
 const SHORTAGE_SUSTAINED: Span = Span(CONTACT_TTL.0 + SUSTAINED.0);
 /// Maximum number of clients, and of chunkservers, to track.
 const MAX_CALLERS: usize = 10_000;
@@ -41,8 +42,8 @@ const MAX_DOUBLINGS: u32 = 8;
 /// leadership takes to pass through five masters.
 const BACKOFF_TENURES: u64 = 16;
 
-/// A master's minimum time as leader doubles with each transfer that it makes, so that leadership does not keep
-/// moving when no master reaches all nodes.
+/// A master's minimum time as leader doubles with each transfer that it makes, so that leadership does not
+/// keep moving when no master reaches all nodes.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct Backoff {
     doublings: u32,

@@ -1,5 +1,5 @@
-//! Reports that the disk of this master, or of another one, does not complete operations. Whether a leader then hands over is decided much
-//! earlier, in `disk_health.rs`.
+//! Reports that the disk of this master, or of another one, does not complete operations. Whether a leader
+//! then hands over is decided much earlier, in `disk_health.rs`.
 
 use alloc::collections::BTreeMap;
 use alloc::format;

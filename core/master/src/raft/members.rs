@@ -193,8 +193,8 @@ impl RaftNode {
         }
     }
 
-    /// Returns the error for a change that needs a higher feature level, naming the masters that hold the level
-    /// back. Clients retry unless one of them is known to need an upgrade.
+    /// Returns the error for a change that needs a higher feature level, naming the masters that hold the
+    /// level back. Clients retry unless one of them is known to need an upgrade.
     pub(crate) fn level_too_low(&self, catalog: &Catalog) -> MasterError {
         let addresses = |is_wanted: fn(Option<u32>) -> bool| {
             let others = catalog.masters().iter().filter(|(master, _)| **master != self.membership.me);
@@ -360,13 +360,15 @@ impl RaftNode {
         }
         let progress = self.consensus.progress();
         let leader = self.consensus.raft_status().leader;
-        let is_full = |master: u64| match master == self.membership.me {
-            true => view.log.is_full(),
-            false => self
-                .startup
-                .peer_statuses
-                .recent(view.now)
-                .any(|(other, _, status)| other == master && status.full),
+        let is_full = |master: u64| {
+            if master == self.membership.me {
+                view.log.is_full()
+            } else {
+                self.startup
+                    .peer_statuses
+                    .recent(view.now)
+                    .any(|(other, _, status)| other == master && status.full)
+            }
         };
         let seats = view.catalog.masters().iter().map(|(master, seat)| MasterStatus {
             address: seat.address.clone(),
@@ -378,9 +380,10 @@ impl RaftNode {
                 .find(|(id, _)| id == master)
                 .map_or(0, |(_, match_index)| *match_index),
             full: is_full(*master),
-            hung: match *master == self.membership.me {
-                true => own.hung,
-                false => self.hung_disks.has_reported(view.now, *master),
+            hung: if *master == self.membership.me {
+                own.hung
+            } else {
+                self.hung_disks.has_reported(view.now, *master)
             },
             feature_level: if *master == self.membership.me {
                 own.feature_level

@@ -76,8 +76,8 @@ pub(super) enum PeerMessage {
     /// The token signing key of a secure cluster's leader, so that the receiver can authorize reads while
     /// there is no leader.
     SigningKey(SigningKey),
-    /// [`PeerMessage::PeerStatus`] from an accepted history, with the sender's wall clock, so that the receiver can place the time of the acceptance on its
-    /// own clock. Requires level 7.
+    /// [`PeerMessage::PeerStatus`] from an accepted history, with the sender's wall clock, so that the
+    /// receiver can place the time of the acceptance on its own clock. Requires level 7.
     AcceptedStatus { status: PeerStatus, clock: UnixMs },
     /// The sender reaches enough voters to be elected without the receiver, whose disk is full or slow.
     /// Requires level 7.

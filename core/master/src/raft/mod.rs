@@ -274,7 +274,8 @@ impl RaftNode {
         self.propose_for(view.at, change, None, None);
     }
 
-    /// Proposes a change for the request `request_key`. With an `origin`, the outcome is remembered for retries.
+    /// Proposes a change for the request `request_key`. With an `origin`, the outcome is remembered for
+    /// retries.
     pub(super) fn propose_for(
         &mut self,
         at: UnixMs,
@@ -320,7 +321,8 @@ impl RaftNode {
 
     /// Proposes a command to Raft. Returns the command if Raft rejects it.
     fn try_propose(&mut self, command: Command, request_key: Option<RequestKey>) -> Option<Command> {
-        // Until Raft runs, `consensus` is that of a single master, which would commit the command without the others.
+        // Until Raft runs, `consensus` is that of a single master, which would commit the command without the
+        // others.
         if self.leader_term.is_none() && !self.membership.runs_raft {
             return Some(command);
         }

@@ -1,8 +1,8 @@
 //! Masters that run at another address than the log names: moved, or cloned while the original still runs.
 //!
-//! The two cannot be told apart, so a move is a membership change that replaces one voter with another. From when a
-//! master appends that record until it applies it, neither address counts towards a majority. The other voters
-//! therefore commit the move, and every later leader knows of it.
+//! The two cannot be told apart, so a move is a membership change that replaces one voter with another. From
+//! when a master appends that record until it applies it, neither address counts towards a majority. The
+//! other voters therefore commit the move, and every later leader knows of it.
 
 use alloc::format;
 
@@ -17,8 +17,8 @@ use cairn_core_types::machine::Level;
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
-/// A clone is told to stop only this soon (two heartbeats) after a message from the original. Otherwise the original
-/// may have stopped, and the process at the clone's address may be its replacement.
+/// A clone is told to stop only this soon (two heartbeats) after a message from the original. Otherwise the
+/// original may have stopped, and the process at the clone's address may be its replacement.
 const RECENT_CONTACT: Span = Span::from_ms(200);
 
 impl RaftNode {
@@ -59,9 +59,10 @@ impl RaftNode {
     /// Returns the logged and the actual address of a running voter whose move this master has not applied.
     pub(super) fn unrecorded_move<'a>(&'a self, view: View<'a>) -> Option<(&'a Address, &'a Address)> {
         view.catalog.masters().iter().find_map(|(master, seat)| {
-            let address = match *master == self.membership.me {
-                true => &self.membership.address,
-                false => &self.membership.contacts.get(master)?.address,
+            let address = if *master == self.membership.me {
+                &self.membership.address
+            } else {
+                &self.membership.contacts.get(master)?.address
             };
             let counts = view.catalog.has_vote(*master) && self.is_recently_heard(view.now, *master);
             (counts && *address != seat.address).then_some((&seat.address, address))
@@ -90,8 +91,8 @@ impl RaftNode {
     }
 
     /// Handles a second process with a master's id, which was started on a clone of its disk. The process at
-    /// the logged address keeps the identity. The clone would vote a second time, so the leader tells it to stop once
-    /// both are certain to be running.
+    /// the logged address keeps the identity. The clone would vote a second time, so the leader tells it to
+    /// stop once both are certain to be running.
     pub(super) fn on_clone(&mut self, view: View<'_>, sender: Sender<'_>, out: &mut Actions) {
         let Sender { id: master, address, .. } = sender;
         if self.leader_term.is_none() {

@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn response_to_an_earlier_process_does_not_hide_later_ones() {
         let at = |seconds: u64| Time(seconds * 1_000_000_000);
-        let (mut requests, mut statuses) = (StatusRequests::default(), PeerStatuses::default());
+        let mut requests = StatusRequests::default();
+        let mut statuses = PeerStatuses::default();
         requests.on_sent(at(1));
         for (requested_at, has_leader) in [(at(86_400), true), (at(1), false)] {
             let status = PeerStatus { responds_to: Some(requested_at), has_leader, ..PeerStatus::default() };

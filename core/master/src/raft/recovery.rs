@@ -1,4 +1,5 @@
-//! Takes a master from its replayed log and its vote file to running Raft, running alone, or waiting for a checkpoint.
+//! Takes a master from its replayed log and its vote file to running Raft, running alone, or waiting for a
+//! checkpoint.
 
 use alloc::format;
 use alloc::string::String;
@@ -62,9 +63,10 @@ impl RaftNode {
         if self.install_or_remove_checkpoint(view, out) {
             return;
         }
-        match view.catalog.was_ever_replicated() {
-            true => self.votes.read(out),
-            false => out.push(Action::StartSingleMaster),
+        if view.catalog.was_ever_replicated() {
+            self.votes.read(out)
+        } else {
+            out.push(Action::StartSingleMaster)
         }
     }
 
@@ -73,9 +75,10 @@ impl RaftNode {
             (None, Ok(Vote { me, ballot })) => {
                 self.membership.me = me;
                 self.ballot = ballot;
-                match self.accepts_backup {
-                    true => self.begin_accept_backup(view.now),
-                    false => self.start_raft(view, out),
+                if self.accepts_backup {
+                    self.begin_accept_backup(view.now)
+                } else {
+                    self.start_raft(view, out)
                 }
             }
             (None, Err(_)) if self.accepts_backup => self.begin_accept_backup(view.now),

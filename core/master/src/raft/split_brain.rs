@@ -136,9 +136,10 @@ impl RaftNode {
     ) {
         let is_non_member =
             status.accepted_backup_at.is_some() && !view.catalog.masters().contains_key(&sender.id);
-        let peer_message = match is_non_member && sender.level >= levels::BACKUP_RECOVERY {
-            true => PeerMessage::AcceptedStatus { status, clock: view.at },
-            false => PeerMessage::PeerStatus(status),
+        let peer_message = if is_non_member && sender.level >= levels::BACKUP_RECOVERY {
+            PeerMessage::AcceptedStatus { status, clock: view.at }
+        } else {
+            PeerMessage::PeerStatus(status)
         };
         self.reply(view, sender, peer_message, out);
     }
@@ -339,7 +340,8 @@ mod tests {
 
     #[test]
     fn an_acceptance_is_placed_on_the_own_clock_despite_skew_and_delayed_messages() {
-        let (mut split_brain_state, accepted) = (SplitBrain::default(), UnixMs(400_000));
+        let mut split_brain_state = SplitBrain::default();
+        let accepted = UnixMs(400_000);
         assert_eq!(split_brain_state.on_own_clock(accepted), accepted);
         // The other clock is 300 s ahead. The second message is delayed by 9 s.
         split_brain_state.localize_acceptance(Some(accepted), UnixMs(420_000), UnixMs(120_000));

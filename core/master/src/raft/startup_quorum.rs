@@ -182,7 +182,8 @@ impl RaftNode {
     /// Returns the number of chunkservers in the catalog, and how many of them have reported their last known
     /// leader.
     pub(super) fn server_reports(&self, view: View<'_>) -> (u32, u32) {
-        // If all masters of a new cluster restart, none may know yet that the first registrations are committed.
+        // If all masters of a new cluster restart, none may know yet that the first registrations are
+        // committed.
         let applied = view.catalog.places().count();
         let is_pending = |(index, _): &&(u64, ServerId)| applied == 0 && *index > view.catalog.applied();
         let logged: Vec<ServerId> =
@@ -192,8 +193,8 @@ impl RaftNode {
         ((applied + logged.len()) as u32, reports.count() as u32)
     }
 
-    /// Returns whether the startup quorum is met for a candidate that has reports from `server_reports` of its
-    /// `servers` chunkservers.
+    /// Returns whether the startup quorum is met for a candidate that has reports from `server_reports` of
+    /// its `servers` chunkservers.
     fn has_startup_quorum(&self, view: View<'_>, servers: u32, server_reports: u32) -> bool {
         let live = self.live_voter_count(view);
         let voters = view.catalog.voters();

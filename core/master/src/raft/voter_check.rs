@@ -1,8 +1,9 @@
-//! Verifies, just before a leader with an unusable disk steps down, that the other voters can elect a successor.
+//! Verifies, just before a leader with an unusable disk steps down, that the other voters can elect a
+//! successor.
 //!
-//! Their status reports do not prove that: a report stays valid for seconds after its sender has died, and a master
-//! without a write in flight does not know that its disk hangs. So the leader appends a record without effect, and
-//! counts only the voters that have stored it and have just responded.
+//! Their status reports do not prove that: a report stays valid for seconds after its sender has died, and a
+//! master without a write in flight does not know that its disk hangs. So the leader appends a record without
+//! effect, and counts only the voters that have stored it and have just responded.
 
 use super::startup_quorum::STATUS_LEVEL;
 use super::{RaftNode, View};

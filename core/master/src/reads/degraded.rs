@@ -31,7 +31,8 @@ pub(super) fn decode_plan(cx: &Context, cluster: &mut Cluster, chunk: ChunkId) -
     }
     ticket.servers = holders.iter().map(|place| (place.server, place.address.clone())).collect();
 
-    // Holders come first, because they read one shard from their own disks. Of m + 1 decoders, one is left after any m failures.
+    // Holders come first, because they read one shard from their own disks. Of m + 1 decoders, one is left
+    // after any m failures.
     let count = usize::from(ticket.code.parity) + 1;
     let can_decode = |server: &Server| server.can_decode && server.is_usable();
     holders.retain(|place| cluster.servers.by_id(place.server).is_some_and(can_decode));
@@ -56,7 +57,8 @@ pub(super) fn decode_plan(cx: &Context, cluster: &mut Cluster, chunk: ChunkId) -
     plan(ticket, holders)
 }
 
-/// A follower's plan for a chunk that is part of a stripe: any of `servers` may hold any shard, and may decode.
+/// A follower's plan for a chunk that is part of a stripe: any of `servers` may hold any shard, and may
+/// decode.
 pub(super) fn unlocated_decode_plan(
     cx: &Context,
     chunk: ChunkId,

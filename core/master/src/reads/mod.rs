@@ -34,8 +34,8 @@ pub(super) fn add_locations(
     Ok(plan)
 }
 
-/// Prepares a list of extents for a caller that reads no data. It gets no tokens, because a hole's length is not that
-/// of its range in the chunk.
+/// Prepares a list of extents for a caller that reads no data. It gets no tokens, because a hole's length is
+/// not that of its range in the chunk.
 pub(super) fn unsigned(cx: &Context, mut plan: FilePlan) -> FilePlan {
     for extent in &mut plan.extents {
         extent.decode = None;

@@ -6,7 +6,8 @@ use cairn_core_catalog::Catalog;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::message::{FileKind, Identity, SmallFiles};
 
-/// Returns the small files that `identity` may read among the entries after the name `after`. The plan has no replicas yet.
+/// Returns the small files that `identity` may read among the entries after the name `after`. The plan has no
+/// replicas yet.
 pub(crate) fn find(
     catalog: &Catalog,
     identity: &Identity,

@@ -1,8 +1,8 @@
 //! How many repairs may run at once.
 //!
-//! Unless `repair_streams` is set, the limit grows with the cluster. At that speed, a wrong belief that replicas are
-//! lost is expensive. A new leader therefore waits for the block reports, and repair slows down while many servers
-//! are absent together, because they usually return together.
+//! Unless `repair_streams` is set, the limit grows with the cluster. At that speed, a wrong belief that
+//! replicas are lost is expensive. A new leader therefore waits for the block reports, and repair slows down
+//! while many servers are absent together, because they usually return together.
 
 use crate::cluster::Cluster;
 use crate::context::Context;
@@ -20,8 +20,9 @@ const MAX_OUTAGE: u64 = 20;
 /// The longest wait for block reports, in multiples of `startup_grace_ms`.
 const MAX_REPORT_WAIT: u64 = 30;
 
-/// Returns the maximum number of repairs in flight. A copy takes a stream on two servers, so the automatic limit
-/// leaves half of all streams free. That spares bandwidth for clients, and keeps free targets easy to find.
+/// Returns the maximum number of repairs in flight. A copy takes a stream on two servers, so the automatic
+/// limit leaves half of all streams free. That spares bandwidth for clients, and keeps free targets easy to
+/// find.
 pub(crate) fn max_repairs(cx: &Context, cluster: &Cluster) -> usize {
     let streams = cluster.roster.usable().saturating_mul(cx.config.repair_streams_per_server as usize);
     match cx.config.repair_streams {
@@ -30,7 +31,8 @@ pub(crate) fn max_repairs(cx: &Context, cluster: &Cluster) -> usize {
     }
 }
 
-/// Returns the limit that does not grow with the cluster. It also applies to the stripes that are being encoded or dissolved.
+/// Returns the limit that does not grow with the cluster. It also applies to the stripes that are being
+/// encoded or dissolved.
 pub(crate) fn base_limit(cx: &Context) -> usize {
     match cx.config.repair_streams {
         0 => BASE_STREAMS,
@@ -69,16 +71,19 @@ impl Doubts {
         let unregistered = if cx.has_led_for_less_than(max_outage) { cluster.absent(cx).count() } else { 0 };
         let absent = cluster.servers.iter().filter(is_absent).count() + unregistered;
         if absent < MIN_OUTAGE_SERVERS {
-            (self.absent, self.outage_since) = (0, None);
+            self.absent = 0;
+            self.outage_since = None;
         } else if absent >= self.absent + MIN_OUTAGE_SERVERS {
             // A second rack that fails during an outage gets the whole time to return.
-            (self.absent, self.outage_since) = (absent, Some(cx.now));
+            self.absent = absent;
+            self.outage_since = Some(cx.now);
         }
         self.absent = self.absent.min(absent);
         self.is_outage = self.outage_since.is_some_and(|since| cx.now < since + max_outage);
     }
 
-    /// A server whose report is stuck must not hold up repair, so each doubt ends when the reports make no progress.
+    /// A server whose report is stuck must not hold up repair, so each doubt ends when the reports make no
+    /// progress.
     fn update_reports(&mut self, cx: &Context, cluster: &Cluster) {
         let locations = &cluster.locations;
         let reporting = cluster.servers.usable().filter(|(id, _)| !locations.has_reported_all(*id));
@@ -87,7 +92,8 @@ impl Doubts {
         if core::mem::replace(&mut self.outstanding, (servers, pages)) != (servers, pages) {
             self.progressed_at = cx.now;
         }
-        let (grace, stalled) = (cx.config.startup_grace_ms, cx.now.since(self.progressed_at));
+        let grace = cx.config.startup_grace_ms;
+        let stalled = cx.now.since(self.progressed_at);
         let max_wait = ms(grace.saturating_mul(MAX_REPORT_WAIT));
         let are_arriving = servers > 0 && stalled < ms(grace) && cx.has_led_for_less_than(max_wait);
         self.has_reports |= !are_arriving && cx.grace_is_over();

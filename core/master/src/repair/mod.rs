@@ -100,7 +100,8 @@ impl Repair {
         self.doubts.has_reports
     }
 
-    /// Returns whether the cluster's limit allows another repair. Data `is_critical` if one more failure loses it.
+    /// Returns whether the cluster's limit allows another repair. Data `is_critical` if one more failure
+    /// loses it.
     pub(crate) fn has_free_stream(&self, cx: &Context, cluster: &Cluster, is_critical: bool) -> bool {
         let is_slowed = self.doubts.are_many_reporting || self.doubts.is_outage && !is_critical;
         self.repairs < if is_slowed { base_limit(cx) } else { max_repairs(cx, cluster) }
@@ -376,8 +377,8 @@ impl Repair {
         }
     }
 
-    /// Whether the last replica of a chunk that leaves a stripe should wait for a busy server in another rack. The stripe ends with that
-    /// replica, and the chunk would then depend on a single rack.
+    /// Whether the last replica of a chunk that leaves a stripe should wait for a busy server in another
+    /// rack. The stripe ends with that replica, and the chunk would then depend on a single rack.
     fn awaits_other_rack(&self, cx: &Context, cluster: &Cluster, chunk: ChunkId, racks: &[&String]) -> bool {
         let Some((sealed, storage_target)) = cx.expected(chunk) else { return false };
         let Some(&rack) = racks.first() else { return false };

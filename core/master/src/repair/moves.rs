@@ -1,4 +1,5 @@
-//! Replica moves in flight, and the background bandwidth that each chunkserver has used. Balancing and erasure coding share both.
+//! Replica moves in flight, and the background bandwidth that each chunkserver has used. Balancing and
+//! erasure coding share both.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -15,8 +16,8 @@ use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{SealedChunk, ToServer};
 use cairn_core_types::time::{Span, Time};
 
-/// The maximum number of moves in flight, unless the cluster allows more of any size. The main limit is on their
-/// bytes, which lets many small chunks move at once.
+/// The maximum number of moves in flight, unless the cluster allows more of any size. The main limit is on
+/// their bytes, which lets many small chunks move at once.
 const MAX_MOVES: Limit<usize> = Limit::new("repair.moves", 256, 1);
 /// The number of heartbeats after which a disk's reported usage reflects a dropped replica.
 const USAGE_LAG_HEARTBEATS: u64 = 2;
@@ -62,7 +63,8 @@ pub(crate) struct Moves {
     /// Bytes that have left a volume but may not be reflected in its reported usage yet, with the time at
     /// which the entry expires.
     departed: Vec<(Time, VolumeId, u64)>,
-    /// The bytes of `moves`, and per volume those of `moves` and `departed`. Each background step recomputes both.
+    /// The bytes of `moves`, and per volume those of `moves` and `departed`. Each background step recomputes
+    /// both.
     moving_bytes: u64,
     leaving_bytes: BTreeMap<VolumeId, u64>,
     /// Total bytes for which moves were ordered.
@@ -89,8 +91,8 @@ impl Moves {
         self.moves.remove(&chunk);
     }
 
-    /// Ends the move of a chunk by `until`. It is kept that long because its copy may have succeeded unnoticed, and to
-    /// delay the next attempt.
+    /// Ends the move of a chunk by `until`. It is kept that long because its copy may have succeeded
+    /// unnoticed, and to delay the next attempt.
     pub(super) fn on_copy_failed(&mut self, chunk: ChunkId, until: Time) {
         if let Some(planned) = self.moves.get_mut(&chunk) {
             planned.until = planned.until.min(until);
@@ -151,8 +153,8 @@ impl Repair {
         moves.recount_bytes();
     }
 
-    /// Returns whether another move may start. A quarter as many as repairs are allowed at any size, and more while
-    /// their total is below one second of background bandwidth.
+    /// Returns whether another move may start. A quarter as many as repairs are allowed at any size, and more
+    /// while their total is below one second of background bandwidth.
     pub(crate) fn has_room_for_moves(&self, cx: &Context, cluster: &Cluster) -> bool {
         let Moves { moves, moving_bytes, .. } = &self.moves;
         moves.len() < (max_repairs(cx, cluster) / 4).max(1)

@@ -1,7 +1,8 @@
 //! Which chunks a repair step examines.
 //!
-//! Each background step scans a page of the endangered chunks, and queues those that only lack a free stream by what
-//! they wait for. A finished copy then examines a fixed number of chunks from the queues that it can unblock.
+//! Each background step scans a page of the endangered chunks, and queues those that only lack a free stream
+//! by what they wait for. A finished copy then examines a fixed number of chunks from the queues that it can
+//! unblock.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -10,7 +11,8 @@ use super::Servers;
 use crate::locations::Locations;
 use cairn_core_types::id::{ChunkId, ServerId};
 
-/// A finished copy examines this many of the most endangered chunks, and as many for each server that it has freed.
+/// A finished copy examines this many of the most endangered chunks, and as many for each server that it has
+/// freed.
 const HEAD: usize = 4;
 /// It also examines this many of the chunks that wait for any stream.
 const WAITING: usize = 8;
@@ -45,8 +47,8 @@ impl Queue {
         locations.index().endangered_after(self.front).take(count).collect()
     }
 
-    /// Records that the scan has examined the chunks up to `last`. Returns others in rotation, so that chunks that
-    /// cannot be repaired now do not starve the rest.
+    /// Records that the scan has examined the chunks up to `last`. Returns others in rotation, so that chunks
+    /// that cannot be repaired now do not starve the rest.
     pub(crate) fn rotation(&mut self, locations: &Locations, last: Position, count: usize) -> Vec<Position> {
         self.front = last;
         locations.index().endangered_after(self.cursor.max(last)).take(count).collect()
@@ -62,7 +64,8 @@ impl Queue {
         self.freed = servers;
     }
 
-    /// Returns the chunks that may be able to use the streams of the copy that finished last, most endangered first.
+    /// Returns the chunks that may be able to use the streams of the copy that finished last, most endangered
+    /// first.
     pub(crate) fn after_copy(&mut self, locations: &Locations) -> Vec<Position> {
         let index = locations.index();
         if self.waiting.range(..=self.front).nth(WAITING - 1).is_none() {
@@ -84,7 +87,8 @@ impl Queue {
         due
     }
 
-    /// Records the outcome of examining a chunk. Its entries under other sources stay until those have a free stream.
+    /// Records the outcome of examining a chunk. Its entries under other sources stay until those have a free
+    /// stream.
     pub(super) fn requeue(&mut self, position: Position, obstacle: Option<Obstacle>) {
         self.waiting.remove(&position);
         for server in &self.freed {
@@ -135,7 +139,8 @@ mod tests {
 
     #[test]
     fn repair_rotation_reaches_every_under_replicated_chunk() {
-        let (locations, mut queue) = (under_replicated(7), Queue::default());
+        let locations = under_replicated(7);
+        let mut queue = Queue::default();
         let expected: [&[u64]; 4] = [&[3, 4], &[5, 6], &[7], &[3, 4]];
         for others in expected {
             let head = queue.begin_scan(&locations, 2);
@@ -147,7 +152,8 @@ mod tests {
 
     #[test]
     fn finished_copy_gets_the_chunks_of_its_source_and_those_behind_the_front() {
-        let (locations, mut queue) = (under_replicated(100), Queue::default());
+        let locations = under_replicated(100);
+        let mut queue = Queue::default();
         let head = queue.begin_scan(&locations, 50);
         for position in &head {
             let source = ServerId(position.1.0 / 10);

@@ -1,5 +1,5 @@
-//! Asks chunkservers for the chunks that readers need, while their first block reports are outstanding. A new leader
-//! needs minutes for the reports of a large cluster, and a reader need not wait for them.
+//! Asks chunkservers for the chunks that readers need, while their first block reports are outstanding. A new
+//! leader needs minutes for the reports of a large cluster, and a reader need not wait for them.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -19,7 +19,8 @@ use cairn_core_types::time::{Span, Time};
 pub(crate) const BATCH_INTERVAL: Span = Span::from_ms(250);
 /// The maximum number of chunks in a batch. A reader whose chunk does not fit retries anyway.
 const MAX_BATCH: usize = 1_024;
-/// The later extents of a read plan join only a smaller batch, so that they leave room for readers that are waiting.
+/// The later extents of a read plan join only a smaller batch, so that they leave room for readers that are
+/// waiting.
 const MAX_BATCH_FOR_LATER_EXTENTS: Limit<usize> = Limit::new("lookups.later_extents", 256, 1);
 const SERVERS_PER_STEP: Limit<usize> = Limit::new("lookups.servers_per_step", 128, 1);
 
@@ -44,9 +45,10 @@ pub(crate) struct Lookups {
 impl Lookups {
     /// Records whether a server is to be asked.
     pub(crate) fn set_unreported(&mut self, server: ServerId, is_unreported: bool) {
-        match is_unreported {
-            true => self.unreported.insert(server),
-            false => self.unreported.remove(&server),
+        if is_unreported {
+            self.unreported.insert(server)
+        } else {
+            self.unreported.remove(&server)
         };
     }
 

@@ -20,7 +20,8 @@ use cairn_core_types::time::{Span, Time};
 
 /// The maximum number of outstanding page requests. Several are needed to hide the round trip.
 pub(crate) const MAX_PAGES_IN_FLIGHT: Limit<usize> = Limit::new("reports.pages_in_flight", 8, 1);
-/// An older request no longer counts towards that limit, so that stalled chunkservers cannot hold up the others.
+/// An older request no longer counts towards that limit, so that stalled chunkservers cannot hold up the
+/// others.
 pub(crate) const PAGE_TIMEOUT: Span = Span::from_ms(250);
 
 /// A report that is being fetched.

@@ -1,8 +1,8 @@
 //! Decides when a chunkserver's message may enter the master's mailbox.
 //!
-//! Report pages and registrations are *bulk* messages: all chunkservers send them at once after a failover, and each
-//! takes long to handle. The mailbox holds at most one, so Raft messages, heartbeats and requests wait for at most one.
-//! A session's messages stay in order, except that heartbeats overtake the others.
+//! Report pages and registrations are *bulk* messages: all chunkservers send them at once after a failover,
+//! and each takes long to handle. The mailbox holds at most one, so Raft messages, heartbeats and requests
+//! wait for at most one. A session's messages stay in order, except that heartbeats overtake the others.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -15,14 +15,15 @@ const MAX_HELD: Limit<usize> = Limit::new("reports.held", 4_000_000, 4);
 
 /// The messages that wait in front of the master's mailbox. `K` identifies a connection.
 ///
-/// The runtime appends what [`push`](Self::push) and [`release`](Self::release) return to the mailbox. While the queue
-/// [is busy](Self::is_busy), it calls `release` each time the master has handled the last bulk message.
+/// The runtime appends what [`push`](Self::push) and [`release`](Self::release) return to the mailbox. While
+/// the queue [is busy](Self::is_busy), it calls `release` each time the master has handled the last bulk
+/// message.
 #[derive(Debug)]
 pub struct SessionQueue<K> {
     /// The first message of each backlog is a bulk message.
     backlogs: BTreeMap<K, VecDeque<FromServer>>,
-    /// The connections whose backlog begins with a registration. These go first, because a chunkserver that gets no
-    /// response tries another master.
+    /// The connections whose backlog begins with a registration. These go first, because a chunkserver that
+    /// gets no response tries another master.
     registrations: VecDeque<K>,
     /// The other connections with a backlog.
     pages: VecDeque<K>,
@@ -88,8 +89,8 @@ impl<K: Clone + Ord> SessionQueue<K> {
         self.is_busy
     }
 
-    /// Returns the next bulk message, and the other messages that waited directly behind it. With `None`, the queue is
-    /// no longer busy.
+    /// Returns the next bulk message, and the other messages that waited directly behind it. With `None`, the
+    /// queue is no longer busy.
     pub fn release(&mut self) -> Option<(K, Vec<FromServer>)> {
         let connection = self.registrations.pop_front().or_else(|| self.pages.pop_front());
         self.is_busy = connection.is_some();
@@ -101,13 +102,14 @@ impl<K: Clone + Ord> SessionQueue<K> {
         Some((connection, messages))
     }
 
-    /// Returns whether the runtime must stop reading a connection until `release` returns it. Only chunkservers that
-    /// send whole reports unasked can fill the queue.
+    /// Returns whether the runtime must stop reading a connection until `release` returns it. Only
+    /// chunkservers that send whole reports unasked can fill the queue.
     pub fn is_full(&self, connection: &K) -> bool {
         self.held > MAX_HELD.get() && self.backlogs.contains_key(connection)
     }
 
-    /// Discards the messages of a connection that has ended. The chunkserver reports again in its next session.
+    /// Discards the messages of a connection that has ended. The chunkserver reports again in its next
+    /// session.
     pub fn remove(&mut self, connection: &K) {
         let Some(backlog) = self.backlogs.remove(connection) else { return };
         self.held -= backlog.iter().map(weight).sum::<usize>();

@@ -1,4 +1,5 @@
-//! Per-client state of the leader: requests that wait for the log, rejected requests, and the liveness of uploads and packs.
+//! Per-client state of the leader: requests that wait for the log, rejected requests, and the liveness of
+//! uploads and packs.
 //!
 //! A retried request is never executed twice: it gets the recorded outcome, or waits for the first attempt.
 
@@ -31,7 +32,8 @@ use cairn_core_types::time::{Time, UnixNs};
 /// The maximum number of changes that are waiting for the log.
 const MAX_BACKLOG: usize = 10_000;
 
-/// Most changes are proposed at once, so few times are needed for long. A change that waits for longer gets the time of the master.
+/// Most changes are proposed at once, so few times are needed for long. A change that waits for longer gets
+/// the time of the master.
 const MAX_CLIENT_TIMES: Limit<usize> = Limit::new("requests.client_times", 256, 1);
 
 /// Volatile state about clients: waiting requests and liveness.
@@ -94,7 +96,8 @@ impl Clients {
         self.packs = catalog.packs().map(|pack| (pack, now)).collect();
     }
 
-    /// Forgets everything except the request counter and the deduplication tables when this master stops leading.
+    /// Forgets everything except the request counter and the deduplication tables when this master stops
+    /// leading.
     pub(crate) fn reset(&mut self, max_clients: u32) {
         let rejections = core::mem::take(&mut self.rejections);
         let tail_requests = core::mem::take(&mut self.tail_requests);
@@ -250,8 +253,8 @@ impl Clients {
     }
 
     /// Restarts the timeouts of uploads and packs, while this log may still turn out to be an older copy. The
-    /// longer log may have completed them, and `--accept-backup` protects only the chunks that are still listed.
-    /// Locks and delegations expire as usual, because other clients wait for them.
+    /// longer log may have completed them, and `--accept-backup` protects only the chunks that are still
+    /// listed. Locks and delegations expire as usual, because other clients wait for them.
     pub(super) fn postpone_expiry(&mut self, cx: &Context) {
         let packs = self.packs.iter_mut().filter(|(pack, _)| !cx.catalog.may_block_others(**pack));
         self.uploads

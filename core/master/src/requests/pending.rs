@@ -15,8 +15,8 @@ use cairn_core_types::id::FileId;
 /// Why a request must be repeated while [`moves_open_tail`] holds.
 pub(crate) const LOG_IS_MOVING: &str = "an append log is just being moved";
 
-/// Whether proposals may put a file with an open tail at or below one of `paths`. A copy or snapshot that is logged
-/// now could then contain that file, without the records in its tail.
+/// Whether proposals may put a file with an open tail at or below one of `paths`. A copy or snapshot that is
+/// logged now could then contain that file, without the records in its tail.
 pub(crate) fn moves_open_tail(catalog: &Catalog, raft: &RaftNode, paths: &[String]) -> bool {
     // In a chain of moves, these can be two different proposals.
     moves_near(catalog, raft, paths) && moves_any_open_tail(catalog, raft)
@@ -50,9 +50,12 @@ fn moves_near(catalog: &Catalog, raft: &RaftNode, paths: &[String]) -> bool {
 }
 
 fn moves_any_open_tail(catalog: &Catalog, raft: &RaftNode) -> bool {
-    let has_tail = |node| match catalog.is_directory(node) {
-        true => !catalog.tails_below(node).is_empty(),
-        false => catalog.tail(node).is_some(),
+    let has_tail = |node| {
+        if catalog.is_directory(node) {
+            !catalog.tails_below(node).is_empty()
+        } else {
+            catalog.tail(node).is_some()
+        }
     };
     raft.proposes(|change| match change {
         Change::Link { file, .. } => has_tail(*file),
@@ -76,8 +79,8 @@ pub(crate) fn affects_deletion(catalog: &Catalog, raft: &RaftNode, deletion: &Ch
     })
 }
 
-/// Returns the nodes that `change` would move if it were applied now. Of several proposals that move one node in
-/// turn, that finds only the first, which is enough.
+/// Returns the nodes that `change` would move if it were applied now. Of several proposals that move one node
+/// in turn, that finds only the first, which is enough.
 fn moved_by(catalog: &Catalog, change: &Change) -> impl Iterator<Item = FileId> {
     let paths = match change {
         Change::Rename { from, .. } | Change::Move { from, .. } | Change::Publish { from, .. } => {

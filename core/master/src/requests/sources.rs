@@ -1,4 +1,5 @@
-//! Checks on the data that a request builds on: chunks that must be sealed first, and chunks that were lost from memory.
+//! Checks on the data that a request builds on: chunks that must be sealed first, and chunks that were lost
+//! from memory.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;

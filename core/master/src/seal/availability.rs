@@ -90,8 +90,8 @@ fn with_vote(cx: &Context, chunk: ChunkId, state: OpenReplica, vote: Option<Ball
     }
 }
 
-/// Returns whether the chunk belongs to a pack, and no extent is known to reach beyond all of its intact replicas.
-/// Unlike the records of a log, extents can be read without knowing where the chunk ends.
+/// Returns whether the chunk belongs to a pack, and no extent is known to reach beyond all of its intact
+/// replicas. Unlike the records of a log, extents can be read without knowing where the chunk ends.
 fn has_extents_of_pack(
     cx: &Context,
     chunk: ChunkId,

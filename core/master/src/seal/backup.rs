@@ -31,7 +31,8 @@ impl Seals {
     }
 }
 
-/// Handles [`cairn_core_types::message::MasterRequest::FinishRestore`]. The waiting seals continue at their next retry.
+/// Handles [`cairn_core_types::message::MasterRequest::FinishRestore`]. The waiting seals continue at their
+/// next retry.
 pub(crate) fn finish_restore(
     cx: &Context,
     cluster: &mut Cluster,
@@ -90,9 +91,10 @@ pub(super) fn may_have_moved(cx: &Context, cluster: &Cluster, chunk: ChunkId) ->
 /// Returns whether the chunk table cannot tell if an open chunk has acknowledged data. It counts neither the
 /// records of an append log nor the extents of snapshots.
 pub(super) fn may_have_data(cx: &Context, chunk: ChunkId, entry: &Chunk) -> bool {
-    match entry.is_partially_referenced {
-        true => entry.refs == 0 && cx.catalog.may_be_in_snapshot(chunk),
-        false => matches!(entry.owner, Owner::File(_)),
+    if entry.is_partially_referenced {
+        entry.refs == 0 && cx.catalog.may_be_in_snapshot(chunk)
+    } else {
+        matches!(entry.owner, Owner::File(_))
     }
 }
 

@@ -54,10 +54,11 @@ pub(super) enum Timeouts {
     Over,
 }
 
-/// Decides the next action. The first `granted_count` ballots belong to the granted replicas, and only those count
-/// towards the required votes. The others belong to stand-ins, which only add durable copies.
+/// Decides the next action. The first `granted_count` ballots belong to the granted replicas, and only those
+/// count towards the required votes. The others belong to stand-ins, which only add durable copies.
 ///
-/// With `sufficient_length`, one prefix of at least that length replaces the required votes (rules 21 and 22).
+/// With `sufficient_length`, one prefix of at least that length replaces the required votes (rules 21 and
+/// 22).
 pub(super) fn decide(
     ballots: &[Ballot],
     granted_count: usize,

@@ -1,7 +1,8 @@
 //! How long edits wait for the tails of their files to be sealed.
 //!
-//! One request has the edits of many files, and a client can start only a few changes while an older one is unanswered. A request
-//! therefore waits only briefly. The catalog then rejects the edits of each file that still has a tail as busy, and applies the others.
+//! One request has the edits of many files, and a client can start only a few changes while an older one is
+//! unanswered. A request therefore waits only briefly. The catalog then rejects the edits of each file that
+//! still has a tail as busy, and applies the others.
 
 use super::task::SealTask;
 use super::{SealEnv, Seals};
@@ -12,8 +13,8 @@ use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::Edit;
 use cairn_core_types::time::{Span, Time};
 
-/// Edits wait for this fraction of `seal_timeout_ms`, which is one second by default. An ordinary seal must fit into it: an
-/// edit that is sent again may find the appender's next tail.
+/// Edits wait for this fraction of `seal_timeout_ms`, which is one second by default. An ordinary seal must
+/// fit into it: an edit that is sent again may find the appender's next tail.
 const EDIT_WAIT_DIVISOR: u64 = 10;
 
 impl SealTask {
@@ -23,8 +24,8 @@ impl SealTask {
 }
 
 impl Seals {
-    /// Starts to seal all `tails`, and returns one for which the edits should wait. Fails if they all belong to one file, whose
-    /// tail cannot be sealed until dead servers return or space is freed.
+    /// Starts to seal all `tails`, and returns one for which the edits should wait. Fails if they all belong
+    /// to one file, whose tail cannot be sealed until dead servers return or space is freed.
     pub(crate) fn seal_tails_for_edits(
         &mut self,
         env: &mut SealEnv<'_>,

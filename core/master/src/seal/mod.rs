@@ -187,8 +187,8 @@ impl Seals {
         self.park(env, tail, request);
     }
 
-    /// Unlike that of a tail, this seal is abandoned when no request waits for it any more. `length` is given if
-    /// the writer knows that all bytes are committed.
+    /// Unlike that of a tail, this seal is abandoned when no request waits for it any more. `length` is given
+    /// if the writer knows that all bytes are committed.
     pub(super) fn seal_upload_chunk_then_resume(
         &mut self,
         env: &mut SealEnv<'_>,

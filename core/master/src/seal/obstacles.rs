@@ -68,7 +68,8 @@ impl SealTask {
         format!("the open {} {cause}", self.chunk)
     }
 
-    /// Returns the error for a request that waits no longer, when `answered` of the `needed` votes have arrived.
+    /// Returns the error for a request that waits no longer, when `answered` of the `needed` votes have
+    /// arrived.
     pub(super) fn failure(&self, cx: &Context, cluster: &Cluster, needed: u8, answered: u8) -> MasterError {
         match self.obstacle(cx, cluster) {
             Some(Obstacle::NoSpace) => MasterError::NotEnoughServers { needed, live: answered },
@@ -96,7 +97,8 @@ impl SealTask {
 }
 
 impl Seals {
-    /// Returns the obstacle of a reader that has waited this long for the length of a tail, with its description.
+    /// Returns the obstacle of a reader that has waited this long for the length of a tail, with its
+    /// description.
     pub(crate) fn explain_unknown_length(
         &self,
         cx: &Context,

@@ -1,7 +1,7 @@
 //! Ends a pack whose open chunk cannot be sealed now (chunk protocol, rule 21).
 //!
-//! Its writer still has all data that no edit refers to, and stores that in a new pack, as it does when a pack
-//! expires. The end also fixes which bytes are needed, so that the seal no longer depends on a quorum.
+//! Its writer still has all data that no edit refers to, and stores that in a new pack, as it does when a
+//! pack expires. The end also fixes which bytes are needed, so that the seal no longer depends on a quorum.
 
 use super::SealEnv;
 use super::ballot::Ballot;

@@ -14,8 +14,8 @@ use cairn_core_types::id::ServerId;
 use cairn_core_types::message::Member;
 use cairn_core_types::{invariant, reached};
 
-/// Failed completions add no stand-ins beyond this many. If these fail too, the holder is the likely cause, and
-/// every further server would fail as well.
+/// Failed completions add no stand-ins beyond this many. If these fail too, the holder is the likely cause,
+/// and every further server would fail as well.
 const MAX_STAND_INS: usize = 2;
 
 impl SealTask {
@@ -93,12 +93,12 @@ impl SealTask {
             {
                 continue;
             }
-            let volume = match server.volumes.iter().any(|status| status.volume == old.volume) {
-                true => Some(old.volume),
-                // The granted replica may be on a disk that is out of use, and a new one must not displace it.
-                false => cluster
-                    .next_volume(&old, class_of(cx, self.chunk))
-                    .filter(|_| !server.has_unreadable_disk()),
+            let volume = if server.volumes.iter().any(|status| status.volume == old.volume) {
+                Some(old.volume)
+            } else {
+                // The granted replica may be on a disk that is out of use, and a new one must not displace
+                // it.
+                cluster.next_volume(&old, class_of(cx, self.chunk)).filter(|_| !server.has_unreadable_disk())
             };
             let Some(volume) = volume.filter(|volume| !server.is_volume_unusable(*volume)) else { continue };
             reached!("seal.new_incarnation");

@@ -146,9 +146,10 @@ impl SealTask {
         } else {
             Timeouts::GraceOver
         };
-        let decision = match awaits_seal_since_backup(cx, env.cluster, chunk) {
-            true => wait_for_reports(self),
-            false => votes::decision(cx, env.cluster, self, &ballots, stage),
+        let decision = if awaits_seal_since_backup(cx, env.cluster, chunk) {
+            wait_for_reports(self)
+        } else {
+            votes::decision(cx, env.cluster, self, &ballots, stage)
         };
         self.request_votes(env, &ballots);
         let (needed, answered) = match decision {
@@ -198,8 +199,8 @@ impl SealTask {
         Progress::Running
     }
 
-    /// The seal of an upload ends with its writer's request, which is before any replica is presumed lost. So it may use
-    /// a stand-in as soon as a replica is known to be lost.
+    /// The seal of an upload ends with its writer's request, which is before any replica is presumed lost. So
+    /// it may use a stand-in as soon as a replica is known to be lost.
     fn is_upload_with_lost_replica(&self, cx: &Context, cluster: &Cluster, ballots: &[Ballot]) -> bool {
         let is_lost = |(member, ballot): (&Member, &Ballot)| {
             *ballot == Ballot::Void || cluster.servers.is_dead(member.server)
@@ -226,7 +227,8 @@ impl SealTask {
         self.wake_at = deadlines.chain(timeouts).fold(cx.now + RESEND_INTERVAL, Time::min);
     }
 
-    /// If the seal cannot proceed until dead servers return, returns the numbers of needed and of received votes.
+    /// If the seal cannot proceed until dead servers return, returns the numbers of needed and of received
+    /// votes.
     pub(super) fn vote_shortfall(&self, cx: &Context, cluster: &Cluster) -> Option<(u8, u8)> {
         if self.is_proposed() {
             return None;
@@ -238,7 +240,8 @@ impl SealTask {
             Ballot::Away => cluster.servers.is_dead(replica.server),
         };
         let is_stuck = self.grant.members.iter().zip(&ballots).all(is_final)
-            // The first attempts to restore a replica are likely to succeed. Later ones must not hide the tail.
+            // The first attempts to restore a replica are likely to succeed. Later ones must not hide the
+            // tail.
             && (self.restoring.is_empty() || cx.now >= presumed_lost_at(cx, self) + loss_timeout(cx))
             && !awaits_seal_since_backup(cx, cluster, self.chunk);
         let shortfall = match votes::decide_among_live(cluster, self, &ballots, Timeouts::Over) {

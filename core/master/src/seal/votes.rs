@@ -138,8 +138,8 @@ impl SealTask {
         self.grant.members.iter().enumerate().map(ballot).collect()
     }
 
-    /// Discards the votes of a returned server that do not count, because the cause may have been temporary, such as
-    /// a failed volume or an unmounted disk.
+    /// Discards the votes of a returned server that do not count, because the cause may have been temporary,
+    /// such as a failed volume or an unmounted disk.
     pub(super) fn discard_void_votes(&mut self, id: ServerId, server: &Server) {
         for (vote, member) in self.votes.iter_mut().zip(&self.grant.members) {
             let is_granted_incarnation = server.may_hold_acknowledged(member, self.grant.durability);
@@ -223,8 +223,8 @@ impl SealTask {
     }
 }
 
-/// Returns whether each of the `short` replicas is dead or has failed to copy the missing bytes, for example to
-/// a full or failing disk.
+/// Returns whether each of the `short` replicas is dead or has failed to copy the missing bytes, for example
+/// to a full or failing disk.
 pub(super) fn is_completion_failing(
     cluster: &Cluster,
     task: &SealTask,
@@ -237,8 +237,8 @@ pub(super) fn is_completion_failing(
     !ballots.contains(&Ballot::Waiting) && short.iter().all(has_failed)
 }
 
-/// Returns whether it is the turn of a shorter prefix. Stand-ins get one more timeout to save the longest one.
-/// After that, both lengths are tried in turn, because either completion may become possible again.
+/// Returns whether it is the turn of a shorter prefix. Stand-ins get one more timeout to save the longest
+/// one. After that, both lengths are tried in turn, because either completion may become possible again.
 fn tries_shorter_prefix(cx: &Context, task: &SealTask, stage: Timeouts) -> bool {
     let period = cx.now.since(task.started).0 / loss_timeout(cx).0.max(RESEND_INTERVAL.0);
     stage == Timeouts::Over && period >= 2 && period.is_multiple_of(2)
@@ -302,8 +302,8 @@ pub(super) fn decision(
         reached!("seal.prefix_unreadable");
         return shorter;
     }
-    // The holder may be cut off from the other replicas. An upload's writer still has the uncommitted bytes, and
-    // checks that the seal retains the committed ones.
+    // The holder may be cut off from the other replicas. An upload's writer still has the uncommitted bytes,
+    // and checks that the seal retains the committed ones.
     if let Decision::Complete { length, short, .. } = &first
         && task.waiters.iter().any(|waiter| matches!(waiter.continuation, Continuation::ReplyWithLength))
     {
@@ -318,7 +318,8 @@ pub(super) fn decision(
     first
 }
 
-/// Returns how long the seal of an upload's chunk waits for a copy of the longest prefix before it tries a shorter one.
+/// Returns how long the seal of an upload's chunk waits for a copy of the longest prefix before it tries a
+/// shorter one.
 pub(super) fn upload_completion_timeout(cx: &Context) -> Span {
     RESEND_INTERVAL.min(ms((cx.config.seal_timeout_ms / 2).max(1)))
 }

@@ -129,7 +129,8 @@ impl Server {
         self.volumes.iter().any(|volume| matches!(volume.condition, Some(Failed | Hung | Missing | Starting)))
     }
 
-    /// Returns whether one of its disks hangs. It reports the replicas on that disk only when the disk responds again.
+    /// Returns whether one of its disks hangs. It reports the replicas on that disk only when the disk
+    /// responds again.
     pub(super) fn has_hung_disk(&self) -> bool {
         self.volumes.iter().any(|volume| volume.condition == Some(VolumeCondition::Hung))
     }

@@ -16,7 +16,8 @@ const MAX_HEARTBEAT_DELAY_MS: u64 = 500;
 /// How long a quorum that a client requested counts as needed.
 const DEMAND_TTL: Span = Span::from_ms(60_000);
 
-/// When a chunk with each quorum was last requested. Directories and clients can ask for another quorum than the default.
+/// When a chunk with each quorum was last requested. Directories and clients can ask for another quorum than
+/// the default.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct QuorumDemand(BTreeMap<u8, Time>);
 
@@ -33,7 +34,8 @@ impl Servers {
         let max_silence = ms(heartbeat + (heartbeat * 2).min(MAX_HEARTBEAT_DELAY_MS));
         let is_responsive =
             |server: &Server| server.peer.is_some() && cx.now < server.last_heard + max_silence;
-        let (mut connected, mut writable) = (0, 0);
+        let mut connected = 0;
+        let mut writable = 0;
         for (id, server) in self.iter().filter(|(_, server)| is_responsive(server)) {
             let floor = cx.config.min_free_bytes;
             let has_room = server.volumes.iter().any(|volume| volume.writable && volume.free_bytes >= floor);

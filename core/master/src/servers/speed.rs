@@ -105,15 +105,10 @@ impl Servers {
                 speed.is_slow = false;
             }
             if speed.is_slow != was_slow {
-                let latency_text = match responds_slowly {
-                    true => format!(
-                        "{} to respond, others {}",
-                        format_ms(pace.answer_us),
-                        format_ms(median_response)
-                    ),
-                    false => {
-                        format!("{} for a sync, others {}", format_ms(pace.sync_us), format_ms(median_sync))
-                    }
+                let latency_text = if responds_slowly {
+                    format!("{} to respond, others {}", format_ms(pace.answer_us), format_ms(median_response))
+                } else {
+                    format!("{} for a sync, others {}", format_ms(pace.sync_us), format_ms(median_sync))
                 };
                 changed.push((*id, speed.is_slow, latency_text));
             }
@@ -158,7 +153,8 @@ mod tests {
         for (n, (answer_ms, sync_ms)) in (1..).zip(paces) {
             let pace = Pace { answer_us: answer_ms * 1_000, sync_us: sync_ms * 1_000 };
             let server = servers.map.get_mut(&ServerId(n)).unwrap();
-            (server.speed.reported_pace, server.last_heard) = (Some(pace), now);
+            server.speed.reported_pace = Some(pace);
+            server.last_heard = now;
         }
     }
 
@@ -208,7 +204,8 @@ mod tests {
     fn slow_period_doubles_when_a_server_relapses() {
         let mut servers = Servers::default();
         (1..=3).for_each(|n| register(&mut servers, 0, n, &format!("a:{n}")));
-        let (mut now, mut periods) = (Time::ZERO, Vec::new());
+        let mut now = Time::ZERO;
+        let mut periods = Vec::new();
         for _ in 0..3 {
             report_paces(&mut servers, now, &[(1, 2), (100, 2), (1, 2)]);
             assert_eq!(servers.compare(now, MAX_HEARTBEAT_INTERVAL).len(), 1);

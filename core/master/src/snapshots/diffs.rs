@@ -118,9 +118,10 @@ impl Diffs {
             .saturating_mul(ENTRIES_PER_BUDGET_UNIT.get())
             .max(MIN_ENTRIES.get());
         if let Some(mut diff) = cached.diff.take() {
-            match diff.step(budget)? {
-                true => cached.differences_found = diff.finish(),
-                false => cached.diff = Some(diff),
+            if diff.step(budget)? {
+                cached.differences_found = diff.finish()
+            } else {
+                cached.diff = Some(diff)
             }
         }
         let first = usize::try_from(line).unwrap_or(usize::MAX);

@@ -1,5 +1,5 @@
-//! Deletes trash entries and scheduled snapshots before their time, but only those that give a blocked writer its
-//! quorum.
+//! Deletes trash entries and scheduled snapshots before their time, but only those that give a blocked writer
+//! its quorum.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -24,7 +24,8 @@ use cairn_core_types::{invariant_violated, levels, reached};
 
 /// A scan's result is used for this multiple of its duration, which bounds the share of time spent scanning.
 const SCAN_REUSE_FACTOR: u64 = 10;
-/// An erasure-coded chunk may have to return to three replicas, so compacting it surely pays only from here on.
+/// An erasure-coded chunk may have to return to three replicas, so compacting it surely pays only from here
+/// on.
 const ENCODED_DEAD_PERCENT: u8 = 67;
 /// The log names this many of the trash entries of one deletion.
 const MAX_LOGGED_ENTRIES: usize = 100;
@@ -125,7 +126,8 @@ impl EarlyDeleter {
             self.scan = Scan::None;
             return false;
         }
-        // The writer may have given up, so a file that was deleted since its last attempt stays until it retries.
+        // The writer may have given up, so a file that was deleted since its last attempt stays until it
+        // retries.
         let is_newer =
             |victim: &Restorable| matches!(victim, Restorable::Trash(entry) if *entry > demand.last_entry);
         if victims.iter().any(is_newer)
@@ -159,7 +161,8 @@ fn may_delete(cx: &Context) -> bool {
 /// Whether data may be deleted early, and too few chunkservers have a tenth of their space left for writers.
 pub(super) fn is_deletion_near(cx: &Context, cluster: &Cluster) -> bool {
     let floor = cx.config.min_free_bytes.saturating_add(cx.config.chunk_bytes);
-    let (mut with_margin, mut nearly_full) = (0, 0);
+    let mut with_margin = 0;
+    let mut nearly_full = 0;
     for (_, server) in cluster.servers.usable().filter(|(id, _)| cluster.remains_in_cluster(*id)) {
         let has_margin = |volume: &VolumeStatus| {
             let free =
@@ -175,7 +178,8 @@ pub(super) fn is_deletion_near(cx: &Context, cluster: &Cluster) -> bool {
     nearly_full > 0 && with_margin < usize::from(cx.config.replication) && may_delete(cx)
 }
 
-/// Whether a chunkserver or disk is absent, and does not count as dead yet. Even a full one may return with room.
+/// Whether a chunkserver or disk is absent, and does not count as dead yet. Even a full one may return with
+/// room.
 fn may_space_return(storage: &Storage<'_>, blocked_since: Time) -> bool {
     let Storage { cx, cluster, .. } = storage;
     let dead_after = ms(cx.config.dead_after_ms);
@@ -209,7 +213,8 @@ struct Shortfall {
 }
 
 impl Shortfall {
-    /// Returns the chunks that suffice once enough is freed. Small ones are spared if a larger one makes up for them.
+    /// Returns the chunks that suffice once enough is freed. Small ones are spared if a larger one makes up
+    /// for them.
     fn needed_chunks(&self) -> impl Iterator<Item = ChunkId> {
         let by_size: BTreeSet<(u64, ChunkId)> =
             self.chunks.iter().map(|(chunk, freed)| (*freed, *chunk)).collect();
@@ -238,7 +243,8 @@ fn shortfalls(cluster: &Cluster, floor: u64) -> BTreeMap<(ServerId, VolumeId), S
     shortfalls
 }
 
-/// Returns the oldest data whose deletion gives the writer a quorum, or nothing if all of it together would not.
+/// Returns the oldest data whose deletion gives the writer a quorum, or nothing if all of it together would
+/// not.
 fn select(storage: &Storage<'_>, scan: &RestorableScan, demand: Demand) -> BTreeSet<Restorable> {
     let Storage { cx, cluster, .. } = storage;
     let floor = cx.config.min_free_bytes.saturating_add(demand.bytes);
@@ -286,7 +292,8 @@ fn select(storage: &Storage<'_>, scan: &RestorableScan, demand: Demand) -> BTree
 /// Returns the space that each replica of a chunk gives up if `released` of its live bytes become dead.
 fn freed_bytes(cx: &Context, scan: &RestorableScan, chunk: ChunkId, released: u64, can_compact: bool) -> u64 {
     let Some((entry, sealed)) = cx.catalog.chunk(chunk).zip(cx.catalog.sealed(chunk)) else { return 0 };
-    // A dead shard stays until its stripe is rewritten or wholly dead. Those that are left show whether rewriting works.
+    // A dead shard stays until its stripe is rewritten or wholly dead. Those that are left show whether
+    // rewriting works.
     let rewrites =
         cx.config.background_bytes_per_second > 0 && cx.catalog.stripe_bytes().dead < cx.config.chunk_bytes;
     if !rewrites

@@ -1,4 +1,5 @@
-//! Keeps the dead and retained bytes of replicated chunks below the live bytes plus an allowance for each writer.
+//! Keeps the dead and retained bytes of replicated chunks below the live bytes plus an allowance for each
+//! writer.
 
 use super::Storage;
 use super::packs::LivePacks;

@@ -1,12 +1,13 @@
 //! Decides what the cluster deletes or compacts to reclaim space (docs/internals/space-reclamation.md).
 //!
-//! While writers lack space, the leader takes these steps in order. A step begins only when the earlier ones have
-//! nothing left, running or pending:
+//! While writers lack space, the leader takes these steps in order. A step begins only when the earlier ones
+//! have nothing left, running or pending:
 //!
 //! 1. It seals open tails, which [reserve](reservations) a whole chunk each.
 //! 2. It empties the quarantines.
 //! 3. It frees retained extents, dead shards and unlinked files.
-//! 4. It [compacts](schedule) chunks that are at least a fifth dead, and ends the [packs] that hold such chunks.
+//! 4. It [compacts](schedule) chunks that are at least a fifth dead, and ends the [packs] that hold such
+//!    chunks.
 //! 5. It [deletes](early_deletion) the oldest trash entries, and then the oldest scheduled snapshots.
 //!
 //! At all other times it only keeps the [garbage] within its bound.
@@ -89,7 +90,8 @@ pub(super) struct SpaceReclaimer {
     sealed_until: Time,
     /// The client that waits for retained extents to be freed, and the last of their entries.
     freeing_for: Option<(ClientId, TrashId)>,
-    /// No write quorum had room for a chunk at the last tick. Responses report this, and must not visit all servers.
+    /// No write quorum had room for a chunk at the last tick. Responses report this, and must not visit all
+    /// servers.
     is_cluster_full: bool,
 }
 

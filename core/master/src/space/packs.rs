@@ -1,7 +1,7 @@
 //! The garbage in live packs, and the rate at which their writers create more.
 //!
-//! A pack refers to all of its chunks, so nothing in it can be freed or compacted until it ends. When the leader
-//! ends one, its writer stores the data that no edit refers to yet in a new pack.
+//! A pack refers to all of its chunks, so nothing in it can be freed or compacted until it ends. When the
+//! leader ends one, its writer stores the data that no edit refers to yet in a new pack.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ use cairn_core_types::message::{DelegatedChange, Edit, Identity, MasterRequest, 
 use cairn_core_types::reached;
 use cairn_core_types::time::Time;
 
-/// A throttled pack may overwrite this fraction of `garbage_allowance_bytes` per window. A writer thus waits for
-/// one window at most, and a light one never waits for the garbage of another.
+/// A throttled pack may overwrite this fraction of `garbage_allowance_bytes` per window. A writer thus waits
+/// for one window at most, and a light one never waits for the garbage of another.
 const THROTTLED_ONE_IN: u64 = 64;
 const WINDOW_HEARTBEATS: u64 = 2;
 /// Overwrites and moves count as continuing for this many heartbeats after the last one.
@@ -76,9 +76,10 @@ impl LivePacks {
         let Some(pack) = self.packs.get_mut(&pack) else { return };
         let ends = edits.filter_map(Edit::piece).map(|piece| piece.at.saturating_add(piece.length.into()));
         pack.edited_end = ends.fold(pack.edited_end, u64::max);
-        match is_move {
-            true => self.moving_until = cx.now + heartbeats(cx, ACTIVE_HEARTBEATS),
-            false => pack.writer = command.origin.map(|(client, _)| client),
+        if is_move {
+            self.moving_until = cx.now + heartbeats(cx, ACTIVE_HEARTBEATS)
+        } else {
+            pack.writer = command.origin.map(|(client, _)| client)
         }
     }
 

@@ -1,5 +1,5 @@
-//! Releases the space that open chunks reserve. A chunkserver sets a whole chunk aside for each, however little
-//! it holds. Sealing loses nothing: the writer continues in a new chunk.
+//! Releases the space that open chunks reserve. A chunkserver sets a whole chunk aside for each, however
+//! little it holds. Sealing loses nothing: the writer continues in a new chunk.
 
 use alloc::vec::Vec;
 
@@ -36,8 +36,8 @@ pub(super) fn seal_tails(
     seal_first_half(storage, demand, tails, out)
 }
 
-/// Does the same for uploads. Most of them seal their chunks soon, so this is the last resort before restorable
-/// data.
+/// Does the same for uploads. Most of them seal their chunks soon, so this is the last resort before
+/// restorable data.
 pub(super) fn seal_uploads(storage: &Storage<'_>, demand: Demand, out: &mut Outbox) -> bool {
     seal_first_half(storage, demand, storage.cx.catalog.open_upload_chunks().collect(), out)
 }

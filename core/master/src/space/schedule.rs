@@ -24,8 +24,8 @@ const MAX_BYTES_PER_TASK: u64 = 1 << 30;
 const MOVE_COST: u64 = 4;
 /// A fragmented file is defragmented once it has been unchanged for this many heartbeats.
 const IDLE_FILE_HEARTBEATS: u64 = 60;
-/// The minimum pause between two defragmentation steps. Scanning takes at most one part in `SCAN_PAUSE_FACTOR` of
-/// the master's time.
+/// The minimum pause between two defragmentation steps. Scanning takes at most one part in
+/// `SCAN_PAUSE_FACTOR` of the master's time.
 const MIN_STEP_PAUSE: Span = Span::from_ms(20);
 const SCAN_PAUSE_FACTOR: u64 = 50;
 /// A longer step has waited for something else than the scan.
@@ -79,12 +79,13 @@ pub(super) struct Scheduler {
     scan_time: Span,
 }
 
-/// Returns the chunk size of a compactor's packs. The reserve must have room for them, or a full cluster could not
-/// compact. Shards of stripes are planned for the full size.
+/// Returns the chunk size of a compactor's packs. The reserve must have room for them, or a full cluster
+/// could not compact. Shards of stripes are planned for the full size.
 pub(crate) fn compactor_chunk_bytes(cx: &Context) -> u64 {
-    match cx.catalog.has_cold() {
-        true => cx.config.chunk_bytes,
-        false => cx.config.chunk_bytes.min((cx.config.min_free_bytes / 2).max(MIN_COMPACTOR_CHUNK_BYTES)),
+    if cx.catalog.has_cold() {
+        cx.config.chunk_bytes
+    } else {
+        cx.config.chunk_bytes.min((cx.config.min_free_bytes / 2).max(MIN_COMPACTOR_CHUNK_BYTES))
     }
 }
 
@@ -125,11 +126,10 @@ impl Scheduler {
             if report.moved_bytes == 0 {
                 self.scan_time = self.scan_time + cx.now.since(started).min(MAX_SCAN_STEP);
             }
-            let pause = match report.is_complete {
-                true => {
-                    pause_between_tasks.max(Span(core::mem::take(&mut self.scan_time).0 * SCAN_PAUSE_FACTOR))
-                }
-                false => MIN_STEP_PAUSE,
+            let pause = if report.is_complete {
+                pause_between_tasks.max(Span(core::mem::take(&mut self.scan_time).0 * SCAN_PAUSE_FACTOR))
+            } else {
+                MIN_STEP_PAUSE
             };
             self.next_defragmentation = bandwidth_free_at.max(cx.now + pause);
             return;
@@ -236,9 +236,10 @@ impl Scheduler {
         let space = storage.gc.space(cx);
         let dead = space.dead.saturating_sub(cx.catalog.retained_bytes());
         let is_worthwhile = dead >= cx.config.garbage_allowance_bytes / 2 && dead > space.files / 4;
-        let percent = match self.served_requests < storage.gc.compaction_requests() {
-            true => Some(MIN_DEAD_PERCENT),
-            false => (is_worthwhile && self.has_work(storage, HALF_DEAD)).then_some(HALF_DEAD),
+        let percent = if self.served_requests < storage.gc.compaction_requests() {
+            Some(MIN_DEAD_PERCENT)
+        } else {
+            (is_worthwhile && self.has_work(storage, HALF_DEAD)).then_some(HALF_DEAD)
         };
         percent.filter(|_| has_room && is_replicated()).or(has_mixed_chunks.then_some(MIXED_ONLY))
     }

@@ -1,4 +1,5 @@
-//! The health of chunks. `fsck` lists the chunks that have a problem here, and the status and the metrics count them.
+//! The health of chunks. `fsck` lists the chunks that have a problem here, and the status and the metrics
+//! count them.
 
 use super::Report;
 use crate::stripes::shards;

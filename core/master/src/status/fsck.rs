@@ -63,14 +63,16 @@ impl Report<'_> {
         MasterReply::Findings { findings, next: next.map(|file| ChunkId(FILE_CURSOR_BASE + file.0)) }
     }
 
-    /// Returns a page of the names at or below `path` whose files have lost data. A healthy cluster needs no scan.
+    /// Returns a page of the names at or below `path` whose files have lost data. A healthy cluster needs no
+    /// scan.
     pub(crate) fn lost_files(
         &self,
         identity: &Identity,
         path: &str,
         after: Option<FileId>,
     ) -> Result<(Vec<String>, Option<FileId>), MasterError> {
-        let (counts, cluster) = (self.problem_counts(), self.cluster);
+        let counts = self.problem_counts();
+        let cluster = self.cluster;
         // Its replicas count until it is declared dead, which is too late for a promotion.
         let has_absent_server =
             cluster.servers.iter().any(|(_, server)| server.live && server.peer.is_none());

@@ -198,9 +198,10 @@ impl Report<'_> {
         ];
         let mut metrics = Metrics::new();
         // Only the leader knows the state of chunkservers, replicas and the other masters.
-        let (general, raft) = match self.raft.follows(self.cx.now) {
-            true => (&general[..FOLLOWER_METRICS], &raft[..3]),
-            false => (&general[..], &raft[..]),
+        let (general, raft) = if self.raft.follows(self.cx.now) {
+            (&general[..FOLLOWER_METRICS], &raft[..3])
+        } else {
+            (&general[..], &raft[..])
         };
         for (kind, name, help, value) in general.iter().chain(raft) {
             put(&mut metrics, *kind, name, help, *value);

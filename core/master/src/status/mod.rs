@@ -222,9 +222,10 @@ impl Report<'_> {
             && volume.condition == Some(VolumeCondition::Good)
             && server.free_bytes_ignoring_reservations(volume).saturating_add(volume.quarantine_bytes)
                 < floor;
-        match is_full {
-            true => VolumeStatus { writable: false, condition: Some(VolumeCondition::Full), ..*volume },
-            false => *volume,
+        if is_full {
+            VolumeStatus { writable: false, condition: Some(VolumeCondition::Full), ..*volume }
+        } else {
+            *volume
         }
     }
 
@@ -239,7 +240,8 @@ impl Report<'_> {
             | MasterRequest::SetColdAfter { replicas, .. } => *replicas,
             _ => return Ok(()),
         };
-        // A chunkserver that is down counts, because it is expected back and repair then adds the missing replicas.
+        // A chunkserver that is down counts, because it is expected back and repair then adds the missing
+        // replicas.
         let possible = self.server_statuses().iter().filter(|server| !server.draining).count();
         if usize::from(replicas) <= possible {
             return Ok(());

@@ -25,14 +25,16 @@ struct Scan {
 }
 
 impl Promotions {
-    /// Fails if `path` is a standby that was never filled or has lost data. Any other error is left to the catalog.
+    /// Fails if `path` is a standby that was never filled or has lost data. Any other error is left to the
+    /// catalog.
     pub(crate) fn check(
         &mut self,
         report: &Report<'_>,
         identity: &Identity,
         path: &str,
     ) -> Result<(), MasterError> {
-        let (catalog, now) = (&report.cx.catalog, report.cx.now);
+        let catalog = &report.cx.catalog;
+        let now = report.cx.now;
         self.0.retain(|_, scan| now < scan.expires);
         let directory = catalog.file_at(path).filter(|_| catalog.require_root(identity).is_ok());
         let standby = directory.and_then(|id| Some((id, catalog.path_of(id)?, catalog.published_name(id)?)));

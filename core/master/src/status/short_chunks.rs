@@ -1,7 +1,8 @@
-//! Finds the chunks of packs that were sealed without bytes that a file refers to. Their replicas are healthy, so only
-//! a scan of the files shows the loss.
+//! Finds the chunks of packs that were sealed without bytes that a file refers to. Their replicas are
+//! healthy, so only a scan of the files shows the loss.
 //!
-//! A leader scans once after its election, again after a seal that may be short, and until no such file is left.
+//! A leader scans once after its election, again after a seal that may be short, and until no such file is
+//! left.
 
 use alloc::collections::BTreeSet;
 

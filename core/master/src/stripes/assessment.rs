@@ -1,4 +1,5 @@
-//! Paces the reassessment of chunks and stripes after a chunkserver changes, so that requests are served in between.
+//! Paces the reassessment of chunks and stripes after a chunkserver changes, so that requests are served in
+//! between.
 
 use core::hash::Hash;
 

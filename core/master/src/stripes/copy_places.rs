@@ -38,14 +38,15 @@ pub(crate) fn has_repair_work(cx: &Context, cluster: &Cluster, repair: &Repair) 
         || index.endangered().any(has_target)
 }
 
-/// Returns the servers that have or are receiving a chunk, and a predicate for the others that may take a copy if
-/// they have room.
+/// Returns the servers that have or are receiving a chunk, and a predicate for the others that may take a
+/// copy if they have room.
 fn taken_and_free(
     view: ReplicaView<'_>,
     sealed: SealedChunk,
     target: StorageTarget,
 ) -> (BTreeSet<ServerId>, impl Fn(ServerId) -> bool) {
-    let (ReplicaView { cx, cluster, repair }, chunk) = (view, sealed.chunk);
+    let ReplicaView { cx, cluster, repair } = view;
+    let chunk = sealed.chunk;
     let replicas = cluster.locations.replicas(chunk, Some((sealed, target)));
     let holds = |(quality, r): &&(Quality, Replica)| {
         *quality != Quality::Bad && cluster.locations.is_durable_for(r, target)

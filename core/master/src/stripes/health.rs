@@ -163,14 +163,15 @@ impl Health {
         );
     }
 
-    /// Returns the stripes for one repair step, each with the number of server failures that it survives: the `count`
-    /// most endangered, as many that are equally endangered in rotation, and as many of all in rotation. The most
-    /// endangered comes last.
+    /// Returns the stripes for one repair step, each with the number of server failures that it survives: the
+    /// `count` most endangered, as many that are equally endangered in rotation, and as many of all in
+    /// rotation. The most endangered comes last.
     pub(super) fn round(&mut self, count: usize) -> Vec<(u8, ChunkId)> {
         let Some(&(first, _)) = self.order.first() else { return Vec::new() };
         let after =
             |cursor| self.order.range((Bound::Excluded(cursor), Bound::Unbounded)).copied().take(count);
-        // The first stripes stay in place while they are being repaired, and the streams may suffice for many more.
+        // The first stripes stay in place while they are being repaired, and the streams may suffice for many
+        // more.
         let urgent: Vec<_> =
             after((first, self.urgent_cursor)).take_while(|(priority, _)| *priority == first).collect();
         let rotation: Vec<_> = after(self.cursor).collect();

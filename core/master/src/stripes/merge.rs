@@ -1,5 +1,6 @@
-//! Merging narrow stripes into full-width ones. A new stripe takes all data of an old stripe or none of it, so three shards and three shards do not
-//! make a stripe of four. Instead one narrow stripe is dissolved, and its chunks fill the gaps of the others.
+//! Merging narrow stripes into full-width ones. A new stripe takes all data of an old stripe or none of it,
+//! so three shards and three shards do not make a stripe of four. Instead one narrow stripe is dissolved, and
+//! its chunks fill the gaps of the others.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -12,13 +13,15 @@ pub(super) fn is_narrow(stripe: Code, cluster: Code) -> bool {
         && stripe.width() * usize::from(cluster.data) > cluster.width() * usize::from(stripe.data)
 }
 
-/// Chooses the stripes that the `chunks` of a dissolved stripe fill to full width, as indexes into `others`, their numbers of data shards.
-/// `None` if that would save no space: each chunk that is left over keeps two more replicas, and only one stripe's parity is saved.
+/// Chooses the stripes that the `chunks` of a dissolved stripe fill to full width, as indexes into `others`,
+/// their numbers of data shards. `None` if that would save no space: each chunk that is left over keeps two
+/// more replicas, and only one stripe's parity is saved.
 pub(super) fn receivers(code: Code, chunks: usize, others: &[usize]) -> Option<Vec<usize>> {
     let gap = |other: usize| usize::from(code.data).saturating_sub(others[other]);
     let mut widest_gap_first: Vec<usize> = (0..others.len()).filter(|other| gap(*other) > 0).collect();
     widest_gap_first.sort_by_key(|other| Reverse(gap(*other)));
-    let (mut leftover, mut chosen) = (chunks, Vec::new());
+    let mut leftover = chunks;
+    let mut chosen = Vec::new();
     for other in widest_gap_first {
         if gap(other) <= leftover {
             leftover -= gap(other);

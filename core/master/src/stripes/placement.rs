@@ -32,8 +32,8 @@ pub fn fits_racks(code: Code, racks: &[usize]) -> bool {
         || racks.iter().map(|servers| *servers.min(&code.parity.into())).sum::<usize>() >= code.width()
 }
 
-/// Assigns as many shards as possible to distinct servers, with at most `per_rack` in a rack. `candidates` lists
-/// each shard's candidates in order of preference. This is a maximum matching by augmenting paths.
+/// Assigns as many shards as possible to distinct servers, with at most `per_rack` in a rack. `candidates`
+/// lists each shard's candidates in order of preference. This is a maximum matching by augmenting paths.
 pub(super) fn assign_servers<'a>(
     candidates: &[Vec<ShardLocation<'a>>],
     per_rack: usize,
@@ -99,7 +99,8 @@ impl<'a> Search<'_, 'a> {
                 if self.try_assign(other) {
                     return true;
                 }
-                (self.placement[shard_index], self.placement[other]) = (None, previous);
+                self.placement[shard_index] = None;
+                self.placement[other] = previous;
             }
         }
         false

@@ -184,7 +184,8 @@ impl Stripes {
     }
 }
 
-/// Copies one shard from the fullest server to one that holds at least two fewer. The old copy stays until the stripe is whole.
+/// Copies one shard from the fullest server to one that holds at least two fewer. The old copy stays until
+/// the stripe is whole.
 fn rebalance_shard(env: &mut StripeEnv<'_>, code: Code, shards: &[StripeShard]) {
     let cx = env.cx;
     if shards.iter().any(|shard| env.repair.targets(shard.id()).next().is_some()) {

@@ -201,16 +201,19 @@ pub(super) fn wait_for_absent(cx: &Context, latest: Option<Time>, since: Time) -
 /// Returns since when the server that left last has been absent. This visits all servers.
 pub(super) fn latest_absence(cx: &Context, cluster: &Cluster) -> Option<Time> {
     let Phase::Ready { since: leader_since } = cx.phase else { return None };
-    let absent_since = |(id, server): (ServerId, &Server)| match server.is_usable() {
-        true => (!cluster.locations.has_reported_all(id)).then_some(cx.now),
-        false => Some(server.last_heard + ms(cx.config.dead_after_ms)),
+    let absent_since = |(id, server): (ServerId, &Server)| {
+        if server.is_usable() {
+            (!cluster.locations.has_reported_all(id)).then_some(cx.now)
+        } else {
+            Some(server.last_heard + ms(cx.config.dead_after_ms))
+        }
     };
     let absent = cluster.absent(cx).next().map(|_| leader_since + ms(cx.config.startup_grace_ms));
     cluster.servers.iter().filter_map(absent_since).chain(absent).max()
 }
 
-/// Returns lower bounds of [`eligible_by_rack`] that already show that the stripe fits, after a visit of only as many
-/// servers as it has shards.
+/// Returns lower bounds of [`eligible_by_rack`] that already show that the stripe fits, after a visit of only
+/// as many servers as it has shards.
 fn roomy_racks(cx: &Context, cluster: &Cluster, code: Code, shards: &[StripeShard]) -> Option<Vec<usize>> {
     let bytes = shards.iter().map(|shard| shard.sealed.length).max().unwrap_or(0);
     let per_rack = if shards::hosts_by_rack(cluster).len() > 1 { code.parity.into() } else { code.width() };

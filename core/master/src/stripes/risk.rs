@@ -91,7 +91,8 @@ impl Stripes {
                 || !cluster.locations.is_indexed())
     }
 
-    /// The index counts shards on disconnected servers until these are declared dead, but they may be gone already.
+    /// The index counts shards on disconnected servers until these are declared dead, but they may be gone
+    /// already.
     fn without_disconnected(
         &self,
         cx: &Context,
@@ -140,7 +141,8 @@ impl Stripes {
             if problems.server_risk > 0 { example(|_| true).map(|fatal| fatal.servers) } else { None };
         let racks = if problems.rack_risk > 0 { example(|tolerance| tolerance.racks == 0) } else { None };
         let address = |id: ServerId| Some(cluster.servers.by_id(id)?.address.clone());
-        let (mut is_moving, mut obstacle) = (false, None);
+        let mut is_moving = false;
+        let mut obstacle = None;
         for (assessment, code, shards) in self.endangered_stripes(cx) {
             is_moving |= shards.iter().any(|shard| repair.targets(shard.id()).next().is_some());
             if let Remedy::Blocked(reason) =

@@ -1,5 +1,5 @@
-//! Starts the repairs of replicated chunks and of stripes in one order, so that the data that survives the fewest
-//! failures is repaired first.
+//! Starts the repairs of replicated chunks and of stripes in one order, so that the data that survives the
+//! fewest failures is repaired first.
 
 use alloc::vec::Vec;
 
@@ -54,22 +54,24 @@ impl Stripes {
             }
             self.repair_in_order(env, &[position], &mut stripes);
         }
-        // Without a free stream, only the moves of shards can start, and the background step suffices for those.
+        // Without a free stream, only the moves of shards can start, and the background step suffices for
+        // those.
         if !env.repair.has_free_stream(env.cx, env.cluster, true) {
             stripes.retain(|(tolerated_failures, _)| *tolerated_failures < SAFE_TOLERANCE);
         }
         self.repair_stripes(env, stripes);
     }
 
-    /// Repairs `chunks` until the budget is spent, and before each the stripes that are more endangered. Returns the
-    /// last chunk that it examined.
+    /// Repairs `chunks` until the budget is spent, and before each the stripes that are more endangered.
+    /// Returns the last chunk that it examined.
     fn repair_in_order(
         &mut self,
         env: &mut StripeEnv<'_>,
         chunks: &[Position],
         stripes: &mut StripeQueue,
     ) -> Option<Position> {
-        let (cx, budget) = (env.cx, env.cluster.budget());
+        let cx = env.cx;
+        let budget = env.cluster.budget();
         let mut last = None;
         for &position in chunks {
             let (_, chunk) = position;
@@ -80,9 +82,10 @@ impl Stripes {
             }
             // The placement of a shard depends on the other shards, so stripe repair handles it.
             let stripe = cx.expected(chunk).and_then(|(_, target)| target.sole_stripe());
-            match stripe.is_some_and(|stripe_id| shards::is_stripe_needed(cx, stripe_id)) {
-                true => env.repair.skip_chunk(position),
-                false => env.repair.repair_chunk(cx, env.cluster, position, env.out),
+            if stripe.is_some_and(|stripe_id| shards::is_stripe_needed(cx, stripe_id)) {
+                env.repair.skip_chunk(position)
+            } else {
+                env.repair.repair_chunk(cx, env.cluster, position, env.out)
             }
             last = Some(position);
             if env.cluster.is_spent(budget) {

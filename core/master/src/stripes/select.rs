@@ -405,8 +405,8 @@ impl Stripes {
         })
     }
 
-    /// Plans a stripe from `unit` and partners from the pool. On the unit's last chance (`is_last_chance`), chunks
-    /// may be copied to other servers, and a unit that is due may get a narrower code.
+    /// Plans a stripe from `unit` and partners from the pool. On the unit's last chance (`is_last_chance`),
+    /// chunks may be copied to other servers, and a unit that is due may get a narrower code.
     fn choose(
         &self,
         env: &mut StripeEnv<'_>,

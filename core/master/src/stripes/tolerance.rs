@@ -1,4 +1,5 @@
-//! The fault tolerance of a stripe, computed from where its shards are, and how evenly a cluster can hold it. Pure functions.
+//! The fault tolerance of a stripe, computed from where its shards are, and how evenly a cluster can hold it.
+//! Pure functions.
 
 use alloc::vec::Vec;
 
@@ -28,14 +29,16 @@ impl<'a> FatalFailures<'a> {
         }
     }
 
-    /// One failure fewer is always survived. Surplus copies are temporary, so the result never exceeds the parity count.
+    /// One failure fewer is always survived. Surplus copies are temporary, so the result never exceeds the
+    /// parity count.
     pub(super) fn tolerance(&self, code: Code) -> FaultTolerance {
         let survived = |fatal: usize| fatal.saturating_sub(1).min(code.parity.into()) as u8;
         FaultTolerance { servers: survived(self.servers.len()), racks: survived(self.racks.len()) }
     }
 }
 
-/// Data is lost when m + 1 shards are gone and one of them holds data. A stripe has at most 126 such sets of shards, so all are tried.
+/// Data is lost when m + 1 shards are gone and one of them holds data. A stripe has at most 126 such sets of
+/// shards, so all are tried.
 fn smallest_fatal_set<'a, D: Copy + PartialEq>(
     code: Code,
     shards: &[Shard<'a>],
@@ -86,7 +89,8 @@ pub(super) fn capacity(racks: &[usize], limit: usize) -> usize {
     racks.iter().map(|servers| limit.min(*servers)).sum()
 }
 
-/// The most shards that one rack should hold: the parity count if the racks allow that, otherwise as few as they allow.
+/// The most shards that one rack should hold: the parity count if the racks allow that, otherwise as few as
+/// they allow.
 pub(super) fn rack_limit(code: Code, racks: &[usize]) -> usize {
     if racks.len() < 2 {
         return usize::MAX;
@@ -95,7 +99,8 @@ pub(super) fn rack_limit(code: Code, racks: &[usize]) -> usize {
     (parity..code.width()).find(|limit| capacity(racks, *limit) >= code.width()).unwrap_or(parity)
 }
 
-/// Completes `assigned` so that every shard with a copy counts on one server, and shards that must share servers share them evenly.
+/// Completes `assigned` so that every shard with a copy counts on one server, and shards that must share
+/// servers share them evenly.
 pub(super) fn spread_evenly<'a>(
     copies: &[Vec<ShardLocation<'a>>],
     mut assigned: Vec<Option<ShardLocation<'a>>>,
@@ -176,7 +181,8 @@ mod tests {
         let rng = &mut Rng::stream(1, "tolerance");
         for _ in 0..500 {
             let (data, parity) = *rng.pick(&[(2, 2), (3, 2), (4, 2), (3, 3), (6, 3)]).unwrap();
-            let (code, count) = (Code { data, parity }, 2 + rng.below(8));
+            let code = Code { data, parity };
+            let count = 2 + rng.below(8);
             let servers: Vec<ShardLocation<'_>> =
                 (0..count).map(|id| (ServerId(id), *rng.pick(&RACKS).unwrap())).collect();
             let shard = |index: usize| Shard {

@@ -1,5 +1,5 @@
-//! Seals the open chunks of uploads that have lost a replica or are held up by a slow server. An idle writer would
-//! not notice either. The upload continues in a new chunk, and the sealed one is repaired.
+//! Seals the open chunks of uploads that have lost a replica or are held up by a slow server. An idle writer
+//! would not notice either. The upload continues in a new chunk, and the sealed one is repaired.
 
 use super::{has_lost_replica, is_slowed_by_a_server};
 use crate::cluster::Cluster;
@@ -50,7 +50,8 @@ impl OpenUploadChunks {
     }
 }
 
-/// A seal that cannot finish would only fence the replicas that the writer can use again if the others return.
+/// A seal that cannot finish would only fence the replicas that the writer can use again if the others
+/// return.
 fn has_enough_voters(cx: &Context, cluster: &Cluster, chunk: ChunkId) -> bool {
     cx.catalog.open_chunk(chunk).is_some_and(|open| {
         let replicas = open.members.iter().map(|member| cluster.open_replica(cx, chunk, open, member));

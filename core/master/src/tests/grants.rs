@@ -23,9 +23,10 @@ fn grant_needs_room_for_a_chunk_above_the_reserve_on_a_quorum_of_servers() {
             for server in 1..=3 {
                 f.change_volume(server, |disk| disk.free_bytes = 26 * MIB - u64::from(server <= short));
             }
-            let request = match is_tail {
-                true => open_tail_request(f.rig.create("/f", options_with_quorum(2))),
-                false => open_chunk_request(f.rig.begin_upload("/f", false, options_with_quorum(2)).0, 0),
+            let request = if is_tail {
+                open_tail_request(f.rig.create("/f", options_with_quorum(2)))
+            } else {
+                open_chunk_request(f.rig.begin_upload("/f", false, options_with_quorum(2)).0, 0)
             };
             width(f.rig.call(request))
         });

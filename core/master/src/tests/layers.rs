@@ -1,4 +1,5 @@
-//! Enforces the structure of the master: its modules form layers, and only the routing code can reach all components.
+//! Enforces the structure of the master: its modules form layers, and only the routing code can reach all
+//! components.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -6,7 +7,8 @@ use alloc::vec::Vec;
 use std::fs;
 use std::path::Path;
 
-/// The modules of the master, lowest layer first. A module may import only from lower layers, so there is no cycle.
+/// The modules of the master, lowest layer first. A module may import only from lower layers, so there is no
+/// cycle.
 const LAYERS: &[&[&str]] = &[
     &["caller"],
     &["access", "locations", "log"],

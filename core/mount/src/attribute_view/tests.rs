@@ -12,7 +12,8 @@ fn at(ms: u64) -> UnixNs {
 
 /// File 7 with ten bytes of content 20, modified at 100 and changed at 200.
 fn table() -> (Nodes, SeenAttributes) {
-    let (modified, changed) = (UnixMs(100), UnixMs(200));
+    let modified = UnixMs(100);
+    let changed = UnixMs(200);
     let known = SeenAttributes::of(
         &FileStatus { id: FileId(20), length: 10, modified, changed, ..<_>::default() },
         (0, 0),

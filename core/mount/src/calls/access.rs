@@ -1,7 +1,7 @@
 //! Checks a caller's access against a file's current permissions, which the kernel may not have yet.
 //!
-//! In a shared mount of root, requests carry a [`Privilege`], because only the kernel sees capabilities and ID
-//! mappings. Its decision counts only if it was based on the permissions that the file has now.
+//! In a shared mount of root, requests carry a [`Privilege`], because only the kernel sees capabilities and
+//! ID mappings. Its decision counts only if it was based on the permissions that the file has now.
 
 use cairn_core_types::access::Privilege;
 use cairn_core_types::access::acl::{EXECUTE, READ, STICKY, WRITE};
@@ -11,8 +11,8 @@ use super::{Call, EntryName, Failure, Result, Runtime, SystemCallKind, is_in_sna
 use crate::SeenAttributes;
 use crate::write_path::{FileCall, StoredGrowth};
 
-/// A file that the caller may open. The runtime creates the handle, and then [refreshes](super::Caches::refresh)
-/// the page cache.
+/// A file that the caller may open. The runtime creates the handle, and then
+/// [refreshes](super::Caches::refresh) the page cache.
 #[derive(Debug)]
 pub struct Opening {
     /// The file's current status.
@@ -38,8 +38,8 @@ pub fn allows(identity: &Identity, status: &FileStatus, needs: u16) -> bool {
     is_allowed && !(needs & WRITE != 0 && status.write_access.is_denied)
 }
 
-/// Like `allows`, for a caller whom the kernel has checked. Under an ID mapping it may look like any other user, and
-/// yet be the owner or have an entry of its own.
+/// Like `allows`, for a caller whom the kernel has checked. Under an ID mapping it may look like any other
+/// user, and yet be the owner or have an entry of its own.
 pub fn surely_allows(identity: &Identity, status: &FileStatus, needs: u16) -> bool {
     let grants = |bits: u16| bits & needs == needs;
     let entries =
@@ -75,8 +75,8 @@ impl<R: Runtime> Call<'_, R> {
         Ok(Opening { status, seen, stored_growth })
     }
 
-    /// Sends a file's deferred attributes if that is possible. Opening and truncating must work while the file's
-    /// data cannot be stored.
+    /// Sends a file's deferred attributes if that is possible. Opening and truncating must work while the
+    /// file's data cannot be stored.
     pub async fn try_settle_attributes(&self, number: u64) -> Result<()> {
         let file = self.file(number);
         if self.runtime.query_write_path(|path| path.has_deferred(file)) {
@@ -85,9 +85,9 @@ impl<R: Runtime> Call<'_, R> {
         Ok(())
     }
 
-    /// Fails if a deleted file is being opened by its handle. The kernel does not look up an inode that it caches,
-    /// and the cluster keeps the file for a while. As on a local disk, the handle works while a program here has
-    /// the file open.
+    /// Fails if a deleted file is being opened by its handle. The kernel does not look up an inode that it
+    /// caches, and the cluster keeps the file for a while. As on a local disk, the handle works while a
+    /// program here has the file open.
     pub fn check_deleted_handle(&self, number: u64) -> Result<()> {
         let is_open = self.runtime.nodes().handles(number) > 0;
         if !is_open && self.is_in(SystemCallKind::OpensHandle) { Err(Failure::Stale) } else { Ok(()) }
@@ -115,8 +115,8 @@ impl<R: Runtime> Call<'_, R> {
         }
     }
 
-    /// Accepts an access that the kernel has allowed although the caller's ids do not, provided that the kernel
-    /// knew this status.
+    /// Accepts an access that the kernel has allowed although the caller's ids do not, provided that the
+    /// kernel knew this status.
     pub async fn confirm_access(&self, number: u64, status: &FileStatus) -> Result<()> {
         self.caches().record_status(number, status).await;
         let is_unreported = self.runtime.nodes().has_unreported_permissions(number);

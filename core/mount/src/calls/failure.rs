@@ -13,7 +13,8 @@ pub enum Failure {
     Cluster(ClientError),
     /// A file could not get a new name, because its buffered data could not be stored first.
     Unstored(Box<Failure>),
-    /// The kernel has relied on an outdated cache. It looks up the whole path again and repeats the call once.
+    /// The kernel has relied on an outdated cache. It looks up the whole path again and repeats the call
+    /// once.
     Stale,
     /// The name cannot exist.
     NotFound,

@@ -74,8 +74,8 @@ impl<R: Runtime> Call<'_, R> {
         Err(Failure::Cluster(error))
     }
 
-    /// Makes the kernel drop a file's cached ACLs if they have changed. Linux keeps them when it finds a cached
-    /// inode under a new name or by its handle, and refreshes only the attributes.
+    /// Makes the kernel drop a file's cached ACLs if they have changed. Linux keeps them when it finds a
+    /// cached inode under a new name or by its handle, and refreshes only the attributes.
     async fn replace_cached_acls(&self, number: u64, status: &FileStatus) {
         let are_outdated = self.runtime.nodes().record_acls(number, status);
         if are_outdated && self.runtime.settings().is_shared {

@@ -1,5 +1,6 @@
-//! The sequences of requests, cache updates and kernel notifications with which a mount serves a call. The FUSE
-//! mount and the simulator both run them, each through its [`Runtime`]. Design: `docs/internals/mount-calls.md`.
+//! The sequences of requests, cache updates and kernel notifications with which a mount serves a call. The
+//! FUSE mount and the simulator both run them, each through its [`Runtime`]. Design:
+//! `docs/internals/mount-calls.md`.
 
 mod access;
 mod attributes;

@@ -1,4 +1,5 @@
-//! Changes of names: create, link, unlink, rename and exchange. Each name is relative to its directory's inode.
+//! Changes of names: create, link, unlink, rename and exchange. Each name is relative to its directory's
+//! inode.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -17,14 +18,15 @@ use crate::write_path::{FileCall, Target};
 
 /// The [`unlink_grace`](super::MountSettings::unlink_grace) of a real mount.
 pub const REMOTE_UNLINK_GRACE: Span = Span::from_ms(60_000);
-/// How long an unlinked file is retained if this host has it open and the masters cannot hold it. It is purged
-/// earlier, when the last local handle closes.
+/// How long an unlinked file is retained if this host has it open and the masters cannot hold it. It is
+/// purged earlier, when the last local handle closes.
 const OPEN_UNLINKED_RETENTION: Span = Span::from_ms(7 * 24 * 3_600_000);
 
 /// A file of any type but a directory that is to be created.
 #[derive(Clone, Debug)]
 pub struct NewNode {
-    /// The mode with the caller's umask, as [`CreationMode`](cairn_core_types::message::CreationMode) encodes them.
+    /// The mode with the caller's umask, as [`CreationMode`](cairn_core_types::message::CreationMode) encodes
+    /// them.
     pub mode: u16,
     /// The file type.
     pub kind: FileKind,
@@ -159,7 +161,8 @@ impl<R: Runtime> Call<'_, R> {
         }
     }
 
-    /// Sends a request that removes a name of the inode `removed`, and ends what the mount keeps for that file.
+    /// Sends a request that removes a name of the inode `removed`, and ends what the mount keeps for that
+    /// file.
     async fn remove_name(
         &self,
         request: MasterRequest,

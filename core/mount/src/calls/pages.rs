@@ -58,7 +58,8 @@ impl<R: Runtime> Caches<'_, R> {
             if path.has_deferred(file) {
                 nodes.on_permissions_deferred(number, &known);
             }
-            // The count of holes predates local writes, and `tar` skips the contents of a file without blocks.
+            // The count of holes predates local writes, and `tar` skips the contents of a file without
+            // blocks.
             if known.version() != seen.version() || path.is_dirty(file) || may_be_mapped {
                 known.holes = known.holes.min(known.length.saturating_sub(1));
             }
@@ -186,15 +187,15 @@ impl<R: Runtime> Caches<'_, R> {
         }
     }
 
-    /// Drops cached pages, up to the end of the file if there is no `length`. The kernel first writes back the
-    /// dirty ones.
+    /// Drops cached pages, up to the end of the file if there is no `length`. The kernel first writes back
+    /// the dirty ones.
     pub async fn invalidate_pages(&self, number: u64, offset: u64, length: Option<u64>) {
         self.0.await_idle_pages(number).await;
         self.notify(number, Notification::InvalidatePages { offset, length }).await;
     }
 
-    /// Returns whether the runtime must [invalidate](Caches::invalidate_pages) a file's pages in the background, after a
-    /// read. Pages that were changed under a lock would otherwise outlast their copies.
+    /// Returns whether the runtime must [invalidate](Caches::invalidate_pages) a file's pages in the
+    /// background, after a read. Pages that were changed under a lock would otherwise outlast their copies.
     pub fn is_write_back_due(&self, number: u64) -> bool {
         let file = FileId(number);
         self.0.query_write_path(|path| {
@@ -207,7 +208,8 @@ impl<R: Runtime> Caches<'_, R> {
         self.0.query_write_path(|path| path.page_copies().is_tracked(FileId(number)))
     }
 
-    /// Resumes copying the pages of a file whose locks a predecessor took. Returns whether the runtime must invalidate them.
+    /// Resumes copying the pages of a file whose locks a predecessor took. Returns whether the runtime must
+    /// invalidate them.
     pub fn resume_page_copies(&self, number: u64) -> bool {
         let file = FileId(number);
         self.may_be_mapped(number)

@@ -1,8 +1,8 @@
-//! Checks that the cached names by which the kernel reached an inode are still valid, so that `open` sees every
-//! earlier rename.
+//! Checks that the cached names by which the kernel reached an inode are still valid, so that `open` sees
+//! every earlier rename.
 //!
-//! The check replaces a request that the call needs anyway, or runs beside it. If it fails, `ESTALE` makes the
-//! kernel look up the whole path again; see [`stale`](super::stale).
+//! The check replaces a request that the call needs anyway, or runs beside it. If it fails, `ESTALE` makes
+//! the kernel look up the whole path again; see [`stale`](super::stale).
 
 use alloc::format;
 use alloc::string::String;
@@ -25,8 +25,8 @@ impl<R: Runtime> Call<'_, R> {
         self.runtime.settings().addressing.route(&self.runtime.nodes(), route)
     }
 
-    /// Threads of other PID namespaces all have the id 0. Their retries cannot be told apart reliably, so a mere
-    /// doubt causes none.
+    /// Threads of other PID namespaces all have the id 0. Their retries cannot be told apart reliably, so a
+    /// mere doubt causes none.
     fn is_ambiguous(&self, route: &Route) -> bool {
         route.is_ambiguous && self.thread() != 0
     }
@@ -54,8 +54,8 @@ impl<R: Runtime> Call<'_, R> {
         Ok(self.status_at(self.path_of(route)).await?.filter(|status| status.node.0 == *number))
     }
 
-    /// Finds the last name of a route that another client has changed. Programs that work below it then need no
-    /// retries.
+    /// Finds the last name of a route that another client has changed. Programs that work below it then need
+    /// no retries.
     async fn find_broken_name(&self, route: &Route) -> Result<()> {
         for (index, (name, number)) in route.names.iter().enumerate().rev() {
             let parent = index.checked_sub(1).map_or(route.start, |parent| route.names[parent].1);
@@ -68,8 +68,8 @@ impl<R: Runtime> Call<'_, R> {
         Ok(())
     }
 
-    /// Returns the status of a file that is being opened, or of a link that is being followed. Fails unless the
-    /// cached path still leads to it, or the caller wants this inode regardless of its name.
+    /// Returns the status of a file that is being opened, or of a link that is being followed. Fails unless
+    /// the cached path still leads to it, or the caller wants this inode regardless of its name.
     pub(super) async fn status_by_route(&self, number: u64) -> Result<FileStatus> {
         let route = self.route(number);
         let status = self.follow(&route).await?;
@@ -103,8 +103,8 @@ impl<R: Runtime> Call<'_, R> {
         if is_broken { self.find_broken_name(&route).await } else { Ok(()) }
     }
 
-    /// Checks the path by which an `open` has reached a file whose permissions the kernel is checking. If they deny
-    /// the access, no other request follows, although the path may lead to another file by now.
+    /// Checks the path by which an `open` has reached a file whose permissions the kernel is checking. If
+    /// they deny the access, no other request follows, although the path may lead to another file by now.
     pub(super) async fn check_before_denial(&self, number: u64, status: &FileStatus) -> Result<()> {
         // A retry of an `open` that has created the file would find it in its way.
         if self.runtime.nodes().take_uncached_creation(number) {
@@ -131,8 +131,8 @@ impl<R: Runtime> Call<'_, R> {
         self.check_route(number).await
     }
 
-    /// Checks the path of a directory in which a name is about to be created. The lookup of that name has already
-    /// asked the master.
+    /// Checks the path of a directory in which a name is about to be created. The lookup of that name has
+    /// already asked the master.
     pub(super) fn check_parent(&self, parent: u64) -> Result<()> {
         // An overlay also creates files in calls that do not ask for one.
         let needs_walk = self.is_ambiguous(&self.route(parent)) && !self.is_in(SystemCallKind::Other);
@@ -154,8 +154,8 @@ impl<R: Runtime> Call<'_, R> {
         }
     }
 
-    /// Checks the path of a directory that lacks a name. Fails if a directory that has taken over that path has
-    /// the name.
+    /// Checks the path of a directory that lacks a name. Fails if a directory that has taken over that path
+    /// has the name.
     pub(super) async fn check_absence(&self, name: EntryName<'_>, error: &ClientError) -> Result<()> {
         let route = self.route(name.parent);
         if !route.names.is_empty()
@@ -177,8 +177,8 @@ impl<R: Runtime> Call<'_, R> {
         Ok(())
     }
 
-    /// Returns whether the path that an error carries, which the cluster has built from the directory's current
-    /// place, is the cached one. This saves a request for almost every missing name.
+    /// Returns whether the path that an error carries, which the cluster has built from the directory's
+    /// current place, is the cached one. This saves a request for almost every missing name.
     fn is_located_by(&self, error: &ClientError, route: &Route, name: EntryName<'_>) -> bool {
         let ClientError::Master(MasterError::NotFound(path)) = error else { return false };
         let directory = path.strip_suffix(name.name).and_then(|path| path.strip_suffix('/'));

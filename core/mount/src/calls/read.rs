@@ -7,8 +7,8 @@ use super::{Caches, Call, OpenHandle, Response, Result, Runtime};
 use crate::write_path::FileCall;
 use crate::{Batch, ContentVersion, Miss, Prefetch, Prefetcher};
 
-/// How long the version that `open` got counts as current. After that a read asks the master first, as it does
-/// without prefetching.
+/// How long the version that `open` got counts as current. After that a read asks the master first, as it
+/// does without prefetching.
 const VERSION_TTL: Span = Span::from_ms(1_000);
 /// A read waits this long for a batch, and then fetches its own file.
 const BATCH_TIMEOUT: Span = Span::from_ms(500);
@@ -82,8 +82,8 @@ impl<R: Runtime> Caches<'_, R> {
         prefetched.or_else(|| handle.recall(version, offset, size))
     }
 
-    /// Like `read_cached`, but also prefetches the file's neighbours if that is due, and waits for a batch that
-    /// may bring the file.
+    /// Like `read_cached`, but also prefetches the file's neighbours if that is due, and waits for a batch
+    /// that may bring the file.
     async fn read_prefetched(&self, handle: &R::Handle, offset: u64, size: usize) -> Option<Bytes> {
         if let Some(bytes) = self.read_cached(handle, offset, size) {
             return Some(bytes);
@@ -120,7 +120,8 @@ impl<R: Runtime> Call<'_, R> {
         if let Some(bytes) = caches.read_prefetched(handle, offset, size).await {
             return Ok(bytes);
         }
-        // Update the length first: the kernel treats a short read as the end of the file, or pads it with zeros.
+        // Update the length first: the kernel treats a short read as the end of the file, or pads it with
+        // zeros.
         let number = handle.target(0).file.0;
         caches.known(number);
         let began = self.runtime.query_write_path(|path| path.page_copies().advance());

@@ -1,5 +1,5 @@
-//! What the sequences need from the program that runs them: shared state, the cluster, the kernel and a clock.
-//! An implementation decides nothing itself.
+//! What the sequences need from the program that runs them: shared state, the cluster, the kernel and a
+//! clock. An implementation decides nothing itself.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -147,7 +147,8 @@ pub trait Runtime: Sync {
 
     /// Returns the calling thread's id, or 0 if it is in another PID namespace.
     fn thread(&self, context: &Self::Context) -> u32;
-    /// Returns a text that identifies the thread's system call with its arguments, if the mount may read them.
+    /// Returns a text that identifies the thread's system call with its arguments, if the mount may read
+    /// them.
     fn system_call(&self, context: &Self::Context) -> Option<String>;
     /// Returns what that system call does.
     fn system_call_kind(&self, context: &Self::Context) -> SystemCallKind;
@@ -166,7 +167,8 @@ pub trait Runtime: Sync {
         client: &Self::Client,
         request: MasterRequest,
     ) -> impl Future<Output = Response<MasterReply>> + Send;
-    /// Waits for work that involves the cluster, unless the calling thread is killed or an outage lasts too long.
+    /// Waits for work that involves the cluster, unless the calling thread is killed or an outage lasts too
+    /// long.
     fn wait<T: Send>(
         &self,
         context: &Self::Context,

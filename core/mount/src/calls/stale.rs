@@ -17,8 +17,9 @@ const RETRY_WINDOW: Span = Span::from_ms(10_000);
 /// The request that follows a retry's last lookup arrives within this time.
 const LOOKUP_WINDOW: Span = Span::from_ms(1_000);
 
-/// What the system call that has caused a request does. The request does not say that, but a stacked file system
-/// opens and creates files in the middle of unrelated calls, which the kernel does not repeat after `ESTALE`.
+/// What the system call that has caused a request does. The request does not say that, but a stacked file
+/// system opens and creates files in the middle of unrelated calls, which the kernel does not repeat after
+/// `ESTALE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemCallKind {
     /// It opens or executes a path.
@@ -52,7 +53,8 @@ struct StaleReply {
     /// The thread's last lookup since. If its result is outdated again, it was still valid during this call,
     /// though not for later calls.
     lookup: Option<(Lookup, Time)>,
-    /// The kernel has since fetched the permissions of the file that this lookup found. If they deny the access, the call has ended.
+    /// The kernel has since fetched the permissions of the file that this lookup found. If they deny the
+    /// access, the call has ended.
     is_checked: bool,
 }
 
@@ -137,8 +139,9 @@ impl<R: Runtime> Call<'_, R> {
         is_retry
     }
 
-    /// Applies a change if the thread may still be in the call that got `ESTALE`. Otherwise forgets that call,
-    /// because the mount does not learn of every call's end, and a later one can have the same arguments.
+    /// Applies a change if the thread may still be in the call that got `ESTALE`. Otherwise forgets that
+    /// call, because the mount does not learn of every call's end, and a later one can have the same
+    /// arguments.
     fn update_stale_reply(&self, change: impl FnOnce(&mut StaleReply)) {
         let key = (self.thread(), None);
         let Some(earlier) = self.stale_reply(|reply| reply.call.clone()) else { return };
@@ -157,7 +160,8 @@ impl<R: Runtime> Call<'_, R> {
             return self.on_call_finished();
         }
         self.update_stale_reply(|reply| {
-            // A rename has two paths, so it can find both files. It goes on if one path still leads to the directory.
+            // A rename has two paths, so it can find both files. It goes on if one path still leads to the
+            // directory.
             if reply.absence.take_if(|absence| absence.directory == file).is_some() {
                 reply.file = Some(file);
             }
@@ -167,7 +171,8 @@ impl<R: Runtime> Call<'_, R> {
         });
     }
 
-    /// Records that the kernel is fetching a file's permissions. Returns whether it has done so before, since a retry found the file.
+    /// Records that the kernel is fetching a file's permissions. Returns whether it has done so before, since
+    /// a retry found the file.
     pub(super) fn record_permission_check(&self, file: FileId) -> bool {
         let mut is_repeated = false;
         self.update_stale_reply(|reply| {
@@ -208,7 +213,8 @@ impl<R: Runtime> Call<'_, R> {
     pub fn failure_for(&self, error: ClientError, files: &[FileId]) -> Failure {
         match files.iter().find(|file| is_gone(&error, **file)) {
             Some(deleted) if !self.is_retry(*deleted) => Failure::Stale,
-            // A request about names needs no chunkserver, unless it waits behind a write-back queue in a full cluster.
+            // A request about names needs no chunkserver, unless it waits behind a write-back queue in a full
+            // cluster.
             _ if matches!(error, ClientError::Master(MasterError::NotEnoughServers { .. })) => {
                 Failure::NoSpace
             }

@@ -1,8 +1,10 @@
-//! The offsets that programs get for the entries of a directory, and the way back from an offset to a position.
+//! The offsets that programs get for the entries of a directory, and the way back from an offset to a
+//! position.
 //!
-//! An NFS server opens a directory anew for each part of a listing, and its clients keep offsets across restarts. An offset is therefore a hash of the
-//! name that it follows, and means the same in every listing and every mount. A listing can continue from it if the entry still exists or its name is
-//! remembered. Otherwise it fails, because guessing would skip or repeat entries.
+//! An NFS server opens a directory anew for each part of a listing, and its clients keep offsets across
+//! restarts. An offset is therefore a hash of the name that it follows, and means the same in every listing
+//! and every mount. A listing can continue from it if the entry still exists or its name is remembered.
+//! Otherwise it fails, because guessing would skip or repeat entries.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -13,7 +15,8 @@ use super::{Listing, Page, START, Step, fingerprint};
 
 /// The offsets up to this one belong to the start, `.` and `..`.
 pub const DOT_ENTRIES: u64 = 2;
-/// Set in every hash, so that it differs from a plain position even after a 32-bit `telldir` has truncated it.
+/// Set in every hash, so that it differs from a plain position even after a 32-bit `telldir` has truncated
+/// it.
 const MARKS: u64 = 1 << 62 | TRUNCATED_MARK;
 const TRUNCATED_MARK: u64 = 1 << 30;
 /// Clear in every hash, so that it is positive in either width.
@@ -27,7 +30,8 @@ fn hashed(fingerprint: u64) -> u64 {
     fingerprint & !SIGNS | MARKS
 }
 
-/// The names that a mount has listed lately, oldest first. They let a listing continue on a new descriptor after a name that was deleted.
+/// The names that a mount has listed lately, oldest first. They let a listing continue on a new descriptor
+/// after a name that was deleted.
 #[derive(Debug, Default)]
 pub struct RecentNames {
     /// Each with its offset, combined with the directory's inode number.
@@ -58,7 +62,8 @@ impl RecentNames {
 /// Assigns the offsets of the loaded page.
 #[derive(Clone, Debug, Default)]
 pub struct Offsets {
-    /// The positions of names with the same hash as an earlier one, in order. Such names can be constructed, and must not make a reader loop.
+    /// The positions of names with the same hash as an earlier one, in order. Such names can be constructed,
+    /// and must not make a reader loop.
     colliding: Vec<u64>,
 }
 
@@ -119,8 +124,8 @@ impl Listing {
         self.loaded.as_ref().map(|loaded| loaded.offsets.clone()).unwrap_or_default()
     }
 
-    /// Returns the state to hand over. After a rollback, 0.3.0 takes a hash for a plain position, and would count up to one that it has not assigned.
-    /// With all of them marked as assigned, it fails instead.
+    /// Returns the state to hand over. After a rollback, 0.3.0 takes a hash for a plain position, and would
+    /// count up to one that it has not assigned. With all of them marked as assigned, it fails instead.
     pub fn for_successor(&self) -> Listing {
         Listing { highest_position: self.highest_position.max(hashed(u64::MAX)), ..self.clone() }
     }

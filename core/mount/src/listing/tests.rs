@@ -88,7 +88,8 @@ fn names(entries: &[(u64, u32)]) -> Vec<u32> {
 #[test]
 fn deleting_listed_entries_with_a_small_buffer_skips_nothing_and_fetches_each_page_once() {
     let mut directory = Directory::new(0..20, 5);
-    let (mut position, mut seen) = (0, Vec::new());
+    let mut position = 0;
+    let mut seen = Vec::new();
     while let [(next, name)] = directory.read(position, 1)[..] {
         directory.names.remove(&name);
         seen.push(name);
@@ -126,12 +127,10 @@ fn another_mount_continues_after_a_name_that_exists_and_rejects_other_offsets() 
     let all = Directory::new(0..8, 3).read_to_end(0);
     for (offset, name) in all {
         let mut other = Directory::new([2, 3, 5, 6, 7], 2);
-        match other.names.contains(&name) {
-            true => assert_eq!(
-                names(&other.read_to_end(offset)),
-                Vec::from_iter(other.names.split_off(&(name + 1)))
-            ),
-            false => assert_eq!(other.seek(offset), None, "{name}"),
+        if other.names.contains(&name) {
+            assert_eq!(names(&other.read_to_end(offset)), Vec::from_iter(other.names.split_off(&(name + 1))))
+        } else {
+            assert_eq!(other.seek(offset), None, "{name}")
         }
     }
     let mut directory = Directory::new(0..8, 3);
@@ -189,7 +188,7 @@ proptest! {
         let mut current = positions[0];
         for (operation, number) in operations {
             match operation {
-                0 => drop(directory.names.insert(number)),
+                0 => { directory.names.insert(number); }
                 1 | 2 => drop((directory.names.remove(&number), permanent.remove(&number))),
                 3 => current = positions[number as usize % positions.len()],
                 // An NFS server continues on a new handle.
@@ -199,7 +198,8 @@ proptest! {
                         directory.listing.rewind();
                     }
                     let entries = directory.read(current.0, 1 + number as usize % 4);
-                    let (listed, after) = (names(&entries), current.1);
+                    let listed = names(&entries);
+let after = current.1;
                     prop_assert!(listed.is_sorted_by(|a, b| a < b) && listed.iter().all(|name| Some(*name) > after));
                     let is_due = |name: &&u32| Some(**name) > after && listed.last().is_none_or(|last| *name <= last);
                     prop_assert!(permanent.iter().filter(is_due).all(|name| listed.contains(name)));

@@ -19,7 +19,8 @@ fn at(ms: u64) -> Time {
 
 #[test]
 fn owner_is_forgotten_only_when_it_certainly_holds_nothing() {
-    let (free, end) = (|from, to| lock(1, LockKind::Free, from, to), i64::MAX as u64);
+    let free = |from, to| lock(1, LockKind::Free, from, to);
+    let end = i64::MAX as u64;
     for (had_locks, request, is_granted, expected) in [
         (false, exclusive(1), true, true),
         (false, exclusive(1), false, false),
@@ -30,7 +31,8 @@ fn owner_is_forgotten_only_when_it_certainly_holds_nothing() {
         (true, free(1, end), true, true),
         (false, free(0, 9), true, false),
     ] {
-        let (mut locks, owner) = (Locks::default(), Owner::of(FILE, &request));
+        let mut locks = Locks::default();
+        let owner = Owner::of(FILE, &request);
         if had_locks {
             locks.on_request(FILE, 1, &exclusive(1));
         }

@@ -1,4 +1,5 @@
-//! The names that the kernel may have cached, indexed by directory and name, and by inode. A file can have 65,000 of them.
+//! The names that the kernel may have cached, indexed by directory and name, and by inode. A file can have
+//! 65,000 of them.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;

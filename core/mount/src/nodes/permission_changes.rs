@@ -26,7 +26,8 @@ impl PermissionChange {
     };
 
     pub(super) fn observe(&mut self, before: &SeenAttributes, after: &SeenAttributes) {
-        // Writes clear a file's set-ID bits, also in the middle of an overlay's copy-up. That ends no right to the file.
+        // Writes clear a file's set-ID bits, also in the middle of an overlay's copy-up. That ends no right
+        // to the file.
         let cleared = if after.directory { 0 } else { SET_ID & !after.mode };
         let permissions = |known: &SeenAttributes| (known.mode & !cleared, known.owner, known.has_acl);
         self.is_unreported |= permissions(before) != permissions(after);
@@ -78,7 +79,8 @@ impl Nodes {
         self.update_permission_change(number, PermissionChange::mark_reported);
     }
 
-    /// Records the mode and owner of a deferred change, which must not revert when the write path has sent it.
+    /// Records the mode and owner of a deferred change, which must not revert when the write path has sent
+    /// it.
     pub fn on_permissions_deferred(&mut self, number: u64, shown: &SeenAttributes) {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.known.mode = shown.mode;
@@ -86,7 +88,8 @@ impl Nodes {
         }
     }
 
-    /// Called during a change of attributes. The kernel locks the inode meanwhile, so no other change is in flight.
+    /// Called during a change of attributes. The kernel locks the inode meanwhile, so no other change is in
+    /// flight.
     pub fn forget_former_owner(&mut self, number: u64) {
         self.update_permission_change(number, |change| change.former_owner = None);
     }

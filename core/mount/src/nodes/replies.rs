@@ -1,5 +1,5 @@
-//! Tracks which replies the kernel accepts. It ignores the attributes in a reply if the mount has invalidated the
-//! inode since the request began, and then repeats the request.
+//! Tracks which replies the kernel accepts. It ignores the attributes in a reply if the mount has invalidated
+//! the inode since the request began, and then repeats the request.
 
 use cairn_core_types::time::Span;
 
@@ -37,7 +37,8 @@ impl Nodes {
         }
     }
 
-    /// Records that the kernel will not cache the attributes of a new file, so the `open` that creates it asks for them.
+    /// Records that the kernel will not cache the attributes of a new file, so the `open` that creates it
+    /// asks for them.
     pub fn on_uncached_creation(&mut self, number: u64) {
         self.nodes.entry(number).and_modify(|node| node.is_being_created = true);
     }

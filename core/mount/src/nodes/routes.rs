@@ -1,7 +1,8 @@
 //! The cached names by which the kernel may have reached an inode.
 //!
-//! The kernel resolves a path from its cache and tells the mount only the inode. For close-to-open consistency the mount checks, in one request,
-//! that the whole chain of cached names still leads there. If not, the kernel has to resolve the path again.
+//! The kernel resolves a path from its cache and tells the mount only the inode. For close-to-open
+//! consistency the mount checks, in one request, that the whole chain of cached names still leads there. If
+//! not, the kernel has to resolve the path again.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -74,8 +75,9 @@ impl Nodes {
         self.nodes.entry(number).and_modify(|node| node.is_unnamed_in_overlay = true);
     }
 
-    /// Returns the routes to an inode that the kernel may still be using, if another client has changed one of
-    /// their names. At each directory that has both a former and a current name, the kernel may have used either.
+    /// Returns the routes to an inode that the kernel may still be using, if another client has changed one
+    /// of their names. At each directory that has both a former and a current name, the kernel may have used
+    /// either.
     pub fn former_routes(&self, number: u64) -> Vec<Route> {
         let mut routes = Vec::new();
         // Each bit chooses the name at one such directory.
@@ -125,7 +127,8 @@ impl Nodes {
         }
     }
 
-    /// Notes that another client has removed a name. With `is_still_cached`, the kernel keeps using it until it expires.
+    /// Notes that another client has removed a name. With `is_still_cached`, the kernel keeps using it until
+    /// it expires.
     pub(super) fn record_former_name(&mut self, key: DentryKey, dentry: Dentry, is_still_cached: bool) {
         let expiry = self.expiry(dentry);
         let until = if is_still_cached { expiry } else { expiry.min(self.now + WALK_TIME) };
@@ -153,8 +156,9 @@ impl Nodes {
         self.dentries.insertions()
     }
 
-    /// Returns whether an entry of a listing that was requested at `version` disagrees with what the kernel may have learned since. The kernel
-    /// would then move a directory back to its old name, or detach the file that has the name now.
+    /// Returns whether an entry of a listing that was requested at `version` disagrees with what the kernel
+    /// may have learned since. The kernel would then move a directory back to its old name, or detach the
+    /// file that has the name now.
     pub fn contradicts(&self, number: u64, entry: (u64, &str), version: u64) -> bool {
         let (directory, name) = entry;
         match self.dentries.get(&(directory, name.into())) {

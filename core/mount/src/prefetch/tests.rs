@@ -65,7 +65,8 @@ impl DataSet {
         if self.is_hit(file) {
             return;
         }
-        let (directory, entries) = (file / self.per_directory, self.per_directory);
+        let directory = file / self.per_directory;
+        let entries = self.per_directory;
         let miss = Miss { directory, entries, name: &format!("{file:09}") };
         if let Prefetch::Start { after } = self.prefetcher.on_miss(self.now, miss) {
             let first = after.map_or(directory * entries, |_| file + 1);
@@ -112,9 +113,11 @@ fn scan_of_a_large_directory_keeps_prefetching() {
 #[test]
 fn random_access_to_a_large_data_set_wastes_little() {
     for (per_directory, length) in [(1_300, 100_000), (10, 100)] {
-        let (mut data_set, mut rng) = (DataSet::new(per_directory, length), Rng::new(1));
+        let mut data_set = DataSet::new(per_directory, length);
+        let mut rng = Rng::new(1);
         (0..60_000).for_each(|_| data_set.read(rng.below(100_000_000)));
-        // In one minute the cache fills twice and time earns 240 credits. A batch that brings the file being read earns one back.
+        // In one minute the cache fills twice and time earns 240 credits. A batch that brings the file being
+        // read earns one back.
         assert!(
             data_set.fetched_bytes <= 2 * (MAX_UNREAD_BYTES + SmallFiles::MAX_BYTES),
             "{}",
@@ -126,7 +129,9 @@ fn random_access_to_a_large_data_set_wastes_little() {
 
 #[test]
 fn only_the_same_version_is_served_and_only_to_the_same_user() {
-    let (mut cache, now, file) = (Prefetcher::default(), Time::ZERO, FileId(5));
+    let mut cache = Prefetcher::default();
+    let now = Time::ZERO;
+    let file = FileId(5);
     let fetched = vec![(file, Bytes::from_static(b"abcde")), (FileId(6), Bytes::from_static(b"x"))];
     cache.finish(now, 1, user("ann"), Ok(fetched));
     assert_eq!(cache.read(now, &user("bob"), (file, 5), 0..9), None);
@@ -140,7 +145,8 @@ fn only_the_same_version_is_served_and_only_to_the_same_user() {
 
 #[test]
 fn old_master_is_asked_once_a_minute() {
-    let (mut cache, miss) = (Prefetcher::default(), Miss { directory: 1, entries: 9, name: "a" });
+    let mut cache = Prefetcher::default();
+    let miss = Miss { directory: 1, entries: 9, name: "a" };
     let mut requests = 0;
     for second in 0..120 {
         let now = Time::ZERO + Span::from_ms(second * 1_000);

@@ -1,5 +1,5 @@
-//! The pages of a shared mapping that the runtime keeps outside of memory. The kernel writes the same pages back again and again, so
-//! only the latest version of each byte stays.
+//! The pages of a shared mapping that the runtime keeps outside of memory. The kernel writes the same pages
+//! back again and again, so only the latest version of each byte stays.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -58,7 +58,8 @@ impl SpilledPages {
         }
     }
 
-    /// Removes the first `length` bytes of a range that was sent, unless a newer write has replaced its beginning.
+    /// Removes the first `length` bytes of a range that was sent, unless a newer write has replaced its
+    /// beginning.
     pub(super) fn on_stored(&mut self, offset: u64, sent: &Bytes, length: usize) {
         // `sent` keeps its memory in use, so no newer write can have the same address.
         if let Some(current) = self.ranges.get(&offset).filter(|current| current.as_ptr() == sent.as_ptr()) {

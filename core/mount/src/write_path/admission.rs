@@ -1,5 +1,5 @@
-//! Decides whether a write is buffered, waits, or is sent synchronously. The mount buffers only what it expects the cluster to take, so that a
-//! program gets a refusal from `write` itself.
+//! Decides whether a write is buffered, waits, or is sent synchronously. The mount buffers only what it
+//! expects the cluster to take, so that a program gets a refusal from `write` itself.
 
 use alloc::vec::Vec;
 
@@ -17,7 +17,8 @@ const MAX_BATCHES: Limit<usize> = Limit::new("write_buffer.batches", 3, 1);
 /// A file whose request has been in flight for this long counts as stalled.
 pub(super) const STALL_TIMEOUT: Span = Span::from_ms(2_000);
 
-/// The total growth that this mount has stored under quotas. The room in a response may not reflect what was stored after its request began.
+/// The total growth that this mount has stored under quotas. The room in a response may not reflect what was
+/// stored after its request began.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoredGrowth(pub(super) u64);
 
@@ -48,7 +49,8 @@ impl WritePath {
         self.stored_growth
     }
 
-    /// Buffers a write if that needs no waiting. Otherwise it returns false, and the caller makes a [`FileCall::Write`](super::FileCall::Write).
+    /// Buffers a write if that needs no waiting. Otherwise it returns false, and the caller makes a
+    /// [`FileCall::Write`](super::FileCall::Write).
     pub fn try_write(&mut self, target: Target, write: Write, data: &[u8]) -> bool {
         let attempt = |path: &mut WritePath, inode: &mut Inode| {
             let is_admitted = inode.check_io(target.handle).is_ok()
@@ -61,7 +63,8 @@ impl WritePath {
         self.update(target.file, attempt) == Some(true)
     }
 
-    /// Sets whether all writes are synchronous, as they must be while the mount is stopping or cannot rescue data.
+    /// Sets whether all writes are synchronous, as they must be while the mount is stopping or cannot rescue
+    /// data.
     pub fn set_synchronous(&mut self, is_synchronous: bool) {
         self.is_synchronous = is_synchronous;
     }
@@ -112,7 +115,8 @@ impl WritePath {
             // The last part is kept for remainders, so that a split write is not sent in two pieces.
             _ if is_remainder => 0,
             WriteKind::Mapped if inode.is_stalled(self.now) => max / 4,
-            // A file gets the part before it by showing, with a synchronous write, that the cluster takes its data.
+            // A file gets the part before it by showing, with a synchronous write, that the cluster takes its
+            // data.
             WriteKind::Whole if !is_flowing => max / 8,
             _ => max / 64,
         };
@@ -127,7 +131,8 @@ impl WritePath {
             WriteKind::Mapped if inode.is_stalled(self.now) => Admission::Spill,
             WriteKind::Mapped if !drains_enough(&|other| other.is_stalled(self.now)) => Admission::Spill,
             WriteKind::Whole if !is_remainder => Admission::Bypass,
-            // A split write is no longer atomic if it is synchronous, so a slow cluster is no reason for that.
+            // A split write is no longer atomic if it is synchronous, so a slow cluster is no reason for
+            // that.
             _ if !drains_enough(&|other| other.failure.is_some()) => Admission::Bypass,
             _ => Admission::WaitForMemory,
         }
@@ -147,7 +152,8 @@ impl WritePath {
 
     pub(super) fn accept(&mut self, inode: &mut Inode, target: Target, write: &Write, data: &[u8]) {
         self.begin_write(inode, target, write);
-        // The kernel writes the same pages back again and again, which would fill the buffers during a long outage.
+        // The kernel writes the same pages back again and again, which would fill the buffers during a long
+        // outage.
         let may_replace = write.kind == WriteKind::Mapped && inode.failure.is_some();
         if may_replace && write.offset.is_some_and(|offset| inode.buffer.replace(offset, data)) {
             return;
@@ -178,7 +184,8 @@ impl WritePath {
         });
     }
 
-    /// Returns whether a file can grow within its quotas, beside all that the mount has already accepted under them.
+    /// Returns whether a file can grow within its quotas, beside all that the mount has already accepted
+    /// under them.
     pub(super) fn has_room(&self, inode: &Inode, growth: u64) -> bool {
         if growth == 0 || inode.access.quota == FileId(0) {
             return true;
@@ -194,7 +201,8 @@ impl WritePath {
         self.active_inodes().filter(|other| other.access.quota == inode.access.quota)
     }
 
-    /// Returns the steps that precede synchronous growth, which must not take the room of data that other files have buffered.
+    /// Returns the steps that precede synchronous growth, which must not take the room of data that other
+    /// files have buffered.
     pub(super) fn flush_competitors(&mut self, inode: &Inode, growth: u64) -> Vec<Step> {
         if self.has_room(inode, growth) {
             return Vec::new();
@@ -206,8 +214,8 @@ impl WritePath {
         files.into_iter().filter_map(flush).collect()
     }
 
-    /// Returns the room that other files under the same quota need for stalled buffers. Synchronous growth does not wait for
-    /// those, so the master must admit it together with them.
+    /// Returns the room that other files under the same quota need for stalled buffers. Synchronous growth
+    /// does not wait for those, so the master must admit it together with them.
     pub(super) fn blocked_growth_of_competitors(&self, inode: &Inode) -> u64 {
         if inode.access.quota == FileId(0) {
             return 0;
@@ -218,7 +226,8 @@ impl WritePath {
             .sum()
     }
 
-    /// Returns whether synchronous growth has waited long enough for another file under its quota to reach a barrier.
+    /// Returns whether synchronous growth has waited long enough for another file under its quota to reach a
+    /// barrier.
     pub(super) fn may_overtake(&mut self, other: FileId, barrier: u64) -> bool {
         let Some(other) = self.inodes.get_mut(&other) else { return true };
         if other.is_stalled(self.now) {
@@ -236,8 +245,8 @@ impl WritePath {
         }
     }
 
-    /// Returns whether the masters have quotas, but do not state the room in their responses. In write-back mode the request would wait for the
-    /// whole queue.
+    /// Returns whether the masters have quotas, but do not state the room in their responses. In write-back
+    /// mode the request would wait for the whole queue.
     pub(super) fn must_request_room(&self) -> bool {
         self.level == levels::QUOTAS && !self.settings.is_write_back
     }

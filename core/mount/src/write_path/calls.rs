@@ -20,7 +20,8 @@ use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time, UnixNs};
 use cairn_core_types::violation;
 
-/// A call outlasts the timeout of its first request by at least this much, so that it fails with that request's error.
+/// A call outlasts the timeout of its first request by at least this much, so that it fails with that
+/// request's error.
 const MIN_GRACE: Span = Span::from_ms(2_000);
 
 /// An unfinished call.
@@ -123,7 +124,8 @@ impl Task {
         self.steps.iter().filter_map(|step| if let Step::SetLock(lock, _) = step { Some(lock) } else { None })
     }
 
-    /// Returns whether all that is left of the call is an unlock that is already queued. A program may repeat a failed unlock indefinitely.
+    /// Returns whether all that is left of the call is an unlock that is already queued. A program may repeat
+    /// a failed unlock indefinitely.
     fn is_redundant(&self, earlier: &[Task]) -> bool {
         let mut detached =
             earlier.iter().rev().take_while(|other| other.reply.is_none() && other.sent.is_none());

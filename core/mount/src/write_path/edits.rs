@@ -1,4 +1,5 @@
-//! Builds the edits of a request and records their outcome. Also sends the changes that bypass the buffer: synchronous writes, truncations and holes.
+//! Builds the edits of a request and records their outcome. Also sends the changes that bypass the buffer:
+//! synchronous writes, truncations and holes.
 
 use alloc::sync::Arc;
 use alloc::vec;
@@ -60,7 +61,8 @@ fn end_and_appended_bytes(edits: &[FileEdit]) -> (u64, u64) {
 }
 
 impl WritePath {
-    /// Returns the edits that precede `changes`. With a `session`, the master applies them only while its locks exist.
+    /// Returns the edits that precede `changes`. With a `session`, the master applies them only while its
+    /// locks exist.
     pub(super) fn preamble(
         &self,
         changes: &[FileEdit],
@@ -154,7 +156,8 @@ impl WritePath {
         outcome
     }
 
-    /// Counts edits that may have been applied against the room that other files have seen, and returns their growth.
+    /// Counts edits that may have been applied against the room that other files have seen, and returns their
+    /// growth.
     fn count_growth(&mut self, inode: &Inode, sent: &SentEdits) -> u64 {
         let (end, appended) = end_and_appended_bytes(&sent.edits);
         let growth = if inode.access.quota == FileId(0) {

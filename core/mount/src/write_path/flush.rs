@@ -58,7 +58,8 @@ pub(super) struct Failure {
     needs_probe: bool,
 }
 
-/// Returns whether a refusal may mean that another client has truncated the file below the offset of a write, or has raised its replication.
+/// Returns whether a refusal may mean that another client has truncated the file below the offset of a write,
+/// or has raised its replication.
 pub(super) fn may_be_outdated(error: &MasterError) -> bool {
     matches!(error, MasterError::InvalidArgument(_)) && error.reason().is_none()
 }
@@ -258,7 +259,8 @@ impl WritePath {
         }
     }
 
-    /// Keeps the data for when a quota is raised or an exclusive appender leaves. Calls need not wait for that.
+    /// Keeps the data for when a quota is raised or an exclusive appender leaves. Calls need not wait for
+    /// that.
     fn on_refusal(&mut self, inode: &mut Inode, attempt: CallId, refusal: MasterError, max_pause_ms: u64) {
         if is_permanent_refusal(&refusal) {
             return self.lose_changes(inode, refusal.into());
@@ -275,7 +277,8 @@ impl WritePath {
     }
 
     pub(super) fn record_failure(&mut self, inode: &mut Inode, attempt: CallId, error: ClientError) {
-        // The master says at once that a log cannot be sealed, and each attempt would leave its data in a pack.
+        // The master says at once that a log cannot be sealed, and each attempt would leave its data in a
+        // pack.
         let needs_probe = self.level >= levels::DURABILITY
             && matches!(
                 error,

@@ -1,4 +1,5 @@
-//! The state of one file. It outlives the file's descriptors for as long as it has unstored changes or an unreported loss.
+//! The state of one file. It outlives the file's descriptors for as long as it has unstored changes or an
+//! unreported loss.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -46,7 +47,8 @@ pub(super) struct Inode {
     pub(super) buffered_growth: u64,
     pub(super) attributes: DeferredAttributes,
 
-    /// The number of bytes that were ever accepted. A value of this counter is a *barrier*: it is reached when those bytes have left the buffer.
+    /// The number of bytes that were ever accepted. A value of this counter is a *barrier*: it is reached
+    /// when those bytes have left the buffer.
     pub(super) accepted_bytes: u64,
     /// The barrier up to which a flush is wanted.
     pub(super) flush_barrier: u64,
@@ -62,7 +64,8 @@ pub(super) struct Inode {
     pub(super) overtaken_barrier: u64,
     /// The barrier of the data that the last failure has delayed. Reads may not have waited for it.
     pub(super) delayed_barrier: u64,
-    /// The buffer was written under the locks of a session that has probably expired. The master decides whether it has.
+    /// The buffer was written under the locks of a session that has probably expired. The master decides
+    /// whether it has.
     pub(super) expired_session: Option<FileId>,
 
     pub(super) loss: Option<LossMark>,
@@ -126,7 +129,8 @@ impl Inode {
         self.failure.is_some() || self.request.is_some() && now >= self.request_sent + STALL_TIMEOUT
     }
 
-    /// Moves all barriers to the end of the buffer. They no longer say what is stored if bytes can leave it out of order.
+    /// Moves all barriers to the end of the buffer. They no longer say what is stored if bytes can leave it
+    /// out of order.
     pub(super) fn raise_barriers(&mut self) {
         self.flush_barrier = self.accepted_bytes;
         self.attributes.barrier = self.accepted_bytes;

@@ -64,7 +64,8 @@ pub enum FileCall {
     Sync,
     /// Changes the length or makes a hole, at this modification time.
     Resize(Resize, UnixNs),
-    /// Makes one attempt to acquire, convert or release a lock. Other hosts get it only after the file's data is stored.
+    /// Makes one attempt to acquire, convert or release a lock. Other hosts get it only after the file's data
+    /// is stored.
     Lock(Lock),
     /// Like `Lock`, to acquire or convert a lock without overtaking the calls that wait for it.
     Acquire(Lock, super::Waiter),
@@ -77,7 +78,8 @@ pub enum FileCall {
     },
     /// The last descriptor and the last mapping of a handle are gone, which releases its locks.
     Release,
-    /// Waits, without a timeout, until a released handle is no longer needed to hold a file with unstored data.
+    /// Waits, without a timeout, until a released handle is no longer needed to hold a file with unstored
+    /// data.
     Drain,
     /// This mount has removed or replaced a name of the file.
     Unlinked {
@@ -106,7 +108,8 @@ pub enum WriteKind {
     Partial,
     /// It must be durable when the call returns.
     Durable,
-    /// Pages of a shared mapping. The kernel has accepted them and would drop them after an error, so they are never refused and never time out.
+    /// Pages of a shared mapping. The kernel has accepted them and would drop them after an error, so they
+    /// are never refused and never time out.
     Mapped,
 }
 
@@ -150,7 +153,8 @@ pub enum Output {
     Reply(CallId, Result<Reply, ClientError>),
     /// The cluster has applied these edits, so a read cache may keep them.
     Stored(Stored),
-    /// Copy the data of a call to a local disk, and pass the copy to [`WritePath::on_spilled`](super::WritePath::on_spilled).
+    /// Copy the data of a call to a local disk, and pass the copy to
+    /// [`WritePath::on_spilled`](super::WritePath::on_spilled).
     Spill(FileId, CallId, Bytes),
     /// Log that flushing a file has begun to fail, or that an invariant was violated.
     Retrying(FileId, ClientError),

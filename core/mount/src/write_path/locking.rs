@@ -13,7 +13,8 @@ use cairn_core_types::id::{Durability, FileId};
 use cairn_core_types::message::{Lock, LockKind, MasterReply, MasterRequest, StorageOptions};
 use cairn_core_types::time::{Span, Time};
 
-/// After a master has not known `AcquireLock`, the mount does without queues for this long. The masters may then have been upgraded.
+/// After a master has not known `AcquireLock`, the mount does without queues for this long. The masters may
+/// then have been upgraded.
 const QUEUE_RETRY_INTERVAL: Span = Span::from_ms(60_000);
 
 /// A lock call in the master's queue. The default is a call that does not wait.
@@ -86,8 +87,8 @@ impl WritePath {
         }
     }
 
-    /// Ends the locks if the master has expired them, or may have. Their descriptors fail, but the buffers stay: a master that was down has kept
-    /// the session, and takes the data.
+    /// Ends the locks if the master has expired them, or may have. Their descriptors fail, but the buffers
+    /// stay: a master that was down has kept the session, and takes the data.
     pub(super) fn check_session(&mut self) {
         let Some((holder, (_, deadline))) = self.locks.holder().zip(self.locks.keep_alive_request()) else {
             return;
@@ -142,7 +143,8 @@ impl WritePath {
         lock: &Lock,
         had_locks: &mut bool,
     ) -> Progress {
-        // Requests keep their order, so that a delayed unlock cannot undo a later lock. Other owners do not wait behind a failed flush.
+        // Requests keep their order, so that a delayed unlock cannot undo a later lock. Other owners do not
+        // wait behind a failed flush.
         let file = inode.file;
         let precedes =
             |earlier: &Lock| inode.failure.is_none() || Owner::of(file, earlier) == Owner::of(file, lock);
@@ -179,8 +181,8 @@ impl WritePath {
             Ok(_) => return self.locks.on_response(file, &lock, had_locks, true),
             Err(ClientError::Master(MasterError::Taken { .. })) => {
                 self.locks.on_response(file, &lock, had_locks, false);
-                // As on a local disk, a failed `flock` conversion releases the old lock. Otherwise two holders of a
-                // shared lock would deadlock upgrading it.
+                // As on a local disk, a failed `flock` conversion releases the old lock. Otherwise two
+                // holders of a shared lock would deadlock upgrading it.
                 if lock.place.whole && lock.kind != LockKind::Free {
                     task.prepend(vec![Step::SetLock(Owner::of(file, &lock).free(), true)]);
                 }

@@ -1,5 +1,6 @@
-//! Handles accepted data that can never be stored. It is handed to the runtime for the rescue directory, the file's open descriptors fail
-//! permanently, and the inode keeps a mark until a program or an operator has learned of the loss.
+//! Handles accepted data that can never be stored. It is handed to the runtime for the rescue directory, the
+//! file's open descriptors fail permanently, and the inode keeps a mark until a program or an operator has
+//! learned of the loss.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -23,7 +24,8 @@ use cairn_core_types::reached;
 /// A loss that no `fsync` has reported and no operator has acknowledged.
 #[derive(Debug)]
 pub(super) struct LossMark {
-    /// New descriptors fail too. They do not after an expired lock or delegation, from which programs recover by reopening the file.
+    /// New descriptors fail too. They do not after an expired lock or delegation, from which programs recover
+    /// by reopening the file.
     pub(super) blocks_io: bool,
 }
 
@@ -99,7 +101,8 @@ impl WritePath {
         self.inodes.get(&target.file).is_none_or(|inode| inode.check_descriptor(target.handle).is_err())
     }
 
-    /// Returns how many bytes the file has ever buffered, provided that the handle may read the stored file directly: nothing is buffered or lost.
+    /// Returns how many bytes the file has ever buffered, provided that the handle may read the stored file
+    /// directly: nothing is buffered or lost.
     pub fn accepted_if_clean(&self, target: Target) -> Option<u64> {
         let inode = self.inodes.get(&target.file)?;
         (!inode.is_dirty() && inode.check_io(target.handle).is_ok()).then_some(inode.accepted_bytes)
@@ -129,8 +132,8 @@ impl WritePath {
         self.active.clone().into_iter().for_each(|file| self.stop_file(file));
     }
 
-    /// Handles the loss of a write-back queue that had changes of the `affected` files. Any later write could follow a gap, so all files that are
-    /// being written fail too.
+    /// Handles the loss of a write-back queue that had changes of the `affected` files. Any later write could
+    /// follow a gap, so all files that are being written fail too.
     pub fn on_queue_lost(&mut self, is_affected: impl Fn(FileId) -> bool) {
         let cause = ClientError::Master(MasterError::Taken { path: "a delegation".into(), term: 0 });
         for file in self.inodes.keys().copied().collect::<Vec<FileId>>() {

@@ -1,8 +1,8 @@
-//! The write path of a mount: one state machine for opening, writing, flushing, closing and unlocking files. The FUSE mount and the simulator both
-//! run it. Design: `docs/internals/write-path.md`.
+//! The write path of a mount: one state machine for opening, writing, flushing, closing and unlocking files.
+//! The FUSE mount and the simulator both run it. Design: `docs/internals/write-path.md`.
 //!
-//! It owns invariant 77: data that a write has accepted stays in its inode's buffer until it is stored, truncated, deleted, or handed over for
-//! [rescue](losses). A timeout fails a [call](calls), never the data.
+//! It owns invariant 77: data that a write has accepted stays in its inode's buffer until it is stored,
+//! truncated, deleted, or handed over for [rescue](losses). A timeout fails a [call](calls), never the data.
 
 mod admission;
 mod attributes;
@@ -43,7 +43,8 @@ use cairn_core_types::time::{Span, Time};
 
 /// How often the runtime calls [`WritePath::on_tick`].
 pub const TICK_INTERVAL: Span = Span::from_ms(200);
-/// How long a flush waits for the remainder of a write that the kernel has split. It normally follows immediately.
+/// How long a flush waits for the remainder of a write that the kernel has split. It normally follows
+/// immediately.
 pub const REMAINDER_TIMEOUT: Span = Span::from_ms(1_000);
 
 /// The recipient of the response to a request.
@@ -115,7 +116,8 @@ impl WritePath {
         }
     }
 
-    /// Runs `input` at the time `now`, and then makes all possible progress. The runtime must carry out the outputs in order.
+    /// Runs `input` at the time `now`, and then makes all possible progress. The runtime must carry out the
+    /// outputs in order.
     pub fn step<T>(&mut self, now: Time, input: impl FnOnce(&mut WritePath) -> T) -> (T, Vec<Output>) {
         self.now = now;
         let result = input(self);
@@ -134,7 +136,8 @@ impl WritePath {
         self.level = level;
     }
 
-    /// Adds a handle. `status` was requested after `stored_growth` was read. The handle's changes are sent under `identity`.
+    /// Adds a handle. `status` was requested after `stored_growth` was read. The handle's changes are sent
+    /// under `identity`.
     pub fn open(
         &mut self,
         handle: u64,
@@ -218,7 +221,8 @@ impl WritePath {
         self.inodes.get(&file).filter(|inode| !inode.buffer.is_empty()).map(|inode| &*inode.writer)
     }
 
-    /// Returns whether a program has a file open. A handle that only keeps unstored data alive does not count.
+    /// Returns whether a program has a file open. A handle that only keeps unstored data alive does not
+    /// count.
     pub fn is_open(&self, file: FileId) -> bool {
         self.inodes.get(&file).is_some_and(|inode| inode.is_open())
     }
@@ -228,7 +232,8 @@ impl WritePath {
         self.active_inodes().any(|inode| inode.partial.is_some_and(|partial| partial.is_append))
     }
 
-    /// Records a content id and length that the master has reported, and returns the file's state with its buffered writes.
+    /// Records a content id and length that the master has reported, and returns the file's state with its
+    /// buffered writes.
     pub fn open_file_view(&mut self, file: FileId, version: ContentVersion) -> Option<OpenFileView> {
         let inode = self.inodes.get_mut(&file)?;
         inode.observe(version);
@@ -236,7 +241,8 @@ impl WritePath {
         Some(OpenFileView { stored: inode.stored, stamp: inode.stamp, held })
     }
 
-    /// After [`FileCall::Read`], returns the buffered data within a range, and the stored version to read below it unless the data covers that.
+    /// After [`FileCall::Read`], returns the buffered data within a range, and the stored version to read
+    /// below it unless the data covers that.
     pub fn read(
         &self,
         target: Target,
@@ -251,7 +257,8 @@ impl WritePath {
             && append_offset != inode.stored.1
             && offset.saturating_add(length as u64) > append_offset
         {
-            // The file has grown by the unanswered append or by another client's, and only the response tells which.
+            // The file has grown by the unanswered append or by another client's, and only the response tells
+            // which.
             return Err(failure.error.clone());
         }
         let overlay = inode.buffer.overlay(offset, length, shows_appends.then_some(inode.stored.1));
@@ -271,7 +278,8 @@ impl WritePath {
         self.with_inode(file, change)
     }
 
-    /// Takes an inode out of the table and of the sums while `change` runs, so that both describe the other inodes.
+    /// Takes an inode out of the table and of the sums while `change` runs, so that both describe the other
+    /// inodes.
     fn with_inode<T>(
         &mut self,
         file: FileId,
@@ -299,7 +307,8 @@ impl WritePath {
         Some(result)
     }
 
-    /// Has the runtime log a violated invariant, and returns the error for the abandoned operation. The file's buffer stays.
+    /// Has the runtime log a violated invariant, and returns the error for the abandoned operation. The
+    /// file's buffer stays.
     fn raise_alarm(&mut self, file: FileId, violation: Violation) -> ClientError {
         let error = ClientError::Timeout(violation.0);
         self.outputs.push(Output::Retrying(file, error.clone()));

@@ -1,9 +1,11 @@
 //! Finds the bytes that programs have changed in a mapped page.
 //!
-//! The kernel writes back whole pages. If two hosts change different parts of a page, each under its own lock, the later one would undo
-//! the changes of the other. So the mount keeps copies of what the kernel has read from such files, and stores only the differences.
+//! The kernel writes back whole pages. If two hosts change different parts of a page, each under its own
+//! lock, the later one would undo the changes of the other. So the mount keeps copies of what the kernel has
+//! read from such files, and stores only the differences.
 //!
-//! A copy holds the file's content as this host last knew it. Skipping a byte that equals its copy therefore loses nothing.
+//! A copy holds the file's content as this host last knew it. Skipping a byte that equals its copy therefore
+//! loses nothing.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
@@ -20,7 +22,8 @@ use super::{Resize, Write, WriteKind};
 const BLOCK: usize = 4_096;
 /// 64 MiB for all files. A page without a copy is stored whole.
 const MAX_BLOCKS: usize = 16_384;
-/// Once half of that is used, a file with this many copies has its dirty pages written back before any copy is evicted.
+/// Once half of that is used, a file with this many copies has its dirty pages written back before any copy
+/// is evicted.
 const MIN_BLOCKS_TO_WRITE_BACK: usize = 1_024;
 /// Each changed range becomes an extent. Beyond this number in a block, the closest ones are joined.
 const MAX_RANGES_PER_BLOCK: usize = 64;
@@ -55,7 +58,8 @@ fn blocks_of(bytes: &Range<u64>) -> Range<u64> {
     bytes.start / BLOCK as u64..bytes.end.max(bytes.start).div_ceil(BLOCK as u64)
 }
 
-/// Splits data into the parts in each block. Yields the block, the part's start within it, and its range within the data.
+/// Splits data into the parts in each block. Yields the block, the part's start within it, and its range
+/// within the data.
 fn parts(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, Range<usize>)> {
     let end = offset + length as u64;
     blocks_of(&(offset..end)).map(move |block| {
@@ -86,8 +90,8 @@ fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
 }
 
 impl PageCopies {
-    /// Keeps copies of a file from now until its last handle is removed. Returns whether the kernel may cache pages
-    /// without a copy, which the caller must invalidate.
+    /// Keeps copies of a file from now until its last handle is removed. Returns whether the kernel may cache
+    /// pages without a copy, which the caller must invalidate.
     pub fn begin(&mut self, file: FileId) -> bool {
         let complete_since = self.advance();
         let new = || FileCopies { complete_since, has_gaps: true, ..FileCopies::default() };
@@ -120,7 +124,8 @@ impl PageCopies {
         self.now
     }
 
-    /// Records the result of a read into the page cache that has begun at `began`, before the kernel gets it. The kernel pads a short read with zeros.
+    /// Records the result of a read into the page cache that has begun at `began`, before the kernel gets it.
+    /// The kernel pads a short read with zeros.
     pub fn on_read(&mut self, file: FileId, began: Moment, requested: Range<u64>, data: &[u8]) {
         if !self.files.contains_key(&file) {
             return;
@@ -154,8 +159,8 @@ impl PageCopies {
         }
     }
 
-    /// Records that a synchronous edit of a file that had this length was applied. The kernel keeps the pages that
-    /// a write or a hole covers in part.
+    /// Records that a synchronous edit of a file that had this length was applied. The kernel keeps the pages
+    /// that a write or a hole covers in part.
     pub(super) fn on_edit_applied(&mut self, file: FileId, step: &Step, length: u64) {
         match step {
             Step::SendWrite(write, data) => self.on_buffered(file, write, data, length),
@@ -195,7 +200,8 @@ impl PageCopies {
         self.files.entry(file).and_modify(|copies| copies.has_gaps = true);
     }
 
-    /// Records mapped pages that the kernel is writing back. Returns the ranges of the data that must be stored.
+    /// Records mapped pages that the kernel is writing back. Returns the ranges of the data that must be
+    /// stored.
     pub fn on_written_back(&mut self, file: FileId, offset: u64, data: &[u8]) -> Vec<Range<usize>> {
         let ranges = self.changed_ranges(file, offset, data);
         self.on_written(file, offset, data);

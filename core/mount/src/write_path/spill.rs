@@ -1,7 +1,7 @@
 //! Moves mapped pages that do not fit into the buffers to the runtime's local disk.
 //!
-//! They can be neither refused nor left waiting: the kernel limits the dirty pages of a whole mount, so the pages of one stalled file
-//! would block the mappings of all others.
+//! They can be neither refused nor left waiting: the kernel limits the dirty pages of a whole mount, so the
+//! pages of one stalled file would block the mappings of all others.
 
 use bytes::Bytes;
 
@@ -22,7 +22,8 @@ pub(super) enum Residence {
 }
 
 impl WritePath {
-    /// Handles the result of an [`Output::Spill`]. With `None`, the pages wait for memory or for another attempt.
+    /// Handles the result of an [`Output::Spill`]. With `None`, the pages wait for memory or for another
+    /// attempt.
     pub fn on_spilled(&mut self, file: FileId, call: CallId, copy: Option<Bytes>) {
         self.update(file, |path, inode| {
             let Some(task) = inode.tasks.iter_mut().find(|task| task.id == call) else { return };

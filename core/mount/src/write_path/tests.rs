@@ -335,7 +335,8 @@ fn stop_rescues_the_buffer_and_the_successor_keeps_the_mark_until_the_file_is_em
     let (mut mount, _) = Fixture::dirty();
     mount.step(WritePath::stop);
     assert_eq!(mount.rescued(), b"data");
-    let (mark, mut successor) = (mount.path.loss_marks().remove(0), Fixture::at_level(levels::LATEST));
+    let mark = mount.path.loss_marks().remove(0);
+    let mut successor = Fixture::at_level(levels::LATEST);
     successor.path.restore_loss_mark(FileId(mark.number), mark.identity, mark.is_lost);
     let file = successor.open(&status(FILE));
     assert_eq!(successor.result(file, append("x")), Some(Err(stale_error())));

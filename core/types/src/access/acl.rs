@@ -26,7 +26,8 @@ pub const READ: u16 = 4;
 pub const WRITE: u16 = 2;
 /// Permission to execute a file or search a directory.
 pub const EXECUTE: u16 = 1;
-/// In a directory with this bit only the owners of an entry and of the directory may remove or rename the entry.
+/// In a directory with this bit only the owners of an entry and of the directory may remove or rename the
+/// entry.
 pub const STICKY: u16 = 0o1000;
 /// The mode bit with which a directory passes its group on to new entries.
 pub const SET_GROUP_ID: u16 = 0o2000;
@@ -263,8 +264,8 @@ fn grants(bits: u16, needs: u16) -> bool {
     bits & 7 & needs == needs
 }
 
-/// Returns a file's mode after a write or a change of owner, if that clears a set-ID bit. `is_in_group` returns
-/// whether the caller is root or in the file's group.
+/// Returns a file's mode after a write or a change of owner, if that clears a set-ID bit. `is_in_group`
+/// returns whether the caller is root or in the file's group.
 pub fn without_set_id(mode: u16, is_in_group: impl FnOnce() -> bool) -> Option<u16> {
     // Without group execute permission the set-group-ID bit has another meaning, and the group may keep it.
     let bits = if mode & 0o2010 == SET_GROUP_ID && is_in_group() { SET_ID & !SET_GROUP_ID } else { SET_ID };

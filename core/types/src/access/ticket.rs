@@ -1,11 +1,15 @@
-//! Decode tickets: they let a user have a chunkserver decode a byte range of one shard, without access to the other shards of the stripe.
+//! Decode tickets: they let a user have a chunkserver decode a byte range of one shard, without access to the
+//! other shards of the stripe.
 //!
-//! The master describes the stripe in a [`Ticket`], and the client passes it on to a chunkserver, the *decoder*. The client is not trusted:
+//! The master describes the stripe in a [`Ticket`], and the client passes it on to a chunkserver, the
+//! *decoder*. The client is not trusted:
 //!
-//! - The decoder's token covers the SHA-256 of the whole ticket and the byte range. A client that changes the code, the wanted shard, the order of
-//!   the shards or an address would get a combination of other users' bytes, and is rejected instead.
-//! - The read tokens for the other shards are encrypted: the MAC of token number `i` is XORed with HMAC(ticket key, `i`). The ticket key is an HMAC
-//!   of the unencrypted ticket under a secret of the master, so different tickets never share a pad.
+//! - The decoder's token covers the SHA-256 of the whole ticket and the byte range. A client that changes the
+//!   code, the wanted shard, the order of the shards or an address would get a combination of other users'
+//!   bytes, and is rejected instead.
+//! - The read tokens for the other shards are encrypted: the MAC of token number `i` is XORed with
+//!   HMAC(ticket key, `i`). The ticket key is an HMAC of the unencrypted ticket under a secret of the master,
+//!   so different tickets never share a pad.
 //! - Each decoder gets the ticket key XORed with HMAC(its own token key, SHA-256 of the ticket).
 //!
 //! The decrypted tokens are ordinary read tokens, so chunkservers of earlier releases serve as sources.
@@ -23,7 +27,8 @@ use crate::codec;
 use crate::erasure::Code;
 use crate::id::{Address, ChunkId, ChunkVersion, ServerId};
 
-/// The largest encoded ticket in bytes. It must fit into a frame header together with the rest of the request.
+/// The largest encoded ticket in bytes. It must fit into a frame header together with the rest of the
+/// request.
 pub const MAX_TICKET_BYTES: usize = 63 * 1024;
 
 /// The layout of a stripe and the locations of its shards.
@@ -33,11 +38,13 @@ pub struct Ticket {
     pub code: Code,
     /// The index of the shard to decode.
     pub wanted: u8,
-    /// All shards, in the order of the code. They carry no checksums, which would reveal something about other users' data.
+    /// All shards, in the order of the code. They carry no checksums, which would reveal something about
+    /// other users' data.
     pub shards: Vec<TicketShard>,
     /// The chunkservers that [`ShardSource::server`] refers to.
     pub servers: Vec<(ServerId, Address)>,
-    /// Whether the sources are known to hold their shards. A follower knows no locations, and names every chunkserver for every shard.
+    /// Whether the sources are known to hold their shards. A follower knows no locations, and names every
+    /// chunkserver for every shard.
     pub is_located: bool,
 }
 
@@ -67,7 +74,8 @@ pub struct ShardSource {
 pub struct TicketDigest([u8; 32]);
 
 impl Ticket {
-    /// Whether all indexes are in range. Decoders of both planes check this, so the state machines can index without checking.
+    /// Whether all indexes are in range. Decoders of both planes check this, so the state machines can index
+    /// without checking.
     pub fn is_valid(&self) -> bool {
         let mut sources = self.shards.iter().flat_map(|shard| &shard.sources);
         self.code.is_valid()
@@ -127,7 +135,8 @@ impl TicketDigest {
         Right::decode(&self.0, wrapped_key, bytes)
     }
 
-    /// Encrypts the ticket key for the chunkserver that holds the token key `secret`. Applied again, it decrypts.
+    /// Encrypts the ticket key for the chunkserver that holds the token key `secret`. Applied again, it
+    /// decrypts.
     #[doc(hidden)]
     pub fn wrap_key(&self, key: &Secret, secret: &Secret) -> Secret {
         let pad = hmac(secret, &[b"cairn ticket wrap", &self.0]);

@@ -66,7 +66,8 @@ impl Right {
         }
     }
 
-    /// To have these bytes of a shard decoded, with the ticket that has this digest and with this encrypted ticket key.
+    /// To have these bytes of a shard decoded, with the ticket that has this digest and with this encrypted
+    /// ticket key.
     pub(super) fn decode(digest: &[u8; 32], key: &Secret, bytes: Range<u32>) -> Right {
         Right {
             purpose: 4,
@@ -255,7 +256,8 @@ mod tests {
 
     #[test]
     fn key_derivation_matches_the_documented_formula() {
-        // python3: hmac.new(hmac.new(b'\x03'*32, (9).to_bytes(8,'little'), 'sha256').digest(), (7).to_bytes(8,'little'), 'sha256')
+        // python3: hmac.new(hmac.new(b'\x03'*32, (9).to_bytes(8,'little'), 'sha256').digest(),
+        // (7).to_bytes(8,'little'), 'sha256')
         let hex: alloc::string::String = derive_server_key(&Secret([3; 32]), 9, SERVER)
             .0
             .iter()

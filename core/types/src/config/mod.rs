@@ -48,7 +48,8 @@ pub struct MasterConfig {
     pub undelete_ms: u64,
     /// Whether the oldest trash entries are purged early if writes would otherwise fail for lack of space.
     pub trash_yields: bool,
-    /// Whether the oldest scheduled snapshots and the history of standbys are deleted too if purging the trash is not enough.
+    /// Whether the oldest scheduled snapshots and the history of standbys are deleted too if purging the
+    /// trash is not enough.
     pub snapshots_yield: bool,
     /// How long a master waits for block reports after it starts, before any repair or garbage collection.
     /// Repair waits longer while reports are still arriving.
@@ -99,7 +100,8 @@ pub struct MasterConfig {
     #[doc(hidden)]
     #[serde(skip, default = "latest_level")]
     pub max_level: u32,
-    /// How long after `--accept-backup` on one of several masters no replica of an older chunk is deleted: the other masters may still need it.
+    /// How long after `--accept-backup` on one of several masters no replica of an older chunk is deleted:
+    /// the other masters may still need it.
     pub accept_backup_hold_ms: u64,
     /// Garbage may exceed the live data by this much for each writing client, before replication.
     pub garbage_allowance_bytes: u64,

@@ -1,8 +1,9 @@
-//! The causes of [`MasterError::PermissionDenied`] and [`MasterError::InvalidPath`], with the reason and text of each.
+//! The causes of [`MasterError::PermissionDenied`] and [`MasterError::InvalidPath`], with the reason and text
+//! of each.
 //!
-//! Those variants are released and hold only a text, which identifies the cause. Never change the text of a row: the catalog
-//! stores rejections, so all releases must derive the same bytes from one log, and released mounts choose the errno from it.
-//! To reword a message, give its row a `displayed` text.
+//! Those variants are released and hold only a text, which identifies the cause. Never change the text of a
+//! row: the catalog stores rejections, so all releases must derive the same bytes from one log, and released
+//! mounts choose the errno from it. To reword a message, give its row a `displayed` text.
 
 use alloc::string::String;
 

@@ -1,5 +1,5 @@
-//! The details of an error with [`Reason::QuotaExceeded`]. Like the reason, they are encoded in the string of an
-//! invalid argument. The numbers follow the directory's name, so no name can change them.
+//! The details of an error with [`Reason::QuotaExceeded`]. Like the reason, they are encoded in the string of
+//! an invalid argument. The numbers follow the directory's name, so no name can change them.
 
 use alloc::string::String;
 use core::fmt;
@@ -99,7 +99,9 @@ mod tests {
         };
         let text = MasterError::from(violation.clone()).to_string();
         assert!(text.starts_with("/a: quota exceeded (bytes: used 9 of 10, needs 2 more)"), "{text}");
-        (violation.directory, violation.resource, violation.used) = (text, QuotaResource::Inodes, 11);
+        violation.directory = text;
+        violation.resource = QuotaResource::Inodes;
+        violation.used = 11;
         assert_eq!(MasterError::from(violation.clone()).quota_violation(), Some(violation));
     }
 }

@@ -1,10 +1,12 @@
-//! Typed reasons, which refine an error where its variant is too coarse to choose an errno, an exit code or a retry.
+//! Typed reasons, which refine an error where its variant is too coarse to choose an errno, an exit code or a
+//! retry.
 //!
-//! A [`Reason`] travels in its own field of the Protobuf error. The variants of [`MasterError`] are released and cannot gain a
-//! field, so inside a process the reason is encoded as a fixed ending of the variant's string. The endings are the ones that
-//! released programs parse and released masters send; never change them. The ending of an invalid argument follows every path
-//! in the message, so a file name cannot change the errno. Only this module knows them: the rest of a message may be reworded freely.
-//! Denied permissions and invalid paths are identified by their whole text instead: see [`Denial`] and [`PathProblem`].
+//! A [`Reason`] travels in its own field of the Protobuf error. The variants of [`MasterError`] are released
+//! and cannot gain a field, so inside a process the reason is encoded as a fixed ending of the variant's
+//! string. The endings are the ones that released programs parse and released masters send; never change
+//! them. The ending of an invalid argument follows every path in the message, so a file name cannot change
+//! the errno. Only this module knows them: the rest of a message may be reworded freely. Denied permissions
+//! and invalid paths are identified by their whole text instead: see [`Denial`] and [`PathProblem`].
 
 use alloc::borrow::Cow;
 use alloc::format;
@@ -111,7 +113,8 @@ const LEADER: (&str, &str) = ("the master at ", " leads");
 const NOT_ENOUGH_SERVERS: &str = "not enough chunkservers: ";
 
 impl MasterError {
-    /// Returns an invalid-argument error whose message begins with `detail` and ends with the reason's explanation.
+    /// Returns an invalid-argument error whose message begins with `detail` and ends with the reason's
+    /// explanation.
     #[doc(hidden)]
     pub fn invalid(reason: Reason, detail: impl Display) -> MasterError {
         MasterError::InvalidArgument(format!("{detail}{}", ending(reason)))

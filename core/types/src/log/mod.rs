@@ -123,8 +123,8 @@ pub struct BatchHeader {
     pub durable_end: u64,
     /// The index of the batch's first record.
     pub first_index: u64,
-    /// The commit index when this batch was written, in operation logs from version [`COMMIT_INDEX_VERSION`] on. Records
-    /// up to it must never be discarded.
+    /// The commit index when this batch was written, in operation logs from version [`COMMIT_INDEX_VERSION`]
+    /// on. Records up to it must never be discarded.
     pub commit_index: Option<u64>,
 }
 
@@ -140,7 +140,8 @@ impl BatchHeader {
     fn decode(payload: &[u8]) -> Option<BatchHeader> {
         let read_u64 = |at: usize| payload.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
         let has_valid_length = BATCH_HEADER_BYTES.contains(&payload.len());
-        let (durable_end, first_index) = (read_u64(0)?, read_u64(8)?);
+        let durable_end = read_u64(0)?;
+        let first_index = read_u64(8)?;
         has_valid_length.then(|| BatchHeader { durable_end, first_index, commit_index: read_u64(16) })
     }
 }

@@ -8,7 +8,8 @@ use proptest::prelude::*;
 fn write_log(batches: &[Vec<Vec<u8>>]) -> (Vec<u8>, Vec<u64>) {
     let mut file = Vec::new();
     let mut starts = Vec::new();
-    let (mut index, mut end) = (7, HEADER_BYTES);
+    let mut index = 7;
+    let mut end = HEADER_BYTES;
     for (at, records) in batches.iter().enumerate() {
         // The scanner accepts both kinds of batch header in any order.
         let mut batch = match at % 2 {

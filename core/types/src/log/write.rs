@@ -20,7 +20,8 @@ impl BatchWriter {
         Self::begin(start, BatchHeader { durable_end, first_index, commit_index: None })
     }
 
-    /// Starts a batch that also records the commit index, for a file of version [`COMMIT_INDEX_VERSION`](super::COMMIT_INDEX_VERSION).
+    /// Starts a batch that also records the commit index, for a file of version
+    /// [`COMMIT_INDEX_VERSION`](super::COMMIT_INDEX_VERSION).
     pub fn with_commit_index(
         start: u64,
         durable_end: u64,

@@ -86,8 +86,8 @@ pub struct FileStatus {
     /// How many of a sparse file's bytes are in holes.
     #[serde(skip)]
     pub holes: u64,
-    /// The entries of the access ACL that the mode cannot express. If present, the group bits of `mode` are the
-    /// mask.
+    /// The entries of the access ACL that the mode cannot express. If present, the group bits of `mode` are
+    /// the mask.
     #[serde(skip)]
     pub acl: Option<Box<ExtendedAcl>>,
     /// The default ACL of a directory.
@@ -139,8 +139,8 @@ impl FileStatus {
 
     /// Returns the time of the last change of any kind (ctime) with full precision.
     pub fn changed_at(&self) -> UnixNs {
-        // Earlier releases do not update a directory's `changed` when its entries change, and appends to an open
-        // tail update only `modified`.
+        // Earlier releases do not update a directory's `changed` when its entries change, and appends to an
+        // open tail update only `modified`.
         let may_lag = self.directory || self.growing || self.changed.0 == 0;
         let rounded =
             || if may_lag { self.modified_at().max(self.changed.into()) } else { self.changed.into() };
@@ -150,9 +150,10 @@ impl FileStatus {
     /// Sets the precise and the rounded times. `changed` is `None` if the last change was a write.
     pub fn set_times(&mut self, modified: UnixNs, changed: Option<UnixNs>) {
         let needs_nanoseconds = |time: &UnixNs| !time.is_whole_ms();
-        (self.modified, self.modified_ns) = (modified.to_ms(), Some(modified).filter(needs_nanoseconds));
-        (self.changed, self.changed_ns) =
-            (changed.unwrap_or_default().to_ms(), changed.filter(needs_nanoseconds));
+        self.modified = modified.to_ms();
+        self.modified_ns = Some(modified).filter(needs_nanoseconds);
+        self.changed = changed.unwrap_or_default().to_ms();
+        self.changed_ns = changed.filter(needs_nanoseconds);
     }
 
     /// Marks the file as growing if `is_open`.

@@ -123,7 +123,8 @@ pub struct ExtentPlan {
 }
 
 impl ExtentPlan {
-    /// The error of a failed read if the chunk is corrupt, so that the user does not look for absent chunkservers.
+    /// The error of a failed read if the chunk is corrupt, so that the user does not look for absent
+    /// chunkservers.
     pub fn corruption(&self) -> Option<crate::error::ClientError> {
         (self.corrupt > 0).then(|| crate::error::ClientError::Unreadable {
             chunk: self.chunk.chunk,

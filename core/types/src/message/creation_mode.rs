@@ -2,8 +2,8 @@
 //!
 //! Only the master knows whether the parent has a default ACL, under which the umask does not apply, so a
 //! request must carry both. The released requests and log records have a single `u16` for the mode and cannot
-//! gain a field. A value above `0o7777` in that field therefore encodes both. On the wire they are separate, and
-//! a master of an earlier release sees only the masked mode.
+//! gain a field. A value above `0o7777` in that field therefore encodes both. On the wire they are separate,
+//! and a master of an earlier release sees only the masked mode.
 
 use alloc::vec::Vec;
 
@@ -37,7 +37,8 @@ impl CreationMode {
         if removed == 0 {
             return mode;
         }
-        let (mut code, mut bit) = (mode >> DIGITS, DIGITS);
+        let mut code = mode >> DIGITS;
+        let mut bit = DIGITS;
         while bit > 0 {
             bit -= 1;
             code = code * 3 + (mode >> bit & 1) + (removed >> bit & 1);
@@ -45,10 +46,10 @@ impl CreationMode {
         PREFIXES[(code >> 12) as usize] << 12 | code & MODE_BITS
     }
 
-    /// Returns the `mode` with which an upload or a copy replaces a file as `open` with `O_TRUNC` would: it needs
-    /// write permission on that file instead of its directory, and keeps the owner, group, permission bits, ACL
-    /// and extended attributes. If there is no such file, the new one gets `permissions` with a umask of 022.
-    /// Masters reject this mode below feature level 8.
+    /// Returns the `mode` with which an upload or a copy replaces a file as `open` with `O_TRUNC` would: it
+    /// needs write permission on that file instead of its directory, and keeps the owner, group, permission
+    /// bits, ACL and extended attributes. If there is no such file, the new one gets `permissions` with a
+    /// umask of 022. Masters reject this mode below feature level 8.
     pub const fn overwrite(permissions: u16) -> u16 {
         OVERWRITE | permissions & 0o777
     }
@@ -65,7 +66,8 @@ impl CreationMode {
         }
         let prefix = PREFIXES.iter().position(|prefix| *prefix == field >> 12)? as u16;
         let code = prefix << 12 | field & MODE_BITS;
-        let (mut unmasked, mut removed) = ((code / DIGIT_COMBINATIONS) << DIGITS, 0);
+        let mut unmasked = (code / DIGIT_COMBINATIONS) << DIGITS;
+        let mut removed = 0;
         for bit in 0..DIGITS {
             let digit = code / 3u16.pow(bit.into()) % 3;
             unmasked |= u16::from(digit > 0) << bit;

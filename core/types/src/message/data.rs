@@ -218,7 +218,8 @@ pub enum ReadMessage {
         /// The data or the error.
         result: Result<Payload, ChunkError>,
     },
-    /// Asks a chunkserver to decode a range of a shard from the other shards of its stripe. The response is a `Reply`.
+    /// Asks a chunkserver to decode a range of a shard from the other shards of its stripe. The response is a
+    /// `Reply`.
     Decode {
         /// As in `Request`.
         read: u64,

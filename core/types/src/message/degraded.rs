@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::ReplicaPlace;
 use crate::access::{Secret, Ticket};
 
-/// How to read an extent whose shard is unavailable, for a reader that is not given the other shards of the stripe.
+/// How to read an extent whose shard is unavailable, for a reader that is not given the other shards of the
+/// stripe.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DecodePlan {
     /// Passed on unchanged to a decoder.

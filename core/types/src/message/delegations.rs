@@ -38,7 +38,8 @@ pub struct Step {
     pub at: UnixMs,
     /// The change to apply.
     pub change: DelegatedChange,
-    /// Takes precedence over the rounded times. Earlier releases ignore it. The log stores it beside the record.
+    /// Takes precedence over the rounded times. Earlier releases ignore it. The log stores it beside the
+    /// record.
     #[serde(skip)]
     pub precise: Option<StepTimes>,
 }
@@ -123,8 +124,8 @@ pub enum DelegatedChange {
 }
 
 impl Step {
-    /// The `number` with which a mount that requests a delegation declares that it stays within its allowance,
-    /// obeys [`Changed::recall`] and applies default ACLs. Masters of earlier releases ignore it.
+    /// The `number` with which a mount that requests a delegation declares that it stays within its
+    /// allowance, obeys [`Changed::recall`] and applies default ACLs. Masters of earlier releases ignore it.
     pub const KNOWS_QUOTAS_AND_ACLS: FileId = FileId(1);
 
     /// Returns an upper bound on the step's size in a request or log record, in bytes.

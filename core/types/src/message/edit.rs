@@ -17,7 +17,8 @@ pub const PACK_TIMEOUT: Span = Span::from_ms(30_000);
 /// writer could hide a change by backdating it.
 pub const SKEW_MS: u64 = 3_600_000;
 
-/// How far the buffered writes of all mounts together may exceed a quota. A mount accepts writes against the room that it last saw.
+/// How far the buffered writes of all mounts together may exceed a quota. A mount accepts writes against the
+/// room that it last saw.
 pub const BUFFERED_OVERSHOOT_BYTES: u64 = 68 << 20;
 
 /// What currently restricts writes to a file. A mount buffers only the writes that this allows.
@@ -27,7 +28,8 @@ pub struct WriteAccess {
     pub is_denied: bool,
     /// The file has an exclusive appender, or the cluster is full.
     pub is_blocked: bool,
-    /// The outermost directory with a byte limit above the file, or 0. Files with the same one compete for room.
+    /// The outermost directory with a byte limit above the file, or 0. Files with the same one compete for
+    /// room.
     pub quota: FileId,
     /// The bytes by which the file may grow, if `quota` is set.
     pub room: u64,
@@ -35,7 +37,8 @@ pub struct WriteAccess {
     pub has_writer: bool,
 }
 
-/// It describes a file's surroundings. Programs that compare two statuses of an unchanged file must find them equal.
+/// It describes a file's surroundings. Programs that compare two statuses of an unchanged file must find them
+/// equal.
 impl PartialEq for WriteAccess {
     fn eq(&self, _: &WriteAccess) -> bool {
         true
@@ -140,14 +143,16 @@ pub enum Edit {
         /// The modification time, by the writer's clock.
         modified: UnixMs,
     },
-    /// Like `Stamp`, with full precision. Requires feature level [`levels::PRECISE_TIMES`](crate::levels::PRECISE_TIMES).
+    /// Like `Stamp`, with full precision. Requires feature level
+    /// [`levels::PRECISE_TIMES`](crate::levels::PRECISE_TIMES).
     StampNs {
         /// The file to change.
         file: FileId,
         /// The modification time, by the writer's clock.
         modified: UnixNs,
     },
-    /// Replaces a range with a hole, extending the file if necessary. `offset` must not be beyond the end of the file. Requires the same level.
+    /// Replaces a range with a hole, extending the file if necessary. `offset` must not be beyond the end of
+    /// the file. Requires the same level.
     Hole {
         /// The file to change.
         file: FileId,
@@ -158,8 +163,8 @@ pub enum Edit {
         /// The zeros to repeat.
         piece: Piece,
     },
-    /// Creates a file with its contents and object metadata, provided that the destination is in the expected state. The
-    /// result omits the metadata. Requires the same level.
+    /// Creates a file with its contents and object metadata, provided that the destination is in the expected
+    /// state. The result omits the metadata. Requires the same level.
     Publish {
         /// The path of the new file.
         path: String,
@@ -172,8 +177,9 @@ pub enum Edit {
         /// The whole contents, or `None` for an empty file.
         piece: Option<Piece>,
     },
-    /// Like [`MasterRequest::SetAttributes`](crate::message::MasterRequest::SetAttributes), for a file that the caller may edit. A new file's data and
-    /// attributes can then share a log record. Requires the same level.
+    /// Like [`MasterRequest::SetAttributes`](crate::message::MasterRequest::SetAttributes), for a file that
+    /// the caller may edit. A new file's data and attributes can then share a log record. Requires the same
+    /// level.
     SetAttributes {
         /// The file to change.
         file: FileId,
@@ -343,7 +349,8 @@ impl Xattr {
     pub const SECURITY: &str = "security.";
     /// The namespace whose attributes only root can set and see.
     pub const TRUSTED: &str = "trusted.";
-    /// The attribute that gives a program capabilities. A change of the file's data, owner or group removes it.
+    /// The attribute that gives a program capabilities. A change of the file's data, owner or group removes
+    /// it.
     pub const CAPABILITY: &str = "security.capability";
 
     /// Returns the namespace of a name, if attributes can be stored in it.
@@ -439,12 +446,14 @@ pub struct Pack {
     pub alone: bool,
 }
 
-/// Selects a pack: a client never puts data with different keys into the same pack. The master derives the key from a file's storage class, and clients only
-/// compare keys. Files without a class have the default key, as have all files of a master that predates keys.
+/// Selects a pack: a client never puts data with different keys into the same pack. The master derives the
+/// key from a file's storage class, and clients only compare keys. Files without a class have the default
+/// key, as have all files of a master that predates keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PackKey(#[doc(hidden)] pub u64);
 
-/// The default key adds nothing, so that the catalog's digest of remembered replies is the same in all releases.
+/// The default key adds nothing, so that the catalog's digest of remembered replies is the same in all
+/// releases.
 impl core::hash::Hash for PackKey {
     fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
         if self.0 != 0 {
@@ -458,14 +467,16 @@ impl PackKey {
     #[doc(hidden)]
     pub const DUE_FOR_ENCODING: PackKey = PackKey(0xe);
 
-    /// The key of a storage class. `cold_after_ms` counts, because a chunk is encoded only when all of its files are old enough.
+    /// The key of a storage class. `cold_after_ms` counts, because a chunk is encoded only when all of its
+    /// files are old enough.
     #[doc(hidden)]
     pub fn of_class(keeping: super::Keeping, cold_after_ms: u64) -> PackKey {
         let class = keeping.class as u64 + 1;
         PackKey(class | u64::from(keeping.replicas) << 4 | cold_after_ms << 12)
     }
 
-    /// The key of a pack that compaction fills with one data shard of a new stripe. It differs from the key of every class.
+    /// The key of a pack that compaction fills with one data shard of a new stripe. It differs from the key
+    /// of every class.
     #[doc(hidden)]
     pub fn of_shard(stripe: u64, shard: u8) -> PackKey {
         PackKey(0xf | u64::from(shard) << 4 | stripe << 12)

@@ -14,7 +14,8 @@ pub const DEFAULT_FEED_BYTES: u64 = 64 << 20;
 /// A position between two events of a feed. Its text form is stable, so a consumer can store it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FeedCursor {
-    /// Identifies the feed and its history. It changes when the feed is enabled anew, or a backup is restored.
+    /// Identifies the feed and its history. It changes when the feed is enabled anew, or a backup is
+    /// restored.
     pub generation: u64,
     /// The number of events before this position.
     pub sequence: u64,

@@ -77,10 +77,11 @@ pub enum Message {
         /// The identity that the client asserts. The master checks it against the connection's authenticated
         /// identity.
         identity: Identity,
-        /// Allows a follower to serve a read from metadata up to this old, or of any age with [`UNBOUNDED_STALENESS`].
-        /// With 0, only the leader may respond.
+        /// Allows a follower to serve a read from metadata up to this old, or of any age with
+        /// [`UNBOUNDED_STALENESS`]. With 0, only the leader may respond.
         stale_ms: u64,
-        /// When the client made the request, by its own clock. It becomes the timestamp of the files that the request changes.
+        /// When the client made the request, by its own clock. It becomes the timestamp of the files that the
+        /// request changes.
         time: Option<crate::time::UnixNs>,
         /// For the retry of a change: the time since its first attempt. Otherwise 0.
         age_ms: u64,

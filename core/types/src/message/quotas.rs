@@ -18,7 +18,8 @@ pub struct Usage {
     pub directories: u64,
     /// The sum of length × replicas. It ignores shared chunks, erasure coding and hard-linked files.
     pub replicated_bytes: u64,
-    /// Whether the byte counts may be too low, because the chunkservers of a file that is being appended to are lost.
+    /// Whether the byte counts may be too low, because the chunkservers of a file that is being appended to
+    /// are lost.
     pub incomplete: bool,
 }
 
@@ -112,7 +113,8 @@ pub struct FileSystemStatus {
     pub cluster_free_bytes: u64,
     /// The number of files and directories in the cluster.
     pub cluster_inodes: u64,
-    /// The id of the cluster, or 0 if the master is of release 0.2.0, which reports neither this nor the next field.
+    /// The id of the cluster, or 0 if the master is of release 0.2.0, which reports neither this nor the next
+    /// field.
     #[serde(default)]
     pub cluster: ClusterId,
     /// The number of chunkservers that are live and connected.

@@ -1,5 +1,5 @@
-//! Paged block reports: the leader names ranges of chunk ids with digests of the replicas that it knows, and the
-//! chunkserver lists only a range that differs. See `docs/internals/block-reports.md`.
+//! Paged block reports: the leader names ranges of chunk ids with digests of the replicas that it knows, and
+//! the chunkserver lists only a range that differs. See `docs/internals/block-reports.md`.
 
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
@@ -50,8 +50,8 @@ pub fn digest_of(replicas: impl Iterator<Item = ReplicaReport>) -> u64 {
     replicas.fold(0, |sum, replica| sum.wrapping_add(replica.digest()))
 }
 
-/// Returns the response to [`super::ToServer::RequestPage`]. `replicas_in` lists the chunkserver's replicas in a
-/// range, which is never empty, in chunk order.
+/// Returns the response to [`super::ToServer::RequestPage`]. `replicas_in` lists the chunkserver's replicas
+/// in a range, which is never empty, in chunk order.
 pub fn answer_page_request<I: Iterator<Item = ReplicaReport>>(
     report: u64,
     mut first: ChunkId,
@@ -92,7 +92,9 @@ mod tests {
     use crate::id::{ChunkVersion, VolumeId};
 
     fn replica(chunk: u64) -> ReplicaReport {
-        let (volume, version, state) = (VolumeId(7), ChunkVersion(2), ReplicaState::Sealed);
+        let volume = VolumeId(7);
+        let version = ChunkVersion(2);
+        let state = ReplicaState::Sealed;
         ReplicaReport { chunk: ChunkId(chunk), volume, version, length: 10, crc: 99, state }
     }
 

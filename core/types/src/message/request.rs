@@ -2,12 +2,15 @@
 //!
 //! Each entry has the variant of [`MasterRequest`], followed by:
 //!
-//! - `rpc`: its RPC and messages in `cairn.proto`, the module generated for the reply, and the replies that it can get.
-//! - `line`: its text in traces and in the audit log, as arguments of `write!`. Operators keep the audit log, so the text must not change.
+//! - `rpc`: its RPC and messages in `cairn.proto`, the module generated for the reply, and the replies that
+//!   it can get.
+//! - `line`: its text in traces and in the audit log, as arguments of `write!`. Operators keep the audit log,
+//!   so the text must not change.
 //! - `rules`: its [`Rules`].
 //! - `paths`: the paths that it names.
 //!
-//! The expressions see the variant's fields by reference. Append new entries, because serde and `Hash` number the variants.
+//! The expressions see the variant's fields by reference. Append new entries, because serde and `Hash` number
+//! the variants.
 
 mod expand;
 
@@ -508,7 +511,8 @@ requests! { $
         key: [u8; 32],
         /// The caller's id, if it is a chunkserver.
         server: Option<ServerId>,
-        /// The public key, if the master is to certify it: a point on the curve P-256, uncompressed (65 bytes).
+        /// The public key, if the master is to certify it: a point on the curve P-256, uncompressed (65
+        /// bytes).
         public_key: Vec<u8>,
     } => {
         rpc: Join(JoinRequest) -> JoinReply, join_reply { Joined },
@@ -631,7 +635,8 @@ requests! { $
     }
     /// Returns the attributes of a file by id, without its path. → [`MasterReply::Status`]
     StatFile {
-        /// The file's [`FileStatus::node`](super::FileStatus::node) id. After release 0.2, also its content id.
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id. After release 0.2, also its content
+        /// id.
         file: FileId,
     } => {
         rpc: StatFile(StatFileRequest) -> StatFileReply, stat_file_reply { Status },
@@ -1019,8 +1024,9 @@ requests! { $
         paths: [],
     }
     /// Returns the totals of a directory tree or file, including appended data. Needs read and search
-    /// permission on the directory only. Fails with [`Reason::UsageUnknown`](crate::error::Reason::UsageUnknown)
-    /// if the caller must walk the tree. → [`MasterReply::Usage`]
+    /// permission on the directory only. Fails with
+    /// [`Reason::UsageUnknown`](crate::error::Reason::UsageUnknown) if the caller must walk the tree. →
+    /// [`MasterReply::Usage`]
     Usage {
         /// The path of the file or directory.
         path: String,
@@ -1049,8 +1055,8 @@ requests! { $
     }
     /// Lists quotas. → [`MasterReply::Quotas`]
     ListQuotas {
-        /// Return the quotas that apply at this path, innermost first; the path need not exist. `None` returns
-        /// one page of all quotas of directories that the caller may read.
+        /// Return the quotas that apply at this path, innermost first; the path need not exist. `None`
+        /// returns one page of all quotas of directories that the caller may read.
         path: Option<String>,
         /// Where the last page ended.
         after: Option<FileId>,
@@ -1090,8 +1096,8 @@ requests! { $
         rules: CHANGE,
         paths: [],
     }
-    /// Like `Publish`, but the caller's file also gets the group, mode and ACL of a file that is created at the
-    /// destination. → [`MasterReply::Status`]
+    /// Like `Publish`, but the caller's file also gets the group, mode and ACL of a file that is created at
+    /// the destination. → [`MasterReply::Status`]
     PublishNew {
         /// The source path.
         from: String,
@@ -1149,8 +1155,8 @@ requests! { $
         rules: CHANGE,
         paths: [first, second],
     }
-    /// Creates an empty file without a name, as `O_TMPFILE` does. It exists for a minute, for as long as it is held, or until `Link` names it. →
-    /// [`MasterReply::Status`]
+    /// Creates an empty file without a name, as `O_TMPFILE` does. It exists for a minute, for as long as it
+    /// is held, or until `Link` names it. → [`MasterReply::Status`]
     MakeUnnamed {
         /// The directory from which the file inherits its group, ACL and storage class.
         directory: String,
@@ -1164,8 +1170,9 @@ requests! { $
         rules: CHANGE,
         paths: [directory],
     }
-    /// Records which files a client has open. Permissions are checked now. Until the release, the caller keeps its access by id and the file is not
-    /// freed, whatever happens to its permissions and names. → [`MasterReply::Held`]
+    /// Records which files a client has open. Permissions are checked now. Until the release, the caller
+    /// keeps its access by id and the file is not freed, whatever happens to its permissions and names. →
+    /// [`MasterReply::Held`]
     HoldFiles {
         /// A pack of the caller, as in `SetLock`. The holds end with it.
         holder: FileId,
@@ -1179,8 +1186,9 @@ requests! { $
         rules: Rules { pack: Some(*holder), ..CHANGE },
         paths: [],
     }
-    /// Locates the small files that the caller may read among the next entries of a directory. It recalls no delegation, so the response may lack
-    /// the latest changes: use a file's bytes only after another request has returned its content id and length. → [`MasterReply::SmallFiles`]
+    /// Locates the small files that the caller may read among the next entries of a directory. It recalls no
+    /// delegation, so the response may lack the latest changes: use a file's bytes only after another request
+    /// has returned its content id and length. → [`MasterReply::SmallFiles`]
     LocateSmallFiles {
         /// The path of the directory.
         path: String,
@@ -1247,8 +1255,8 @@ requests! { $
         rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [],
     }
-    /// Like [`MasterRequest::Move`], and in the same step creates a whiteout at the source path: the character
-    /// device 0:0, with which an overlay file system hides a name. → [`MasterReply::Trashed`]
+    /// Like [`MasterRequest::Move`], and in the same step creates a whiteout at the source path: the
+    /// character device 0:0, with which an overlay file system hides a name. → [`MasterReply::Trashed`]
     MoveWithWhiteout {
         /// The source path.
         from: String,
@@ -1283,8 +1291,9 @@ requests! { $
         rules: READ,
         paths: [],
     }
-    /// Reads events of a feed, without waiting for any. Fails with [`Reason::CursorExpired`](crate::error::Reason::CursorExpired)
-    /// if events after the cursor are gone. → [`MasterReply::FeedPage`]
+    /// Reads events of a feed, without waiting for any. Fails with
+    /// [`Reason::CursorExpired`](crate::error::Reason::CursorExpired) if events after the cursor are gone. →
+    /// [`MasterReply::FeedPage`]
     ReadFeed {
         /// The path of the directory.
         path: String,
@@ -1298,7 +1307,8 @@ requests! { $
         rules: READ,
         paths: [path],
     }
-    /// Changes the state of a standby (root only). → [`MasterReply::Standbys`] with that standby, or with none once it is promoted
+    /// Changes the state of a standby (root only). → [`MasterReply::Standbys`] with that standby, or with
+    /// none once it is promoted
     Standby {
         /// The path of the directory.
         path: String,
@@ -1317,8 +1327,8 @@ requests! { $
         rules: READ,
         paths: [],
     }
-    /// Lists the nodes that differ between two snapshots of a directory, in no particular order (root only). Nodes below a new
-    /// directory may be omitted. → [`MasterReply::ChangedNodes`]
+    /// Lists the nodes that differ between two snapshots of a directory, in no particular order (root only).
+    /// Nodes below a new directory may be omitted. → [`MasterReply::ChangedNodes`]
     ListChangedNodes {
         /// The path of the directory.
         path: String,
@@ -1334,7 +1344,8 @@ requests! { $
         rules: READ,
         paths: [path],
     }
-    /// Lists the names that a file of a snapshot has within that snapshot (root only). → [`MasterReply::HardLinks`]
+    /// Lists the names that a file of a snapshot has within that snapshot (root only). →
+    /// [`MasterReply::HardLinks`]
     ListHardLinks {
         /// The file's id in the snapshot.
         file: FileId,
@@ -1346,8 +1357,8 @@ requests! { $
         rules: READ,
         paths: [],
     }
-    /// Lists the first page of a directory, if a cached path still leads to it. Otherwise the error is `NotFound`. →
-    /// [`MasterReply::Entries`]
+    /// Lists the first page of a directory, if a cached path still leads to it. Otherwise the error is
+    /// `NotFound`. → [`MasterReply::Entries`]
     OpenDirectory {
         /// The cached path.
         path: String,
@@ -1361,8 +1372,8 @@ requests! { $
         rules: Rules { stale: Stale::Yes, read_subject: Subject::Path(path), ..READ },
         paths: [path],
     }
-    /// Like `SetLock`, but also fails with [`MasterError::Taken`](crate::error::MasterError::Taken) if another waiter comes first. →
-    /// [`MasterReply::Lock`]
+    /// Like `SetLock`, but also fails with [`MasterError::Taken`](crate::error::MasterError::Taken) if
+    /// another waiter comes first. → [`MasterReply::Lock`]
     AcquireLock {
         /// A pack of the caller, as in `SetLock`.
         holder: FileId,
@@ -1370,7 +1381,8 @@ requests! { $
         file: FileId,
         /// The lock to acquire.
         lock: Lock,
-        /// Identifies a blocking call among those of the holder, and gives it a place in the file's queue. 0 for a call that does not wait.
+        /// Identifies a blocking call among those of the holder, and gives it a place in the file's queue. 0
+        /// for a call that does not wait.
         waiter: u64,
         /// How long the call has waited, from which a new leader restores the order.
         waited_ms: u64,
@@ -1380,8 +1392,8 @@ requests! { $
         rules: Rules { pack: Some(*holder), ..CHANGE },
         paths: [],
     }
-    /// Keeps a waiter in the file's queue, and waits up to half a second for its turn. → [`MasterReply::Lock`], with
-    /// [`LockKind::Free`](super::LockKind::Free) if the turn has come
+    /// Keeps a waiter in the file's queue, and waits up to half a second for its turn. →
+    /// [`MasterReply::Lock`], with [`LockKind::Free`](super::LockKind::Free) if the turn has come
     AwaitLock {
         /// A pack of the caller, as in `SetLock`.
         holder: FileId,
@@ -1399,11 +1411,11 @@ requests! { $
         rules: Rules { pack: Some(*holder), ..READ },
         paths: [],
     }
-    /// Lists the next extents of a file as they are stored. Unlike in `LocateFile`, a hole is one extent, which can be
-    /// longer than its chunk, and the replicas have no tokens. → [`MasterReply::Located`]
+    /// Lists the next extents of a file as they are stored. Unlike in `LocateFile`, a hole is one extent,
+    /// which can be longer than its chunk, and the replicas have no tokens. → [`MasterReply::Located`]
     ListExtents {
-        /// The file's [`FileStatus::node`](super::FileStatus::node) id or its content id. The response has the
-        /// current content id.
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id or its content id. The response has
+        /// the current content id.
         file: FileId,
         /// First byte of interest.
         offset: u64,
@@ -1420,7 +1432,8 @@ requests! { $
         file: FileId,
         /// The file offset at which to start.
         offset: u64,
-        /// A chunk in which the caller has verified a range of zeros. Extents within that range count as holes.
+        /// A chunk in which the caller has verified a range of zeros. Extents within that range count as
+        /// holes.
         chunk: ChunkId,
         /// The offset of the zeros in the chunk.
         at: u32,
@@ -1432,8 +1445,8 @@ requests! { $
         rules: Rules { caller: AllowedCallers::Root, ..CHANGE },
         paths: [],
     }
-    /// Reports on the lifecycle passes of an S3 gateway (root only). The leader remembers that passes are expected, so
-    /// that it notices when no gateway makes them. → [`MasterReply::Done`]
+    /// Reports on the lifecycle passes of an S3 gateway (root only). The leader remembers that passes are
+    /// expected, so that it notices when no gateway makes them. → [`MasterReply::Done`]
     ReportLifecycle {
         /// The directory that holds the settings of the gateway's buckets.
         path: String,
@@ -1449,7 +1462,8 @@ requests! { $
         rules: Rules { caller: AllowedCallers::Root, ..READ },
         paths: [path],
     }
-    /// Lists the files at or below a path that have data without a readable replica (root only). → [`MasterReply::LostFiles`]
+    /// Lists the files at or below a path that have data without a readable replica (root only). →
+    /// [`MasterReply::LostFiles`]
     ListLostFiles {
         /// The path, which may be in a snapshot or a standby.
         path: String,
@@ -1461,7 +1475,8 @@ requests! { $
         rules: READ,
         paths: [path],
     }
-    /// Lists what has a quota, class, snapshot schedule or feed strictly below a directory (root only). → [`MasterReply::SettingPaths`]
+    /// Lists what has a quota, class, snapshot schedule or feed strictly below a directory (root only). →
+    /// [`MasterReply::SettingPaths`]
     ListSettings {
         /// The path of the directory.
         path: String,

@@ -189,9 +189,11 @@ pub enum FromServer {
         /// The error, if the check failed.
         error: Option<String>,
     },
-    /// The chunkserver has checked its disks, and the leader is to fetch a block report with [`ToServer::RequestPage`].
+    /// The chunkserver has checked its disks, and the leader is to fetch a block report with
+    /// [`ToServer::RequestPage`].
     ReportReady,
-    /// The response to [`ToServer::RequestPage`]. The ranges before `first` have the digests from the request.
+    /// The response to [`ToServer::RequestPage`]. The ranges before `first` have the digests from the
+    /// request.
     ReportPage {
         /// The number from the request.
         report: u64,
@@ -272,7 +274,8 @@ pub enum ToServer {
         heartbeat_ms: u64,
         /// How often to scan and report.
         block_report_ms: u64,
-        /// Whether the chunkserver is to send [`FromServer::ReportReady`] instead of [`FromServer::BlockReport`].
+        /// Whether the chunkserver is to send [`FromServer::ReportReady`] instead of
+        /// [`FromServer::BlockReport`].
         paged_reports: bool,
     },
     /// The token keys, sent after `Registered` and on each key rotation. Only authenticated chunkservers
@@ -310,7 +313,8 @@ pub enum ToServer {
         masters: Vec<Address>,
         /// The history that `position` belongs to.
         lineage: Option<Lineage>,
-        /// The leader reaches too few chunkservers: the receiver is to probe the other masters (see [`PROBES`]).
+        /// The leader reaches too few chunkservers: the receiver is to probe the other masters (see
+        /// [`PROBES`]).
         probe: bool,
     },
     /// Scan now and report.
@@ -330,8 +334,8 @@ pub enum ToServer {
         awaits: u64,
     },
     /// Orders a fenced replica that is too short to copy the missing bytes from a longer one, verify and
-    /// persist them, and vote again. A damaged replica instead restores its acknowledged bytes, from `sources` if
-    /// there are any, and otherwise from its own file.
+    /// persist them, and vote again. A damaged replica instead restores its acknowledged bytes, from
+    /// `sources` if there are any, and otherwise from its own file.
     Complete {
         /// The id of the chunk.
         chunk: ChunkId,
@@ -368,8 +372,8 @@ pub enum ToServer {
         /// The sealed version, length and checksum.
         sealed: SealedChunk,
     },
-    /// Make a replica of a sealed chunk from another server's: stage, sync, read back, adopt. Replaces a damaged, stale or
-    /// unsealed one, which goes to quarantine.
+    /// Make a replica of a sealed chunk from another server's: stage, sync, read back, adopt. Replaces a
+    /// damaged, stale or unsealed one, which goes to quarantine.
     Copy {
         /// The chunk to copy. The copy is adopted only if its version, length and checksum match (rule 16).
         sealed: SealedChunk,

@@ -11,7 +11,8 @@ use crate::message::{ExtentPlan, FilePlan};
 pub struct SmallFiles {
     /// The files, in the order of their bytes in `plan`.
     pub files: Vec<FileVersion>,
-    /// Where the bytes are. Files that are adjacent in a chunk share one extent, and so one token and one read. The plan has the file id 0.
+    /// Where the bytes are. Files that are adjacent in a chunk share one extent, and so one token and one
+    /// read. The plan has the file id 0.
     pub plan: FilePlan,
 }
 
@@ -47,7 +48,8 @@ impl SmallFiles {
                         && last.replicas == extent.replicas =>
                 {
                     // An open chunk is described as ending with the extent.
-                    (last.length, last.chunk) = (last.length + length, extent.chunk);
+                    last.length = last.length + length;
+                    last.chunk = extent.chunk;
                 }
                 _ => {
                     let index = plan.extents.len() as u32;
@@ -65,10 +67,12 @@ impl SmallFiles {
         SmallFiles { files, plan }
     }
 
-    /// Keeps the wanted files that have a replica to read. Drops whatever the plan does not cover or exceeds the limits.
+    /// Keeps the wanted files that have a replica to read. Drops whatever the plan does not cover or exceeds
+    /// the limits.
     #[doc(hidden)]
     pub fn retain(self, mut is_wanted: impl FnMut(FileId) -> bool) -> SmallFiles {
-        let (mut offset, mut selected) = (0, Vec::new());
+        let mut offset = 0;
+        let mut selected = Vec::new();
         for FileVersion { content, length } in self.files.into_iter().take(Self::MAX_ENTRIES as usize) {
             if !(1..=Self::MAX_FILE_BYTES).contains(&length) || offset + length > Self::MAX_BYTES {
                 break;

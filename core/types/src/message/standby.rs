@@ -1,5 +1,5 @@
-//! Messages for mirroring. A *standby* is a read-only directory that a mirror updates, and whose readers see its
-//! *published* snapshot. See `docs/internals/mirroring.md`.
+//! Messages for mirroring. A *standby* is a read-only directory that a mirror updates, and whose readers see
+//! its *published* snapshot. See `docs/internals/mirroring.md`.
 
 use alloc::format;
 use alloc::string::String;
@@ -19,7 +19,8 @@ pub const DIVERGED_SNAPSHOT_PREFIX: &str = "diverged-";
 /// The snapshot that a standby publishes until its first cycle is committed.
 pub const INITIAL_SNAPSHOT: &str = ".mirror-initial";
 
-/// The base of a *resync*: a cycle that compares the working tree with the source, and so needs no common snapshot.
+/// The base of a *resync*: a cycle that compares the working tree with the source, and so needs no common
+/// snapshot.
 pub const RESYNC_BASE: &str = ".mirror-resync";
 
 /// A standby records at most this many [sources](StandbyStatus::sources).
@@ -27,10 +28,11 @@ pub const MAX_STANDBY_SOURCES: usize = 256;
 
 const TOKEN_GROUP_PREFIX: &str = ".mirror-token-";
 
-/// Identifies one attempt of a mirror to update a standby. The master applies a change that carries a token only
-/// inside that standby, and only until it issues another token or promotes the standby.
+/// Identifies one attempt of a mirror to update a standby. The master applies a change that carries a token
+/// only inside that standby, and only until it issues another token or promotes the standby.
 ///
-/// The token travels as a group of root's identity, which every request, pack and upload already carries into the log.
+/// The token travels as a group of root's identity, which every request, pack and upload already carries into
+/// the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FencingToken(pub u64);
 
@@ -58,7 +60,8 @@ pub enum StandbyAction {
     Demote,
     /// Issues a new [`FencingToken`], which the following three actions need.
     Claim,
-    /// Opens a cycle, after making the working tree equal to `base`. If that cycle is open already, it continues.
+    /// Opens a cycle, after making the working tree equal to `base`. If that cycle is open already, it
+    /// continues.
     Begin {
         /// The snapshot that both sides have, [`RESYNC_BASE`], or `None` for an empty standby.
         base: Option<String>,
@@ -80,8 +83,8 @@ pub enum StandbyAction {
     },
     /// Discards an open cycle, and makes the published state an ordinary, writable directory.
     Promote,
-    /// Like `Promote`, but fails with [`Reason::StandbyIncomplete`](crate::error::Reason::StandbyIncomplete) if the
-    /// standby was never filled or has lost data. The leader checks that, and logs a `Promote`.
+    /// Like `Promote`, but fails with [`Reason::StandbyIncomplete`](crate::error::Reason::StandbyIncomplete)
+    /// if the standby was never filled or has lost data. The leader checks that, and logs a `Promote`.
     PromoteIfComplete,
     /// Records where the data of the next cycle comes from. It belongs between `Claim` and `Begin`.
     SetOrigin {
@@ -137,7 +140,8 @@ pub struct StandbyStatus {
     pub cycle: Option<MirrorCycle>,
     /// No cycle has been published, and the directory has no data of its own. Only a listing has this.
     pub is_unfilled: bool,
-    /// Identifies the directories from which the data comes, directly or through other standbys. Only a listing has this.
+    /// Identifies the directories from which the data comes, directly or through other standbys. Only a
+    /// listing has this.
     pub sources: Vec<u64>,
 }
 
@@ -148,7 +152,8 @@ impl StandbyStatus {
     }
 }
 
-/// A node that differs between two snapshots of a directory. Paths are relative to it: empty, or beginning with `/`.
+/// A node that differs between two snapshots of a directory. Paths are relative to it: empty, or beginning
+/// with `/`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct ChangedNode {

@@ -29,10 +29,11 @@ pub struct ClusterStatus {
     pub chunks: u64,
     /// The number of open chunks.
     pub open_chunks: u64,
-    /// Chunks with fewer good replicas than their replication target, including the sealed ones that are missing.
+    /// Chunks with fewer good replicas than their replication target, including the sealed ones that are
+    /// missing.
     pub under_replicated: u64,
-    /// Chunks whose data cannot be read: sealed ones with no good replica or without bytes that a file needs, and open
-    /// ones with too few replicas to determine their length.
+    /// Chunks whose data cannot be read: sealed ones with no good replica or without bytes that a file needs,
+    /// and open ones with too few replicas to determine their length.
     pub missing: u64,
     /// Sealed chunks with more good replicas than their replication target.
     pub over_replicated: u64,
@@ -109,9 +110,11 @@ pub struct ClusterStatus {
     pub cold: Option<Box<ColdStatus>>,
     /// The pending recalls of directory delegations.
     pub recalls: Vec<super::Recall>,
-    /// Missing chunks that have a corrupt replica on a live chunkserver. A lower bound if there are very many.
+    /// Missing chunks that have a corrupt replica on a live chunkserver. A lower bound if there are very
+    /// many.
     pub corrupt: u64,
-    /// Milliseconds until the master can start the next repair. `None` if there is nothing that it can repair, and from older masters.
+    /// Milliseconds until the master can start the next repair. `None` if there is nothing that it can
+    /// repair, and from older masters.
     pub next_repair_ms: Option<u64>,
     /// The progress of each background duty. Empty if the leader runs an earlier release.
     pub duties: Vec<super::DutyStatus>,

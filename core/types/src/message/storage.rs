@@ -111,11 +111,13 @@ pub struct ClassProgress {
     pub other_class_bytes: u64,
     /// Bytes that are not erasure-coded because their chunks are not old enough, or are still being written.
     pub young_bytes: u64,
-    /// Bytes that are not erasure-coded because a file of another class, a younger file or a snapshot needs the replicas of their chunks.
+    /// Bytes that are not erasure-coded because a file of another class, a younger file or a snapshot needs
+    /// the replicas of their chunks.
     pub shared_bytes: u64,
     /// Bytes that are not erasure-coded because their chunks are shorter than `cold_least_bytes`.
     pub short_bytes: u64,
-    /// Bytes that are not erasure-coded because too few cold chunks of similar length are left to fill a stripe.
+    /// Bytes that are not erasure-coded because too few cold chunks of similar length are left to fill a
+    /// stripe.
     pub unmatched_bytes: u64,
     /// Continue after this; `None` at the end.
     pub next: Option<FileId>,

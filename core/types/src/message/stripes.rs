@@ -75,7 +75,8 @@ pub struct ColdStatus {
     pub parity_bytes: u64,
     /// The space used by deleted chunks that only their stripes still need.
     pub dead_bytes: u64,
-    /// The failures that every stripe survives now. `None` without stripes, while `assessing`, and from older masters.
+    /// The failures that every stripe survives now. `None` without stripes, while `assessing`, and from older
+    /// masters.
     pub tolerance: Option<FaultTolerance>,
     /// The failures that every stripe should survive.
     pub guaranteed: Option<FaultTolerance>,
@@ -87,7 +88,8 @@ pub struct ColdStatus {
     pub assessing: bool,
 }
 
-/// How many simultaneous failures lose no data, whichever chunkservers or racks fail. Lower values sort first, chunkservers before racks.
+/// How many simultaneous failures lose no data, whichever chunkservers or racks fail. Lower values sort
+/// first, chunkservers before racks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
 pub struct FaultTolerance {

@@ -20,7 +20,9 @@ pub fn target_of(path: &str, link: &str) -> Option<String> {
     for name in link.split('/') {
         match name {
             "" | "." => {}
-            ".." => drop(names.pop()),
+            ".." => {
+                names.pop();
+            }
             name => names.push(name),
         }
     }

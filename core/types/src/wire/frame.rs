@@ -141,7 +141,8 @@ impl Prefix {
             return Err(FrameError::Version(bytes[4]));
         }
         let kind = Kind::parse(bytes[5])?;
-        let (header, payload) = (read_u32(8), read_u32(12));
+        let header = read_u32(8);
+        let payload = read_u32(12);
         if header as usize > MAX_HEADER {
             return Err(FrameError::HeaderTooLarge(header));
         }

@@ -36,9 +36,12 @@ pub(super) fn control() -> impl Strategy<Value = Message> {
 
 /// Any message of the data plane, payloads up to `max_payload` bytes.
 pub(super) fn data(max_payload: u64) -> impl Strategy<Value = Message> {
-    generated(move |generator| match generator.0.chance(2, 3) {
-        true => generator.append(max_payload).into(),
-        false => generator.read(max_payload).into(),
+    generated(move |generator| {
+        if generator.0.chance(2, 3) {
+            generator.append(max_payload).into()
+        } else {
+            generator.read(max_payload).into()
+        }
     })
 }
 

@@ -124,7 +124,8 @@ fn payload() -> Payload {
 
 /// One frame of each kind.
 fn frames() -> Vec<(&'static str, Message)> {
-    let (chunk, version) = (ChunkId(7), ChunkVersion(1));
+    let chunk = ChunkId(7);
+    let version = ChunkVersion(1);
     let writer = WriterId(0x77);
     let mark = WriterMark { writer, number: 4, end: 5 };
     vec![
@@ -283,7 +284,8 @@ fn the_control_format_has_not_changed() {
 /// Covers the messages that only clusters with principals send.
 #[test]
 fn the_format_of_tokens_has_not_changed() {
-    let (chunk, version) = (ChunkId(7), ChunkVersion(1));
+    let chunk = ChunkId(7);
+    let version = ChunkVersion(1);
     let secret = Secret([9; 32]);
     let sign = |right| Some(Token::sign(&secret, 0x88, ServerId(0x11), true, &right));
     let token = sign(Right::read(chunk, version));

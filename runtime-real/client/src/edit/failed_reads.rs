@@ -1,7 +1,8 @@
 //! Keeps a program's read through a mount from waiting for the timeout several times.
 //!
-//! When a read-ahead request fails, the kernel requests the page that the program needs again, up to twice. The failed range may contain pages that
-//! are readable, so these requests cannot simply be rejected. They are tried, but with a fraction of the timeout.
+//! When a read-ahead request fails, the kernel requests the page that the program needs again, up to twice.
+//! The failed range may contain pages that are readable, so these requests cannot simply be rejected. They
+//! are tried, but with a fraction of the timeout.
 
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
@@ -30,7 +31,8 @@ struct Failure {
 }
 
 impl FailedReads {
-    /// Waits for `read`, which reads `range` and fails after `timeout`. If an overlapping read has just timed out, waits less long.
+    /// Waits for `read`, which reads `range` and fails after `timeout`. If an overlapping read has just timed
+    /// out, waits less long.
     pub(super) async fn limit<T>(
         &self,
         range: Range<u64>,

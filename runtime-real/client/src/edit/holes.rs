@@ -1,5 +1,6 @@
-//! Creates and finds the holes of a file. Below feature level 7, a hole was a block of zeros that unmarked extents
-//! referred to repeatedly. Such extents are therefore read, and only verified zeros are reported as a hole.
+//! Creates and finds the holes of a file. Below feature level 7, a hole was a block of zeros that unmarked
+//! extents referred to repeatedly. Such extents are therefore read, and only verified zeros are reported as a
+//! hole.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -62,8 +63,8 @@ impl File {
 }
 
 impl FileReader {
-    /// Returns the ranges that are holes, in order. They read as zeros, so a copy can skip them. Holes that were
-    /// made below feature level 7 are included only after compaction.
+    /// Returns the ranges that are holes, in order. They read as zeros, so a copy can skip them. Holes that
+    /// were made below feature level 7 are included only after compaction.
     pub async fn holes(&self) -> Result<Vec<Range<u64>>> {
         let mut holes = Vec::<Range<u64>>::new();
         let mut at = 0;

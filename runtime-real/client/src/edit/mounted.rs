@@ -1,4 +1,5 @@
-//! The use of a [`File`] as a mount's reader. A mount writes through [`cairn_core_mount::write_path`] instead.
+//! The use of a [`File`] as a mount's reader. A mount writes through [`cairn_core_mount::write_path`]
+//! instead.
 
 use bytes::Bytes;
 use cairn_core_mount::write_path::Stored;

@@ -100,7 +100,8 @@ impl File {
     fn source(&self, reader: &Arc<FileReader>, offset: u64) -> Source {
         let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
-            // Failures are kept: a file that is being written has a new content every moment, with the same unreadable chunks.
+            // Failures are kept: a file that is being written has a new content every moment, with the same
+            // unreadable chunks.
             let failed = ahead.failed.clone();
             *ahead = ReadAhead {
                 reader: Arc::downgrade(reader),
@@ -114,7 +115,8 @@ impl File {
 
     /// Returns the blocks that cover this range, if all of them are cached or being fetched.
     fn blocks_of(&self, source: &Source, read: Range<u64>) -> Option<Vec<(u64, Arc<Block>)>> {
-        let (reader, mut ahead) = (&source.reader, self.ahead.lock().unwrap_or_else(PoisonError::into_inner));
+        let reader = &source.reader;
+        let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         if !Weak::ptr_eq(&ahead.reader, &Arc::downgrade(reader)) {
             return None;
         }
@@ -124,8 +126,8 @@ impl File {
             if !ahead.blocks.contains_key(&number)
                 && let Ok(permit) = BLOCK_PERMITS.try_acquire()
             {
-                let (block, source) =
-                    (Arc::new(Block { bytes: OnceCell::new(), _permit: permit }), source.clone());
+                let block = Arc::new(Block { bytes: OnceCell::new(), _permit: permit });
+                let source = source.clone();
                 ahead.blocks.insert(number, block.clone());
                 tokio::spawn(async move { block.bytes(&source, number).await.is_some() });
             }
@@ -143,7 +145,8 @@ impl File {
 async fn assemble(source: &Source, blocks: Vec<(u64, Arc<Block>)>, read: Range<u64>) -> Option<Bytes> {
     let mut whole = BytesMut::new();
     for (number, block) in &blocks {
-        let (bytes, first) = (block.bytes(source, *number).await?, number * BLOCK_BYTES);
+        let bytes = block.bytes(source, *number).await?;
+        let first = number * BLOCK_BYTES;
         let part = read.start.saturating_sub(first) as usize..(read.end - first).min(BLOCK_BYTES) as usize;
         if blocks.len() == 1 {
             return Some(bytes.slice(part));

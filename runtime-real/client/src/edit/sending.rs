@@ -35,7 +35,8 @@ impl File {
     async fn send_due(&self) -> Result<MutexGuard<'_, ()>> {
         let guard = self.send_lock.lock().await;
         self.state().check()?;
-        let (mut due, mut is_retry) = (self.state().write_buffer.due(), false);
+        let mut due = self.state().write_buffer.due();
+        let mut is_retry = false;
         while due > 0 {
             let edits = {
                 let mut state = self.state();
@@ -59,8 +60,8 @@ impl File {
         Ok(guard)
     }
 
-    /// Applies edits. The caller must hold `send_lock`. `on_stored` runs atomically with the update of the length.
-    /// Returns the offset of the first bytes written.
+    /// Applies edits. The caller must hold `send_lock`. `on_stored` runs atomically with the update of the
+    /// length. Returns the offset of the first bytes written.
     pub(super) async fn change(
         &self,
         mut edits: Vec<FileEdit>,

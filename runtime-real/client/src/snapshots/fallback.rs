@@ -1,4 +1,5 @@
-//! Snapshot operations for masters that lack the dedicated requests. They are built from requests that every master with snapshots has.
+//! Snapshot operations for masters that lack the dedicated requests. They are built from requests that every
+//! master with snapshots has.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,7 +16,8 @@ fn join(directory: &str, name: &str) -> String {
     if directory.is_empty() { name.to_owned() } else { format!("{}/{name}", directory.trim_end_matches('/')) }
 }
 
-/// Deletes the snapshots and then the directory. A snapshot cannot be restored, so all that can be checked is checked first.
+/// Deletes the snapshots and then the directory. A snapshot cannot be restored, so all that can be checked is
+/// checked first.
 pub(super) async fn delete(cluster: &Cluster, path: &str, recursive: bool) -> Result<TrashId> {
     // The master checks the path and the permission to remove it before it objects to snapshots.
     match cluster.delete(path, recursive).await {
@@ -34,7 +36,8 @@ pub(super) async fn delete(cluster: &Cluster, path: &str, recursive: bool) -> Re
     cluster.delete(path, recursive).await
 }
 
-/// Fails if `path` is missing, is the root, or is a directory with entries and `recursive` is false. It does not check permissions.
+/// Fails if `path` is missing, is the root, or is a directory with entries and `recursive` is false. It does
+/// not check permissions.
 pub(super) async fn check_delete(cluster: &Cluster, path: &str, recursive: bool) -> Result<()> {
     let status = cluster.stat(path).await?;
     if path == "/" {
@@ -46,7 +49,8 @@ pub(super) async fn check_delete(cluster: &Cluster, path: &str, recursive: bool)
     Ok(())
 }
 
-/// Compares two listings of a directory. Both are held in memory, and a listing of the live directory is not atomic.
+/// Compares two listings of a directory. Both are held in memory, and a listing of the live directory is not
+/// atomic.
 pub(super) async fn diff(
     cluster: &Cluster,
     path: &str,

@@ -1,5 +1,5 @@
-//! The requests that copy one entry of a tree. An entry is accessible only to its owner until it has its final
-//! attributes.
+//! The requests that copy one entry of a tree. An entry is accessible only to its owner until it has its
+//! final attributes.
 
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::FileId;
@@ -92,8 +92,8 @@ impl Task {
 
 impl Entry {
     async fn create_directory(self, cluster: &Cluster) -> Result<Outcome> {
-        // List first, so that an unreadable directory is not copied as an empty one, and so that the listing does
-        // not include copies.
+        // List first, so that an unreadable directory is not copied as an empty one, and so that the listing
+        // does not include copies.
         let listed = cluster.list(&self.source.path).all().await?;
         match cluster.mkdir(&self.to, false, PRIVATE_DIRECTORY).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_))) => {}
@@ -169,7 +169,8 @@ impl Entry {
             cluster.set_xattr(copy.node, xattr.name, Some(xattr.value)).await?;
         }
         let is_ownership_kept = cluster.copy_attributes(&self.source, copy).await?;
-        // These come last, because a change of owner removes capabilities. As with `cp -a`, only root's copies have them.
+        // These come last, because a change of owner removes capabilities. As with `cp -a`, only root's
+        // copies have them.
         for xattr in privileged {
             match cluster.set_xattr(copy.node, xattr.name, Some(xattr.value)).await {
                 Err(ClientError::Master(MasterError::PermissionDenied { .. })) => are_xattrs_kept = false,

@@ -13,8 +13,8 @@ use crate::grpc::{RpcResult, if_exists, to_status};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Controller {
-    /// Permanently deletes a directory that holds no user's data. Does nothing if it has snapshots, or without
-    /// `recursive` if it has entries: the master checks both in the same step.
+    /// Permanently deletes a directory that holds no user's data. Does nothing if it has snapshots, or
+    /// without `recursive` if it has entries: the master checks both in the same step.
     pub(super) async fn purge(&self, path: &str, recursive: bool) -> RpcResult<()> {
         match self.cluster.delete(path, recursive).await {
             Ok(entry) => self.cluster.purge_trash(&[entry]).await.map_err(to_status),

@@ -115,7 +115,8 @@ impl Controller {
 
     /// Creates the root, or takes over an empty directory. It never changes the access to existing data.
     async fn prepare_root(&self) -> RpcResult<()> {
-        let (cluster, path) = (&self.cluster, &self.layout.root);
+        let cluster = &self.cluster;
+        let path = &self.layout.root;
         let root = match if_exists(cluster.stat(path).await)? {
             Some(root) => root,
             None => {
@@ -200,7 +201,8 @@ impl Controller {
         self.commit(build, capacity).await
     }
 
-    /// Waits until the chunks that a copy shares with a volume in memory are as durable as its own class promises.
+    /// Waits until the chunks that a copy shares with a volume in memory are as durable as its own class
+    /// promises.
     async fn await_disks(&self, path: &str) -> RpcResult<()> {
         let mut after = None;
         let mut last_progress = (0, Instant::now());

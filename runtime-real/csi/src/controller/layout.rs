@@ -16,9 +16,10 @@ pub(super) const CLONE_PREFIX: &str = ".clone-";
 /// Parses the value of `--root`.
 pub(super) fn parse_root(text: &str) -> Result<String, String> {
     let root = text.trim_end_matches('/');
-    match is_plain_path(root) {
-        true => Ok(root.to_owned()),
-        false => Err("give an absolute path other than /, without . or ..".into()),
+    if is_plain_path(root) {
+        Ok(root.to_owned())
+    } else {
+        Err("give an absolute path other than /, without . or ..".into())
     }
 }
 

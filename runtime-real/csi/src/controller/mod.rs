@@ -1,5 +1,5 @@
-//! The Controller service. It keeps no state: the directory of the volumes holds all there is to know, and every
-//! call can be cut off after any request and repeated.
+//! The Controller service. It keeps no state: the directory of the volumes holds all there is to know, and
+//! every call can be cut off after any request and repeated.
 
 mod cleanup;
 mod create;

@@ -13,8 +13,8 @@ use crate::schema::{
     ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse, signed,
 };
 
-/// The extended attribute of a volume's directory that holds its [`Record`] as JSON. The controller never deletes
-/// a directory without it.
+/// The extended attribute of a volume's directory that holds its [`Record`] as JSON. The controller never
+/// deletes a directory without it.
 pub(super) const RECORD: &str = "user.cairn.csi";
 
 /// What a volume was created with.

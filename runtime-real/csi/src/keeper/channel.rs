@@ -25,8 +25,8 @@ fn registered(socket: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     unsafe { AsyncFd::register(socket) }.map_err(|failed| failed.into_parts().1)
 }
 
-/// Returns the peer's user id. The plugin is outside the keeper's PID namespace, so its process id reads as 0,
-/// which `rustix`'s `socket_peercred` cannot represent.
+/// Returns the peer's user id. The plugin is outside the keeper's PID namespace, so its process id reads as
+/// 0, which `rustix`'s `socket_peercred` cannot represent.
 fn peer_user(socket: &OwnedFd) -> io::Result<u32> {
     Ok(tokio::net::UnixStream::from_std(socket.try_clone()?.into())?.peer_cred()?.uid())
 }
@@ -97,7 +97,8 @@ pub(crate) struct Listener(AsyncFd<OwnedFd>);
 impl Listener {
     /// Replaces any socket at `path`.
     pub(crate) fn bind(path: &Path) -> io::Result<Listener> {
-        let (socket, _) = (socket()?, std::fs::remove_file(path));
+        let socket = socket()?;
+        let _ = std::fs::remove_file(path);
         rustix::net::bind(&socket, &SocketAddrUnix::new(path)?)?;
         rustix::net::listen(&socket, 8)?;
         Ok(Listener(registered(socket)?))

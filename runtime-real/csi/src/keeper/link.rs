@@ -1,4 +1,5 @@
-//! The plugin's side of the keeper's protocol: makes whichever keeper is running hold the plugin's connections.
+//! The plugin's side of the keeper's protocol: makes whichever keeper is running hold the plugin's
+//! connections.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -78,10 +79,11 @@ impl Link {
         });
     }
 
-    /// Waits until a keeper has all changes so far, and returns whether one has. Unless `awaits_keeper` is set,
-    /// gives up at once if none is running.
+    /// Waits until a keeper has all changes so far, and returns whether one has. Unless `awaits_keeper` is
+    /// set, gives up at once if none is running.
     pub(crate) async fn sync(&self, timeout: Duration, awaits_keeper: bool) -> bool {
-        let (version, mut confirmed) = (Some(self.desired.borrow().version), self.confirmed.clone());
+        let version = Some(self.desired.borrow().version);
+        let mut confirmed = self.confirmed.clone();
         let settled =
             confirmed.wait_for(|confirmed| *confirmed >= version || confirmed.is_none() && !awaits_keeper);
         matches!(tokio::time::timeout(timeout, settled).await, Ok(Ok(confirmed)) if confirmed.is_some())

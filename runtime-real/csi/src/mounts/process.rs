@@ -94,12 +94,11 @@ async fn serve_volume(
     let is_decided = Arc::new(AtomicBool::new(false));
     let mut starting = pin!(start(assignment, connection, is_decided.clone()));
     let (started, early_stop) = tokio::select! {
-        started = &mut starting => (started, None),
-        stop = &mut stop => match is_decided.swap(true, Ordering::Relaxed) {
-            true => (starting.await, Some(stop)),
-            false => return Ok(()),
-        },
-    };
+            started = &mut starting => (started, None),
+            stop = &mut stop => if is_decided.swap(true, Ordering::Relaxed) {(starting.await, Some(stop))
+    } else {return Ok(());
+    },
+        };
     let (mounted, report) = match started {
         Ok((mounted, negotiated)) => (Some(mounted), Report::Serving(negotiated)),
         Err(report) => (None, report),
@@ -148,9 +147,12 @@ async fn start(
         },
     };
     let path = saved_state.clone();
-    let before_serving = Box::new(move || match is_decided.swap(true, Ordering::Relaxed) {
-        true => Err(io::ErrorKind::Interrupted.into()),
-        false => state_dir::remove(&path),
+    let before_serving = Box::new(move || {
+        if is_decided.swap(true, Ordering::Relaxed) {
+            Err(io::ErrorKind::Interrupted.into())
+        } else {
+            state_dir::remove(&path)
+        }
     });
     let takeover =
         Takeover { connection, predecessor, extra_groups: vec![VOLUMES_GROUP.to_owned()], before_serving };

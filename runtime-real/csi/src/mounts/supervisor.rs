@@ -169,7 +169,8 @@ impl Supervisor {
         let mut process =
             Command::new(&node.program).arg(SERVE_COMMAND).stdin(other_end).stdout(Stdio::null()).spawn()?;
         let mut exit = Exit::Failed(Error::Failed("the mount process has ended before serving".to_owned()));
-        let (mut is_stopping, mut is_killed) = (false, false);
+        let mut is_stopping = false;
+        let mut is_killed = false;
         let mut deadline = std::pin::pin!(sleep(Duration::ZERO));
         // The socket closes when the process can no longer read requests. Its exit can take longer, because
         // one of its threads may wait for a page that only the next process can provide.

@@ -63,7 +63,8 @@ pub(super) struct Binder {
 impl Binder {
     pub(super) fn new(scratch: PathBuf) -> anyhow::Result<Binder> {
         let scratch = resolved(&scratch);
-        // A plugin that was killed may have left a mount here, which would keep its volume from being unstaged.
+        // A plugin that was killed may have left a mount here, which would keep its volume from being
+        // unstaged.
         detach(&scratch)?;
         std::fs::create_dir_all(&scratch).with_context(|| format!("cannot create {}", scratch.display()))?;
         Ok(Binder { scratch: Mutex::new(scratch) })
@@ -127,8 +128,8 @@ fn bind(from: &Path, to: &Path) -> RpcResult<()> {
     mount_bind(from, to).map_err(|error| failed("mount the volume at", to, error))
 }
 
-/// A bind mount inherits its flags, and changing them later does not propagate to the host. The target therefore
-/// gets a mount that is already read-only.
+/// A bind mount inherits its flags, and changing them later does not propagate to the host. The target
+/// therefore gets a mount that is already read-only.
 fn bind_read_only(from: &Path, scratch: &Path, to: &Path, no_exec: bool) -> RpcResult<()> {
     bind(from, scratch)?;
     let mut flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;

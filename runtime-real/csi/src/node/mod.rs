@@ -1,4 +1,5 @@
-//! The Node service. [`crate::mounts`] keeps one mount of each staged volume, and this module binds it into pods.
+//! The Node service. [`crate::mounts`] keeps one mount of each staged volume, and this module binds it into
+//! pods.
 
 mod bind;
 mod registration;
@@ -75,7 +76,8 @@ async fn serve(args: Args, mounts: Mounts, stop: impl Future<Output = ()>) -> an
     let listener = grpc::listen(&endpoint)?;
     tracing::info!("the node plugin listens at {}", endpoint.display());
     let registration = Registration { driver: driver.clone(), endpoint };
-    let (cluster, pending) = (OnceCell::new(), Pending::default());
+    let cluster = OnceCell::new();
+    let pending = Pending::default();
     let node = Arc::new(Node { node_id, driver, mounts, binder, cluster_args, cluster, pending });
     tokio::select! {
         served = grpc::serve(listener, node, stop) => served,

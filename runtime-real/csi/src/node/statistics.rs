@@ -1,5 +1,5 @@
-//! `NodeGetVolumeStats`. The figures come from the master's counters and the condition from the mount table, so
-//! the call neither walks the volume nor waits for its mount.
+//! `NodeGetVolumeStats`. The figures come from the master's counters and the condition from the mount table,
+//! so the call neither walks the volume nor waits for its mount.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Reads nodes' labels, and reads and writes Secrets and ConfigMaps, through the Kubernetes API, as the pod's service account.
+//! Reads nodes' labels, and reads and writes Secrets and ConfigMaps, through the Kubernetes API, as the pod's
+//! service account.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,8 +36,8 @@ pub(super) struct Object {
     pub(super) kind: Kind,
     pub(super) name: String,
     pub(super) data: BTreeMap<String, Vec<u8>>,
-    /// The metadata as it was read, or `None` if the object does not exist. It holds the version that an update
-    /// is conditional on, and the annotations of other tools.
+    /// The metadata as it was read, or `None` if the object does not exist. It holds the version that an
+    /// update is conditional on, and the annotations of other tools.
     metadata: Option<Value>,
 }
 
@@ -119,10 +120,8 @@ impl Api {
 
     /// Stores an object. Fails if another writer has created or changed it since it was read.
     pub(super) async fn put(&self, object: &mut Object) -> Result<()> {
-        let (method, name) = match object.exists() {
-            true => (Method::PUT, Some(object.name.as_str())),
-            false => (Method::POST, None),
-        };
+        let (method, name) =
+            if object.exists() { (Method::PUT, Some(object.name.as_str())) } else { (Method::POST, None) };
         let body = self.call_in_namespace(method, object.kind, name, object.encode()).await;
         let stored = body.and_then(|body| {
             Object::decode(object.kind, &object.name, &body.context("it was deleted meanwhile")?)

@@ -28,15 +28,16 @@ pub(super) fn now() -> Duration {
 
 /// Succeeds if all Secrets are current and all `masters` have been added.
 pub(super) async fn reconcile(records: &Records, masters: &[String], now: Duration) -> Result<()> {
-    let (mut state, mut root) = (records.state().await?, records.root().await?);
+    let mut state = records.state().await?;
+    let mut root = records.root().await?;
     let mut authority = records.authority().await?;
-    let identity = match root.exists() {
-        true => root
-            .data
+    let identity = if root.exists() {
+        root.data
             .get(IDENTITY)
             .and_then(|bytes| Identity::from_bytes(bytes))
-            .with_context(|| format!("the {root} has no valid key {IDENTITY:?}; restore or delete it"))?,
-        false => join_as_root(records, &mut authority, &state, masters).await?,
+            .with_context(|| format!("the {root} has no valid key {IDENTITY:?}; restore or delete it"))?
+    } else {
+        join_as_root(records, &mut authority, &state, masters).await?
     };
     let credentials = Credentials::new(identity.clone()).map_err(|reason| anyhow!("the {root}: {reason}"))?;
     let cluster = Cluster::builder().masters(masters).known_as(Membership::Member(credentials));
@@ -56,8 +57,8 @@ pub(super) async fn reconcile(records: &Records, masters: &[String], now: Durati
     add_masters(records, &mut state, &cluster, &status, masters).await
 }
 
-/// Offers the masters an invitation for root, with a new certificate authority if this is a new cluster, and joins
-/// with it.
+/// Offers the masters an invitation for root, with a new certificate authority if this is a new cluster, and
+/// joins with it.
 async fn join_as_root(
     records: &Records,
     secret: &mut Object,
@@ -161,7 +162,8 @@ async fn renew_invitation(
     Ok(())
 }
 
-/// Adds each master once. One that is no member later was removed by an operator who is shrinking the cluster.
+/// Adds each master once. One that is no member later was removed by an operator who is shrinking the
+/// cluster.
 async fn add_masters(
     records: &Records,
     state: &mut Object,

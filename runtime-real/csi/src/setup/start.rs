@@ -1,5 +1,5 @@
-//! Prepares a pod's disk before its daemon starts. A daemon whose disk is prepared starts without the API server,
-//! unless it takes its rack from a label of its node.
+//! Prepares a pod's disk before its daemon starts. A daemon whose disk is prepared starts without the API
+//! server, unless it takes its rack from a label of its node.
 
 use std::fs::Permissions;
 use std::io::ErrorKind;
@@ -18,8 +18,8 @@ use super::records::{CLUSTER, INVITATION, Records, authority_in, root_secret_in}
 /// How long root's invitation is valid after a master has started.
 const ROOT_INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Makes the key files private again. The kubelet opens all files to the pod's `fsGroup`, and the daemons refuse a
-/// key that others can read.
+/// Makes the key files private again. The kubelet opens all files to the pod's `fsGroup`, and the daemons
+/// refuse a key that others can read.
 pub(super) fn restrict_keys(data: &Path) -> Result<()> {
     for file in [CA_FILE, ROOT_INVITATION, IDENTITY].map(|name| data.join(name)) {
         match std::fs::set_permissions(&file, Permissions::from_mode(0o600)) {

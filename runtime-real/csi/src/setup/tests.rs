@@ -35,7 +35,8 @@ const ANY_PORT: &str = "127.0.0.1:0";
 struct Store {
     objects: BTreeMap<String, Value>,
     writes: u64,
-    /// Makes every write fail, alternately before and after it takes effect. To the loop, that is a crash there.
+    /// Makes every write fail, alternately before and after it takes effect. To the loop, that is a crash
+    /// there.
     is_flaky: bool,
 }
 
@@ -139,7 +140,8 @@ impl Rig {
 
     /// Starts this many masters as the chart does, and runs the loop until it has nothing left to do.
     async fn form(&mut self, masters: usize) {
-        // The masters' ports are not known yet, so the first passes wait for a port on which nothing responds.
+        // The masters' ports are not known yet, so the first passes wait for a port on which nothing
+        // responds.
         let silent = TcpListener::bind(ANY_PORT).await.unwrap();
         let silent_masters = [silent.local_addr().unwrap().to_string()];
         let passes = async {
@@ -216,7 +218,8 @@ async fn cluster_forms_although_every_write_is_interrupted() {
     rig.settle(now()).await;
     assert_eq!(rig.store.lock().unwrap().writes, writes, "a settled cluster is left alone");
 
-    // An operator who shrinks the cluster removes a master first. Adding it again would fail, since it has exited.
+    // An operator who shrinks the cluster removes a master first. Adding it again would fail, since it has
+    // exited.
     until(async || Ok(root.remove_master(&rig.addresses[2]).await?)).await;
     rig.masters.pop().unwrap().kill().await;
     rig.settle(now()).await;

@@ -1,7 +1,8 @@
 //! Verifies the API server's certificate as Kubernetes' own clients do.
 //!
-//! They also accept a trusted certificate that the server presents as its own. Small clusters have one self-signed
-//! certificate for both purposes, which `rustls` alone rejects because it is marked as an authority.
+//! They also accept a trusted certificate that the server presents as its own. Small clusters have one
+//! self-signed certificate for both purposes, which `rustls` alone rejects because it is marked as an
+//! authority.
 
 use std::sync::Arc;
 

@@ -197,7 +197,8 @@ async fn fill(cluster: &Cluster, data: &str) {
     let acls = NodeAcls { access: acl.clone(), default: Some(acl) };
     cluster.set_acls(&cluster.stat(at("d")).await.unwrap(), &acls).await.unwrap();
     cluster.symlink("/", at("link")).await.unwrap();
-    let (kind, options) = (FileKind::Fifo, StorageOptions::default());
+    let kind = FileKind::Fifo;
+    let options = StorageOptions::default();
     let pipe =
         MasterRequest::MakeNode { path: at("pipe"), mode: 0o640, kind, target: String::new(), options };
     cluster.master(pipe).await.unwrap();

@@ -87,7 +87,8 @@ impl Gated {
     }
 }
 
-/// Starts a call, and kills its controller after `steps` requests. Returns whether the call has finished before.
+/// Starts a call, and kills its controller after `steps` requests. Returns whether the call has finished
+/// before.
 async fn interrupt(fixture: &Fixture, steps: usize, method: &str, request: &impl Message) -> bool {
     let gated = Gated::start(fixture, steps).await;
     tokio::select! {

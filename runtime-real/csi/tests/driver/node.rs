@@ -1,4 +1,5 @@
-//! The Node service of the real program, with real mounts. These tests are skipped without the right to mount.
+//! The Node service of the real program, with real mounts. These tests are skipped without the right to
+//! mount.
 
 use std::fs;
 use std::io::{ErrorKind, Write};

@@ -109,8 +109,8 @@ impl Action {
         Action { name, also_denied_by, ..self }
     }
 
-    /// Returns the action that replaces this one in a snapshot. A snapshot holds earlier versions, which making
-    /// a bucket public does not publish.
+    /// Returns the action that replaces this one in a snapshot. A snapshot holds earlier versions, which
+    /// making a bucket public does not publish.
     pub(super) fn in_snapshot(self) -> Action {
         match self.effect {
             Effect::Lists | Effect::ReadsObject if self.anonymous == Anonymous::Never => self.on_version(),

@@ -130,13 +130,14 @@ impl Caller {
             }
             _ => true,
         };
-        match is_permitted {
-            true => Ok(()),
-            false => Err(s3_error!(
+        if is_permitted {
+            Ok(())
+        } else {
+            Err(s3_error!(
                 AccessDenied,
                 "this request also needs s3:{}, which the bucket policy does not allow",
                 action.name
-            )),
+            ))
         }
     }
 
@@ -197,7 +198,8 @@ impl Caller {
         target: Target<'_>,
     ) -> S3Result<User> {
         let user = |identity, is_as_owner| {
-            let (requester, bucket) = (self.requester.clone(), bucket.clone());
+            let requester = self.requester.clone();
+            let bucket = bucket.clone();
             let grant = Grant { requester, action, name: name.to_owned(), bucket, is_as_owner };
             User::new(&self.store, identity, Some(grant))
         };

@@ -1,5 +1,5 @@
-//! Authorization. [`decision::decide`] is the pure function that decides every request. [`Caller`] fetches its
-//! inputs and turns its verdict into the [`User`] as whom the request runs.
+//! Authorization. [`decision::decide`] is the pure function that decides every request. [`Caller`] fetches
+//! its inputs and turns its verdict into the [`User`] as whom the request runs.
 
 pub(crate) mod actions;
 mod caller;

@@ -1,5 +1,5 @@
-//! Where a request comes from, for the conditions of policies. Any client can send forwarding headers, so they
-//! count only if a trusted proxy passes them on.
+//! Where a request comes from, for the conditions of policies. Any client can send forwarding headers, so
+//! they count only if a trusted proxy passes them on.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;

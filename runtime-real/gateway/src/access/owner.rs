@@ -35,7 +35,8 @@ fn acl_with(status: &FileStatus, user: &str, bits: u16) -> Acl {
 }
 
 impl User {
-    /// Gives the bucket's owner `bits` on a node of this user's, unless the owner has them. Returns its status.
+    /// Gives the bucket's owner `bits` on a node of this user's, unless the owner has them. Returns its
+    /// status.
     pub(crate) async fn admit_owner(
         &self,
         status: FileStatus,
@@ -81,8 +82,8 @@ impl User {
         overrides.then(|| self.to_root())
     }
 
-    /// Moves files to the trash, each only if it has the given id. The bucket's owner can delete them in other
-    /// users' directories too.
+    /// Moves files to the trash, each only if it has the given id. The bucket's owner can delete them in
+    /// other users' directories too.
     pub(crate) async fn delete_files(
         &self,
         files: Vec<(String, Option<FileId>)>,

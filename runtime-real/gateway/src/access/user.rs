@@ -1,5 +1,5 @@
-//! The user as whom a permitted request runs. The gateway sends its requests with this user's identity, so the
-//! master checks the permissions on paths inside the bucket.
+//! The user as whom a permitted request runs. The gateway sends its requests with this user's identity, so
+//! the master checks the permissions on paths inside the bucket.
 
 use std::sync::Arc;
 
@@ -140,8 +140,8 @@ impl User {
         })
     }
 
-    /// Whether the request may set a mode at `key` that affects other keys too, as that of a directory or of a
-    /// file with several names does. A policy grants access by key, so it never allows that.
+    /// Whether the request may set a mode at `key` that affects other keys too, as that of a directory or of
+    /// a file with several names does. A policy grants access by key, so it never allows that.
     pub(crate) fn may_set_shared_mode(&self, key: &str) -> bool {
         !self.acts_as_owner()
             && self.grant.as_ref().is_none_or(|grant| grant.extends_to(&PUT_OBJECT_ACL, Target::Object(key)))

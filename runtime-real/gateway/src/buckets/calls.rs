@@ -131,12 +131,13 @@ impl Store {
     }
 }
 
-/// Returns the minimum object size with which lifecycle rules were set. For `STANDARD_IA`, both values mean the
-/// same, but Terraform waits until it reads its value back.
+/// Returns the minimum object size with which lifecycle rules were set. For `STANDARD_IA`, both values mean
+/// the same, but Terraform waits until it reads its value back.
 pub(crate) fn minimum_size(rules: &Stamped) -> MinimumSize {
-    MinimumSize::from_static(match rules.text.ends_with(SIZE_VARIES) {
-        true => MinimumSize::VARIES_BY_STORAGE_CLASS,
-        false => MinimumSize::ALL_STORAGE_CLASSES_128K,
+    MinimumSize::from_static(if rules.text.ends_with(SIZE_VARIES) {
+        MinimumSize::VARIES_BY_STORAGE_CLASS
+    } else {
+        MinimumSize::ALL_STORAGE_CLASSES_128K
     })
 }
 

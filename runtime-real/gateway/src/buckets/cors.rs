@@ -72,8 +72,8 @@ impl CorsRules {
         Ok(CorsRules(rules))
     }
 
-    /// Returns the response headers if a rule allows the request. `requested_headers` is the list of request headers for
-    /// which a preflight request asks.
+    /// Returns the response headers if a rule allows the request. `requested_headers` is the list of request
+    /// headers for which a preflight request asks.
     pub(crate) fn allow(
         &self,
         origin: &HeaderValue,

@@ -26,8 +26,8 @@ pub(crate) struct Bucket {
     pub(crate) settings: Arc<Settings>,
 }
 
-/// The parsed settings of a bucket. The policy and the lifecycle rules come with the user who owned the bucket
-/// when they were set, because they act with that user's permissions.
+/// The parsed settings of a bucket. The policy and the lifecycle rules come with the user who owned the
+/// bucket when they were set, because they act with that user's permissions.
 #[derive(Debug, Default)]
 pub(crate) struct Settings {
     pub(crate) documents: Documents,

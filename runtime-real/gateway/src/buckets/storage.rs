@@ -128,11 +128,14 @@ impl Buckets {
                 Err(ClientError::Master(MasterError::NotFound(missing))) if missing == path => {
                     return Ok((Documents::default(), Replaces::Nothing));
                 }
-                Err(error) if is_missing(&error) => match Box::pin(self.recreate_directory()).await? {
-                    true => continue,
-                    // Without the directory, it is unknown whether a policy denies the request.
-                    false => return Err(unreadable(&path, error)),
-                },
+                Err(error) if is_missing(&error) => {
+                    if Box::pin(self.recreate_directory()).await? {
+                        continue;
+                    } else {
+                        // Without the directory, it is unknown whether a policy denies the request.
+                        return Err(unreadable(&path, error));
+                    }
+                }
                 status => status?,
             };
             check_root_only(&path, &status).map_err(|error| unreadable(&path, error))?;
@@ -157,8 +160,9 @@ impl Buckets {
         Ok(())
     }
 
-    /// Creates the settings directory again if it was deleted, and returns whether it exists. One that was moved
-    /// still holds the policies. A missing parent is not created, so that it can be restored with the access keys.
+    /// Creates the settings directory again if it was deleted, and returns whether it exists. One that was
+    /// moved still holds the policies. A missing parent is not created, so that it can be restored with the
+    /// access keys.
     async fn recreate_directory(&self) -> cairn_client::Result<bool> {
         let file = FileId(self.directory.load(Ordering::Relaxed));
         let path = self.root.internal(DIRECTORY);
@@ -198,12 +202,11 @@ impl Buckets {
                 ));
             }
             let has_new_rules = documents.lifecycle.is_some() && old.lifecycle.is_none();
-            let written = match documents == old {
-                true => Ok(()),
-                false => {
-                    Settings::new(documents)?;
-                    self.write(&format!("{path}.{}", ids::random_name()?), &path, replaces, text).await
-                }
+            let written = if documents == old {
+                Ok(())
+            } else {
+                Settings::new(documents)?;
+                self.write(&format!("{path}.{}", ids::random_name()?), &path, replaces, text).await
             };
             self.invalidate();
             if written.is_ok() && has_new_rules {

@@ -1,5 +1,5 @@
-//! Admits S3 calls. `s3s` consults this module before every call, and a handler can reach the cluster only as the
-//! [`User`] that the decision yields. A call that has no action is rejected.
+//! Admits S3 calls. `s3s` consults this module before every call, and a handler can reach the cluster only as
+//! the [`User`] that the decision yields. A call that has no action is rejected.
 
 use std::sync::Arc;
 
@@ -28,7 +28,8 @@ pub(super) struct Admission {
     pub(super) hosts: Hosts,
 }
 
-/// Returns the values of [`AUTHORIZATION_PARAMS`]. A repeated one could be decided by one value and served by the other.
+/// Returns the values of [`AUTHORIZATION_PARAMS`]. A repeated one could be decided by one value and served by
+/// the other.
 fn authorization_params(query: &str) -> S3Result<[Option<String>; 4]> {
     let mut values = [const { None }; 4];
     for (name, value) in pairs(query) {
@@ -57,7 +58,8 @@ impl S3Access for Admission {
         features.extend(version.filter(|version| !version.is_empty()).map(|_| Feature::Version));
         let call = request.s3_op().name();
         let path = request.s3_path();
-        let (action, handling) = (operation.action, operation.handling);
+        let action = operation.action;
+        let handling = operation.handling;
         let target = match path.get_object_key() {
             _ if handling == Handling::ServePerKey => Target::UnknownObjects,
             Some(key) => Target::Object(key),

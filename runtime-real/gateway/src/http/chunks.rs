@@ -93,12 +93,11 @@ impl ChunkSplitter {
                 Expected::Bytes { remaining, is_signed } => {
                     let count = usize::try_from(remaining).unwrap_or(usize::MAX).min(bytes.len());
                     let data = bytes.split_to(count);
-                    match is_signed {
-                        true => ready.push_back(data),
-                        false => {
-                            let length = Bytes::from(format!("{count:x}\r\n"));
-                            ready.extend([length, data, Bytes::from_static(LINE_END)]);
-                        }
+                    if is_signed {
+                        ready.push_back(data)
+                    } else {
+                        let length = Bytes::from(format!("{count:x}\r\n"));
+                        ready.extend([length, data, Bytes::from_static(LINE_END)]);
                     }
                     self.next = match remaining - count as u64 {
                         0 => Expected::End { has_begun: false, is_signed },
@@ -196,7 +195,8 @@ mod tests {
 
     /// Decodes a chunked body. Returns its data, the length of the longest chunk, and the trailers.
     fn read(mut body: &[u8]) -> (Vec<u8>, usize, Vec<u8>) {
-        let (mut bytes, mut longest) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut longest = 0;
         loop {
             let end = body.windows(2).position(|pair| pair == b"\r\n").expect("a chunk header line");
             let length = usize::from_str_radix(std::str::from_utf8(&body[..end]).unwrap(), 16).unwrap();

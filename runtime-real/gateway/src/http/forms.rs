@@ -27,7 +27,8 @@ use crate::responses::Encoding;
 const MAX_FIELDS_BYTES: usize = 64 * 1024;
 /// Fields after the file are ignored. The file's size is estimated as if they had at most this size.
 const TRAILING_FIELDS_BYTES: u64 = 64 * 1024;
-/// The parser searches a part's headers from their start for every piece that arrives, so this bounds the work that tiny pieces can cause.
+/// The parser searches a part's headers from their start for every piece that arrives, so this bounds the
+/// work that tiny pieces can cause.
 const MAX_PART_HEADERS: usize = 4 * 1024;
 /// Padding for the placeholder file that `s3s` receives, which has the minimum size that the policy allows.
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
@@ -186,8 +187,9 @@ fn tags_of_form(xml: &str) -> S3Result<String> {
     Ok(tagging.tag_set.into_iter().map(pair).collect::<Vec<_>>().join("&"))
 }
 
-/// Hands the request body to the parser one piece at a time, and only when the parser can make no progress without it. Given the body itself,
-/// `multer` would buffer everything that is ready, which a fast client can make arbitrarily much.
+/// Hands the request body to the parser one piece at a time, and only when the parser can make no progress
+/// without it. Given the body itself, `multer` would buffer everything that is ready, which a fast client can
+/// make arbitrarily much.
 struct Feed {
     body: StreamingBlob,
     pieces: mpsc::Sender<Bytes>,

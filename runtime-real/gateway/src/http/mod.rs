@@ -134,7 +134,8 @@ impl Frontend {
         let expects_continue = request.headers().contains_key(EXPECT);
         let request = request.map(|body| Received::new(body, expects_continue, logged.clone()));
         let body = request.body().clone();
-        let (mut cors, mut permit) = (HeaderMap::new(), None);
+        let mut cors = HeaderMap::new();
+        let mut permit = None;
         let mut response = self.serve(request, peer, &logged, &mut cors).await?;
         if !logged.has_key() && response.status().as_u16() < 400 && method != Method::OPTIONS {
             permit = slot.begin_response();

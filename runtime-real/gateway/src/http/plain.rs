@@ -42,8 +42,8 @@ fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
     address.parse().map_err(|_| s3_error!(InvalidURI, "the request URI is invalid"))
 }
 
-/// Returns the declared length of a body without its framing, and makes that the `Content-Length`. Over HTTPS,
-/// SDKs declare only the decoded length.
+/// Returns the declared length of a body without its framing, and makes that the `Content-Length`. Over
+/// HTTPS, SDKs declare only the decoded length.
 fn take_length(headers: &mut HeaderMap) -> S3Result<Option<i64>> {
     let name = if headers.contains_key(DECODED_LENGTH) { DECODED_LENGTH } else { CONTENT_LENGTH.as_str() };
     let Some(value) = headers.remove(name) else { return Ok(None) };
@@ -73,7 +73,8 @@ impl S3Route for Plain {
         conditions::take(&mut headers, &mut extensions)?;
         expires::take_header(&mut headers, &mut extensions);
         let query = expires::take_override(uri.query().unwrap_or_default(), &mut extensions)?;
-        // Anonymous clients may only read. Their bodies are not buffered, because admission rejects them before `s3s` reads a body.
+        // Anonymous clients may only read. Their bodies are not buffered, because admission rejects them
+        // before `s3s` reads a body.
         let document = extensions.get::<xml::Document>().copied().filter(|_| credentials.is_some());
         match range(&headers) {
             Some(range) => headers.insert(RANGE, range),

@@ -1,12 +1,12 @@
-//! Checks the structure of XML settings. `s3s` skips stray text, attributes and some misplaced elements, so it
-//! would read `<Filter>tmp/</Filter>` as a filter for everything. Nor do its errors name the element.
+//! Checks the structure of XML settings. `s3s` skips stray text, attributes and some misplaced elements, so
+//! it would read `<Filter>tmp/</Filter>` as a filter for everything. Nor do its errors name the element.
 
 use s3s::{S3Result, s3_error};
 
 use super::xml::{INTEGERS, SPACE, malformed, take_tag};
 
-/// Each element that has children, with these in the notation of a DTD: `?` for at most one, `*` for any number,
-/// `+` for at least one, and otherwise exactly one. All other elements hold text.
+/// Each element that has children, with these in the notation of a DTD: `?` for at most one, `*` for any
+/// number, `+` for at least one, and otherwise exactly one. All other elements hold text.
 pub(super) type Schema = &'static [(&'static str, &'static [&'static str])];
 
 const TOP: &str = "the document";
@@ -92,9 +92,10 @@ fn check_content(schema: Schema, element: &str, rest: &mut &str) -> S3Result<()>
         {
             return Err(malformed(&format!("the element {name} cannot have attributes")));
         }
-        match tag.ends_with("/>") {
-            true => check_content(schema, name, &mut "")?,
-            false => check_content(schema, name, rest)?,
+        if tag.ends_with("/>") {
+            check_content(schema, name, &mut "")?
+        } else {
+            check_content(schema, name, rest)?
         }
     }
     match children.iter().zip(seen).find(|(child, is_seen)| !is_seen && !child.ends_with(['?', '*'])) {

@@ -1,8 +1,9 @@
 //! Rewrites XML request bodies into the subset that `s3s` reads correctly.
 //!
-//! `s3s` drops CDATA sections, ignores document type and encoding declarations, skips elements with a namespace prefix, keeps carriage
-//! returns, reads `1.5` as 1, and rejects most character references above U+FFFF. Several of these would make it act on the wrong key.
-//! The output has only tags, text, `&amp;` and `&lt;`. `s3s` still checks the nesting and the schema.
+//! `s3s` drops CDATA sections, ignores document type and encoding declarations, skips elements with a
+//! namespace prefix, keeps carriage returns, reads `1.5` as 1, and rejects most character references above
+//! U+FFFF. Several of these would make it act on the wrong key. The output has only tags, text, `&amp;` and
+//! `&lt;`. `s3s` still checks the nesting and the schema.
 
 use axum::http::{HeaderMap, Method};
 use bytes::Bytes;
@@ -143,7 +144,8 @@ fn take<'a>(rest: &mut &'a str, open: &str, close: &str) -> S3Result<Option<&'a 
     Ok(Some(inner))
 }
 
-/// Consumes the tag at the start of `rest`. Returns the element's name (empty for an end tag) and the whole tag.
+/// Consumes the tag at the start of `rest`. Returns the element's name (empty for an end tag) and the whole
+/// tag.
 pub(super) fn take_tag<'a>(rest: &mut &'a str) -> S3Result<(&'a str, &'a str)> {
     if rest.starts_with("<!") {
         return Err(malformed("document type and entity declarations are not supported"));

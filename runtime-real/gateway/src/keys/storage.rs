@@ -6,8 +6,8 @@
 //! alone owns and can write the directory and its files. A user who can rename an ancestor directory can
 //! disable all keys. Such deployments exist, so that causes only a warning.
 //!
-//! Keys with a scope are in a directory of their own. A gateway of an earlier release would ignore the scope, and
-//! does not find them there.
+//! Keys with a scope are in a directory of their own. A gateway of an earlier release would ignore the scope,
+//! and does not find them there.
 
 use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use cairn_core_types::access::acl::STICKY;
@@ -62,12 +62,13 @@ pub(crate) fn check_root_only(path: &str, status: &FileStatus) -> cairn_client::
     if owner == "root" && mode & 0o022 == 0 {
         return Ok(());
     }
-    let remedy = match status.directory {
-        true => format!(
+    let remedy = if status.directory {
+        format!(
             "check the keys in it, then run `cairn chown root {path}` and \
             `cairn chmod go-w {path}` as root"
-        ),
-        false => "remove it and create a new key".to_owned(),
+        )
+    } else {
+        "remove it and create a new key".to_owned()
     };
     Err(invalid(format!(
         "{path} belongs to {owner} and has the mode {mode:o}, but any user that can write \
@@ -75,7 +76,8 @@ pub(crate) fn check_root_only(path: &str, status: &FileStatus) -> cairn_client::
     )))
 }
 
-/// The warning for an ancestor of the key directory in which a user other than root can rename root's entries.
+/// The warning for an ancestor of the key directory in which a user other than root can rename root's
+/// entries.
 fn ancestor_warning(path: &str, status: &FileStatus) -> Option<String> {
     let FileStatus { owner, mode, .. } = status;
     let is_protected = owner == "root" && (mode & 0o022 == 0 || mode & STICKY != 0);
@@ -125,7 +127,8 @@ impl Keys {
             .collect()
     }
 
-    /// One message for each directory from `/` to the gateway's root through which a user other than root could disable the keys.
+    /// One message for each directory from `/` to the gateway's root through which a user other than root
+    /// could disable the keys.
     pub async fn warnings(&self) -> cairn_client::Result<Vec<String>> {
         let mut warnings = Vec::new();
         for path in self.ancestors() {
@@ -135,7 +138,8 @@ impl Keys {
         Ok(warnings)
     }
 
-    /// Refuses to set up a new key directory in a secure cluster where [`Keys::warnings`] has any. No deployment depends on it yet.
+    /// Refuses to set up a new key directory in a secure cluster where [`Keys::warnings`] has any. No
+    /// deployment depends on it yet.
     pub(super) async fn check_first_key(&self) -> cairn_client::Result<()> {
         let Some(warning) = self.warnings().await?.into_iter().next() else { return Ok(()) };
         let is_first = if_exists(self.cluster.stat(self.directory()).await)?.is_none();

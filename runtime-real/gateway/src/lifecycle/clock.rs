@@ -1,5 +1,5 @@
-//! Keeps a wrong clock from expiring objects early. A second opinion comes from the master's clock, and a third,
-//! for when both share a machine or a time server, from the monotonic clock.
+//! Keeps a wrong clock from expiring objects early. A second opinion comes from the master's clock, and a
+//! third, for when both share a machine or a time server, from the monotonic clock.
 
 use std::time::{Duration, Instant};
 

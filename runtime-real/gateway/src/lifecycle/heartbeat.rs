@@ -1,5 +1,5 @@
-//! Tells the leader when the next pass is due, and when a pass advances. The leader then reports passes that are
-//! overdue, even if no gateway runs any more.
+//! Tells the leader when the next pass is due, and when a pass advances. The leader then reports passes that
+//! are overdue, even if no gateway runs any more.
 
 use cairn_client::{Cluster, MasterRequest};
 
@@ -27,7 +27,8 @@ pub(crate) enum Passes {
     Advanced,
 }
 
-/// A failure only delays the report until the next search. Masters of earlier releases do not know the request.
+/// A failure only delays the report until the next search. Masters of earlier releases do not know the
+/// request.
 pub(crate) async fn report_passes(cluster: &Cluster, root: &Root, day_ms: u64, passes: Passes) {
     let request = MasterRequest::ReportLifecycle {
         path: root.internal(DIRECTORY),

@@ -1,8 +1,8 @@
 //! Lifecycle rules: expiration of objects, removal of incomplete uploads, and transition to erasure coding.
 //!
-//! Once an hour, one gateway makes a pass over each bucket that has rules. A pass is a listing. Acting for the
-//! bucket's owner, it deletes an object only if it is still the one that was listed, so a pass that is repeated,
-//! or that two gateways make at once, does no harm.
+//! Once an hour, one gateway makes a pass over each bucket that has rules. A pass is a listing. Acting for
+//! the bucket's owner, it deletes an object only if it is still the one that was listed, so a pass that is
+//! repeated, or that two gateways make at once, does no harm.
 
 mod classes;
 mod clock;

@@ -18,7 +18,8 @@ use crate::store::{entries, parent, purge};
 /// The number of objects examined between two saves of the cursor.
 const BATCH: usize = 4_000;
 
-/// A user's view of a bucket without its symbolic links. A link is not as old as its target, and never expires.
+/// A user's view of a bucket without its symbolic links. A link is not as old as its target, and never
+/// expires.
 struct WithoutLinks<'a>(&'a User);
 
 #[async_trait]

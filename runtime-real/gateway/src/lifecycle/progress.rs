@@ -1,7 +1,8 @@
 //! The progress of a bucket's passes, which is the object metadata of a file next to the bucket's settings.
 //!
 //! The file's modification time is a lease: the gateway named in it renews it with every batch, and another
-//! takes over when it is old. Two gateways may both take it, and the one that then finds the other's name stops.
+//! takes over when it is old. Two gateways may both take it, and the one that then finds the other's name
+//! stops.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ pub struct Pass {
     pub expired: u64,
     /// Their total size.
     pub expired_bytes: u64,
-    /// The number of due objects that were left, because they were replaced meanwhile or are open for writing.
+    /// The number of due objects that were left, because they were replaced meanwhile or are open for
+    /// writing.
     pub skipped: u64,
     /// The number of incomplete uploads that were removed.
     pub aborted: u64,

@@ -95,8 +95,8 @@ impl Lifecycle {
         })
     }
 
-    /// Finds what a pass would remove now, and lists up to `limit` of it. With `with_disabled`, disabled rules
-    /// count as enabled.
+    /// Finds what a pass would remove now, and lists up to `limit` of it. With `with_disabled`, disabled
+    /// rules count as enabled.
     pub fn preview<'a>(
         &'a self,
         bucket: &'a str,

@@ -78,7 +78,8 @@ fn header_time(ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs((ms / 1000).min(LAST_HTTP_DATE))
 }
 
-/// Describes the first rule that expires the whole bucket without saying so. Earlier releases stored such rules.
+/// Describes the first rule that expires the whole bucket without saying so. Earlier releases stored such
+/// rules.
 pub(crate) fn mistake_in(configuration: &BucketLifecycleConfiguration) -> Option<String> {
     let only_empty_and = LifecycleRuleFilter { and: Some(Default::default()), ..Default::default() };
     let expires = |expiration: &LifecycleExpiration| expiration.days.is_some() || expiration.date.is_some();
@@ -136,7 +137,8 @@ impl Rule {
         Ok(parsed)
     }
 
-    /// All parts of a filter must match. S3 wants several of them inside `And`, but they can mean nothing else.
+    /// All parts of a filter must match. S3 wants several of them inside `And`, but they can mean nothing
+    /// else.
     fn set_filter(&mut self, rule: &LifecycleRule) -> S3Result<()> {
         fn at_most_one<T>(element: &str, values: impl IntoIterator<Item = Option<T>>) -> S3Result<Option<T>> {
             let mut values = values.into_iter().flatten();

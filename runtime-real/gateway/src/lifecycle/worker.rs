@@ -101,7 +101,8 @@ impl Worker {
             .filter(|file| file.path.ends_with(SUFFIX))
             .filter_map(|file| Some((directory_of(&file.path)?, file)))
             .collect();
-        let (mut due, mut finish_times) = (BTreeSet::new(), Vec::new());
+        let mut due = BTreeSet::new();
+        let mut finish_times = Vec::new();
         for file in files.iter().filter(|file| !file.path.contains('.')) {
             let Some(directory) = directory_of(&file.path) else { continue };
             // One bucket's unreadable settings must not stop the others' passes.

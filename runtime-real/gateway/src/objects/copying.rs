@@ -21,7 +21,8 @@ use crate::responses::{ApiResult, bytes, headers, respond};
 use crate::store::{ATTEMPTS, Store, set_mode, touch};
 
 impl User {
-    /// Copies a file that this user can read into the private directory of `recipient`, who then owns the copy.
+    /// Copies a file that this user can read into the private directory of `recipient`, who then owns the
+    /// copy.
     async fn copy_for(&self, recipient: &User, source: &str, mode: u16) -> S3Result<(String, FileStatus)> {
         let path = self.temporary_path()?;
         let to_s3_error = |error| s3_error_for(error, self.root.bucket_of(source));
@@ -134,11 +135,11 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
             algorithm.filter(|requested| *requested != metadata.checksum.algorithm && !status.directory)
         {
             // If the source has been replaced in the meantime, that is detected below.
-            (metadata.checksum, metadata.length) =
-                (reader.compute_checksum(&from.path, algorithm).await?, status.length);
+            metadata.checksum = reader.compute_checksum(&from.path, algorithm).await?;
+            metadata.length = status.length;
         }
-        // By default, the copy gets the source's mode, so that it is no more widely readable. With an ACL, the
-        // group bits are the mask, which may exceed what the group may do.
+        // By default, the copy gets the source's mode, so that it is no more widely readable. With an ACL,
+        // the group bits are the mask, which may exceed what the group may do.
         let source_mode = status.mode & 0o707 | status.permissions().owning_group_bits() << 3;
         let mode = requested_mode.map_or(NewMode::Copied(source_mode), NewMode::Requested);
         let to_s3_error = |error| s3_error_for(error, &to.bucket);

@@ -1,5 +1,5 @@
-//! Combines one user's concurrent `DeleteObject` calls in one directory into one request to the master, and one
-//! check whether the directory has become empty. A call never waits for others to arrive.
+//! Combines one user's concurrent `DeleteObject` calls in one directory into one request to the master, and
+//! one check whether the directory has become empty. A call never waits for others to arrive.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -73,7 +73,9 @@ impl User {
     async fn send_batches(self, bucket: String, key: Key) {
         while let Some(batch) = self.deletes.take(&key) {
             let results = self.delete_together(&batch).await;
-            let (user, bucket, directory) = (self.clone(), bucket.clone(), key.0.clone());
+            let user = self.clone();
+            let bucket = bucket.clone();
+            let directory = key.0.clone();
             tokio::spawn(async move {
                 if results.iter().any(|result| matches!(result, Ok(Ok(())))) {
                     user.prune(&bucket, &directory).await;

@@ -74,7 +74,8 @@ pub(crate) async fn delete_objects(
     for object in objects.iter().flat_map(|object| store.root.object_path(name, &object.key)) {
         change.proceed(&object.path).await?;
     }
-    let (caller, found) = (&caller, &found);
+    let caller = &caller;
+    let found = &found;
     let preparations = objects.clone().into_iter().map(|object| async move {
         let version = object.version_id.as_ref().map(|_| Feature::Version);
         let features =
@@ -96,7 +97,8 @@ pub(crate) async fn delete_objects(
         delete_remaining(&bucket, &mut prepared, acts_as_owner).await?;
     }
     delete_folders(&mut prepared).await;
-    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut errors = Vec::new();
     for (object, outcome) in objects.into_iter().zip(prepared) {
         let key = Some(object.key);
         let version_id = object.version_id;
@@ -112,8 +114,8 @@ pub(crate) async fn delete_objects(
     respond(DeleteObjectsOutput { deleted, errors: Some(errors), ..DeleteObjectsOutput::default() })
 }
 
-/// Deletes, in one request, the remaining files of the caller or else those that a policy lets the caller delete
-/// as the bucket's owner.
+/// Deletes, in one request, the remaining files of the caller or else those that a policy lets the caller
+/// delete as the bucket's owner.
 async fn delete_remaining(bucket: &str, outcomes: &mut [Remaining], acts_as_owner: bool) -> S3Result<()> {
     let mut deleter = None;
     let mut files = Vec::new();
@@ -176,9 +178,10 @@ impl User {
                 (None, false) => Ok(Remaining::File(Box::new(self.clone()), object.path.clone(), None)),
                 (etag, true) => {
                     let conditions = etag.as_ref().map(if_match).unwrap_or_default();
-                    Ok(match self.delete_marker(object, &conditions).await? {
-                        true => Remaining::Folder(Box::new(self.clone()), object.clone()),
-                        false => Remaining::Nothing(Ok(())),
+                    Ok(if self.delete_marker(object, &conditions).await? {
+                        Remaining::Folder(Box::new(self.clone()), object.clone())
+                    } else {
+                        Remaining::Nothing(Ok(()))
                     })
                 }
                 (Some(etag), false) => {
@@ -192,8 +195,9 @@ impl User {
         prepared.unwrap_or_else(|error| Remaining::Nothing(Err(error)))
     }
 
-    /// Deletes a directory marker, if there is one. Returns whether its folder is to go too. A directory that was
-    /// made or changed through another interface outlasts a marker, because clients add and delete markers unasked.
+    /// Deletes a directory marker, if there is one. Returns whether its folder is to go too. A directory that
+    /// was made or changed through another interface outlasts a marker, because clients add and delete
+    /// markers unasked.
     async fn delete_marker(&self, object: &ObjectPath, conditions: &Conditions) -> S3Result<bool> {
         let (status, metadata) = match self.find(object).await {
             Err(error) if *error.code() == S3ErrorCode::NoSuchKey && conditions.if_match.is_empty() => {
@@ -257,9 +261,10 @@ impl User {
 
     /// Deletes a bucket that contains no objects.
     pub(crate) async fn delete_bucket(&self, bucket: &str) -> S3Result<()> {
-        match self.remove_empty_bucket(bucket).await.map_err(|error| s3_error_for(error, bucket))? {
-            true => Ok(()),
-            false => Err(s3_error!(BucketNotEmpty, "the bucket is not empty")),
+        if self.remove_empty_bucket(bucket).await.map_err(|error| s3_error_for(error, bucket))? {
+            Ok(())
+        } else {
+            Err(s3_error!(BucketNotEmpty, "the bucket is not empty"))
         }
     }
 }

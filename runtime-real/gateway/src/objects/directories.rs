@@ -1,5 +1,5 @@
-//! The directories that keys imply, and directory markers. The gateway creates a missing directory with the first
-//! object in it, and removes it with the last, unless someone has changed it in between.
+//! The directories that keys imply, and directory markers. The gateway creates a missing directory with the
+//! first object in it, and removes it with the last, unless someone has changed it in between.
 
 use std::collections::BTreeSet;
 
@@ -166,8 +166,8 @@ impl User {
         Err(s3_error!(SlowDown, "other clients keep removing this directory; retry later"))
     }
 
-    /// Deletes a directory marker. The directory stays if it has entries. Returns whether it is the gateway's and
-    /// unchanged, and so is to go with its last object.
+    /// Deletes a directory marker. The directory stays if it has entries. Returns whether it is the gateway's
+    /// and unchanged, and so is to go with its last object.
     pub(crate) async fn unmark(&self, object: &ObjectPath, directory: &FileStatus) -> S3Result<bool> {
         let path = &*object.path;
         let old = ObjectMetadata::of(directory);

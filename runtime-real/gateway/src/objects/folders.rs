@@ -1,6 +1,6 @@
-//! Removes empty folders: trees of directories that hold no object. S3 has no such thing, so one must not block a
-//! key or the deletion of a bucket. Directories go to the trash one at a time, and the master refuses each if
-//! another client has put something into it.
+//! Removes empty folders: trees of directories that hold no object. S3 has no such thing, so one must not
+//! block a key or the deletion of a bucket. Directories go to the trash one at a time, and the master refuses
+//! each if another client has put something into it.
 
 use cairn_client::{ClientError, FileStatus, Listing, MasterError};
 use cairn_core_types::error::Reason;
@@ -51,8 +51,8 @@ impl User {
         self.remove_folder(object, None).await
     }
 
-    /// Like [`User::remove_empty_folder`], to make way for the file `staged`. The folder stays if a quota would
-    /// refuse that file.
+    /// Like [`User::remove_empty_folder`], to make way for the file `staged`. The folder stays if a quota
+    /// would refuse that file.
     pub(crate) async fn replace_empty_folder(&self, staged: &str, object: &ObjectPath) -> S3Result<Folder> {
         self.remove_folder(object, Some(staged)).await
     }
@@ -76,7 +76,8 @@ impl User {
         let removed = Box::pin(removal).await;
         admission?;
         match removed {
-            // The request's key names no object, so a refusal is not its error, unless the whole bucket is read-only.
+            // The request's key names no object, so a refusal is not its error, unless the whole bucket is
+            // read-only.
             Err(ClientError::Master(error))
                 if !is_outage(&error) && error.reason() != Some(Reason::ReadOnlySnapshot) =>
             {
@@ -103,8 +104,8 @@ impl User {
         Ok(!has_files && self.walk(top.clone(), check).await? && self.walk(top, Step::Remove).await?)
     }
 
-    /// Applies a step to all directories of a tree, with one page in memory for each level. Returns false at the
-    /// first object, or when the step does.
+    /// Applies a step to all directories of a tree, with one page in memory for each level. Returns false at
+    /// the first object, or when the step does.
     async fn walk(&self, top: FileStatus, step: Step) -> cairn_client::Result<bool> {
         // As root, because the markers in other users' private directories count too.
         let enter = |directory: FileStatus| Level {

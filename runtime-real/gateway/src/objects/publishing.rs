@@ -1,8 +1,8 @@
 //! Gives a finished file an object's key.
 //!
-//! Even a request without preconditions first tries to replace only what it found while its client was connected. A
-//! call to the master cannot be taken back and may be slow, and meanwhile the client may give up and store newer data
-//! through another gateway.
+//! Even a request without preconditions first tries to replace only what it found while its client was
+//! connected. A call to the master cannot be taken back and may be slow, and meanwhile the client may give up
+//! and store newer data through another gateway.
 
 use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use s3s::{S3Result, s3_error};
@@ -37,7 +37,8 @@ pub(crate) struct NewObject<'a> {
 }
 
 impl User {
-    /// Checks the preconditions, and then that the client is still connected. Returns what the object may replace.
+    /// Checks the preconditions, and then that the client is still connected. Returns what the object may
+    /// replace.
     pub(crate) async fn proceed_to_publish(
         &self,
         object: &ObjectPath,

@@ -1,8 +1,8 @@
 //! Stores a small object with one append and one edit, both batched with those of concurrent requests.
 //!
-//! Requests for the same directory share the check that precedes an upload, and the creation of the directory.
-//! Neither grants anything: the master checks the edit. If it rejects the edit, the object takes the way of a large
-//! one, so that the response is the same.
+//! Requests for the same directory share the check that precedes an upload, and the creation of the
+//! directory. Neither grants anything: the master checks the edit. If it rejects the edit, the object takes
+//! the way of a large one, so that the response is the same.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,7 +66,8 @@ impl RecentDirectories {
         if entries.len() >= MAX_DIRECTORIES {
             entries.clear();
         }
-        let (checked, created) = (OnceCell::new(), OnceCell::new());
+        let checked = OnceCell::new();
+        let created = OnceCell::new();
         let gets_new_keys = AtomicBool::new(false);
         let new = Arc::new(Directory { identity, since: Instant::now(), checked, created, gets_new_keys });
         entries.insert(path.to_owned(), new.clone());
@@ -98,9 +99,10 @@ impl User {
         let object = put.object;
         let path = parent(&put.object.path);
         let directory = self.directories.get(path, self.cluster.identity());
-        let fresh = match put.expects_continue || !put.conditions.is_empty() {
-            true => Some(self.check_destination(object, put.conditions).await?),
-            false => None,
+        let fresh = if put.expects_continue || !put.conditions.is_empty() {
+            Some(self.check_destination(object, put.conditions).await?)
+        } else {
+            None
         };
         let check = || async {
             let destination = match fresh {
@@ -113,7 +115,8 @@ impl User {
         let destination = fresh.unwrap_or(cached);
 
         let received = async {
-            // Without a length, the quotas are always fetched, so that a waiting client need not send its body.
+            // Without a length, the quotas are always fetched, so that a waiting client need not send its
+            // body.
             let length = content.length.filter(|length| *length == 0 || !put.expects_continue);
             let reservation = Some(self.reservation(object, None, length).await?);
             let mut blocks = Blocks::new(Content { reservation, ..content })?;

@@ -1,7 +1,7 @@
 //! Finds the object that `x-amz-copy-source` names, for `CopyObject` and `UploadPartCopy`.
 //!
-//! As in S3, a `+` in that header is a space. Earlier releases took it literally, so it still is if no object has
-//! the key with spaces.
+//! As in S3, a `+` in that header is a space. Earlier releases took it literally, so it still is if no object
+//! has the key with spaces.
 
 use axum::http::{Extensions, HeaderMap};
 use s3s::dto::CopySource;
@@ -51,8 +51,8 @@ impl Store {
             Err(error) if *error.code() == S3ErrorCode::NoSuchKey => {
                 self.authorized_source(&caller, &literal).await
             }
-            // A refusal hides whether the object exists. If it does, no other may be copied in its place. If the
-            // other cannot be read either, the same refusal keeps that hidden.
+            // A refusal hides whether the object exists. If it does, no other may be copied in its place. If
+            // the other cannot be read either, the same refusal keeps that hidden.
             Err(refusal) if *refusal.code() == S3ErrorCode::AccessDenied && self.lacks(&spaced).await => {
                 self.readable_source(&caller, &literal).await.map_err(|error| match error.code() {
                     S3ErrorCode::AccessDenied | S3ErrorCode::NoSuchKey => refusal,

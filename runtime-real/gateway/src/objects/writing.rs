@@ -124,9 +124,10 @@ impl User {
         content: Content,
         metadata: &mut ObjectMetadata,
     ) -> S3Result<FileStatus> {
-        let pack_key = match object.is_directory {
-            true => PackKey::default(),
-            false => self.check_destination(object, conditions).await?.pack_key,
+        let pack_key = if object.is_directory {
+            PackKey::default()
+        } else {
+            self.check_destination(object, conditions).await?.pack_key
         };
         let reservation = Some(self.reservation(object, None, content.length).await?);
         let stored =

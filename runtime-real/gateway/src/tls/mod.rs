@@ -21,7 +21,8 @@ use tokio_rustls::server::TlsStream;
 
 use pair::{KeyProblem, Leaf};
 
-/// The files are polled, because Kubernetes and ACME clients renew them by swapping links in other directories.
+/// The files are polled, because Kubernetes and ACME clients renew them by swapping links in other
+/// directories.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much of a plain HTTP request is read before its connection is closed.
@@ -85,7 +86,8 @@ impl TlsCertificate {
     /// Reads a certificate chain and its private key from PEM files, which may be the same file.
     ///
     /// # Errors
-    /// Fails if a file is unreadable or malformed, the key is not the certificate's, or the certificate is not valid now.
+    /// Fails if a file is unreadable or malformed, the key is not the certificate's, or the certificate is
+    /// not valid now.
     pub fn load(
         certificate: impl Into<PathBuf>,
         key: impl Into<PathBuf>,

@@ -1,5 +1,5 @@
-//! Matches a private key with the gateway's certificate. `rustls` would parse the certificate as a client does, and
-//! so reject extensions that a server need not understand. Nor does it say why it cannot use a key.
+//! Matches a private key with the gateway's certificate. `rustls` would parse the certificate as a client
+//! does, and so reject extensions that a server need not understand. Nor does it say why it cannot use a key.
 
 use std::sync::Arc;
 
@@ -106,8 +106,8 @@ impl Leaf {
             .ok_or_else(|| self.obstacle(key).map_or(KeyProblem::Mismatch, KeyProblem::Unsupported))
     }
 
-    /// Adds the certificate's public key to an elliptic curve key. RFC 5915 makes it optional and Java omits it,
-    /// but `ring` requires it, and verifies that it belongs to the private key.
+    /// Adds the certificate's public key to an elliptic curve key. RFC 5915 makes it optional and Java omits
+    /// it, but `ring` requires it, and verifies that it belongs to the private key.
     fn with_public_key(&self, key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
         // Both formats begin with a version. In PKCS #8, an algorithm follows.
         let octets = |der: &[u8], skipped: usize| {

@@ -1,5 +1,5 @@
-//! Reads PEM files. The reader of `rustls` silently skips a section whose boundary is not alone on its line, and a
-//! chain without its intermediate fails only on the clients.
+//! Reads PEM files. The reader of `rustls` silently skips a section whose boundary is not alone on its line,
+//! and a chain without its intermediate fails only on the clients.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -42,14 +42,16 @@ fn parse_chain(text: &str) -> Result<Vec<CertificateDer<'static>>, usize> {
     boundaries.chunks(2).zip(1..).map(|(boundaries, number)| parse(boundaries).ok_or(number)).collect()
 }
 
-/// Whether a line is a certificate's boundary, even a damaged one. Other lines are explanatory text (RFC 7468).
+/// Whether a line is a certificate's boundary, even a damaged one. Other lines are explanatory text (RFC
+/// 7468).
 fn is_boundary(line: &str) -> bool {
     let words = line.trim_matches('-');
     let has_keyword = ["BEGIN ", "END "].iter().any(|keyword| line.contains(keyword));
     has_keyword && line.contains("CERTIFICATE--") || matches!(words, "BEGIN CERTIFICATE" | "END CERTIFICATE")
 }
 
-/// Whether a line belongs to a certificate in DER, UTF-16 or PKCS #7, which the chain would otherwise silently lack.
+/// Whether a line belongs to a certificate in DER, UTF-16 or PKCS #7, which the chain would otherwise
+/// silently lack.
 fn has_other_encoding(line: &str) -> bool {
     line.contains(|character| matches!(character, '\0'..='\u{6}'))
         || ["-----BEGIN PKCS7", "-----BEGIN CMS"].iter().any(|label| line.starts_with(label))
@@ -72,8 +74,8 @@ fn read(path: &Path) -> Result<String, TlsError> {
     read().map_err(|error| TlsError::Unreadable { path: path.to_owned(), error })
 }
 
-/// Undoes what editors and `cat` do to PEM files: byte order marks, indentation, and boundaries that share a line
-/// because a file lacked its final newline. Also removes comments.
+/// Undoes what editors and `cat` do to PEM files: byte order marks, indentation, and boundaries that share a
+/// line because a file lacked its final newline. Also removes comments.
 fn normalize(bytes: &[u8]) -> String {
     let text: String = bytes.iter().copied().filter(u8::is_ascii).map(char::from).collect();
     let lines = text.split(['\r', '\n']).filter(|line| !line.trim_start().starts_with('#'));

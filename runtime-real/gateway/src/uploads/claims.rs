@@ -56,9 +56,10 @@ impl DeclaredObject {
 impl User {
     /// Returns the part at `path` with a checksum of the given algorithm, reading it if necessary.
     async fn with_checksum(&self, part: &Part, path: &str, algorithm: &str) -> S3Result<Part> {
-        let checksum = match part.checksum.algorithm == algorithm {
-            true => part.checksum.clone(),
-            false => self.compute_checksum(path, algorithm).await?,
+        let checksum = if part.checksum.algorithm == algorithm {
+            part.checksum.clone()
+        } else {
+            self.compute_checksum(path, algorithm).await?
         };
         Ok(Part { length: part.length, etag: part.etag.clone(), checksum })
     }

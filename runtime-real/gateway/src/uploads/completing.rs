@@ -5,7 +5,8 @@
 //! object was stored. A retry therefore reports success, and the object is never stored twice, even if a
 //! gateway or client crashes in between.
 //!
-//! The directory stays for a while as the record of the completion, under a name that listings of uploads skip.
+//! The directory stays for a while as the record of the completion, under a name that listings of uploads
+//! skip.
 
 use cairn_client::{ClientError, FileId, FileStatus, MasterError, Replaces};
 use s3s::dto::CompletedPart;
@@ -56,9 +57,10 @@ impl User {
         for _ in 0..ATTEMPTS {
             let state = self.load_upload(id, bucket, key).await?;
             if state.is_completed {
-                return match consists_of(&state.metadata, &listed_parts) {
-                    true => declared.check_stored(&state.metadata).map(|()| (state.metadata, None)),
-                    false => Err(no_such_upload()),
+                return if consists_of(&state.metadata, &listed_parts) {
+                    declared.check_stored(&state.metadata).map(|()| (state.metadata, None))
+                } else {
+                    Err(no_such_upload())
                 };
             }
             let object = self.root.object_path(bucket, key)?;
@@ -122,8 +124,8 @@ impl User {
         Ok(self.status_at(path).await?.map(|status| status.id))
     }
 
-    /// Deletes the parts of a completed upload, and turns its directory into the record of the completion. If that
-    /// fails, the directory serves as the record until a sweep removes it.
+    /// Deletes the parts of a completed upload, and turns its directory into the record of the completion. If
+    /// that fails, the directory serves as the record until a sweep removes it.
     async fn retire(&self, state: UploadState, metadata: &ObjectMetadata, file: FileId) {
         // An earlier release would mistake the record of its upload for an upload in progress.
         if state.is_legacy {
@@ -154,7 +156,8 @@ impl User {
         }
         let stored_parts = self.parts(state).await?;
         let directory = state.parts();
-        let (mut sources, mut parts) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut parts = Vec::new();
         for listed in listed_parts {
             let number = listed.part_number.unwrap_or_default();
             let found = stored_parts
@@ -168,7 +171,8 @@ impl User {
                 return Err(s3_error!(InvalidPart, "part {number} does not exist or has a different ETag"));
             };
             sources.push(format!("{directory}/{}", status.path));
-            let (etag, checksum) = (metadata.etag.clone(), metadata.checksum.clone());
+            let etag = metadata.etag.clone();
+            let checksum = metadata.checksum.clone();
             parts.push(Part { length: status.length, etag, checksum });
         }
         if parts.iter().rev().skip(1).any(|part| part.length < MIN_PART_BYTES) {

@@ -245,7 +245,8 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> ApiResult
     let all = user.uploads(&input.bucket).await?;
     let query =
         ListQuery { prefix: prefix.clone(), delimiter: input.delimiter.clone(), ..ListQuery::default() };
-    let (mut page, mut common) = (Vec::new(), Vec::new());
+    let mut page = Vec::new();
+    let mut common = Vec::new();
     // The last key or common prefix returned, with the upload id if it was a key.
     let mut last = None::<(String, Option<String>)>;
     let mut is_truncated = false;

@@ -78,8 +78,8 @@ pub(super) fn order(id: &str) -> (&str, &str) {
     (name, user)
 }
 
-/// Calls `visit` for each entry of a directory, except the records of completed uploads, of which there can be any
-/// number. A missing or unreadable directory counts as empty.
+/// Calls `visit` for each entry of a directory, except the records of completed uploads, of which there can
+/// be any number. A missing or unreadable directory counts as empty.
 async fn for_each_entry(
     cluster: &Cluster,
     directory: &str,
@@ -193,7 +193,8 @@ impl User {
             .and_then(|state| if state.is_completed { Err(no_such_upload()) } else { Ok(state) })
     }
 
-    /// Lists the sender's uploads in progress to a bucket, by key and then by age. Root sees those of all users.
+    /// Lists the sender's uploads in progress to a bucket, by key and then by age. Root sees those of all
+    /// users.
     pub(crate) async fn uploads(&self, bucket: &str) -> S3Result<Vec<(String, Upload, FileStatus)>> {
         let sender = self.sender();
         let admitted_bucket = self.admitted_bucket()?;
@@ -285,11 +286,10 @@ impl User {
         let published = async {
             self.change.proceed(&object.path).await?;
             self.cluster.publish(&path, to, Replaces::Anything, metadata.text()).await.map_err(|error| {
-                match is_missing(&error) {
-                    true => {
-                        s3_error!(NoSuchUpload, "the upload was completed or aborted during this request")
-                    }
-                    false => s3_error_for(error, ""),
+                if is_missing(&error) {
+                    s3_error!(NoSuchUpload, "the upload was completed or aborted during this request")
+                } else {
+                    s3_error_for(error, "")
                 }
             })
         };

@@ -80,7 +80,8 @@ impl FileSystem {
 
     /// Returns a function that gives the local ids of an ACL's users and groups.
     async fn local_ids(&self, acl: &Acl) -> impl Fn(Qualifier, &str) -> Option<u32> + use<> {
-        let (mut users, mut groups) = (HashMap::new(), HashMap::new());
+        let mut users = HashMap::new();
+        let mut groups = HashMap::new();
         if let Some(extended) = &acl.extended {
             for name in extended.users.keys() {
                 users.insert(name.clone(), self.owners.user_id(name).await);
@@ -92,7 +93,8 @@ impl FileSystem {
         move |qualifier, name| *if qualifier == Qualifier::User { &users } else { &groups }.get(name)?
     }
 
-    /// Sets an ACL, or removes it if the value is empty. `drops_set_group_id` is the kernel's request to clear that bit.
+    /// Sets an ACL, or removes it if the value is empty. `drops_set_group_id` is the kernel's request to
+    /// clear that bit.
     pub(super) async fn change_acl(
         &self,
         context: &RequestContext,
@@ -105,8 +107,8 @@ impl FileSystem {
             return Err(Errno::EROFS);
         }
         let acl = decode(value).await?;
-        // Another host may have changed the owner or added an ACL. A file that is still being created saves the request,
-        // except for a removal, which would otherwise succeed without an effect.
+        // Another host may have changed the owner or added an ACL. A file that is still being created saves
+        // the request, except for a removal, which would otherwise succeed without an effect.
         if acl.is_none() || !self.writes.state().may_defer(self.file(number)) {
             self.fetch_attributes(context, number, None).await?;
         }
@@ -129,11 +131,13 @@ impl FileSystem {
         }
         acting_as(owner, self.set_acl(context, number, kind, acl)).await?;
         if is_kernel_outdated || self.known(number.0).is_some_and(|known| known.mode != mode) {
-            // The kernel asks for the new mode next, and would ignore a reply during which the mount drops pages.
+            // The kernel asks for the new mode next, and would ignore a reply during which the mount drops
+            // pages.
             self.caches().refresh_from_cache(number.0).await;
             self.show_mode_to_overlays(number).await;
         }
-        // The kernel drops its cached mode and ACL after this call. If it ignores the next reply, it goes by its old mode.
+        // The kernel drops its cached mode and ACL after this call. If it ignores the next reply, it goes by
+        // its old mode.
         let mut nodes = locked(&self.nodes);
         if !is_kernel_outdated && !nodes.has_unreported_owner(number.0) {
             nodes.on_attributes_reported(number.0);
@@ -154,7 +158,8 @@ impl FileSystem {
             None if has_no_acl => return Ok(()),
             // `cp -a` sets every mode in this way. As a `chmod`, it can be deferred or stay in a delegation.
             Some(acl) if has_no_acl && kind == AclKind::Access && acl.extended.is_none() => {
-                // Cached set-ID bits may have been cleared since, and the master lacks those of a deferred `chmod`.
+                // Cached set-ID bits may have been cleared since, and the master lacks those of a deferred
+                // `chmod`.
                 let mut mode = 0;
                 if known.mode > 0o777 {
                     self.settle_attributes(context, number).await?;
@@ -196,7 +201,8 @@ impl FileSystem {
         let caller = self.cluster(context).await;
         for _ in 0..MAX_ATTEMPTS {
             let status = self.status_of(context, number).await?;
-            // The master clears the set-group-ID bit for an owner outside the group. Linux keeps it if the ACL is only removed.
+            // The master clears the set-group-ID bit for an owner outside the group. Linux keeps it if the
+            // ACL is only removed.
             let is_owners_removal = acl.is_none() && status.owner == caller.identity().user;
             let cluster = if is_owners_removal { self.data_cluster(caller.clone()) } else { caller.clone() };
             let before = status.acls();

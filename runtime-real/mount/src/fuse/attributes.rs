@@ -75,9 +75,10 @@ impl FileSystem {
             self.keep_access_time(number, changes, before);
             return Ok(AttrResponse::new(self.timeouts.attributes, self.file_attr(number.0, &known)));
         }
-        match requested == AttributeChanges::default() {
-            true => self.call(context).try_settle_attributes(number.0).await.map_err(errno_of)?,
-            false => self.settle_attributes(context, number).await?,
+        if requested == AttributeChanges::default() {
+            self.call(context).try_settle_attributes(number.0).await.map_err(errno_of)?
+        } else {
+            self.settle_attributes(context, number).await?
         }
         let copy = before.filter(|known| handle.is_none() && may_be_copy_up(known, changes));
         let mut capability = None;
@@ -91,7 +92,8 @@ impl FileSystem {
             if let Some(copy) = copy.filter(|copy| keeps_set_id(context.pid(), copy, changes)) {
                 requested.mode = Some(copy.mode);
             } else if drops_set_id {
-                // A file must not run as its new owner after `chown`, even if another host set the bit a moment ago.
+                // A file must not run as its new owner after `chown`, even if another host set the bit a
+                // moment ago.
                 let mut current = self.fetch_attributes(context, number, handle).await?;
                 // A copy belongs to the overlay's creator so far, whose group says nothing about the caller.
                 if copy.is_some() && caller_of(context).is_some_and(|caller| caller.uid != current.owner.0) {
@@ -107,9 +109,10 @@ impl FileSystem {
             self.resize(context, number, size, handle).await?;
         }
         // A new access time is not stored, but it needs ownership and updates `ctime`.
-        let mut seen = match requested == AttributeChanges::default() && changes.atime.is_none() {
-            true => self.fetch_attributes(context, number, handle).await?,
-            false => self.set_with_confirmed_rights(context, number, changes, requested).await?,
+        let mut seen = if requested == AttributeChanges::default() && changes.atime.is_none() {
+            self.fetch_attributes(context, number, handle).await?
+        } else {
+            self.set_with_confirmed_rights(context, number, changes, requested).await?
         };
         if seen.mode & SET_ID != 0
             && changes.mode.is_none()
@@ -123,7 +126,8 @@ impl FileSystem {
         if capability.is_some() {
             self.set_xattr(context, number, Xattr::CAPABILITY.as_ref(), capability, None).await?;
         }
-        // The kernel has followed a cached name that another client has since given to a new file. It repeats the call.
+        // The kernel has followed a cached name that another client has since given to a new file. It repeats
+        // the call.
         let was_replaced = seen.names == 0 && before.is_some_and(|known| known.names > 0 && !known.directory);
         if was_replaced && locked(&self.nodes).handles(number.0) == 0 {
             return Err(Errno::ESTALE);
@@ -165,9 +169,10 @@ impl FileSystem {
 
     /// Rounds a time to what the masters can store.
     fn storable_time(&self, time: SystemTime) -> UnixNs {
-        match self.masters.support_all_features() {
-            true => UnixNs::from(time),
-            false => UnixMs::from(time).min(UnixMs(NOW.0 - 1)).into(),
+        if self.masters.support_all_features() {
+            UnixNs::from(time)
+        } else {
+            UnixMs::from(time).min(UnixMs(NOW.0 - 1)).into()
         }
     }
 
@@ -249,7 +254,8 @@ impl FileSystem {
         if self.may_revoke_access(number, &requested) {
             self.hold_open_files(context, number).await?;
         }
-        // Flush first: data sent afterwards would reset the time, clear set-ID bits, or be rejected for its writer.
+        // Flush first: data sent afterwards would reset the time, clear set-ID bits, or be rejected for its
+        // writer.
         if requested.modified.is_some()
             || requested.owner.is_some()
             || requested.mode.is_some_and(|mode| mode & SET_ID != 0)
@@ -277,7 +283,8 @@ impl FileSystem {
             .await)
     }
 
-    /// Checks a truncation by path of a file that is open here. It would otherwise use the caller's descriptor, as `O_TRUNC` does.
+    /// Checks a truncation by path of a file that is open here. It would otherwise use the caller's
+    /// descriptor, as `O_TRUNC` does.
     async fn check_truncation(&self, context: &RequestContext, number: INodeNo, size: u64) -> Result<()> {
         // If the call is unknown, an ordinary `O_TRUNC` must not cost another request.
         let is_unusual = size > 0 || self.known(number.0).is_some_and(|known| known.mode & 0o200 == 0);

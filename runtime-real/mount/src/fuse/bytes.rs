@@ -20,7 +20,8 @@ use crate::{CommitMode, delegations};
 // SAFETY: `sysconf` has no preconditions.
 static PAGE_BYTES: LazyLock<u64> = LazyLock::new(|| unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64);
 /// The kernel forwards at most 256 pages per request, so it splits an unaligned write of that size. A request
-/// of at least this many pages may have a remainder; the margin allows for the unaligned ends of eight buffers.
+/// of at least this many pages may have a remainder; the margin allows for the unaligned ends of eight
+/// buffers.
 const SPLIT_WRITE_PAGES: u64 = 256 - 16;
 
 /// Returns whether a request is a whole write, or may be the first part of one that the kernel has split.
@@ -133,7 +134,8 @@ impl FileSystem {
         let handle = self.handle(handle)?;
         let synced = self.file_call(context, handle.target(context.pid()), FileCall::Sync).await;
         if synced.is_err() && self.files.is_stale(&handle) {
-            // Only the attributes: the kernel holds back the writes of dirty pages during `fsync`. The next read asks for them, and fails.
+            // Only the attributes: the kernel holds back the writes of dirty pages during `fsync`. The next
+            // read asks for them, and fails.
             self.caches().invalidate_attributes(handle.file.number).await;
         }
         synced.map(drop).map_err(io_errno)
@@ -213,7 +215,8 @@ impl FileSystem {
         let number = handle.file.number;
         let is_hole = whence == Whence::Hole;
         let mut found = self.seek_stored(context, &handle, offset, is_hole).await?;
-        // The attempt may have written back mapped pages. A guess could report data where the next call finds a hole.
+        // The attempt may have written back mapped pages. A guess could report data where the next call finds
+        // a hole.
         if found.is_none() && self.caches().may_be_mapped(number) {
             found = self.seek_stored(context, &handle, offset, is_hole).await?;
         }

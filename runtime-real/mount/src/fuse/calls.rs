@@ -30,7 +30,8 @@ use super::requests::{FAST_FAIL_TIMEOUT, acting_as};
 use super::system_calls::with_open_flags;
 use crate::locked;
 
-/// The protocol of Linux 6.1, the first version after the kernel began to strip the set-group-ID bit of new files.
+/// The protocol of Linux 6.1, the first version after the kernel began to strip the set-group-ID bit of new
+/// files.
 const STRIPS_SET_GROUP_ID: Version = Version(7, 37);
 
 impl AsyncFilesystem for Served {
@@ -55,7 +56,8 @@ impl AsyncFilesystem for Served {
         }
         // `fuser` requests these by default. The first would reorder the parts of a direct write.
         config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_SETXATTR_EXT);
-        // Read-ahead, write-back and `release` share these slots, and a few stalled files would occupy the default 16.
+        // Read-ahead, write-back and `release` share these slots, and a few stalled files would occupy the
+        // default 16.
         let _ = config.set_max_background(1_024);
         // This makes the kernel check permissions, which it does only in a shared mount. In a private one it
         // lacks a secure cluster's groups, and passes the ACL attributes through without this.

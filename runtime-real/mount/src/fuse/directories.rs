@@ -91,13 +91,14 @@ impl FileSystem {
         request: MasterRequest,
     ) -> Result<ClientResult<()>> {
         // A page that takes several requests is as old as the first of them.
-        let as_of = match open.listing.is_partly_reloaded() {
-            true => open.as_of,
-            false => Some(AsOf {
+        let as_of = if open.listing.is_partly_reloaded() {
+            open.as_of
+        } else {
+            Some(AsOf {
                 at: Instant::now(),
                 changes: self.changes.load(Ordering::Relaxed),
                 names: locked(&self.nodes).version(),
-            }),
+            })
         };
         Ok(self.master_request(context, request).await?.map(|reply| match reply {
             MasterReply::Entries { entries, more } => {
@@ -116,8 +117,8 @@ impl FileSystem {
         })
     }
 
-    /// Checks a directory's cached path and fetches its first page, in one request. Returns false if the master
-    /// refuses, in which case separate requests find out why.
+    /// Checks a directory's cached path and fetches its first page, in one request. Returns false if the
+    /// master refuses, in which case separate requests find out why.
     async fn open_by_cached_path(
         &self,
         context: &RequestContext,
@@ -204,8 +205,8 @@ impl FileSystem {
         }
     }
 
-    /// Passes one entry to `add`, and returns false if the buffer is full. With `plus`, which has the age of the
-    /// entry's page, the kernel counts the entry as a lookup.
+    /// Passes one entry to `add`, and returns false if the buffer is full. With `plus`, which has the age of
+    /// the entry's page, the kernel counts the entry as a lookup.
     async fn list_entry(
         &self,
         context: &RequestContext,

@@ -2,8 +2,8 @@
 //!
 //! `fuser` can neither pause nor say when a call has been answered. So the reading thread is held in its
 //! handler, and calls are counted by adapter: every task keeps its adapter's [`Served`] until it has replied.
-//! Normally one adapter serves all calls. During a handover that one is dropped and each call gets its own, as
-//! a call that may block on a lock always does.
+//! Normally one adapter serves all calls. During a handover that one is dropped and each call gets its own,
+//! as a call that may block on a lock always does.
 
 use std::collections::HashMap;
 use std::io;
@@ -193,8 +193,8 @@ impl Dispatcher {
         self.drain();
     }
 
-    /// During a handover, holds the reading thread for good once only parked calls are left. Returns if a call
-    /// in flight depends on a request that has not been read.
+    /// During a handover, holds the reading thread for good once only parked calls are left. Returns if a
+    /// call in flight depends on a request that has not been read.
     fn drain(&self) {
         let calls = &self.file_system.calls;
         let Some(began) = calls.draining.get() else { return };

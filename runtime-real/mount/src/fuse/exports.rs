@@ -1,4 +1,5 @@
-//! Lookups of `.` and `..`. The kernel sends them when `open_by_handle_at` names an inode that it no longer caches.
+//! Lookups of `.` and `..`. The kernel sends them when `open_by_handle_at` names an inode that it no longer
+//! caches.
 
 use cairn_client::{FileStatus, MasterRequest};
 use cairn_core_mount::ROOT;
@@ -41,7 +42,8 @@ impl FileSystem {
         Ok(self.entry(self.call(context).record_unnamed_entry(parent, &status).await))
     }
 
-    /// Returns the status of an inode that still has a name below the mounted directory, and its path from there. A handle may come from another mount.
+    /// Returns the status of an inode that still has a name below the mounted directory, and its path from
+    /// there. A handle may come from another mount.
     async fn status_in_mount(
         &self,
         context: &RequestContext,
@@ -68,7 +70,8 @@ impl FileSystem {
     ) -> Result<FileStatus> {
         let mut cluster = self.cluster(context).await;
         if self.mode == CommitMode::WriteBack {
-            // A delegation would answer from memory, where files have no paths. It serves only the very identity that holds it.
+            // A delegation would answer from memory, where files have no paths. It serves only the very
+            // identity that holds it.
             let mut identity = cluster.identity();
             let primary_group = identity.groups.first().unwrap_or(&identity.user).clone();
             identity.groups.insert(0, primary_group);

@@ -1,7 +1,8 @@
 //! Reports the kernel's interrupts of `flush` requests, which `fuser`'s asynchronous adapter discards. For a
 //! caller in another PID namespace they are the only sign that it was killed.
 //!
-//! Every request passes through here, so this is also where those that need no waiting are [answered at once](super::immediate).
+//! Every request passes through here, so this is also where those that need no waiting are [answered at
+//! once](super::immediate).
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -246,9 +247,12 @@ impl Filesystem for WithFlushInterrupts {
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        self.dispatcher.dispatch(|adapter| match self.dispatcher.file_system().is_known_to_lack(ino, name) {
-            true => reply.error(Errno::ENODATA),
-            false => adapter.getxattr(request, ino, name, size, reply),
+        self.dispatcher.dispatch(|adapter| {
+            if self.dispatcher.file_system().is_known_to_lack(ino, name) {
+                reply.error(Errno::ENODATA)
+            } else {
+                adapter.getxattr(request, ino, name, size, reply)
+            }
         });
     }
 

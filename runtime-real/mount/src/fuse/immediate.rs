@@ -1,6 +1,8 @@
-//! Answers the requests that need no waiting on the thread that reads them. Waking the runtime costs more than they do.
+//! Answers the requests that need no waiting on the thread that reads them. Waking the runtime costs more
+//! than they do.
 //!
-//! Each function either does all that the general handler would do, or returns `None` and leaves the request to it. None of them may block.
+//! Each function either does all that the general handler would do, or returns `None` and leaves the request
+//! to it. None of them may block.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -50,7 +52,8 @@ impl FileSystem {
     }
 
     pub(super) fn getattr_now(&self, request: &Request, number: INodeNo) -> Option<(Duration, FileAttr)> {
-        // In a shared mount, the kernel also asks before it denies an access, and needs the current permissions then.
+        // In a shared mount, the kernel also asks before it denies an access, and needs the current
+        // permissions then.
         let is_exempt = || {
             let caller = || Credentials::of(request.uid().zip(request.gid()), request.pid());
             !self.is_shared() || caller().is_some_and(|caller| caller.uid == 0)

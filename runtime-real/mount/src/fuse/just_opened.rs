@@ -1,8 +1,9 @@
 //! Saves the request for the attributes of a file that a program has just opened and read, or created.
 //!
-//! A read makes the kernel discard the access time, so the next `fstat` asks for all attributes, however new they are. Archivers and
-//! `cp` make that call for every file. It is answered once with what `open` got, for the rest of the time that the kernel could have cached that.
-//! A write likewise discards the length and the times, which the mount knows for a file that it has just created.
+//! A read makes the kernel discard the access time, so the next `fstat` asks for all attributes, however new
+//! they are. Archivers and `cp` make that call for every file. It is answered once with what `open` got, for
+//! the rest of the time that the kernel could have cached that. A write likewise discards the length and the
+//! times, which the mount knows for a file that it has just created.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -95,8 +96,8 @@ impl FileSystem {
         });
     }
 
-    /// Returns a file's attributes and their remaining lifetime, if `thread` has just opened and read it or created it, and if
-    /// `is_exempt` says that it needs no current permissions.
+    /// Returns a file's attributes and their remaining lifetime, if `thread` has just opened and read it or
+    /// created it, and if `is_exempt` says that it needs no current permissions.
     pub(super) fn attributes_after_open(
         &self,
         number: INodeNo,
@@ -109,7 +110,8 @@ impl FileSystem {
             opens.remove(index)?
         };
         let ttl = self.timeouts.attributes.checked_sub(open.since.elapsed())?;
-        // While the file has unsent writes, they determine its length and times, whatever the master would report.
+        // While the file has unsent writes, they determine its length and times, whatever the master would
+        // report.
         let is_new = open.is_created && {
             let writes = self.writes.state();
             writes.may_defer(self.file(number)) && writes.is_dirty(self.file(number))

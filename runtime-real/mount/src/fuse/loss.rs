@@ -29,7 +29,8 @@ impl FileSystem {
         }
     }
 
-    /// The loss concerns all users of a shared mount, so only root and the user who mounted it may see or acknowledge it.
+    /// The loss concerns all users of a shared mount, so only root and the user who mounted it may see or
+    /// acknowledge it.
     fn rescuer_for(&self, context: &RequestContext) -> Result<&Rescuer> {
         if !caller_of(context)
             .is_some_and(|caller| [0, rustix::process::geteuid().as_raw()].contains(&caller.uid))

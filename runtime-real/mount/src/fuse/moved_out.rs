@@ -1,4 +1,5 @@
-//! Rejects the handle of a file that has left the mounted directory while the kernel caches its inode. The kernel opens such an inode without a lookup.
+//! Rejects the handle of a file that has left the mounted directory while the kernel caches its inode. The
+//! kernel opens such an inode without a lookup.
 
 use cairn_client::{FileId, MasterRequest};
 use cairn_core_mount::ROOT;

@@ -24,7 +24,8 @@ use crate::{CommitMode, locked};
 const FMODE_EXEC: i32 = 0x20;
 /// How many times to try a name that other clients keep creating and removing.
 const MAX_ATTEMPTS: u32 = 10;
-/// An overlay keeps revalidating the entry of an unnamed file after `linkat`. That lookup cannot succeed, so the entry must not expire.
+/// An overlay keeps revalidating the entry of an unnamed file after `linkat`. That lookup cannot succeed, so
+/// the entry must not expire.
 const UNNAMED_ENTRY_TTL: Duration = Duration::from_secs(i32::MAX as u64);
 
 fn open_mode_of(flags: OpenFlags) -> OpenMode {
@@ -79,7 +80,8 @@ impl FileSystem {
             .map_err(|error| self.errno_for(context, &error, &[status.node]))
     }
 
-    /// Warns before a handle first changes an S3 object. Many programs open a file for writing and only read it.
+    /// Warns before a handle first changes an S3 object. Many programs open a file for writing and only read
+    /// it.
     pub(super) fn warn_of_discarded_metadata(&self, handle: &Handle) {
         if handle.has_object_metadata.swap(false, Ordering::Relaxed) {
             let number = handle.file.number;
@@ -167,7 +169,8 @@ impl FileSystem {
             return Err(Errno::EOPNOTSUPP);
         }
         self.check_fence()?;
-        // An overlay makes such a file for a copy-up, without this flag. It has walked no path, and its call goes on.
+        // An overlay makes such a file for a copy-up, without this flag. It has walked no path, and its call
+        // goes on.
         let is_requested = flags.0 & libc::O_TMPFILE != 0;
         if is_requested {
             self.call(context).check_route(parent.0).await.map_err(errno_of)?;
@@ -256,8 +259,8 @@ impl FileSystem {
     pub(super) fn release_file(self: &Arc<Self>, id: FileHandle) {
         let Some(handle) = self.files.at(id.0) else { return };
         handle.is_released.store(true, Ordering::Relaxed);
-        // The kernel has few slots for background requests, which mapped pages need too. So `release` must not wait for an outage to end, nor
-        // for an unlock that is waiting for such pages.
+        // The kernel has few slots for background requests, which mapped pages need too. So `release` must
+        // not wait for an outage to end, nor for an unlock that is waiting for such pages.
         let mut removal = Box::pin(self.clone().remove_when_drained(handle));
         if if_ready(&mut removal).is_none() {
             tokio::spawn(removal);
@@ -266,7 +269,8 @@ impl FileSystem {
 
     async fn remove_when_drained(self: Arc<Self>, handle: Arc<Handle>) {
         let number = handle.file.number;
-        // No program waits for the result. The write path keeps the data and the locks until it has stored the data.
+        // No program waits for the result. The write path keeps the data and the locks until it has stored
+        // the data.
         let _ = self.caches().release_locks(handle.target(0)).await;
         if handle.open_mode.writes {
             self.just_opened.forget(number);

@@ -1,7 +1,8 @@
 //! Fills the kernel's caches where an overlay, or a permission check, reads them without asking the mount.
 //!
-//! An overlay checks permissions against its own copy of a file's mode, which it takes from the kernel's inode at a lookup and after a change. The reply
-//! to `setxattr` has no attributes, and no notification sets any. So the mount itself asks the kernel for them before it replies.
+//! An overlay checks permissions against its own copy of a file's mode, which it takes from the kernel's
+//! inode at a lookup and after a change. The reply to `setxattr` has no attributes, and no notification sets
+//! any. So the mount itself asks the kernel for them before it replies.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsStr;
@@ -29,7 +30,8 @@ const FILEID_INO64_GEN: u32 = 0x81;
 const MAX_OUTDATED: usize = 16_384;
 
 pub(super) struct OverlayLayers {
-    /// Until an overlay uses the mount, the inodes whose modes it would miss, and since when. Other mounts need not pay for the requests.
+    /// Until an overlay uses the mount, the inodes whose modes it would miss, and since when. Other mounts
+    /// need not pay for the requests.
     outdated: Mutex<Option<VecDeque<(Instant, u64)>>>,
     /// The inodes for which `report_ignored_permissions` is running.
     reporting: Mutex<BTreeSet<u64>>,
@@ -53,7 +55,8 @@ impl OverlayLayers {
     }
 }
 
-/// Calls `stat` on an inode. A path would not do: its lookup could wait for a call that needs the inode's lock, which the caller holds.
+/// Calls `stat` on an inode. A path would not do: its lookup could wait for a call that needs the inode's
+/// lock, which the caller holds.
 fn stat_by_number(root: &OwnedFd, number: u64) -> io::Result<()> {
     let handle = [12, FILEID_INO64_GEN, (number >> 32) as u32, number as u32, 0];
     // SAFETY: the array has the layout of a `struct file_handle` of 12 bytes.
@@ -70,7 +73,8 @@ fn stat_by_number(root: &OwnedFd, number: u64) -> io::Result<()> {
     }
     // SAFETY: the descriptor is new.
     let file = unsafe { OwnedFd::from_raw_fd(descriptor as i32) };
-    // The kernel ignores a reply during which the mount has dropped pages. Otherwise it serves the second call from its cache.
+    // The kernel ignores a reply during which the mount has dropped pages. Otherwise it serves the second
+    // call from its cache.
     rustix::fs::fstat(&file)?;
     rustix::fs::fstat(&file)?;
     Ok(())
@@ -107,7 +111,8 @@ impl FileSystem {
         }
     }
 
-    /// Detects an overlay by its extended attributes, if it was mounted before this process took over, or by an invisible thread.
+    /// Detects an overlay by its extended attributes, if it was mounted before this process took over, or by
+    /// an invisible thread.
     pub(super) async fn detect_overlay_by_xattr(&self, name: &OsStr) {
         if ["trusted.overlay.", "user.overlay."]
             .iter()
@@ -122,8 +127,8 @@ impl FileSystem {
         self.refresh_inodes(outdated.into_iter().flatten().map(|(_, number)| number).collect()).await;
     }
 
-    /// Called before a reply with attributes. If the mount has dropped pages meanwhile, the kernel ignores the reply and goes on to check
-    /// the caller against the old mode, without asking again.
+    /// Called before a reply with attributes. If the mount has dropped pages meanwhile, the kernel ignores
+    /// the reply and goes on to check the caller against the old mode, without asking again.
     pub(super) async fn report_ignored_permissions(&self, number: INodeNo) {
         let is_ignored = locked(&self.nodes).has_unreported_permissions(number.0);
         // The requests that this causes come through here too.
@@ -145,8 +150,9 @@ impl FileSystem {
         }
     }
 
-    /// Makes the kernel cache the name of a file whose handle an overlay may be decoding, as it does for the origin of each copy.
-    /// The overlay revalidates what it gets, which always fails for a file without a name. `path` is relative to the mounted directory.
+    /// Makes the kernel cache the name of a file whose handle an overlay may be decoding, as it does for the
+    /// origin of each copy. The overlay revalidates what it gets, which always fails for a file without a
+    /// name. `path` is relative to the mounted directory.
     pub(super) async fn name_origin(&self, context: &RequestContext, path: &str) {
         if !self.overlay_layers.is_in_use()
             || SystemCall::of(context.pid()).is_some_and(|call| call.opens_by_handle())

@@ -98,7 +98,8 @@ impl FileSystem {
         }
     }
 
-    /// Makes the kernel write back the dirty pages of all shared mappings. Returns false if that takes longer than `timeout`.
+    /// Makes the kernel write back the dirty pages of all shared mappings. Returns false if that takes longer
+    /// than `timeout`.
     pub(crate) async fn write_back_mappings(self: &Arc<Self>, timeout: Duration) -> bool {
         self.write_back(timeout, |number| self.caches().may_be_mapped(number)).await
     }

@@ -84,9 +84,10 @@ impl FileSystem {
         // The groups are unknown here, so probe with requests that need the permission.
         let mut probes = Vec::new();
         if requested.contains(AccessFlags::R_OK) {
-            probes.push(match status.directory {
-                true => MasterRequest::List { path: self.path(number)?, after: None, limit: 1 },
-                false => MasterRequest::LocateFile { file: status.id, offset: 0, length: 0 },
+            probes.push(if status.directory {
+                MasterRequest::List { path: self.path(number)?, after: None, limit: 1 }
+            } else {
+                MasterRequest::LocateFile { file: status.id, offset: 0, length: 0 }
             });
         }
         if requested.contains(AccessFlags::X_OK) && status.directory {

@@ -1,8 +1,9 @@
 //! Decides which permission checks the master may leave to the kernel.
 //!
-//! In a shared mount the kernel checks every call, with the capabilities, ID mappings and bind mounts that the master cannot see. If the
-//! mount has root's identity, its requests therefore carry [`Privilege::Access`]. But the kernel decides from cached attributes, and
-//! checks ownership without refreshing them at all. So the mount confirms its decisions, here and in [`rights`](super::rights).
+//! In a shared mount the kernel checks every call, with the capabilities, ID mappings and bind mounts that
+//! the master cannot see. If the mount has root's identity, its requests therefore carry
+//! [`Privilege::Access`]. But the kernel decides from cached attributes, and checks ownership without
+//! refreshing them at all. So the mount confirms its decisions, here and in [`rights`](super::rights).
 
 use cairn_client::Cluster;
 use cairn_core_types::access::Privilege;

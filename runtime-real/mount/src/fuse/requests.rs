@@ -59,7 +59,8 @@ impl FileSystem {
         acting_as(self.cluster(context).await, work).await
     }
 
-    /// Returns the handle for a call that creates a file. Through an ID-mapped mount, its owner is not the caller.
+    /// Returns the handle for a call that creates a file. Through an ID-mapped mount, its owner is not the
+    /// caller.
     pub(super) async fn creator(&self, context: &RequestContext, owner: Owner) -> Cluster {
         self.cluster_of(Some((owner.uid, owner.gid)), context.pid()).await
     }

@@ -1,7 +1,8 @@
 //! Confirms the right to read or change a file's attributes, which the kernel has granted from its cache.
 //!
-//! The caller's own ids may give it the right under the current permissions. If they do not, the kernel has used a capability, an ID
-//! mapping or the credentials of an overlay. Its decision stands if it knew the current permissions, and is made again otherwise.
+//! The caller's own ids may give it the right under the current permissions. If they do not, the kernel has
+//! used a capability, an ID mapping or the credentials of an overlay. Its decision stands if it knew the
+//! current permissions, and is made again otherwise.
 
 use cairn_client::{Cluster, FileStatus, Identity};
 use cairn_core_mount::SeenAttributes;
@@ -75,7 +76,8 @@ fn is_touch(changes: &SetAttr) -> bool {
     [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2]
 }
 
-/// Returns whether the kernel has checked that the caller may act as the file's owner. Truncating and touching need only write permission.
+/// Returns whether the kernel has checked that the caller may act as the file's owner. Truncating and
+/// touching need only write permission.
 fn needs_ownership(changes: &SetAttr) -> bool {
     let sets_times =
         changes.atime.or(changes.mtime).is_some() && changes.size.is_none() && !is_touch(changes);
@@ -113,7 +115,8 @@ impl FileSystem {
         right: Right,
     ) -> Result<()> {
         let cluster = self.cluster(context).await;
-        // Without a privilege the master checks these rights, but it lets the owner use any extended attribute.
+        // Without a privilege the master checks these rights, but it lets the owner use any extended
+        // attribute.
         let is_privileged = is_privileged(&cluster);
         if is_root(&cluster) || !is_privileged && matches!(right, Right::Touch | Right::Link) {
             return Ok(());
@@ -172,7 +175,8 @@ impl FileSystem {
             let owner = self.cluster_as_owner(context, number, changes).await?;
             acting_as(owner, self.set_attributes(context, number, requested.clone(), false)).await
         };
-        // The master asks for no ownership if a write could have caused the change: a new `ctime`, or cleared set-ID bits.
+        // The master asks for no ownership if a write could have caused the change: a new `ctime`, or cleared
+        // set-ID bits.
         let known = self.known(number.0);
         let is_checked_by_master = changes.mtime.is_some()
             || changes.uid.or(changes.gid).is_some()
@@ -190,7 +194,8 @@ impl FileSystem {
         set_as_owner().await
     }
 
-    /// Returns the handle for a caller that the kernel has allowed to act as a file's owner, and to make `changes`.
+    /// Returns the handle for a caller that the kernel has allowed to act as a file's owner, and to make
+    /// `changes`.
     pub(super) async fn cluster_as_owner(
         &self,
         context: &RequestContext,
@@ -227,8 +232,9 @@ impl FileSystem {
         }
     }
 
-    /// Handles a call that the kernel may have authorized with outdated permissions. `ESTALE` makes it decide again, but only once, and
-    /// only for a call by path. Otherwise this returns the caller's capabilities for the file, with which the mount decides.
+    /// Handles a call that the kernel may have authorized with outdated permissions. `ESTALE` makes it decide
+    /// again, but only once, and only for a call by path. Otherwise this returns the caller's capabilities
+    /// for the file, with which the mount decides.
     async fn reconsider(
         &self,
         context: &RequestContext,

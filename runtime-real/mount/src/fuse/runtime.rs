@@ -1,4 +1,5 @@
-//! Gives the [sequences of `core`](cairn_core_mount::calls) the cluster, the kernel and the mount's shared state.
+//! Gives the [sequences of `core`](cairn_core_mount::calls) the cluster, the kernel and the mount's shared
+//! state.
 
 use std::ops::DerefMut;
 use std::sync::Arc;

@@ -22,7 +22,8 @@ use crate::locked;
 const CONCURRENT_OPENS: usize = 64;
 
 impl FileSystem {
-    /// Fails for a handle of a predecessor that crashed, that could not be reopened, or whose file has lost writes or locks.
+    /// Fails for a handle of a predecessor that crashed, that could not be reopened, or whose file has lost
+    /// writes or locks.
     pub(super) fn check_handle(&self, handle: Option<FileHandle>) -> Result<()> {
         match handle {
             Some(handle) if self.files.is_stale(&*self.handle(handle)?) => Err(Errno::ESTALE),

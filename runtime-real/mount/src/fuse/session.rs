@@ -44,7 +44,8 @@ impl Unmounter {
     }
 }
 
-/// `fuser` passes a subtype only to `fusermount3`, and a custom option also to the kernel, which accepts this one from Linux 5.4.
+/// `fuser` passes a subtype only to `fusermount3`, and a custom option also to the kernel, which accepts this
+/// one from Linux 5.4.
 fn subtype_option() -> MountOption {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let version: Vec<u32> = release.split('.').take(2).flat_map(str::parse).collect();
@@ -145,7 +146,8 @@ impl FileSystem {
         Ok(())
     }
 
-    /// Records the device number of a new mount, and raises its read-ahead above the default of 128 KiB if this process is permitted to.
+    /// Records the device number of a new mount, and raises its read-ahead above the default of 128 KiB if
+    /// this process is permitted to.
     pub(super) fn on_mounted(&self, table: &[u8], mount_point: &Path) {
         let escaped =
             |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };

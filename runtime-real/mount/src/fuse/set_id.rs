@@ -1,7 +1,8 @@
 //! Keeps and clears the set-user-ID and set-group-ID bits as a local disk does.
 //!
-//! The kernel decides for `chmod`, an ACL and a new file. For a write, a truncation and `chown` it says at most that the bits should go. It
-//! does not say whether the caller is in the file's group, and behind an overlay it judges the overlay's creator instead of the caller.
+//! The kernel decides for `chmod`, an ACL and a new file. For a write, a truncation and `chown` it says at
+//! most that the bits should go. It does not say whether the caller is in the file's group, and behind an
+//! overlay it judges the overlay's creator instead of the caller.
 
 use cairn_client::Cluster;
 use cairn_core_mount::SeenAttributes;
@@ -23,7 +24,8 @@ use crate::process::Privileges;
 /// The mode bits of a program that runs as its group.
 const RUNS_AS_GROUP: u16 = SET_GROUP_ID | 0o010;
 
-/// The kernel sends an empty change before a write or `fallocate` that ends a file's privileges, and for `chown(-1, -1)`.
+/// The kernel sends an empty change before a write or `fallocate` that ends a file's privileges, and for
+/// `chown(-1, -1)`.
 fn is_empty(changes: &SetAttr) -> bool {
     let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
     mode.is_none() && uid.or(*gid).is_none() && size.is_none() && atime.or(*mtime).is_none()
@@ -31,13 +33,15 @@ fn is_empty(changes: &SetAttr) -> bool {
 
 /// Returns whether an overlay may be giving the size or the owner to a new copy of a file.
 ///
-/// The copy must keep its capabilities. So may any such file: before a program's change, the kernel has removed them.
+/// The copy must keep its capabilities. So may any such file: before a program's change, the kernel has
+/// removed them.
 pub(super) fn may_be_copy_up(known: &SeenAttributes, changes: &SetAttr) -> bool {
     let may_be_copy = !known.directory && (known.names == 0 || known.kind != FileKind::Regular);
     may_be_copy && (changes.size.is_some() || changes.uid.and(changes.gid).is_some())
 }
 
-/// Returns whether a change of owner that may be part of a copy-up keeps the set-ID bits. The kernel flags it like any `chown`.
+/// Returns whether a change of owner that may be part of a copy-up keeps the set-ID bits. The kernel flags it
+/// like any `chown`.
 pub(super) fn keeps_set_id(thread: u32, known: &SeenAttributes, changes: &SetAttr) -> bool {
     known.mode & SET_ID != 0
         && match SystemCall::of(thread) {
@@ -48,7 +52,8 @@ pub(super) fn keeps_set_id(thread: u32, known: &SeenAttributes, changes: &SetAtt
         }
 }
 
-/// Returns whether a change without an owner or a mode clears the set-ID bits. `is_flagged` is the kernel's request to do so.
+/// Returns whether a change without an owner or a mode clears the set-ID bits. `is_flagged` is the kernel's
+/// request to do so.
 pub(super) fn counts_as_write(thread: u32, changes: &SetAttr, is_flagged: bool) -> bool {
     let may_keep = || Privileges::of(thread).map(|caller| caller.has(CapabilitySet::FSETID));
     if changes.size.is_some() {
@@ -62,19 +67,22 @@ pub(super) fn counts_as_write(thread: u32, changes: &SetAttr, is_flagged: bool) 
 impl FileSystem {
     fn is_in_group(&self, context: &RequestContext, owner: (u32, u32)) -> bool {
         Privileges::of(context.pid()).is_none_or(|caller| {
-            // A container's volumes have the mapping of its user namespace. A wrong guess keeps a bit that gives no privilege.
+            // A container's volumes have the mapping of its user namespace. A wrong guess keeps a bit that
+            // gives no privilege.
             let mapped = caller.mapped(owner).filter(|_| self.kernel_features().maps_ids);
             mapped.into_iter().chain([owner]).any(|owner| caller.keeps_set_group_id(owner))
         })
     }
 
-    /// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears any.
+    /// Returns the file's mode without its set-user-ID and set-group-ID bits, if the caller's change clears
+    /// any.
     pub(super) fn without_set_id(&self, context: &RequestContext, known: &SeenAttributes) -> Option<u16> {
         let is_in_group = || self.is_in_group(context, known.owner);
         if known.directory { None } else { acl::without_set_id(known.mode, is_in_group) }
     }
 
-    /// Returns whether an ACL that may have come through an overlay clears the set-group-ID bit. FUSE drops the overlay's request for that.
+    /// Returns whether an ACL that may have come through an overlay clears the set-group-ID bit. FUSE drops
+    /// the overlay's request for that.
     pub(super) fn overlay_clears_set_group_id(
         &self,
         context: &RequestContext,
@@ -105,7 +113,8 @@ impl FileSystem {
         Ok(())
     }
 
-    /// Returns the handle with which to clear the set-ID bits for a change. For `chown(-1, -1)`, the kernel has not checked the ownership.
+    /// Returns the handle with which to clear the set-ID bits for a change. For `chown(-1, -1)`, the kernel
+    /// has not checked the ownership.
     pub(super) async fn cluster_for_clearing(
         &self,
         context: &RequestContext,
@@ -131,8 +140,9 @@ impl FileSystem {
         }
     }
 
-    /// Returns the handle with which to create a file. The master clears the set-group-ID bit of a new program unless the creator has
-    /// the group that it inherits. The kernel has applied that rule already, and has counted capabilities and mapped groups.
+    /// Returns the handle with which to create a file. The master clears the set-group-ID bit of a new
+    /// program unless the creator has the group that it inherits. The kernel has applied that rule already,
+    /// and has counted capabilities and mapped groups.
     pub(super) async fn file_creator(
         &self,
         context: &RequestContext,

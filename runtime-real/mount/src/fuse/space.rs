@@ -47,7 +47,8 @@ impl FileSystem {
             }
         };
         let mut response = StatfsResponse::default();
-        (response.bsize, response.frsize) = (block, block);
+        response.bsize = block;
+        response.frsize = block;
         [response.blocks, response.bfree, response.bavail] = bytes.map(|bytes| bytes / u64::from(block));
         if let Some(quota) = &space.inodes {
             response.files = quota.limit;

@@ -1,7 +1,7 @@
 //! Tells which system call has caused a request.
 //!
-//! A request does not say that. But an overlay or another stacked file system opens, lists and changes files in the middle of unrelated
-//! calls, and the kernel repeats only calls by path after `ESTALE`.
+//! A request does not say that. But an overlay or another stacked file system opens, lists and changes files
+//! in the middle of unrelated calls, and the kernel repeats only calls by path after `ESTALE`.
 
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -23,7 +23,8 @@ const OPENS_BY_PATH: &[c_long] = calls![
     libc::SYS_openat, libc::SYS_openat2, libc::SYS_execve, libc::SYS_execveat, libc::SYS_io_uring_enter;
     libc::SYS_open, libc::SYS_creat
 ];
-// A 64-bit program can also call the 32-bit ABI. The plain numbers are from that, so that it cannot disguise these calls.
+// A 64-bit program can also call the 32-bit ABI. The plain numbers are from that, so that it cannot disguise
+// these calls.
 const CHOWNS: &[c_long] =
     calls![libc::SYS_fchownat, libc::SYS_fchown; libc::SYS_chown, libc::SYS_lchown, 95, 182, 207, 212, 298];
 const XATTR_LISTINGS: &[c_long] =
@@ -79,8 +80,9 @@ impl SystemCall {
         is_native.then_some(SystemCall { number, arguments: [value(1)?, value(2)?, value(3)?] })
     }
 
-    /// Returns whether the request is not this call's own open, but one of several that an overlay may make for it.
-    /// Those have other flags: an overlay adds `O_NOATIME`, and reads the file that it copies up for a writer.
+    /// Returns whether the request is not this call's own open, but one of several that an overlay may make
+    /// for it. Those have other flags: an overlay adds `O_NOATIME`, and reads the file that it copies up for
+    /// a writer.
     fn is_opening_a_layer(&self) -> bool {
         let requested = match self.number {
             libc::SYS_openat => self.arguments[2] as i32,
@@ -138,8 +140,9 @@ impl SystemCall {
     }
 }
 
-/// Returns a text that is equal for the requests of one system call. It includes the path of an `open`, because programs
-/// reuse one buffer for many paths, and the mount does not learn that the kernel has denied the previous call.
+/// Returns a text that is equal for the requests of one system call. It includes the path of an `open`,
+/// because programs reuse one buffer for many paths, and the mount does not learn that the kernel has denied
+/// the previous call.
 pub(super) fn identify_call(thread: u32) -> Option<String> {
     let mut line = system_call(thread)?;
     let address = SystemCall::parse(&line).and_then(|call| call.opened_path_address());
@@ -160,7 +163,8 @@ fn read_path(thread: u32, address: u64) -> Option<String> {
     receiver.recv_timeout(MEMORY_TIMEOUT).ok()
 }
 
-/// Returns the number and the arguments of the system call in which a thread waits. Reading them needs the right to trace it.
+/// Returns the number and the arguments of the system call in which a thread waits. Reading them needs the
+/// right to trace it.
 fn system_call(thread: u32) -> Option<String> {
     // The thread may not have gone to sleep yet. On a busy machine, it first has to wait for a processor.
     for attempt in 0..200 {

@@ -1,5 +1,5 @@
-//! Extended attributes. The cluster stores those in the namespaces `user`, `security` and `trusted`. For the latter two, the kernel has
-//! checked the caller's capabilities, also in a private mount.
+//! Extended attributes. The cluster stores those in the namespaces `user`, `security` and `trusted`. For the
+//! latter two, the kernel has checked the caller's capabilities, also in a private mount.
 
 use std::ffi::{OsStr, OsString};
 
@@ -23,7 +23,8 @@ use crate::process::{self, Privileges};
 fn lists_trusted_names(context: &RequestContext) -> bool {
     let thread = context.pid();
     let Some(caller) = Privileges::of(thread) else { return context.uid() == Some(0) };
-    // In any other call the names stay in the kernel, where an overlay is copying the file up with its creator's credentials.
+    // In any other call the names stay in the kernel, where an overlay is copying the file up with its
+    // creator's credentials.
     let is_copy_up = || SystemCall::of(thread).is_some_and(|call| !call.lists_xattrs());
     // An overlay that a user namespace has created would fail at a name whose value it may not read.
     let may_read_values = || !caller.is_confined() || process::sees_only_overlays_of_the_host(thread);
@@ -51,8 +52,8 @@ impl FileSystem {
         })
     }
 
-    /// Returns all attributes that the mount's own identity may see. The master sends names only with their values, so a
-    /// mount that cannot act as root gets none of a file that it may not read.
+    /// Returns all attributes that the mount's own identity may see. The master sends names only with their
+    /// values, so a mount that cannot act as root gets none of a file that it may not read.
     async fn unrestricted_xattrs(&self, context: &RequestContext, number: INodeNo) -> Result<Vec<Xattr>> {
         match self.xattrs(context, self.data_cluster(self.cluster(context).await), number).await {
             Err(Errno::EACCES) => Ok(Vec::new()),
@@ -100,7 +101,8 @@ impl FileSystem {
             .ok_or(Errno::ENODATA)
     }
 
-    /// Listing needs no permission on Linux, but the file system must hide `trusted` names from unprivileged callers.
+    /// Listing needs no permission on Linux, but the file system must hide `trusted` names from unprivileged
+    /// callers.
     pub(super) async fn list_xattrs(
         &self,
         context: &RequestContext,

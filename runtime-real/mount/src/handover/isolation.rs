@@ -57,7 +57,8 @@ impl Isolation {
     }
 }
 
-/// Runs `work` on a thread that has none of the process's descriptors but its standard input, and waits for the end.
+/// Runs `work` on a thread that has none of the process's descriptors but its standard input, and waits for
+/// the end.
 pub(crate) fn run_without_descriptors(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
     let isolated = || {
         // SAFETY: no descriptor is passed to or from this thread, and it closes only its own copies.

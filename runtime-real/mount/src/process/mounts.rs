@@ -33,7 +33,8 @@ pub(crate) fn may_map_ids(thread: u32, descriptor: Option<i32>) -> bool {
     mount.is_none_or(|mount| mount.is_id_mapped)
 }
 
-/// Returns whether a thread sees overlays, and only such that this process sees too. No user namespace has created those.
+/// Returns whether a thread sees overlays, and only such that this process sees too. No user namespace has
+/// created those.
 pub(crate) fn sees_only_overlays_of_the_host(thread: u32) -> bool {
     let [theirs, own] = [thread, std::process::id()].map(|id| read(id, "mountinfo").unwrap_or_default());
     let own_devices: Vec<&str> = parse(&own).map(|mount| mount.device).collect();

@@ -4,7 +4,8 @@ use rustix::thread::CapabilitySet;
 
 use super::{field, read};
 
-/// The contents of `uid_map` or `gid_map`: the first id inside the user namespace, the first outside, and their number.
+/// The contents of `uid_map` or `gid_map`: the first id inside the user namespace, the first outside, and
+/// their number.
 #[derive(Debug, Default)]
 struct IdMap(Vec<[u64; 3]>);
 
@@ -26,7 +27,8 @@ impl IdMap {
     }
 }
 
-/// What a thread may do on its own. An overlay acts with the privileges of its creator instead, which `/proc` does not show.
+/// What a thread may do on its own. An overlay acts with the privileges of its creator instead, which `/proc`
+/// does not show.
 #[derive(Debug)]
 pub(crate) struct Privileges {
     effective: CapabilitySet,
@@ -75,7 +77,8 @@ impl Privileges {
         self.groups.contains(&owner.1) || self.over(owner).contains(CapabilitySet::FSETID)
     }
 
-    /// Returns a file's owner and group as they appear through a mount that maps ids as the thread's user namespace does.
+    /// Returns a file's owner and group as they appear through a mount that maps ids as the thread's user
+    /// namespace does.
     pub(crate) fn mapped(&self, (uid, gid): (u32, u32)) -> Option<(u32, u32)> {
         let (users, groups) = self.maps.as_ref()?;
         users.to_outer(uid).zip(groups.to_outer(gid))

@@ -27,7 +27,8 @@ struct State {
 }
 
 impl Queue {
-    /// Starts a thread that passes the messages to `write`. Once that succeeds again after drops, the thread calls `warn`.
+    /// Starts a thread that passes the messages to `write`. Once that succeeds again after drops, the thread
+    /// calls `warn`.
     pub(super) fn start(
         name: &'static str,
         max_bytes: usize,

@@ -1,7 +1,7 @@
 //! Finds cached descriptors whose files were removed, replaced or truncated from outside.
 //!
-//! A removed replica is not put back, because the master copies it from the others. The next operation on it must
-//! fail, though, so that nothing more is acknowledged.
+//! A removed replica is not put back, because the master copies it from the others. The next operation on it
+//! must fail, though, so that nothing more is acknowledged.
 
 use std::fs::File;
 use std::io;
@@ -56,8 +56,8 @@ impl Files {
         }
     }
 
-    /// Continues with the file that has taken a name. If this process has written to the original, that takes the name
-    /// back, because a copy may lack the last writes.
+    /// Continues with the file that has taken a name. If this process has written to the original, that takes
+    /// the name back, because a copy may lack the last writes.
     fn on_replaced(&self, name: &Arc<str>, original: &Arc<File>) {
         let _paused = self.directory.held().pause_changes();
         let cached = self.lock().open.get(name).map(|cached| (cached.file.clone(), cached.written_end));

@@ -110,7 +110,8 @@ async fn assert_unary_calls_work(other_routes: axum::Router) {
     let address = Address::new(&listener.local_addr().unwrap().to_string());
     let (recorder, mut events) = Recorder::new();
     let inbox: Arc<dyn Inbox> = Arc::new(recorder.clone());
-    let (calls, gate) = (Calls::new(inbox.clone()), SessionGate::new(inbox));
+    let calls = Calls::new(inbox.clone());
+    let gate = SessionGate::new(inbox);
     let services = Services { calls, gate, stop: CancellationToken::new(), max_message_bytes: 1024 };
     let routes = tonic::service::Routes::default().into_axum_router().merge(other_routes);
     let server = tonic::transport::Server::builder().add_routes(services.add_to(routes.into(), &SERVICES));

@@ -166,8 +166,8 @@ impl Volume {
         self.file(name).is_ok_and(|file| self.files.get_mut(file).flip(bit))
     }
 
-    /// Simulates a write of the sector `intended` that landed on the sector `victim`. Returns false if either is
-    /// not at rest.
+    /// Simulates a write of the sector `intended` that landed on the sector `victim`. Returns false if either
+    /// is not at rest.
     pub(crate) fn misdirect(&mut self, intended: (&str, u64), victim: (&str, u64)) -> bool {
         let (Ok(from), Ok(to)) = (self.file(intended.0), self.file(victim.0)) else { return false };
         let Some(bytes) = self.files.get(from).sector_at_rest(intended.1) else { return false };

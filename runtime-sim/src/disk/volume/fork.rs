@@ -29,7 +29,8 @@ mod tests {
 
     #[test]
     fn changes_to_a_fork_do_not_affect_the_original() {
-        let (mut volume, mut rng) = (volume_with_durable_file(), Rng::new(1));
+        let mut volume = volume_with_durable_file();
+        let mut rng = Rng::new(1);
         let path = |name: &str| DiskPath::new(0, name);
         perform(&mut volume, &mut rng, write("a", b"late")).unwrap();
         let mut forked = volume.fork();
@@ -54,7 +55,8 @@ mod tests {
         let mut dropped = 0;
         let sync = || DiskRequest::Sync(DiskPath::new(0, "a"));
         for seed in 0..20 {
-            let (mut volume, mut rng) = (volume_with_durable_file(), Rng::new(seed));
+            let mut volume = volume_with_durable_file();
+            let mut rng = Rng::new(seed);
             perform(&mut volume, &mut rng, write("a", b"late")).unwrap();
             volume.faults.sync_errors_per_million = 1_000_000;
             perform(&mut volume, &mut rng, sync()).unwrap_err();

@@ -104,12 +104,14 @@ fn syncing_intermediate_directory_does_not_restore_renamed_file() {
     }
 }
 
-/// Files replace each other and move between directories, also in circles. Directories are synced in any order.
+/// Files replace each other and move between directories, also in circles. Directories are synced in any
+/// order.
 #[test]
 fn power_cut_changes_no_name_once_every_directory_is_synced() {
     const DIRECTORIES: [&str; 4] = ["a", "b", "c", "d"];
     for seed in 0..5000 {
-        let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(seed));
+        let mut volume = Volume::new(DiskFaults::default(), None);
+        let mut rng = Rng::new(seed);
         for directory in DIRECTORIES {
             volume.put_durable_file(&format!("{directory}/f"), b"old");
         }
@@ -161,7 +163,8 @@ fn a_sync_of_a_directory_covers_what_was_completed_when_it_was_issued() {
 
 #[test]
 fn inode_is_freed_when_no_name_refers_to_it() {
-    let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(1));
+    let mut volume = Volume::new(DiskFaults::default(), None);
+    let mut rng = Rng::new(1);
     perform(&mut volume, &mut rng, write("stays", b"here")).unwrap();
     for round in 0..1000 {
         perform(&mut volume, &mut rng, write("passes", b"by")).unwrap();
@@ -181,7 +184,8 @@ fn inode_is_freed_when_no_name_refers_to_it() {
 #[test]
 fn read_result_is_unaffected_by_later_writes() {
     static OLD: [u8; 8192] = [1; 8192];
-    let (mut volume, mut rng) = (Volume::new(DiskFaults::default(), None), Rng::new(1));
+    let mut volume = Volume::new(DiskFaults::default(), None);
+    let mut rng = Rng::new(1);
     perform(&mut volume, &mut rng, write("file", &OLD)).unwrap();
     for synced in [false, true] {
         if synced {

@@ -34,7 +34,8 @@ struct State {
 
 /// Inspects the disks whenever a commit reaches a writer.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
-    let (cluster, violations) = (cluster.clone(), violations.clone());
+    let cluster = cluster.clone();
+    let violations = violations.clone();
     let mut state = State::default();
     cluster.world.clone().observe_messages(move |_, from, to, message| match message {
         Message::ToServer(
@@ -91,9 +92,10 @@ fn check(cluster: &Cluster, grant: &Grant, end: u64, with_journals: bool) -> Res
     let mut tails: Vec<(String, Bytes)> = Vec::new();
     let path = chunk_path(grant.cluster, grant.chunk);
     for address in &grant.addresses {
-        let bytes = match with_journals {
-            true => durable_bytes(cluster, &address.0, grant.chunk, &path, start..end),
-            false => read_tail(cluster, &address.0, grant.durability, &path, start, end - start),
+        let bytes = if with_journals {
+            durable_bytes(cluster, &address.0, grant.chunk, &path, start..end)
+        } else {
+            read_tail(cluster, &address.0, grant.durability, &path, start, end - start)
         };
         if let Some(tail) = bytes {
             tails.push((address.0.to_string(), tail));
@@ -141,8 +143,8 @@ fn may_have_lost(cluster: &Cluster, node: &str, grant: &Grant, path: &str) -> bo
     };
     let is_in_replica = |damage: &Damage| chunk_of_any(&damage.path) == Some(grant.chunk);
     let is_recent = |at| world.now().since(at) < RECENT_LOSS_WINDOW;
-    // The acknowledged length of an open chunk is in the journal, and the checker cannot parse a journal past a
-    // corruption.
+    // The acknowledged length of an open chunk is in the journal, and the checker cannot parse a journal past
+    // a corruption.
     let is_corruption = |damage: &Damage| is_in_replica(damage) || is_journal(&damage.path);
     // A file that is removed during a write is noticed only by the next write to it.
     let is_loss = |damage: &Damage| {

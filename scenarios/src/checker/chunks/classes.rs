@@ -24,7 +24,8 @@ pub const NAME: &str = "classes";
 /// Most replication targets follow a class change within this time.
 const CLASS_CHANGE_TIME: Span = Span::from_ms(3_000);
 
-/// A file without a class of its own, and the directory of its second name. The number selects a plain upload.
+/// A file without a class of its own, and the directory of its second name. The number selects a plain
+/// upload.
 const LINKED_FILE: &str = "/linked-file";
 const LINK_DIRECTORY: &str = "/one-replica";
 const LINKED_CONTENT: Content = Content { number: u32::MAX - 8_191, length: 5_000 };
@@ -123,10 +124,11 @@ fn request_class(
     }
 }
 
-/// Hard-links a new file into a directory whose class is higher but has fewer replicas. [`check`] then requires
-/// the file to keep its replicas. A step that fails only leaves less to check.
+/// Hard-links a new file into a directory whose class is higher but has fewer replicas. [`check`] then
+/// requires the file to keep its replicas. A step that fails only leaves less to check.
 pub async fn link_into_fewer_replicas(cluster: &Cluster) {
-    let (client, (storage, class)) = (&cluster.clients[0], effective_storage(cluster));
+    let client = &cluster.clients[0];
+    let (storage, class) = effective_storage(cluster);
     // Earlier feature levels follow one name only, and a cold file would delay the run until it is encoded.
     let combines_names =
         cluster.catalog(|catalog| catalog.rules().level >= levels::CLASS_INHERITANCE) == Some(true);
@@ -189,8 +191,8 @@ impl RequestedClasses {
     }
 }
 
-/// Returns the storage options that a new file in the root directory gets, and its class. The class of the root
-/// overrides the options that the writer requests.
+/// Returns the storage options that a new file in the root directory gets, and its class. The class of the
+/// root overrides the options that the writer requests.
 pub(crate) fn effective_storage(cluster: &Cluster) -> (Storage, StorageClass) {
     let requested = cluster.shape.storage();
     let root_class = |catalog: &Catalog| {
@@ -228,9 +230,10 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     for path in paths.iter().chain(settings.keys()) {
         let actual = settings.get(path).copied();
         let possible = cluster.requested_classes.possible_classes(path);
-        let is_plausible = match is_permanent_path(path) {
-            true => possible.contains(&actual),
-            false => actual.is_none_or(|keeping| cluster.requested_classes.was_requested(keeping)),
+        let is_plausible = if is_permanent_path(path) {
+            possible.contains(&actual)
+        } else {
+            actual.is_none_or(|keeping| cluster.requested_classes.was_requested(keeping))
         };
         if !is_plausible {
             return Err(format!(
@@ -359,7 +362,8 @@ impl Requirement {
 
     fn check(&self, cluster: &Cluster, locations: &[(String, u16)], chunk: ChunkId) -> Result<(), String> {
         let servers: BTreeSet<&String> = locations.iter().map(|(server, _)| server).collect();
-        let (replica_count, path) = (servers.len(), &self.path);
+        let replica_count = servers.len();
+        let path = &self.path;
         let Keeping { class, replicas } = self.keeping;
         let is_encoded = self.is_encoded && class == StorageClass::Cold;
         let expected_replicas =

@@ -74,7 +74,8 @@ impl ServerReports {
         }
     }
 
-    /// Returns whether the server has reported a good replica; with `only_in_session`, in its current session.
+    /// Returns whether the server has reported a good replica; with `only_in_session`, in its current
+    /// session.
     fn has_good(&self, sealed: &SealedChunk, only_in_session: bool) -> bool {
         let reports = self.reports.range((sealed.chunk, VolumeId(0))..);
         let mut chunk_reports = reports.take_while(|((chunk, _), _)| *chunk == sealed.chunk);
@@ -86,8 +87,8 @@ impl ServerReports {
         self.reports.extract_if(chunk_keys, |_, latest| is_retracted(&latest.report)).for_each(drop);
     }
 
-    /// Handles a page that the master has fetched. It supersedes all earlier reports in its range. Returns the chunks
-    /// that it lists or omits.
+    /// Handles a page that the master has fetched. It supersedes all earlier reports in its range. Returns
+    /// the chunks that it lists or omits.
     fn report_range(&mut self, ids: RangeInclusive<ChunkId>, replicas: &[ReplicaReport]) -> Vec<ChunkId> {
         let keys = (*ids.start(), VolumeId(0))..=(*ids.end(), VolumeId(u64::MAX));
         let mut chunks: Vec<ChunkId> =
@@ -251,8 +252,8 @@ impl State {
             );
             return Some((NAME, text));
         }
-        // Only a good replica counts for its rack. This one may be stale, or gone after an earlier order, even if
-        // another volume of its server has a good one.
+        // Only a good replica counts for its rack. This one may be stale, or gone after an earlier order,
+        // even if another volume of its server has a good one.
         let dropped_replica =
             self.reported.get(&server).and_then(|reported| reported.reports.get(&(chunk, volume)));
         let is_good = dropped_replica.is_some_and(|latest| latest.is_in_session && latest.is_good(&sealed));

@@ -1,5 +1,6 @@
-//! The part of the token checker that follows decode tickets (invariant 76). A decoder's read tokens never appear in a message of the master, so the
-//! checker learns them when the decoder uses them, and only if a ticket that the decoder was entitled to accept names that shard and that source.
+//! The part of the token checker that follows decode tickets (invariant 76). A decoder's read tokens never
+//! appear in a message of the master, so the checker learns them when the decoder uses them, and only if a
+//! ticket that the decoder was entitled to accept names that shard and that source.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -48,12 +49,14 @@ impl Tickets {
         self.encrypted.contains(token)
     }
 
-    /// If a ticket explains why a chunkserver has this token: the bytes that it may open, and when it was issued.
+    /// If a ticket explains why a chunkserver has this token: the bytes that it may open, and when it was
+    /// issued.
     pub(super) fn permitted_range(&self, permit: &Permit, token: &Token) -> Option<(Range<u64>, Time)> {
         let ranges = self.permits.get(permit)?;
         match token.window() {
             Some(window) => {
-                let (start, end) = (window.start.into(), window.end.into());
+                let start = window.start.into();
+                let end = window.end.into();
                 Some((start..end, *ranges.get(&(start, end))?))
             }
             None => Some((0..u64::MAX, *ranges.values().max()?)),

@@ -53,8 +53,8 @@ impl State {
     }
 }
 
-/// Returns whether a server may have lost `chunk` after `since` in a way that its next process will detect: by a
-/// power loss that discarded unsynced data, or by a volume wipe.
+/// Returns whether a server may have lost `chunk` after `since` in a way that its next process will detect:
+/// by a power loss that discarded unsynced data, or by a volume wipe.
 fn lost_since(cluster: &Cluster, server: &str, chunk: ChunkId, since: Time) -> bool {
     let is_wipe =
         |damage: &Damage| damage.node == server && damage.kind == DamageKind::Wipe && damage.at > since;

@@ -16,7 +16,8 @@ pub fn check(cluster: &Cluster) -> Result<(), String> {
         |catalog: &Catalog| catalog.chunks_after(None).map(|(id, _)| id).collect::<BTreeSet<ChunkId>>();
     let (counts, known) =
         cluster.catalog(|catalog| (catalog.counts(), known(catalog))).ok_or("the master is down")?;
-    let (uploads, open) = (counts.uploads, counts.open_chunks);
+    let uploads = counts.uploads;
+    let open = counts.open_chunks;
     if uploads > 0 || open > 0 {
         return Err(format!("{uploads} uploads and {open} open chunks are left"));
     }

@@ -19,12 +19,14 @@ use crate::violation::Violations;
 
 pub(super) const NAME: &str = "placement";
 
-/// Checks every grant and copy order. Drops are checked in `counted_only_if_reported`, which knows the servers' reports.
+/// Checks every grant and copy order. Drops are checked in `counted_only_if_reported`, which knows the
+/// servers' reports.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     watch_orders(cluster, violations.clone());
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
-    let (mut avoiding_clients, mut tail_avoids_servers) = (BTreeSet::new(), false);
+    let mut avoiding_clients = BTreeSet::new();
+    let mut tail_avoids_servers = false;
     // A server registers before it has formatted its disks, and cannot take a chunk until then.
     let mut formatting_servers: BTreeSet<String> = cluster.server_names().into_iter().collect();
     cluster.world.observe_messages(move |_, from, to, message| match message {
@@ -120,7 +122,8 @@ fn rack_violation(copy_places: &CopyPlaces<'_>, target: ServerId) -> Option<Stri
             let racks = copy_places.taken.iter().filter(|(id, _)| *id != without).map(|(_, rack)| *rack);
             racks.collect::<BTreeSet<&str>>().len()
         };
-        let (before, after) = (racks(target), racks(leaving_server));
+        let before = racks(target);
+        let after = racks(leaving_server);
         return (after < before && leaving_server != target)
             .then(|| format!("it would then be in {after} racks instead of {before}"));
     }
@@ -159,7 +162,8 @@ pub(super) fn empties_rack(
     })
 }
 
-/// Checks a grant. `avoids_servers` means that the client has asked to avoid some servers, or that some were not ready.
+/// Checks a grant. `avoids_servers` means that the client has asked to avoid some servers, or that some were
+/// not ready.
 fn check(cluster: &Cluster, grant: &Grant, avoids_servers: bool) -> Result<(), String> {
     let members = grant.members.len();
     let servers: BTreeSet<_> = grant.members.iter().map(|member| member.server).collect();

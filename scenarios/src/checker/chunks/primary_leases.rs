@@ -95,7 +95,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 
 fn check_replicas(state: &mut State, now: Time, name: &str, machine: &Chunkserver, violations: &Violations) {
     let own_id = machine.server();
-    let (server, grants) = (state.servers.of(name), &state.grants);
+    let server = state.servers.of(name);
+    let grants = &state.grants;
     if machine.open_replicas().eq(server.last_replicas.iter().copied()) {
         return;
     }

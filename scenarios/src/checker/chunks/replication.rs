@@ -74,8 +74,8 @@ pub fn check_without(cluster: &Cluster, server: &str, another: Option<&str>) -> 
     }
 }
 
-/// Counts, for each chunk, how many of `servers` have a good replica on a readable volume. With `must_be_durable`, a
-/// replica that is only in the page cache is an error.
+/// Counts, for each chunk, how many of `servers` have a good replica on a readable volume. With
+/// `must_be_durable`, a replica that is only in the page cache is an error.
 fn count_good_replicas(
     cluster: &Cluster,
     chunks: &BTreeMap<ChunkId, ExpectedChunk>,
@@ -117,7 +117,8 @@ fn is_good(cluster: &Cluster, server: &str, volume: u16, path: &str, sealed: &Se
 
 /// Returns all non-empty sealed chunks, and one open chunk if there is any.
 fn expected_chunks(master: &Master) -> (BTreeMap<ChunkId, ExpectedChunk>, Option<ChunkId>) {
-    let (mut chunks, mut open) = (BTreeMap::new(), None);
+    let mut chunks = BTreeMap::new();
+    let mut open = None;
     for (id, chunk) in master.catalog().chunks_after(None) {
         let Some(sealed) = chunk.sealed(id) else {
             open = Some(id);

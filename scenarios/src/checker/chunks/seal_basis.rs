@@ -42,8 +42,8 @@ struct SealHistory {
 }
 
 impl SealHistory {
-    /// Checks a logged seal against the votes of its decision. A leader's proposal can be lost and a later leader
-    /// can decide on another length, so one of the decisions must justify the seal.
+    /// Checks a logged seal against the votes of its decision. A leader's proposal can be lost and a later
+    /// leader can decide on another length, so one of the decisions must justify the seal.
     fn check_seal(&self, chunk_version: VersionedChunk, length: u64) -> Result<(), String> {
         let (Some(grant), Some(decisions)) =
             (self.grants.get(&chunk_version), self.decisions.get(&chunk_version))
@@ -55,7 +55,8 @@ impl SealHistory {
     }
 
     fn check_votes(&self, grant: &Grant, votes: &Votes, length: u64) -> Result<(), String> {
-        let (chunk, version) = (grant.chunk, grant.version);
+        let chunk = grant.chunk;
+        let version = grant.version;
         let covered_votes = votes.values().filter(|vote| **vote <= length).count();
         let needed = votes_needed(grant);
         let replacements = self.replacements.get(&(chunk, version)).into_iter().flatten();
@@ -110,7 +111,9 @@ impl MasterVotes {
                 let longest = votes.entry(server).or_default();
                 *longest = length.max(*longest);
             }
-            _ => drop(votes.remove(&server)),
+            _ => {
+                votes.remove(&server);
+            }
         }
     }
 
@@ -130,7 +133,8 @@ impl MasterVotes {
     fn on_decided(&mut self, history: &mut SealHistory, chunk_version: VersionedChunk) -> Option<String> {
         let (chunk, version) = chunk_version;
         let votes = self.votes.get(&chunk_version).cloned().unwrap_or_default();
-        let (count, needed) = (votes.len(), votes_needed(history.grants.get(&chunk_version)?));
+        let count = votes.len();
+        let needed = votes_needed(history.grants.get(&chunk_version)?);
         self.decided.insert(chunk_version);
         history.decisions.entry(chunk_version).or_default().push(votes);
         let needs_votes =

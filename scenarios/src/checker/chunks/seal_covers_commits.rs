@@ -1,6 +1,6 @@
 //! Checks that the sealed chunk contains everything that a primary declared committed, and that only one
-//! process commits in each version (invariant 14). Of a pack that had ended, the chunk must contain the committed
-//! bytes that files refer to.
+//! process commits in each version (invariant 14). Of a pack that had ended, the chunk must contain the
+//! committed bytes that files refer to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,8 @@ impl State {
         let committed = self.committed.entry((chunk, version)).or_insert(first);
         committed.end = end.max(committed.end);
         if committed.server != server || committed.process != process {
-            let (first_server, first_process) = (&committed.server, committed.process);
+            let first_server = &committed.server;
+            let first_process = committed.process;
             self.violations.add(
                 NAME,
                 format!(
@@ -81,7 +82,8 @@ impl State {
         }
     }
 
-    /// Returns whether the chunk belongs to an ended pack, and no file has an extent beyond its sealed length.
+    /// Returns whether the chunk belongs to an ended pack, and no file has an extent beyond its sealed
+    /// length.
     fn is_rest_unused(&self, chunk: ChunkId) -> bool {
         let truncates_a_file = || {
             self.cluster.catalog(|catalog| {

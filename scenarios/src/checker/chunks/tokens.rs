@@ -321,9 +321,10 @@ fn issued_tokens(message: &Message, uses_ranges: bool) -> Vec<(Token, Access, Ad
                     }));
                 }
                 // Use the file's range of the chunk, whatever range the token itself claims.
-                let access = match uses_ranges && !is_tail {
-                    true => Access::Read(chunk, Some(extent.chunk.version), bytes),
-                    false => Access::whole(chunk),
+                let access = if uses_ranges && !is_tail {
+                    Access::Read(chunk, Some(extent.chunk.version), bytes)
+                } else {
+                    Access::whole(chunk)
                 };
                 issued_tokens.extend(extent.replicas.iter().filter_map(|location| {
                     Some((location.token?, access.clone(), location.address.clone()))
@@ -365,7 +366,8 @@ impl State {
         Ok(())
     }
 
-    /// A node sends a read to `source`. If it got the token from a ticket, the token counts as given out from now on.
+    /// A node sends a read to `source`. If it got the token from a ticket, the token counts as given out from
+    /// now on.
     fn on_shard_read(
         &mut self,
         node: &str,

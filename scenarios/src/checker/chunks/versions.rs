@@ -61,7 +61,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         _ => {}
     });
     let violations_handle = violations.clone();
-    let (mut applied, mut term) = (0, Term::default());
+    let mut applied = 0;
+    let mut term = Term::default();
     let mut was_ready = false;
     cluster.world.observe_master(move |_, master: &Master| {
         let ready = master.is_ready() && master.raft_status().leads && term_of(master) >= term;

@@ -87,7 +87,8 @@ impl ReplicaHistory {
 /// Compares READY messages, votes, disks, and the state of restarted servers.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let world = cluster.world.clone();
-    let (cluster, violations) = (cluster.clone(), violations.clone());
+    let cluster = cluster.clone();
+    let violations = violations.clone();
     let state = Arc::new(Mutex::new(State::default()));
     let cluster_handle = cluster.clone();
     let state_handle = state.clone();
@@ -178,7 +179,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 let durability = grant.map_or(Durability::Async, |grant| grant.durability);
                 let history = state.history(*chunk, from);
                 let ready = history.ready;
-                let (version, incarnation) = (*version, *incarnation);
+                let version = *version;
+                let incarnation = *incarnation;
                 let is_longer = |other: CastVote| {
                     other.length > length && other.incarnation.stands(other.durability, incarnation)
                 };

@@ -122,7 +122,8 @@ impl ChunkUsage {
         let others = self.snapshots.iter().filter(|(number, _)| Some(**number) != without);
         let mut ranges: Vec<&Range<u64>> = others.flat_map(|(_, bytes)| bytes).chain(&self.files).collect();
         ranges.sort_by_key(|range| range.start);
-        let (mut bytes, mut end) = (0, 0);
+        let mut bytes = 0;
+        let mut end = 0;
         for range in ranges {
             bytes += range.end.saturating_sub(range.start.max(end));
             end = end.max(range.end);
@@ -130,7 +131,8 @@ impl ChunkUsage {
         bytes
     }
 
-    /// Whether files of different classes have bytes in it, and neither shared bytes nor snapshots tie them together.
+    /// Whether files of different classes have bytes in it, and neither shared bytes nor snapshots tie them
+    /// together.
     fn is_separable(&self) -> bool {
         let files = || self.files.iter().zip(&self.classes);
         let overlaps = |one: &Range<u64>, other: &Range<u64>| one.start < other.end && other.start < one.end;
@@ -207,7 +209,8 @@ impl SpaceModel {
     fn chunk_to_compact(&self) -> Option<(ChunkId, String)> {
         let needs_compaction = |usage: &ChunkUsage| {
             let dead = usage.length.saturating_sub(usage.bytes(None));
-            // Erasure-coded data may stay if too little of it moves to fill a stripe, unless even its replicas would take less space.
+            // Erasure-coded data may stay if too little of it moves to fill a stripe, unless even its
+            // replicas would take less space.
             let may_stay = usage.is_encoded && usage.bytes(None) * usage.replicas > usage.length;
             let is_sparse = !may_stay && dead * 100 >= usage.length * u64::from(DEAD_PERCENT);
             usage.is_compactable && !usage.has_unnamed_users && (is_sparse || usage.is_separable())

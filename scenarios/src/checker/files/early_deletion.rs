@@ -1,5 +1,5 @@
-//! Checks that the leader deletes restorable data early only if that is necessary and can help (invariant 78). The
-//! checker measures the simulated disks, and finds the live bytes by walking all files.
+//! Checks that the leader deletes restorable data early only if that is necessary and can help (invariant
+//! 78). The checker measures the simulated disks, and finds the live bytes by walking all files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -37,7 +37,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) -> PurgedPaths {
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
     let purged = PurgedPaths::default();
-    let (paths, mut checked) = (purged.clone(), PerNode::default());
+    let paths = purged.clone();
+    let mut checked = PerNode::default();
     cluster.world.observe(move |_, name, master: &Master| {
         let Some(deletion) = master.last_early_deletion() else { return };
         if Option::replace(checked.of(name), deletion.at) == Some(deletion.at) {
@@ -68,7 +69,8 @@ impl LiveRanges {
     }
 
     fn bytes(&self, chunk: ChunkId) -> u64 {
-        let (mut bytes, mut covered) = (0, 0);
+        let mut bytes = 0;
+        let mut covered = 0;
         for (start, end) in self.0.get(&chunk).into_iter().flatten() {
             bytes += end.saturating_sub(covered.max(*start));
             covered = covered.max(*end);
@@ -91,7 +93,8 @@ fn garbage_in(catalog: &Catalog, in_snapshots: &LiveRanges, chunk: ChunkId, leng
 }
 
 fn check_deletion(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) -> Result<(), String> {
-    let (catalog, shape) = (master.catalog(), &cluster.shape);
+    let catalog = master.catalog();
+    let shape = &cluster.shape;
     if catalog.retained_bytes() > 0 {
         return Err("the leader deletes restorable data while it retains extents for backups".into());
     }
@@ -119,7 +122,8 @@ fn check_deletion(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) 
     let required_bytes = shape.chunkserver.reserve_bytes + shape.master.min_free_bytes + deletion.chunk_bytes;
     // Journals grow and shrink between two heartbeats.
     let slack = 2 * shape.chunkserver.journal_bytes + deletion.chunk_bytes;
-    let (mut servers_with_room, mut servers_helped) = (BTreeSet::new(), BTreeSet::new());
+    let mut servers_with_room = BTreeSet::new();
+    let mut servers_helped = BTreeSet::new();
     for server in Background(master).servers().iter().filter(|server| !server.is_draining) {
         let Some(name) = catalog.place(server.id).map(|location| location.address.0.to_string()) else {
             continue;
@@ -127,7 +131,8 @@ fn check_deletion(cluster: &Cluster, master: &Master, deletion: &EarlyDeletion) 
         for index in cluster.disks(&name) {
             let Some(reported) = server.volumes.get(usize::from(index)) else { continue };
             // A fault may have resized the disk since the last heartbeat.
-            let (mut without_deleting, mut at_best) = (reported.total_bytes, reported.total_bytes);
+            let mut without_deleting = reported.total_bytes;
+            let mut at_best = reported.total_bytes;
             for (path, length) in
                 cluster.world.files(&name, index).into_iter().filter(|file| !is_purged(&file.0))
             {

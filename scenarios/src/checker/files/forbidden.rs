@@ -48,14 +48,16 @@ struct GuestRights {
 impl GuestRights {
     fn draw(rng: &mut Rng) -> GuestRights {
         let mut draw_rights = || {
-            let access = match rng.chance(1, 2) {
-                true => Acl::draw(rng, &["guest"], &[GROUP, "outsiders"]),
-                false => Acl::of_mode(rng.below(0o100) as u16 | if rng.chance(1, 2) { 0o011 } else { 0 }),
+            let access = if rng.chance(1, 2) {
+                Acl::draw(rng, &["guest"], &[GROUP, "outsiders"])
+            } else {
+                Acl::of_mode(rng.below(0o100) as u16 | if rng.chance(1, 2) { 0o011 } else { 0 })
             };
             let group = if rng.chance(1, 2) { GROUP } else { "owner" };
             Rights { access: Acl { owner: 7, ..access }, ..Rights::plain("owner", group, 0) }
         };
-        let (mut directory, file) = (draw_rights(), draw_rights());
+        let mut directory = draw_rights();
+        let file = draw_rights();
         if directory.grants(&identity("guest"), WRITE | SEARCH) {
             directory.special = STICKY;
         }
@@ -122,7 +124,8 @@ async fn set_rights(root: &impl Caller, path: &str, rights: &Rights) -> RequestR
 async fn try_all(cluster: &Cluster, guest_rights: &GuestRights) -> RequestResult<Vec<String>> {
     use MasterRequest as R;
     let root = &cluster.clients[0];
-    let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
+    let owner = &acting(root, "owner");
+    let guest = &acting(root, "guest");
     master(root, R::Mkdir { path: "/forbidden".into(), parents: false, mode: 0o1777 }).await?;
     master(owner, R::Mkdir { path: DIRECTORY.into(), parents: false, mode: 0o700 }).await?;
     let guest_file = put(cluster, guest, GUEST_FILE).await?;
@@ -300,7 +303,8 @@ fn owner_only_requests(file: FileId) -> Vec<MasterRequest> {
 }
 
 fn rename_requests(from: &str, to: &str) -> [MasterRequest; 4] {
-    let (from, to) = (|| from.to_owned(), || to.to_owned());
+    let from = || from.to_owned();
+    let to = || to.to_owned();
     [
         MasterRequest::Rename { from: from(), to: to(), replace: true },
         MasterRequest::Move { from: from(), to: to(), replace: true, keep_ms: None },
@@ -322,7 +326,10 @@ fn ungranted_requests(
     guest_file: FileId,
 ) -> Vec<MasterRequest> {
     use MasterRequest as R;
-    let (file, options, mode, mut requests) = (status.node, StorageOptions::default(), 0o644, Vec::new());
+    let file = status.node;
+    let options = StorageOptions::default();
+    let mode = 0o644;
+    let mut requests = Vec::new();
     if !guest_rights.allows(READ) {
         for path in [FILE.to_owned(), format!("{DIRECTORY}/.snapshot/{SNAPSHOT}/file")] {
             requests.push(R::Locate { path: path.clone(), offset: 0, length: 1 });

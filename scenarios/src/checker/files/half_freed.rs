@@ -41,7 +41,8 @@ pub async fn watch(cluster: &Cluster, violations: &Violations) {
         Err(text) => return violations.add(NAME, text),
     };
     let deadline = cluster.world.now() + Span::from_ms(master.undelete_ms) + SLACK;
-    let (cluster, violations) = (cluster.clone(), violations.clone());
+    let cluster = cluster.clone();
+    let violations = violations.clone();
     let world = cluster.world.clone();
     world.spawn(async move {
         while cluster.world.now() < deadline {
@@ -69,7 +70,8 @@ async fn delete(client: &ClientHandle) -> Result<Option<TrashId>, String> {
 
 async fn expect_restore_to_fail(client: &ClientHandle, entry: TrashId, violations: &Violations) {
     for entry in [Some(entry), None] {
-        let (path, to) = (TREE.to_owned(), Some(RESTORED.to_owned()));
+        let path = TREE.to_owned();
+        let to = Some(RESTORED.to_owned());
         if master(client, MasterRequest::Restore { entry, path, to }).await.is_ok() {
             return violations.add(NAME, format!("{TREE} could be restored while it was being freed"));
         }

@@ -1,5 +1,5 @@
-//! Checks that the master frees a deleted file once no client holds it open (invariant 69). The file system's model
-//! itself checks that the file is usable until then.
+//! Checks that the master frees a deleted file once no client holds it open (invariant 69). The file system's
+//! model itself checks that the file is usable until then.
 
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;

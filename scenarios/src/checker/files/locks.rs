@@ -213,7 +213,8 @@ impl Program {
         conflicts_now.retain(|conflict| conflicts_before.contains(conflict));
         match conflicts_now.first() {
             Some((other, ..)) if conflicting.kind == LockKind::Free => {
-                let (host, other) = (&self.host, ledger.host(*other));
+                let host = &self.host;
+                let other = ledger.host(*other);
                 Err(format!(
                     "{host} was told that nothing conflicts with {requested:?}, but a lock of {other} does"
                 ))
@@ -264,7 +265,8 @@ fn pack_gone_error() -> ClientError {
 }
 
 fn conflicts(conflicting: &Lock, requested: &Lock) -> bool {
-    let (one, other) = (&conflicting.place, &requested.place);
+    let one = &conflicting.place;
+    let other = &requested.place;
     excludes(conflicting.kind, requested.kind)
         && one.whole == other.whole
         && one.from <= other.to

@@ -1,6 +1,6 @@
-//! Checks that the catalog keeps every chunk that a file needs, in the live tree, the trash and the snapshots, and every
-//! file that is held open (invariant 89). A user would notice a missing chunk only by reading that file after its
-//! replicas are gone. Also checks that each hole is one extent.
+//! Checks that the catalog keeps every chunk that a file needs, in the live tree, the trash and the
+//! snapshots, and every file that is held open (invariant 89). A user would notice a missing chunk only by
+//! reading that file after its replicas are gone. Also checks that each hole is one extent.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -107,7 +107,8 @@ async fn wait_for_retention(
     elapsed_hours: u64,
     preexisting: &[SnapshotStatus],
 ) -> Result<(), String> {
-    let (world, until) = (&cluster.world, cluster.world.now() + WITHIN);
+    let world = &cluster.world;
+    let until = cluster.world.now() + WITHIN;
     loop {
         let snapshots = list(&cluster.clients[0]).await?;
         let leader = cluster.leader();

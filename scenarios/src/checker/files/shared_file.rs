@@ -1,8 +1,8 @@
-//! Several users, each on a host of their own, write to one file at the same time, while root keeps renaming it
-//! (invariant 88).
+//! Several users, each on a host of their own, write to one file at the same time, while root keeps renaming
+//! it (invariant 88).
 //!
-//! The file is an array of numbers: a counter that the users increment under a lock, a slot for each user, and
-//! the records that they append.
+//! The file is an array of numbers: a counter that the users increment under a lock, a slot for each user,
+//! and the records that they append.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -47,7 +47,8 @@ struct User {
 }
 
 pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
-    let (world, root) = (&cluster.world, &cluster.clients[0]);
+    let world = &cluster.world;
+    let root = &cluster.clients[0];
     let file = match create(root).await {
         Ok(Some(file)) => file,
         Ok(None) => return,
@@ -96,7 +97,8 @@ pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
 
 /// Returns `None` if the masters are still at an older feature level.
 async fn create(root: &ClientHandle) -> RequestResult<Option<FileId>> {
-    let (path, options) = (PATHS[0].to_owned(), StorageOptions::default());
+    let path = PATHS[0].to_owned();
+    let options = StorageOptions::default();
     let file =
         status(root, "CreateFile", MasterRequest::CreateFile { path: path.clone(), mode: 0o664, options })
             .await?;
@@ -197,8 +199,8 @@ impl User {
         Ok(())
     }
 
-    /// Loses the response to the host's next edit, and cuts the host off until new clients have evicted it from the masters'
-    /// deduplication table.
+    /// Loses the response to the host's next edit, and cuts the host off until new clients have evicted it
+    /// from the masters' deduplication table.
     fn lose_outcome(&self, cluster: &Cluster) {
         let world = cluster.world.clone();
         let host = self.client.name().to_owned();
@@ -236,7 +238,8 @@ impl User {
         });
     }
 
-    /// Cuts the host off from the masters until its session has expired. The mount may learn of that before its next flush.
+    /// Cuts the host off from the masters until its session has expired. The mount may learn of that before
+    /// its next flush.
     async fn outlast_lock(&self, cluster: &Cluster, mount: &Arc<SimWrites>, rng: &mut Rng) {
         let world = &cluster.world;
         let host = [self.client.name()];

@@ -25,7 +25,8 @@ pub async fn check(cluster: &Cluster, seed: u64, violations: &Violations) {
     if cluster.shape.users == 1 || !rng.chance(1, 3) {
         return;
     }
-    let (expiry_ms, client) = (cluster.shape.master.upload_expiry_ms, &cluster.shape.client);
+    let expiry_ms = cluster.shape.master.upload_expiry_ms;
+    let client = &cluster.shape.client;
     // Each call comes before the client would send a keep-alive on its own.
     let pause_ms = client.keep_upload_ms / 4 + rng.below(client.keep_upload_ms / 2);
     let calls = (expiry_ms + expiry_ms / 4) / pause_ms.max(1) + 1;

@@ -42,7 +42,8 @@ pub fn start_snapshots(
     names: &[String],
     recorder: &Recorder,
 ) -> impl Future<Output = Snapshots> + use<> {
-    let (snapshots, mut tasks) = (Snapshots::default(), Vec::new());
+    let snapshots = Snapshots::default();
+    let mut tasks = Vec::new();
     let injections = plan.injections.iter().filter(|injection| injection.fault == Fault::Snapshot);
     for (number, injection) in injections.enumerate() {
         let world = cluster.world.clone();
@@ -106,7 +107,9 @@ pub async fn check(
             let is_lost = matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_) | Outcome::Broken(_));
             let is_known = !matches!(earlier, Outcome::Failed(_) | Outcome::Unknown(_));
             if is_lost || is_known && outcome.brief() != earlier.brief() {
-                let (read, earlier, outcome) = (read.brief(), earlier.brief(), outcome.brief());
+                let read = read.brief();
+                let earlier = earlier.brief();
+                let outcome = outcome.brief();
                 violations.add(NAME, format!("{read} in snapshot {name}: {earlier}, and now {outcome}"));
             }
         }

@@ -39,7 +39,8 @@ pub struct Trashed(Time);
 
 /// Deletes two files and restores one. Returns `None` if that took long enough for the file to have expired.
 pub async fn prepare(cluster: &Cluster, violations: &Violations) -> Option<Trashed> {
-    let (world, client) = (&cluster.world, &cluster.clients[0]);
+    let world = &cluster.world;
+    let client = &cluster.clients[0];
     let storage = cluster.shape.storage();
     let put = |path: &str| Operation::put(path, CONTENT, false, 4_096, storage);
     let delete = |path: &str| Operation::Delete { path: path.to_owned(), recursive: false };
@@ -90,7 +91,8 @@ pub async fn check(
     restarted_at: Time,
     violations: &Violations,
 ) {
-    let (world, client) = (&cluster.world, &cluster.clients[0]);
+    let world = &cluster.world;
+    let client = &cluster.clients[0];
     let expires_soon = has_short_retention(cluster);
     // The whole cluster has just restarted, and a master frees nothing during its startup grace period.
     let grace = Span::from_ms(cluster.shape.master.startup_grace_ms);

@@ -32,7 +32,8 @@ mod tests {
     #[test]
     fn debt_accumulates_per_server_and_idle_time_earns_no_credit() {
         let at = |ms| Time::ZERO + Span::from_ms(ms);
-        let (mut bandwidth, server) = (Bandwidth::default(), ServerId(1));
+        let mut bandwidth = Bandwidth::default();
+        let server = ServerId(1);
         bandwidth.charge(at(0), server, 500, 1_000);
         bandwidth.charge(at(100), server, 500, 1_000);
         assert_eq!(bandwidth.debt(at(100), server), Span::from_ms(900));

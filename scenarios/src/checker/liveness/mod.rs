@@ -1,6 +1,6 @@
 //! Checks the pace of the leader's background work: repair, draining, erasure coding, deletion and balancing.
-//! Work that can start does so within a bound (invariant 80), and none starts too early, out of turn or beyond
-//! a limit (invariant 81).
+//! Work that can start does so within a bound (invariant 80), and none starts too early, out of turn or
+//! beyond a limit (invariant 81).
 //!
 //! The leader is judged by what it knows, on its own clock and in its own background steps. The bounds
 //! therefore also hold while faults are active: a paused leader takes no steps, and a leader that knows of no
@@ -38,8 +38,8 @@ const LIVENESS: &str = "liveness";
 /// The checker name for work that is early, out of turn or beyond a limit.
 const THROTTLES: &str = "throttles";
 
-/// To keep the checker cheap, it samples `SAMPLE_CHUNKS` chunks and one stripe in every `SAMPLE_INTERVAL` steps. A
-/// chunk that has a duty is then examined at every step.
+/// To keep the checker cheap, it samples `SAMPLE_CHUNKS` chunks and one stripe in every `SAMPLE_INTERVAL`
+/// steps. A chunk that has a duty is then examined at every step.
 const SAMPLE_CHUNKS: usize = 4;
 const SAMPLE_INTERVAL: u64 = 4;
 /// The number of chunks that each step takes from the head of each of the master's work queues.

@@ -19,7 +19,8 @@ const USAGE_LAG_HEARTBEATS: u64 = 2;
 
 /// Whether no work of a higher priority and no limit keeps the master from starting a move or an encoding.
 pub(super) fn is_idle(view: &View<'_>, bandwidth: &Bandwidth) -> bool {
-    let (leader, catalog) = (view.leader, view.leader.0.catalog());
+    let leader = view.leader;
+    let catalog = view.leader.0.catalog();
     // The checker does not see what erasure coding is charged.
     let is_throttled =
         if catalog.has_cold() { leader.is_throttling() } else { bandwidth.is_used(leader.now()) };
@@ -87,7 +88,8 @@ fn disks<'a>(view: &View<'a>) -> Vec<Disk<'a>> {
 }
 
 pub(super) fn balancing_move(view: &View<'_>, chunk: &ChunkView) -> Option<(Duty, Allowance)> {
-    let (disks, config) = (disks(view), view.config);
+    let disks = disks(view);
+    let config = view.config;
     let emptiest = disks.iter().map(|disk| disk.usage(0)).min()?;
     let is_considered = |disk: Disk<'_>, is_ahead: fn(&u64, &u64) -> bool| {
         let ahead = disks.iter().filter(|other| is_ahead(&other.usage(0), &disk.usage(0)));

@@ -12,8 +12,8 @@ use super::bandwidth::Bandwidth;
 use super::step_interval;
 use super::view::{ChunkView, View, base_limit};
 
-/// A chunk that loses more surplus replicas than this in an unchanging cluster is being moved in circles. Each
-/// replica has only a few reasons to move: its rack, its medium, and a full disk.
+/// A chunk that loses more surplus replicas than this in an unchanging cluster is being moved in circles.
+/// Each replica has only a few reasons to move: its rack, its medium, and a full disk.
 const MAX_SURPLUS_DROPS: u32 = 24;
 /// The number of the most endangered chunks that each repair is compared with. Every step examines at least
 /// this many.
@@ -87,7 +87,8 @@ impl Orders {
         grace_ends: Time,
         sent: &[Order],
     ) -> Result<(), String> {
-        let (now, catalog) = (leader.now(), leader.0.catalog());
+        let now = leader.now();
+        let catalog = leader.0.catalog();
         let is_open = |chunk: ChunkId| catalog.chunk(chunk).is_some_and(|entry| entry.open().is_some());
         let has_applied = std::mem::replace(&mut self.applied, catalog.applied()) != catalog.applied();
         if has_applied {
@@ -173,7 +174,8 @@ impl Orders {
 
     /// A server may be ahead of the rate by one background step, so that it does not idle until the next.
     fn check_rate(&mut self, view: &View<'_>, chunk: &ChunkView, copy: &CopyView<'_>) -> Result<(), String> {
-        let (now, rate) = (view.leader.now(), view.config.background_bytes_per_second);
+        let now = view.leader.now();
+        let rate = view.config.background_bytes_per_second;
         if rate == 0 {
             return Err("`background_bytes_per_second` is 0".into());
         }
@@ -192,10 +194,12 @@ impl Orders {
     }
 
     fn check_repair(&self, view: &View<'_>, chunk: &ChunkView, changed: Changed) -> Result<(), String> {
-        let (leader, config) = (view.leader, view.config);
+        let leader = view.leader;
+        let config = view.config;
         let age = self.sealed_at.get(&chunk.id).map(|at| leader.now().since(*at));
         if let Some(age) = age.filter(|age| *age < ms(config.repair_delay_ms)) {
-            let (age, delay) = (age.as_ms(), config.repair_delay_ms);
+            let age = age.as_ms();
+            let delay = config.repair_delay_ms;
             return Err(format!("it was sealed {age} ms ago, and `repair_delay_ms` is {delay}"));
         }
         if changed.chunks {
@@ -231,7 +235,8 @@ impl Orders {
 }
 
 fn check_streams(view: &View<'_>, copy: &CopyView<'_>, has_cold: bool) -> Result<(), String> {
-    let (repairs, limit) = (view.repairs(), view.max_repairs());
+    let repairs = view.repairs();
+    let limit = view.max_repairs();
     if repairs > limit {
         return Err(format!("{repairs} repairs are in flight, and `repair_streams` allows {limit}"));
     }

@@ -54,10 +54,12 @@ pub(super) fn reconstruction(view: &View<'_>, shard: &ChunkView) -> Option<(Duty
 
 /// Requires an idle cluster. k chunks of equal length are compatible with whatever else joins their stripe.
 pub(super) fn encoding(view: &View<'_>) -> Option<(Duty, Allowance)> {
-    let (leader, catalog) = (view.leader, view.leader.0.catalog());
+    let leader = view.leader;
+    let catalog = view.leader.0.catalog();
     let code = leader.code()?;
     let mut by_length: BTreeMap<u64, usize> = BTreeMap::new();
-    let (mut chunks, mut longest) = (0, 0);
+    let mut chunks = 0;
+    let mut longest = 0;
     let mut candidates: u64 = catalog.stripe_codes().values().sum();
     for (id, entry) in catalog.chunks_after(None) {
         chunks += 1;

@@ -46,7 +46,8 @@ impl ChunkView {
         self.replicas.iter().any(|replica| replica.server == server)
     }
 
-    /// Whether the chunk is in no stripe, and all its replicas count, are confirmed and are on distinct servers.
+    /// Whether the chunk is in no stripe, and all its replicas count, are confirmed and are on distinct
+    /// servers.
     pub(super) fn is_plain(&self) -> bool {
         let is_plain = |(index, replica): (usize, &ReportedReplica)| {
             let is_first = self.replicas[..index].iter().all(|other| other.server != replica.server);

@@ -72,8 +72,8 @@ impl CommittedLog {
         lock(&self.0).unreachable
     }
 
-    /// Stops recording, and forgets the records after `last`, with which `--accept-backup` began a history that
-    /// has lost.
+    /// Stops recording, and forgets the records after `last`, with which `--accept-backup` began a history
+    /// that has lost.
     pub(crate) fn overrule(&self, last: u64) {
         let history = &mut *lock(&self.0);
         history.records.retain(|index, _| *index <= last);
@@ -142,8 +142,9 @@ impl CommittedLog {
     }
 }
 
-/// Returns the index of the second newest checkpoint, up to which the master removes its log. A power loss can
-/// undo any of those removals, and so bring back uncommitted records without the segment that replaced them.
+/// Returns the index of the second newest checkpoint, up to which the master removes its log. A power loss
+/// can undo any of those removals, and so bring back uncommitted records without the segment that replaced
+/// them.
 fn obsolete_through(files: &[(String, u64)]) -> u64 {
     let checkpoints: BTreeSet<u64> = files.iter().filter_map(|(path, _)| checkpoint::index(path)).collect();
     checkpoints.into_iter().nth_back(1).unwrap_or(0)
@@ -154,7 +155,8 @@ fn obsolete_through(files: &[(String, u64)]) -> u64 {
 fn log_after(world: &World, master: &str, after: u64) -> (Records, bool) {
     let after = after.max(obsolete_through(&world.files(master, 0)));
     let segments = log_segments(world, master);
-    let (mut records, mut is_corrupt) = (Records::new(), false);
+    let mut records = Records::new();
+    let mut is_corrupt = false;
     for (i, (path, _)) in segments.iter().enumerate() {
         let next = segments.get(i + 1).and_then(|(path, _)| segment_index(path)).unwrap_or(u64::MAX);
         if next > after + 1 {
@@ -169,7 +171,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
     }
-    let (cluster, violations) = (cluster.clone(), violations.clone());
+    let cluster = cluster.clone();
+    let violations = violations.clone();
     cluster.world.clone().spawn(async move {
         loop {
             if let Err(text) = check(&cluster) {
@@ -183,7 +186,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
 /// Waits until a master serves or reports outdated state. If chunkservers were rolled back too, the masters
 /// may find two histories without a way to choose between them, and must then report that.
 pub async fn await_settled(cluster: &Cluster, violations: &Violations) {
-    let (world, since) = (&cluster.world, cluster.world.now());
+    let world = &cluster.world;
+    let since = cluster.world.now();
     while world.now().since(since) < CONVERGENCE_TIMEOUT {
         let status = match cluster.clients.first() {
             Some(client) => world.within(REQUEST_TIMEOUT, health::status(client)).await,

@@ -64,7 +64,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
-        let (term, (id, promised)) = (master.raft_status().term, *lock(&promised).of(name));
+        let term = master.raft_status().term;
+        let (id, promised) = *lock(&promised).of(name);
         // A master has no term before it has read its log, and one with a rolled-back disk cannot know its
         // later terms.
         if term > 0

@@ -25,7 +25,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
     }
-    let (cluster, violations) = (cluster.clone(), violations.clone());
+    let cluster = cluster.clone();
+    let violations = violations.clone();
     cluster.world.clone().spawn(async move {
         for number in 0_u64.. {
             while !is_only_fault(&cluster, &cluster.leader()) {
@@ -56,7 +57,8 @@ fn is_only_fault(cluster: &Cluster, leader: &str) -> bool {
 }
 
 /// Returns whether a majority has a vote without `leader`. A master that lost its disk has none until it has
-/// rejoined, nor has a restarted one until it is confirmed, which can wait for connections that its power cut has left open.
+/// rejoined, nor has a restarted one until it is confirmed, which can wait for connections that its power cut
+/// has left open.
 fn others_have_quorum(cluster: &Cluster, leader: &str) -> bool {
     let is_other_voter = |name: &String| {
         let has_vote = |master: &Master| {
@@ -72,7 +74,8 @@ fn others_have_quorum(cluster: &Cluster, leader: &str) -> bool {
 
 /// Returns the leader if a change does not succeed in time solely because of its disk.
 async fn find_stuck_leader(cluster: &Cluster, number: u64) -> Option<String> {
-    let (world, leader) = (&cluster.world, cluster.leader());
+    let world = &cluster.world;
+    let leader = cluster.leader();
     let since = world.now();
     let change = MasterRequest::Mkdir { path: format!("/room-{number}"), parents: true, mode: 0o755 };
     loop {

@@ -1,5 +1,5 @@
-//! The crash-recovery check for masters: one that crashed or lost power now would start again, with everything
-//! that it has acknowledged (invariant 83).
+//! The crash-recovery check for masters: one that crashed or lost power now would start again, with
+//! everything that it has acknowledged (invariant 83).
 
 mod comparison;
 
@@ -38,7 +38,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
     let mut rng = cluster.world.rng(NAME);
-    let (mut applied, mut checks) = (PerNode::<u64>::default(), 0);
+    let mut applied = PerNode::<u64>::default();
+    let mut checks = 0;
     cluster.world.observe(move |_, name, master: &Master| {
         let has_applied =
             std::mem::replace(applied.of(name), master.applied_index()) < master.applied_index();
@@ -57,8 +58,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     });
 }
 
-/// A restarted master, and its promises at the end of its recovery. It then logs records of its own, which the
-/// live master does not have.
+/// A restarted master, and its promises at the end of its recovery. It then logs records of its own, which
+/// the live master does not have.
 struct Restarted {
     master: Master,
     recovered: Option<MasterPromises>,

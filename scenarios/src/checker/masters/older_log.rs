@@ -86,7 +86,8 @@ pub async fn check(cluster: &Cluster, older: &DiskImage, ready_within: Span, vio
 }
 
 async fn refuses_to_serve(cluster: &Cluster) -> Result<(), String> {
-    let (world, client) = (&cluster.world, &cluster.clients[0]);
+    let world = &cluster.world;
+    let client = &cluster.clients[0];
     let since = world.now();
     while health::status(client).await.ok().and_then(|status| status.outdated).is_none() {
         if world.now().since(since) > DETECTION_TIMEOUT {

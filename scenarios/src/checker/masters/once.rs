@@ -1,6 +1,6 @@
 //! Checks that no change is executed twice: each client request occurs at most once in the master's log
-//! (invariant 37). Below feature level 8, the master may repeat the request of a client that it has evicted from
-//! the deduplication table.
+//! (invariant 37). Below feature level 8, the master may repeat the request of a client that it has evicted
+//! from the deduplication table.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,5 +1,5 @@
-//! Checks each election, commit and read of a leader against the Raft messages that it has received (invariant 82).
-//! A decision without a majority does visible harm only in a rare race.
+//! Checks each election, commit and read of a leader against the Raft messages that it has received
+//! (invariant 82). A decision without a majority does visible harm only in a rare race.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -73,8 +73,10 @@ impl Node {
     }
 
     fn check_leader(&mut self, cluster: &Cluster, name: &str, master: &Master) -> Result<(), String> {
-        let (raft_status, applied) = (master.raft_status(), master.applied_index());
-        let (term, own_id) = (raft_status.term, raft_status.leader);
+        let raft_status = master.raft_status();
+        let applied = master.applied_index();
+        let term = raft_status.term;
+        let own_id = raft_status.leader;
         let Some((_, checked)) = self.last_led.filter(|(led_term, _)| *led_term == term) else {
             // Earlier leaders may have committed all but the record with which this term begins.
             self.last_led = Some((term, raft_status.end.1.saturating_sub(1).max(applied)));
@@ -88,9 +90,12 @@ impl Node {
         let affects_log = |damage: &Damage| {
             damage.path.is_empty() || damage.kind == DamageKind::HandEdit || is_log_segment(&damage.path)
         };
-        let has_stored = |id| match id == own_id {
-            true => has_record(&cluster.world, name, applied) || cluster.was_damaged(name, affects_log),
-            false => self.acknowledged.get(&id) >= Some(&(term, applied)),
+        let has_stored = |id| {
+            if id == own_id {
+                has_record(&cluster.world, name, applied) || cluster.was_damaged(name, affects_log)
+            } else {
+                self.acknowledged.get(&id) >= Some(&(term, applied))
+            }
         };
         if applied > checked && !self.has_majority(master, has_stored) {
             return Err(format!(
@@ -113,7 +118,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         lock(&state).nodes.of(&name).last_led =
             raft_status.map(|raft_status| (raft_status.term, raft_status.end.1));
     }
-    let (state_handle, world) = (state.clone(), cluster.world.clone());
+    let state_handle = state.clone();
+    let world = cluster.world.clone();
     cluster.world.observe_arrivals(move |to, _, peer, message| {
         if let Some((bytes, sender, promise)) = raft_message(message) {
             let State { nodes, sent, ids } = &mut *lock(&state_handle);
@@ -177,7 +183,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
     cluster.world.observe(move |_, name, master: &Master| {
-        let (mut state, raft_status) = (lock(&state), master.raft_status());
+        let mut state = lock(&state);
+        let raft_status = master.raft_status();
         let node = state.nodes.of(name);
         // A master that runs alone has no term.
         if raft_status.leads && raft_status.term > 0 {

@@ -16,7 +16,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.masters == 1 {
         return;
     }
-    let (committed_log, violations) = (cluster.committed_log.clone(), violations.clone());
+    let committed_log = cluster.committed_log.clone();
+    let violations = violations.clone();
     let mut was_serving: PerNode<bool> = PerNode::default();
     let mut latest = Term::default();
     cluster.world.observe(move |_, name, master: &Master| {

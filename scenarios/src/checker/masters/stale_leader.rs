@@ -20,11 +20,11 @@ pub(crate) const NAME: &str = "old-news";
 struct State {
     /// The latest term in which a master has begun to serve.
     serving_term: Term,
-    /// The value of `serving_term` when each request arrived, by the master that received it. A retry can arrive on
-    /// the same connection before the first attempt is answered.
+    /// The value of `serving_term` when each request arrived, by the master that received it. A retry can
+    /// arrive on the same connection before the first attempt is answered.
     arrival_terms: BTreeMap<(String, Peer, RequestId), VecDeque<Term>>,
-    /// The value of `serving_term` when a change first reached a master. A change has one outcome however often
-    /// it is retried, which is sent on every connection that it arrived on.
+    /// The value of `serving_term` when a change first reached a master. A change has one outcome however
+    /// often it is retried, which is sent on every connection that it arrived on.
     first_arrival_terms: BTreeMap<(String, ClientId, RequestId), Term>,
 }
 
@@ -48,12 +48,13 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             && (*stale_ms == 0 || body.rules().changes)
         {
             let state = &mut *lock(&state_handle);
-            let term = match body.rules().changes {
-                true => *state
+            let term = if body.rules().changes {
+                *state
                     .first_arrival_terms
                     .entry((to.to_owned(), *client, *request))
-                    .or_insert(state.serving_term),
-                false => state.serving_term,
+                    .or_insert(state.serving_term)
+            } else {
+                state.serving_term
             };
             state.arrival_terms.entry((to.to_owned(), peer.clone(), *request)).or_default().push_back(term);
         }

@@ -1,6 +1,7 @@
 //! Recognizes the exception to invariant 53: after a rollback, the new leader lacks committed records that
-//! no reachable master has and too few chunkservers know of. The leader cannot tell that from an ordinary restart,
-//! so it starts a second history. The run then checks only that the first history stays on some disk.
+//! no reachable master has and too few chunkservers know of. The leader cannot tell that from an ordinary
+//! restart, so it starts a second history. The run then checks only that the first history stays on some
+//! disk.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,7 +53,8 @@ pub fn watch(cluster: &Cluster, plan: &Plan) -> Unwitnessed {
         }
         // The last record is the empty one with which a leader begins its term.
         let inherited = raft_status.end.1.saturating_sub(1);
-        // The startup quorum check passes if at least half of the chunkservers that report first raise no objection.
+        // The startup quorum check passes if at least half of the chunkservers that report first raise no
+        // objection.
         let positions = lock(&positions);
         let needed = if positions.len() < 4 { 1 } else { 2 };
         let is_unknown = positions.values().filter(|index| **index <= inherited).count() >= needed;

@@ -31,7 +31,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         let Some(header) = batch_header(batch, *offset) else { return };
         // A file whose name is not durable yet either survives completely or not at all.
         let Some(synced) = cluster_handle.world.synced_end(node, path.volume, &path.name) else { return };
-        let (declared, synced) = (header.durable_end, synced.max(HEADER_BYTES));
+        let declared = header.durable_end;
+        let synced = synced.max(HEADER_BYTES);
         // A sync of the whole volume makes more durable than the file's own syncs, but no acknowledgement
         // depends on that.
         let is_understated = declared < synced && synced_whole.contains(&(node.to_owned(), path.volume));

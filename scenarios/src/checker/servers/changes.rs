@@ -24,7 +24,8 @@ impl ServerChanges {
         let changes = ServerChanges(Arc::downgrade(&observers));
         let mut last: PerNode<StateSummary> = PerNode::default();
         world.observe_chunkserver(move |now, node, machine| {
-            let (summary, last) = (machine.state_summary(), last.of(node));
+            let summary = machine.state_summary();
+            let last = last.of(node);
             if summary != *last {
                 *last = summary;
                 machine.check_invariants();
@@ -34,8 +35,8 @@ impl ServerChanges {
         changes
     }
 
-    /// Calls `observer` after each input that changed a chunkserver's [`StateSummary`], which defines the state that
-    /// is covered.
+    /// Calls `observer` after each input that changed a chunkserver's [`StateSummary`], which defines the
+    /// state that is covered.
     pub(crate) fn observe(&self, observer: impl FnMut(Time, &str, &Chunkserver) + Send + 'static) {
         if let Some(observers) = self.0.upgrade() {
             lock(&observers).push(Box::new(observer));

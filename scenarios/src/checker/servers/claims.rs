@@ -55,8 +55,8 @@ fn claim_on_failed_volume(server: &Chunkserver) -> Option<String> {
         .map(|replica| format!("{} on volume {}, which has failed", replica.chunk, replica.volume_index))
 }
 
-/// Reads each replica from the disk when it begins to count as durable, if a sync has failed for it. That marks pages as
-/// clean, so a later sync can succeed without writing them.
+/// Reads each replica from the disk when it begins to count as durable, if a sync has failed for it. That
+/// marks pages as clean, so a later sync can succeed without writing them.
 fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
     let cluster_handle = cluster.clone();
     let violations = violations.clone();
@@ -72,7 +72,8 @@ fn watch_failed_syncs(cluster: &Cluster, violations: &Violations) {
         for replica in
             server.replicas().filter(|r| r.state == ReplicaState::Sealed && r.is_durable && !r.is_moving)
         {
-            let (chunk, length) = (replica.chunk, replica.ready);
+            let chunk = replica.chunk;
+            let length = replica.ready;
             checked.of(name).insert(chunk);
             if before.contains(&chunk) {
                 continue;

@@ -96,7 +96,8 @@ async fn toggle_drain(
     rng: &mut Rng,
 ) {
     let world = &cluster.world;
-    let (writer, piece) = (client.clone(), cluster.shape.client.frame_bytes);
+    let writer = client.clone();
+    let piece = cluster.shape.client.frame_bytes;
     let content = Content { number: u32::MAX - 1, length: (storage.chunk_bytes * CHUNKS) as u32 };
     let put = Operation::Put { path: PATH.to_owned(), content, replace: true, piece, storage };
     let writing = world.spawn(async move { perform(&writer, &put).await });
@@ -111,15 +112,16 @@ async fn toggle_drain(
 /// Makes `server`'s directory listings hang for `late_ms`, so that a restart takes at least that long.
 fn hang_lists_for(cluster: &Cluster, server: &str, late_ms: u64) {
     hang_lists(cluster, server, true);
-    let (cluster, server) = (cluster.clone(), server.to_owned());
+    let cluster = cluster.clone();
+    let server = server.to_owned();
     cluster.world.clone().spawn(async move {
         cluster.world.sleep(Span::from_ms(late_ms)).await;
         hang_lists(&cluster, &server, false);
     });
 }
 
-/// Makes `other` lose a replica that `draining_name` also has, and report that only after its listings have hung for
-/// a while.
+/// Makes `other` lose a replica that `draining_name` also has, and report that only after its listings have
+/// hung for a while.
 fn lose_replica(cluster: &Cluster, draining_name: &str, other: &str, late_ms: u64) {
     let draining_chunks = cluster.chunks_on(draining_name);
     let files = cluster.chunk_files(other);
@@ -131,9 +133,9 @@ fn lose_replica(cluster: &Cluster, draining_name: &str, other: &str, late_ms: u6
     }
 }
 
-/// Makes a chunk of `draining_name` temporarily missing: none of its holders can read the volume that it is on. All
-/// of them then restart with their disks, `draining_name` last. Returns whether there is such a chunk whose holders
-/// all have other volumes too.
+/// Makes a chunk of `draining_name` temporarily missing: none of its holders can read the volume that it is
+/// on. All of them then restart with their disks, `draining_name` last. Returns whether there is such a chunk
+/// whose holders all have other volumes too.
 fn hide_chunk(cluster: &Cluster, draining_name: &str, hidden_ms: u64, late_ms: u64) -> bool {
     let can_hide = |holders: &Vec<FileLocation>| {
         holders.iter().any(|(server, ..)| server == draining_name)
@@ -143,7 +145,8 @@ fn hide_chunk(cluster: &Cluster, draining_name: &str, hidden_ms: u64, late_ms: u
     for (server, volume, _) in &holders {
         hide_volume(cluster, server, *volume);
     }
-    let (cluster, draining_name) = (cluster.clone(), draining_name.to_owned());
+    let cluster = cluster.clone();
+    let draining_name = draining_name.to_owned();
     cluster.world.clone().spawn(async move {
         cluster.world.sleep(Span::from_ms(hidden_ms)).await;
         hang_lists_for(&cluster, &draining_name, late_ms);
@@ -176,7 +179,8 @@ async fn kill_with_other_holder(
     let Some(other) = cluster.server_names().into_iter().find(is_relied_on) else {
         return Ok(DrainOutcome::Drained);
     };
-    let (world, dead_after_ms) = (&cluster.world, cluster.shape.master.dead_after_ms);
+    let world = &cluster.world;
+    let dead_after_ms = cluster.shape.master.dead_after_ms;
     world.kill(draining_name);
     world.kill(&other);
     // The master receives the last messages of both, and finds them dead at the same moment when it resumes.
@@ -211,7 +215,8 @@ async fn wait_until_drained(
     mut was_draining: bool,
 ) -> Result<DrainOutcome, String> {
     let world = &cluster.world;
-    let (mut fewest, mut since) = (u64::MAX, world.now());
+    let mut fewest = u64::MAX;
+    let mut since = world.now();
     loop {
         let before = replication::targets(cluster);
         let has_risen =

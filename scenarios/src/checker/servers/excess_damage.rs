@@ -1,5 +1,5 @@
-//! Damages more chunkservers than the guarantees allow. Data may then be lost, but reads return no wrong bytes, the
-//! status reports the loss, and an operator can return the cluster to full health (invariant 86).
+//! Damages more chunkservers than the guarantees allow. Data may then be lost, but reads return no wrong
+//! bytes, the status reports the loss, and an operator can return the cluster to full health (invariant 86).
 
 use cairn_core::id::TrashId;
 use cairn_core::message::{
@@ -71,7 +71,8 @@ async fn run(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
 
 /// Stores files and leaves a log open. Returns a read of each, with its result.
 async fn store(cluster: &Cluster, rng: &mut Rng) -> Result<Vec<(Operation, Outcome)>, String> {
-    let (storage, mut reads) = (cluster.shape.storage(), Vec::new());
+    let storage = cluster.shape.storage();
+    let mut reads = Vec::new();
     for number in [8, 16, 24, 7] {
         let path = format!("/exposed{number}");
         let content = Content { number, length: 100 << rng.below(8) };
@@ -96,7 +97,8 @@ async fn store(cluster: &Cluster, rng: &mut Rng) -> Result<Vec<(Operation, Outco
 
 /// Erases or corrupts the disks of at least two servers at once.
 fn damage(cluster: &Cluster, rng: &mut Rng) {
-    let (world, mut servers) = (&cluster.world, cluster.server_names());
+    let world = &cluster.world;
+    let mut servers = cluster.server_names();
     rng.shuffle(&mut servers);
     servers.truncate(rng.between(2, servers.len() as u64) as usize);
     for server in &servers {

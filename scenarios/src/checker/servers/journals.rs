@@ -94,8 +94,8 @@ impl Startup {
     }
 }
 
-/// Returns whether a file has bit flips that cannot be mistaken for a torn last write. `is_same_boot` means that
-/// no power loss can have torn it. A file with a corrupt header can look like anything.
+/// Returns whether a file has bit flips that cannot be mistaken for a torn last write. `is_same_boot` means
+/// that no power loss can have torn it. A file with a corrupt header can look like anything.
 fn has_bit_rot(cluster: &Cluster, node: &str, path: &DiskPath, is_same_boot: bool) -> bool {
     let is_flip_in_file = |damage: &runtime_sim::Damage| {
         damage.volume == path.volume && damage.path == *path.name && damage.kind == DamageKind::BitFlip

@@ -44,8 +44,8 @@ struct DetectedDamage {
 pub struct KnownDamage(Arc<Mutex<PerNode<DetectedDamage>>>);
 
 impl KnownDamage {
-    /// Returns a replica that the process `restarted` would consider good although the running one knows that it
-    /// is damaged.
+    /// Returns a replica that the process `restarted` would consider good although the running one knows that
+    /// it is damaged.
     pub(super) fn forgotten(&self, cluster: &Cluster, node: &str, restarted: &Chunkserver) -> Option<String> {
         let state = lock(&self.0);
         forgotten(cluster, node, &state.get(node)?.journaled, restarted)
@@ -112,7 +112,8 @@ impl DetectedDamage {
     }
 }
 
-/// Returns whether a volume's journal may have lost records, or the damage may have been an I/O error that has passed.
+/// Returns whether a volume's journal may have lost records, or the damage may have been an I/O error that
+/// has passed.
 fn is_excused(cluster: &Cluster, node: &str, volume: u16, chunk: ChunkId) -> bool {
     cluster.had_io_error(node, |error| error.volume == volume && may_affect(error.path(), chunk))
         || cluster.was_damaged(node, |damage| damage.volume == volume && is_journal(&damage.path))
@@ -136,7 +137,8 @@ fn is_undone(cluster: &Cluster, node: &str, volume: u16, chunk: ChunkId) -> bool
 }
 
 /// Returns the damaged replicas, except those being quarantined: a good copy may replace them before the
-/// state machine shows it. A replica that startup could not read or write is not corrupt, unless it was before.
+/// state machine shows it. A replica that startup could not read or write is not corrupt, unless it was
+/// before.
 fn damaged(machine: &Chunkserver, inherited: &BTreeSet<ReplicaKey>) -> impl Iterator<Item = ReplicaKey> {
     let is_corrupt = |replica: &ReplicaView| {
         !replica.damage_is_transient || inherited.contains(&(replica.volume_index, replica.chunk))

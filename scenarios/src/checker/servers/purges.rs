@@ -114,9 +114,10 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             let Some(chunk) = chunk_of(&to.name) else { return };
             let mut state = lock(&state);
             let server = state.of(node);
-            match server.acknowledged.contains(&chunk) {
-                true => server.sole_copies.remove(&chunk),
-                false => server.sole_copies.insert(chunk, to.volume),
+            if server.acknowledged.contains(&chunk) {
+                server.sole_copies.remove(&chunk)
+            } else {
+                server.sole_copies.insert(chunk, to.volume)
             };
         }
         DiskRequest::Rename { from, to } if is_purged(&to.name) => {

@@ -202,7 +202,8 @@ fn check(
     };
     let must_survive = |subject: Subject| match subject {
         Subject::Volume(volume) => keeps_volume(volume),
-        // The successor of a corrupt journal has no tombstones: the volume's new id voids the old grants (rule 2).
+        // The successor of a corrupt journal has no tombstones: the volume's new id voids the old grants
+        // (rule 2).
         Subject::Tombstone(volume) => {
             let is_its_journal = |damage: &Damage| damage.volume == volume && is_journal(&damage.path);
             keeps_volume(volume)
@@ -214,7 +215,8 @@ fn check(
                 && !was_cleared(&running)
                 && !is_resurrected(cluster, node, machine, &running)
         }),
-        // A server returns a replica to service once it has verified it, so only damage that is still there must be known.
+        // A server returns a replica to service once it has verified it, so only damage that is still there
+        // must be known.
         Subject::Damage(chunk) => at_rest(chunk).is_some_and(|running| {
             let is_in_replica = |damage: &Damage| {
                 damage.volume == running.volume_index && chunk_of_data_or_sidecar(&damage.path) == Some(chunk)
@@ -284,7 +286,8 @@ fn check(
         let unsynced =
             unsynced && !is_durable_on_volume || power && is_cached_on_volume && had_corrupt_journal();
         if recovered.state == ReplicaState::Damaged && !is_expected && !unsynced {
-            let (chunk, volume) = (recovered.chunk, recovered.volume_index);
+            let chunk = recovered.chunk;
+            let volume = recovered.volume_index;
             return violation(format!("would newly find {chunk} on volume {volume} corrupt: {alarms}"));
         }
         if recovered.state == ReplicaState::Sealed {

@@ -87,8 +87,8 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
         if last {
             server.removed.retain(|removed| removed.is_listed);
             for removed in &mut server.removed {
-                // A replica stays in use for as long as syncs hang, and a volume that cannot be listed is reported
-                // unchecked.
+                // A replica stays in use for as long as syncs hang, and a volume that cannot be listed is
+                // reported unchecked.
                 let faults = cluster_handle.world.disk_faults(node, removed.volume);
                 let is_stalled = faults.stuck_syncs
                     || faults.stuck_dir_syncs

@@ -1,5 +1,5 @@
-//! Checks that the scrubber reaches every replica: a pass omits no open replica that has data, and a restart does not
-//! send it back to the beginning.
+//! Checks that the scrubber reaches every replica: a pass omits no open replica that has data, and a restart
+//! does not send it back to the beginning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,8 @@ use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "scrubbing";
 
-/// A pass that has lasted this long, and has then visited `MAX_UNSAVED_CHUNKS` more chunks, must have saved its position.
+/// A pass that has lasted this long, and has then visited `MAX_UNSAVED_CHUNKS` more chunks, must have saved
+/// its position.
 const SAVE_TIMEOUT: Span = Span::from_ms(2_500);
 const MAX_UNSAVED_CHUNKS: u32 = 2;
 
@@ -77,9 +78,10 @@ impl Pass {
             self.late_chunks = 0;
         }
         self.late_chunks += u32::from(now >= self.began + SAVE_TIMEOUT);
-        match has_saved || self.late_chunks <= MAX_UNSAVED_CHUNKS {
-            true => Ok(()),
-            false => Err(format!("has not saved its position in {} ms", now.since(self.began).as_ms())),
+        if has_saved || self.late_chunks <= MAX_UNSAVED_CHUNKS {
+            Ok(())
+        } else {
+            Err(format!("has not saved its position in {} ms", now.since(self.began).as_ms()))
         }
     }
 }

@@ -35,8 +35,8 @@ struct Candidate {
     is_unsuitable: bool,
 }
 
-/// Returns whether every write must wait for `slow`: the quorum is all replicas, and placement cannot skip that
-/// server, because racks and media take precedence over speed.
+/// Returns whether every write must wait for `slow`: the quorum is all replicas, and placement cannot skip
+/// that server, because racks and media take precedence over speed.
 fn quorum_needs(slow: &str, servers: &[Candidate], replicas: usize, quorum: usize) -> bool {
     let mut remaining: Vec<&Candidate> = servers.iter().collect();
     let mut chosen: Vec<&Candidate> = Vec::new();
@@ -55,7 +55,8 @@ pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) {
     }
     let world = &cluster.world;
     let rng = &mut Rng::stream(plan.seed, NAME);
-    let (storage, (effective, class)) = (cluster.shape.storage(), classes::effective_storage(cluster));
+    let storage = cluster.shape.storage();
+    let (effective, class) = classes::effective_storage(cluster);
     let candidate = |(name, rack): (String, String)| {
         let has_ssd = (0..cluster.volumes(&name)).any(|volume| cluster.medium(&name, volume) == Medium::Ssd);
         Candidate { name, rack, is_unsuitable: class == StorageClass::Hot && !has_ssd }

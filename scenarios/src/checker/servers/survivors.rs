@@ -1,5 +1,5 @@
-//! Checks liveness without healing: while one chunkserver and a minority of the masters stay down, every kind of
-//! operation succeeds on the others (invariant 85).
+//! Checks liveness without healing: while one chunkserver and a minority of the masters stay down, every kind
+//! of operation succeeds on the others (invariant 85).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +92,8 @@ pub(crate) async fn check(
     }
 }
 
-/// Returns the chunks with a file on a surviving volume that has failed a write, which is a second failure for them.
+/// Returns the chunks with a file on a surviving volume that has failed a write, which is a second failure
+/// for them.
 fn chunks_on_failed_volumes(cluster: &Cluster, stopped: &[String]) -> BTreeSet<ChunkId> {
     let mut chunks = BTreeSet::new();
     for server in cluster.server_names().iter().filter(|server| !stopped.contains(server)) {

@@ -1,5 +1,5 @@
-//! The reasons for which a run may skip a check or withhold a fault. Each quotes the sentence of the guarantees that
-//! allows it.
+//! The reasons for which a run may skip a check or withhold a fault. Each quotes the sentence of the
+//! guarantees that allows it.
 
 /// Defines [`Exemption`] from rows of a variant, its name in a sweep's summary, and its sentence.
 macro_rules! exemptions {

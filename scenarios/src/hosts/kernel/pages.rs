@@ -1,5 +1,6 @@
 //! A worst-case model of the kernel's page cache for one file. When it learns of a greater length, it adopts
-//! the length first and drops its pages only after the next read. It writes a dirty page back only when it must.
+//! the length first and drops its pages only after the next read. It writes a dirty page back only when it
+//! must.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,8 @@ impl Pages {
         self.extend(offset + bytes.len() as u64);
     }
 
-    /// Changes a byte through a shared mapping, if its page is cached. Returns the write that will store the page.
+    /// Changes a byte through a shared mapping, if its page is cached. Returns the write that will store the
+    /// page.
     pub(in crate::hosts) fn store_mapped(&mut self, offset: u64, byte: u8, at: UnixNs) -> Option<Write> {
         let offset = usize::try_from(offset).ok().filter(|_| offset < self.size)?;
         *self.bytes.get_mut(offset)? = byte;

@@ -118,8 +118,8 @@ impl Mount {
         }
     }
 
-    /// Changes a byte of a page that was just read, through a shared mapping. The mount does not learn of that.
-    /// Returns the write that will store the page.
+    /// Changes a byte of a page that was just read, through a shared mapping. The mount does not learn of
+    /// that. Returns the write that will store the page.
     pub(in crate::hosts) fn store_mapped(&self, number: u64, offset: u64, byte: u8) -> Option<model::Write> {
         let now = self.wall();
         self.kernel().inode(number).pages.store_mapped(offset, byte, now)

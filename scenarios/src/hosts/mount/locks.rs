@@ -111,7 +111,8 @@ impl Mount {
         lock(&self.runtime.handles).get(&target.handle).cloned().ok_or(ClientError::BadHandle)
     }
 
-    /// Sets the `flock` of a handle. With a `timeout`, the call blocks until a signal interrupts it. Returns whether it succeeded.
+    /// Sets the `flock` of a handle. With a `timeout`, the call blocks until a signal interrupts it. Returns
+    /// whether it succeeded.
     pub(in crate::hosts) fn flock(
         &self,
         target: Target,

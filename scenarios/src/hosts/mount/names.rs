@@ -146,7 +146,8 @@ impl Mount {
         Ok(())
     }
 
-    /// Returns the result of the flush that has preceded a file's new name, if there was one since the last call.
+    /// Returns the result of the flush that has preceded a file's new name, if there was one since the last
+    /// call.
     pub(in crate::hosts) fn take_published(&self, number: u64) -> Option<RequestResult<()>> {
         lock(&self.runtime.observed).published.remove(&FileId(number))
     }
@@ -184,7 +185,8 @@ impl Mount {
         }
     }
 
-    /// Gives the kernel an entry of a page that was fetched earlier, with its attributes. Returns what it receives.
+    /// Gives the kernel an entry of a page that was fetched earlier, with its attributes. Returns what it
+    /// receives.
     pub(in crate::hosts) async fn read_entry(&self, page: &Page, listed: &FileStatus) -> Option<Entry> {
         let process = self.process(SystemCallKind::Other, ("getdents", page.directory));
         let request = self.kernel().begin_request();
@@ -231,9 +233,10 @@ impl Mount {
         let mode = None;
         let owner = None;
         let group = None;
-        let request = match at.is_whole_ms() {
-            true => MasterRequest::SetAttributes { file, mode, owner, group, modified: Some(at.to_ms()) },
-            false => MasterRequest::SetAttributesNs { file, mode, owner, group, modified: at },
+        let request = if at.is_whole_ms() {
+            MasterRequest::SetAttributes { file, mode, owner, group, modified: Some(at.to_ms()) }
+        } else {
+            MasterRequest::SetAttributesNs { file, mode, owner, group, modified: at }
         };
         self.set_attributes(number, request).await
     }

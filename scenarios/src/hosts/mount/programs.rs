@@ -1,7 +1,7 @@
 //! Makes the system calls of the [file system's model](crate::workload::file_system) on a simulated mount.
 //!
-//! The kernel looks up every component of a path anew, as it does once its names have expired, so each result is
-//! exact. It keeps its pages.
+//! The kernel looks up every component of a path anew, as it does once its names have expired, so each result
+//! is exact. It keeps its pages.
 
 use cairn_core::access::acl::{READ, WRITE};
 use cairn_core::client::ClientRequest;

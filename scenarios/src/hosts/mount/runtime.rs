@@ -165,7 +165,8 @@ impl SimMount {
         UserClient { client: self.client.clone(), identity }
     }
 
-    /// Passes a file's dirty pages to the mount, as the kernel does before it drops them and on `msync` or `close`.
+    /// Passes a file's dirty pages to the mount, as the kernel does before it drops them and on `msync` or
+    /// `close`.
     pub(super) async fn write_back(&self, number: u64) -> RequestResult<()> {
         let dirty = lock(&self.kernel).inode(number).pages.take_dirty();
         for (offset, bytes, modified) in dirty {

@@ -1,4 +1,5 @@
-//! Opens a path as Linux does: from cached names and permissions first, and with fresh lookups after `ESTALE`.
+//! Opens a path as Linux does: from cached names and permissions first, and with fresh lookups after
+//! `ESTALE`.
 
 use cairn_core::access::acl::{Acl, WRITE};
 use cairn_core::mount::SeenAttributes;
@@ -50,7 +51,8 @@ impl Mount {
         let open = Open { start, names, guest, needs };
         let process = match guest {
             Some(guest) => self.guest_process(guest, self.process(SystemCallKind::OpensPath, handle)),
-            // A program that builds each path in the same buffer makes calls that the mount cannot tell apart.
+            // A program that builds each path in the same buffer makes calls that the mount cannot tell
+            // apart.
             None => self.process(SystemCallKind::OpensPath, "buffer"),
         };
         match self.try_open(&process, handle, open, Walk::Cached).await {

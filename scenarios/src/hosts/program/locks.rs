@@ -9,7 +9,8 @@ use super::{Claim, Handle, is_log};
 use crate::hosts::Hosts;
 use crate::workload::perform::RequestResult;
 
-/// For this long after its call has begun, a waiter surely has its place in the queue, and has not been interrupted.
+/// For this long after its call has begun, a waiter surely has its place in the queue, and has not been
+/// interrupted.
 const QUEUED_TIME: Span = Span::from_ms(1_200);
 const WAITER_TIMEOUT: Span = Span::from_ms(2_000);
 const RETAKE_TIMEOUT: Span = Span::from_ms(100);
@@ -68,7 +69,8 @@ impl Hosts {
         self.claims.iter().any(|claim| claim.handle == handle.id && claim.is_granted)
     }
 
-    /// Releases a lock, which must store what was written under it, also through a mapping. Returns whether that succeeded.
+    /// Releases a lock, which must store what was written under it, also through a mapping. Returns whether
+    /// that succeeded.
     async fn unlock(&mut self, host: usize, handle: Handle) -> Result<bool, String> {
         if self.is_granted(handle) && !is_log(handle.tag) && self.rng.chance(1, 2) {
             self.dirty_page(host, handle).await?;
@@ -129,8 +131,8 @@ impl Hosts {
         Ok(self.hosts[other].handles.last().filter(|_| is_open).map(|opened| (other, *opened)))
     }
 
-    /// Lets a program on another host block on a lock. Its holder then releases it and at once asks for it again, which must not
-    /// overtake the waiter.
+    /// Lets a program on another host block on a lock. Its holder then releases it and at once asks for it
+    /// again, which must not overtake the waiter.
     pub(super) async fn hand_over_lock(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         if !self.claims.iter().any(|claim| claim.handle == handle.id) {
             self.lock(host, handle).await?;

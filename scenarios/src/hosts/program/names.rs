@@ -105,7 +105,8 @@ impl Hosts {
         Ok(())
     }
 
-    /// Sometimes waits until only its hold keeps a file that was unlinked while open, and checks that it exists.
+    /// Sometimes waits until only its hold keeps a file that was unlinked while open, and checks that it
+    /// exists.
     async fn outlast_grace(&mut self, host: usize, number: u64) -> Result<(), String> {
         let world = self.cluster.world.clone();
         let duration = Span(self.options.unlink_grace.0 + Span::from_ms(1_500).0);

@@ -1,4 +1,5 @@
-//! Programs open files by paths that the kernel may have cached, also as other users, and change who may do so.
+//! Programs open files by paths that the kernel may have cached, also as other users, and change who may do
+//! so.
 
 use cairn_core::access::acl::{READ, WRITE};
 use cairn_core::error::ClientError;
@@ -13,8 +14,8 @@ use crate::hosts::users::GUESTS;
 use crate::workload::perform::master;
 
 impl Hosts {
-    /// Opens a file by its path from the mounted directory, and reads it. The path must lead where it does now,
-    /// whatever names the kernel has cached.
+    /// Opens a file by its path from the mounted directory, and reads it. The path must lead where it does
+    /// now, whatever names the kernel has cached.
     pub(super) async fn read_by_path(&mut self, host: usize) -> Result<(), String> {
         let depth = 1 + self.rng.below(3) as usize;
         let random: Vec<&'static str> = (0..depth).map(|_| self.names[self.rng.below(3) as usize]).collect();

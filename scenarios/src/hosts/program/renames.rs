@@ -1,5 +1,5 @@
-//! Calls that give a file a new name: rename, exchange and link. The mount must store the file's buffered writes
-//! first, so the model counts them as stored once such a call has succeeded.
+//! Calls that give a file a new name: rename, exchange and link. The mount must store the file's buffered
+//! writes first, so the model counts them as stored once such a call has succeeded.
 
 use cairn_core::error::ClientError;
 
@@ -47,8 +47,8 @@ impl Hosts {
         self.record_call(host, call, to_call_result(&outcome, |()| CallResult::Done))
     }
 
-    /// Returns the outcome of storing a file's buffered writes before a call with this outcome, unless the call
-    /// failed before that.
+    /// Returns the outcome of storing a file's buffered writes before a call with this outcome, unless the
+    /// call failed before that.
     fn flush_before(
         &self,
         host: usize,

@@ -1,4 +1,5 @@
-//! Programs on all hosts use the same two files, so that each finds the others' changes in its caches and delegations.
+//! Programs on all hosts use the same two files, so that each finds the others' changes in its caches and
+//! delegations.
 
 use super::{Handle, Hosts, ROOT_NODE};
 
@@ -28,7 +29,8 @@ impl Hosts {
         }
     }
 
-    /// Earns a delegation on the directory with a temporary file, and then changes a file that was there before.
+    /// Earns a delegation on the directory with a temporary file, and then changes a file that was there
+    /// before.
     async fn change_under_delegation(&mut self, host: usize, handle: Handle) -> Result<(), String> {
         let temporary = self.names[1];
         for _ in 0..2 {

@@ -19,7 +19,8 @@ fn run_scenario(defect: Option<Defect>) {
         let grant = isolated.write("cs0", 5, b"abc").await;
         isolated.seal("cs0", &grant, 3, crc32fast::hash(b"abc")).await;
         assert_eq!(isolated.state("cs0", grant.chunk), Some(ReplicaState::Sealed));
-        let (version, volume) = (grant.version, grant.members[0].volume);
+        let version = grant.version;
+        let volume = grant.members[0].volume;
         let order = ToServer::Drop { chunk: grant.chunk, version, volume, reason: DropReason::Stale };
         isolated.order("cs0", order).await;
         assert_eq!(isolated.state("cs0", grant.chunk), Some(ReplicaState::Sealed));

@@ -145,7 +145,8 @@ impl Ledger {
                         ));
                     }
                     if let Some(other) = log.acknowledged.insert(offset, record) {
-                        let (one, other) = (record.brief(), other.brief());
+                        let one = record.brief();
+                        let other = other.brief();
                         return Err(format!("{path}: {one} and {other} were both placed at {offset}"));
                     }
                 }
@@ -275,7 +276,8 @@ mod tests {
     const PATH: &str = "/log0";
 
     fn append(first: u32, lengths: &[u32]) -> Operation {
-        let (path, lengths) = (PATH.to_owned(), lengths.to_vec());
+        let path = PATH.to_owned();
+        let lengths = lengths.to_vec();
         Operation::Append { path, first, lengths, storage: Default::default(), at_once: true, alone: false }
     }
 
@@ -342,7 +344,8 @@ mod tests {
 
     #[test]
     fn earlier_reads_must_be_prefixes_of_the_final_file() {
-        let (ledger, whole) = (ledger(), file(&[(1, 10), (2, 20)]));
+        let ledger = ledger();
+        let whole = file(&[(1, 10), (2, 20)]);
         let read = Operation::ReadLog { path: PATH.to_owned() };
         let min_length = ledger.begin(&read);
         let short = Outcome::Log { stat: 10, bytes: file(&[(1, 10)]) };

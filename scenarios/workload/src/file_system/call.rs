@@ -13,7 +13,8 @@ pub const USERS: [(&str, &[&str]); 4] =
     [("root", &["root"]), ("ann", &["staff"]), ("bob", &["ops", "staff"]), ("eve", &["guests", "ops"])];
 pub const GROUPS: [&str; 3] = ["staff", "ops", "guests"];
 
-/// Begins a path that never exists. Most other missing paths are replaced by existing ones when the call is made.
+/// Begins a path that never exists. Most other missing paths are replaced by existing ones when the call is
+/// made.
 pub(super) const MISSING_PREFIX: &str = "/nothing";
 /// Begins a path that stands for a file that is held open, or for one of its names.
 pub(super) const HELD_PREFIX: &str = "/held";
@@ -59,8 +60,8 @@ pub struct Attempt {
     /// No comparison follows, which would make a write-back mount send its queue.
     #[serde(default, skip_serializing_if = "is_default")]
     pub defers_comparison: bool,
-    /// What others do while an [`Call::Open`], a [`Call::Store`] or a [`Call::Mirror`] is unfinished. Any other call
-    /// races with the first of these.
+    /// What others do while an [`Call::Open`], a [`Call::Store`] or a [`Call::Mirror`] is unfinished. Any
+    /// other call races with the first of these.
     #[serde(default, skip_serializing_if = "is_default")]
     pub meanwhile: Vec<Attempt>,
 }
@@ -376,7 +377,8 @@ pub enum EditStep {
         at: u32,
         content: Content,
     },
-    /// Writes beyond the end. A mount leaves a gap. In the library, this and all later steps must be rejected.
+    /// Writes beyond the end. A mount leaves a gap. In the library, this and all later steps must be
+    /// rejected.
     Beyond {
         content: Content,
     },
@@ -422,7 +424,8 @@ pub struct MirrorSettings {
     pub batch_entries: u8,
     /// A name to leave out at every depth, or `*`.
     pub exclude: Option<String>,
-    /// The mirror pauses after this many calls of its client, while the attempts in [`Attempt::meanwhile`] are made.
+    /// The mirror pauses after this many calls of its client, while the attempts in [`Attempt::meanwhile`]
+    /// are made.
     pub pause_after: Option<u16>,
     /// The paused mirror never continues.
     pub is_killed: bool,
@@ -441,7 +444,8 @@ pub(super) enum Role {
 }
 
 impl Call {
-    /// Returns the paths of existing or new nodes. Those of trash entries and of snapshots' directories are omitted.
+    /// Returns the paths of existing or new nodes. Those of trash entries and of snapshots' directories are
+    /// omitted.
     pub(super) fn paths_mut(&mut self) -> Vec<(&mut String, Role)> {
         use Role::*;
         match self {

@@ -1,4 +1,5 @@
-//! Draws the attempts of a seed. It does not track which names exist: the model adapts each attempt when it is made.
+//! Draws the attempts of a seed. It does not track which names exist: the model adapts each attempt when it
+//! is made.
 
 mod arguments;
 mod weights;

@@ -1,7 +1,7 @@
 //! The model of the file system, and the workload that checks a cluster against it.
 //!
-//! Any user, on any host and through any interface, attempts any [`Call`] on the same few names, whether or not it is
-//! permitted. Quotas, classes, snapshots, mirrors and feeds apply to those same directories.
+//! Any user, on any host and through any interface, attempts any [`Call`] on the same few names, whether or
+//! not it is permitted. Quotas, classes, snapshots, mirrors and feeds apply to those same directories.
 //!
 //! | Module | Job |
 //! |---|---|

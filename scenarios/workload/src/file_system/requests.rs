@@ -1,5 +1,5 @@
-//! Names what generates each request and checks its result. The matches are exhaustive, so a new request does not
-//! compile until it has a row here. A row for the model needs a [`Kind`], which needs a call and a rule.
+//! Names what generates each request and checks its result. The matches are exhaustive, so a new request does
+//! not compile until it has a row here. A row for the model needs a [`Kind`], which needs a call and a rule.
 //!
 //! The default sweep fails if it never sends a request that is listed for the model.
 

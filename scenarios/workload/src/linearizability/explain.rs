@@ -35,7 +35,8 @@ where
         return None;
     }
     // Linearizability is prefix-closed, so a binary search finds the first impossible response.
-    let (mut valid_count, mut invalid_count) = (0, completed.len());
+    let mut valid_count = 0;
+    let mut invalid_count = completed.len();
     while invalid_count - valid_count > 1 {
         let middle = valid_count + (invalid_count - valid_count) / 2;
         let (prefix, _) = prefix(entries, completed[middle - 1]);

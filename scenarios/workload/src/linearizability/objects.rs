@@ -91,7 +91,9 @@ fn groups(history: &[Entry<Call>], root: &str) -> Vec<BTreeSet<String>> {
         for path in entry.call.operation.paths().into_iter().filter(|path| *path != root) {
             match group_of.get(path) {
                 Some(group) => joined.append(&mut groups[*group]),
-                None => drop(joined.insert(path.to_owned())),
+                None => {
+                    joined.insert(path.to_owned());
+                }
             }
         }
         if joined.is_empty() {

@@ -12,7 +12,8 @@ use super::values::remote_path;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {
-    /// Keep DIR, a read-only standby in this cluster, up to date with SOURCE in another. Requires root in both.
+    /// Keep DIR, a read-only standby in this cluster, up to date with SOURCE in another. Requires root in
+    /// both.
     Run(MirrorRunArgs),
     /// Compare the snapshot that DIR publishes with SOURCE, byte by byte. Requires root in both clusters.
     Verify(MirrorPair),
@@ -67,14 +68,16 @@ pub(crate) struct MirrorRunArgs {
     /// Exit once the standby has the source's present state, or at the first error.
     #[arg(long)]
     pub(crate) once: bool,
-    /// Number of the mirror's snapshots that the standby keeps, from 1 to 200. The default is 12, or with `--once` as
-    /// many as it has, if that is more.
+    /// Number of the mirror's snapshots that the standby keeps, from 1 to 200. The default is 12, or with
+    /// `--once` as many as it has, if that is more.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=200))]
     pub(crate) keep: Option<u8>,
-    /// If the standby has changes that the source lacks, keep them in a snapshot `diverged-TIME` and continue.
+    /// If the standby has changes that the source lacks, keep them in a snapshot `diverged-TIME` and
+    /// continue.
     #[arg(long)]
     pub(crate) rewind: bool,
-    /// In the first cycle, compare the whole standby with the source and send what differs. Needs no common snapshot.
+    /// In the first cycle, compare the whole standby with the source and send what differs. Needs no common
+    /// snapshot.
     #[arg(long)]
     pub(crate) resync: bool,
     /// Mirror a source that has no entries.

@@ -21,7 +21,8 @@ pub(crate) struct MountArgs {
     /// Mount read-only.
     #[arg(long)]
     pub(crate) read_only: bool,
-    /// Mount in another mount namespace, given as a process id or a file such as /proc/PID/ns/mnt. Requires root.
+    /// Mount in another mount namespace, given as a process id or a file such as /proc/PID/ns/mnt. Requires
+    /// root.
     #[arg(short = 'N', long, value_name = "NAMESPACE")]
     pub(crate) namespace: Option<PathBuf>,
     /// Stay in the foreground until unmounted or terminated.
@@ -30,10 +31,11 @@ pub(crate) struct MountArgs {
     /// Append log messages to FILE while running in the background.
     #[arg(long, value_name = "FILE", conflicts_with = "foreground")]
     pub(crate) log: Option<PathBuf>,
-    /// Mount options, as for mount(8). By default, `close` and every change of a name return only once the change is committed.
+    /// Mount options, as for mount(8). By default, `close` and every change of a name return only once the
+    /// change is committed.
     ///
-    /// `writeback`: return first and commit moments later, in order. Much faster with many small files. A crash can lose the latest changes that
-    /// were not fsynced, and lock files are not safe across hosts.
+    /// `writeback`: return first and commit moments later, in order. Much faster with many small files. A
+    /// crash can lose the latest changes that were not fsynced, and lock files are not safe across hosts.
     ///
     /// `sync`: commit every `write` before it returns.
     ///
@@ -41,15 +43,19 @@ pub(crate) struct MountArgs {
     ///
     /// `trash`: move deleted files to the trash, where they can be restored.
     ///
-    /// `attr_timeout=SECONDS`, `entry_timeout=SECONDS`: how long attributes and names are cached (default: 1). `actimeo=SECONDS` sets both.
+    /// `attr_timeout=SECONDS`, `entry_timeout=SECONDS`: how long attributes and names are cached (default:
+    /// 1). `actimeo=SECONDS` sets both.
     ///
-    /// `suid`, `dev`: honour set-ID bits, and allow device nodes to be opened. They take effect only for root.
+    /// `suid`, `dev`: honour set-ID bits, and allow device nodes to be opened. They take effect only for
+    /// root.
     ///
     /// `idmap`, `noidmap`: support ID-mapped mounts, or do not (default: only in the host's PID namespace).
     ///
-    /// `remount`: change `ro`, `rw`, `suid`, `dev`, `exec` or their opposites on an existing mount. Requires root.
+    /// `remount`: change `ro`, `rw`, `suid`, `dev`, `exec` or their opposites on an existing mount. Requires
+    /// root.
     ///
-    /// Also `ro`, `noexec`, `allow_other`, and `nodeleg` or `noloans` (no directory delegations, which is the default).
+    /// Also `ro`, `noexec`, `allow_other`, and `nodeleg` or `noloans` (no directory delegations, which is the
+    /// default).
     #[arg(short, value_name = "OPTION[,OPTION…]", value_delimiter = ',')]
     pub(crate) options: Vec<String>,
     /// Do not mount: show what the mount at this directory has lost, and let it accept changes again.

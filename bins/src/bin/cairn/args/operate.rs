@@ -64,7 +64,8 @@ pub(crate) struct DrainArgs {
     /// Cancel the drain and keep the chunkserver.
     #[arg(long, conflicts_with = "wait")]
     pub(crate) cancel: bool,
-    /// Continue although the remaining chunkservers or racks cannot hold the stripes of cold data, which then takes more space.
+    /// Continue although the remaining chunkservers or racks cannot hold the stripes of cold data, which then
+    /// takes more space.
     #[arg(long, conflicts_with = "cancel")]
     pub(crate) force: bool,
     /// Wait until the chunkserver can be removed, for at most `--timeout`.
@@ -98,9 +99,9 @@ pub(crate) enum AdminCommand {
     FinishRestore,
     /// Make an append log usable again whose last chunk cannot be sealed safely.
     ///
-    /// Shows the verified length of each replica of that chunk, and seals it at the longest. Records that only
-    /// lost or unreachable replicas hold are discarded permanently, so first start every chunkserver that can
-    /// return. `cairn status` lists the logs that need this. Only root may run it.
+    /// Shows the verified length of each replica of that chunk, and seals it at the longest. Records that
+    /// only lost or unreachable replicas hold are discarded permanently, so first start every chunkserver
+    /// that can return. `cairn status` lists the logs that need this. Only root may run it.
     RecoverLog(RecoverLogArgs),
     /// Create, list and revoke S3 access keys.
     S3Key {

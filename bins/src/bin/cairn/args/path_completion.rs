@@ -32,8 +32,8 @@ fn complete_path(typed: &OsStr) -> Vec<CompletionCandidate> {
         .collect()
 }
 
-/// Lists the names in a directory that start with `name_prefix`, with a slash after directories. Errors are not
-/// printed, because the user is in the middle of typing.
+/// Lists the names in a directory that start with `name_prefix`, with a slash after directories. Errors are
+/// not printed, because the user is in the middle of typing.
 fn list_names(directory: &str, name_prefix: &str) -> Option<Vec<String>> {
     let mut options = membership::options(None).ok()?;
     if let Ok(masters) = std::env::var("CAIRN_MASTER")

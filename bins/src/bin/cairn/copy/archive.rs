@@ -16,8 +16,8 @@ pub(super) enum OnFailure {
 }
 
 impl Copier<'_> {
-    /// Copies each source to its destination. They are copied together, so that hard links between them are kept.
-    /// The caller has counted the sources themselves.
+    /// Copies each source to its destination. They are copied together, so that hard links between them are
+    /// kept. The caller has counted the sources themselves.
     pub(super) async fn archive(&self, trees: &[(&str, &str)], on_failure: OnFailure) -> Result<()> {
         let Some(((from, to), others)) = trees.split_first() else { return Ok(()) };
         let first = self.cluster.copy_tree(*from, *to).replace(self.options.force);

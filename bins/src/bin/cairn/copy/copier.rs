@@ -130,7 +130,8 @@ impl<'a> Copier<'a> {
         self.tally.record(self.out, result)
     }
 
-    /// Reports an entry that cannot be copied. The command continues, but fails at its end, because the copy is incomplete.
+    /// Reports an entry that cannot be copied. The command continues, but fails at its end, because the copy
+    /// is incomplete.
     pub(super) fn skip_with_error(&self, entry: &Location, reason: &str) -> Result<()> {
         self.record(Err(Exit::Failed.because(format!("{}: skipped, {reason}", entry.display()))))
     }
@@ -168,7 +169,8 @@ impl<'a> Copier<'a> {
             }
             Item::Remote(status) => {
                 let kind = match (&directories.to, EntryKind::of_remote(&status)) {
-                    // Within the cluster, links are copied like files. The entry was counted when it was listed.
+                    // Within the cluster, links are copied like files. The entry was counted when it was
+                    // listed.
                     (Location::Remote(_), EntryKind::Link(_)) => EntryKind::File,
                     (Location::Remote(_), kind) => kind,
                     (Location::Local(_), kind) => {
@@ -266,8 +268,8 @@ impl<'a> Copier<'a> {
         Ok(steps(&Rc::new(DirectoryPair { from, to }), items))
     }
 
-    /// Creates a directory. An existing one keeps its attributes, except with `cp -p`. Returns the attributes to set after its
-    /// contents are copied.
+    /// Creates a directory. An existing one keeps its attributes, except with `cp -p`. Returns the attributes
+    /// to set after its contents are copied.
     async fn create_directory(&self, to: &Location, source: Attributes) -> Result<Option<FinalAttributes>> {
         match (to, source) {
             (Location::Remote(to), Attributes::Local(local)) => self.create_remote_directory(to, local).await,

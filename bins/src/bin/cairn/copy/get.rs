@@ -79,8 +79,8 @@ async fn download_sources(copier: &Copier<'_>, args: &GetArgs) -> Result<()> {
     walk(downloads, fetch, |result| copier.record(result)).await
 }
 
-/// Looks up a source and claims its destination: `target`, or with `into_directory` the source's name in it. Returns
-/// `None` for a duplicate source.
+/// Looks up a source and claims its destination: `target`, or with `into_directory` the source's name in it.
+/// Returns `None` for a duplicate source.
 async fn claim_destination(
     copier: &Copier<'_>,
     source: &str,
@@ -93,7 +93,8 @@ async fn claim_destination(
     // Follow symbolic links that are named on the command line.
     let status = copier.cluster.stat_target(path).await?;
     let named_location = Location::Remote(path.to_owned());
-    // The master lists only real paths. A file is opened through its link, so that the output names what the user named.
+    // The master lists only real paths. A file is opened through its link, so that the output names what the
+    // user named.
     let from = if status.directory { Location::Remote(status.path.clone()) } else { named_location.clone() };
     let to = if into_directory && contents.is_none() {
         target.join(&named_location.name()?)
@@ -150,8 +151,8 @@ impl Copier<'_> {
         self.out.print_json(&json!({ "path": path, "target": escaped(local), "length": length }))
     }
 
-    /// Copies a stored file to a local one, and returns its length. If `sparse` gives the file's status, the local
-    /// file must be new: it gets the same holes, and others in place of large blocks of zeros.
+    /// Copies a stored file to a local one, and returns its length. If `sparse` gives the file's status, the
+    /// local file must be new: it gets the same holes, and others in place of large blocks of zeros.
     async fn copy_contents(
         &self,
         path: &str,

@@ -140,7 +140,8 @@ impl From<Metadata> for Entry {
 impl Location {
     /// Parses the source and target of `sync`.
     pub(super) fn parse_pair(source: &str, target: &str) -> Result<(Location, Location)> {
-        let (from, to) = (Location::parse(source)?, Location::parse(target)?);
+        let from = Location::parse(source)?;
+        let to = Location::parse(target)?;
         match (&from, &to) {
             (Location::Local(_), Location::Local(_)) => Err(usage(format!(
                 "specify which directory is in the cluster: `cairn sync {source} {CLUSTER_PREFIX}/{}` stores, \

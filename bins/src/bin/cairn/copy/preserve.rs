@@ -108,8 +108,9 @@ impl<'a> Preserver<'a> {
         self.copied_bits(mode_without_acl(stored).into(), stored.directory) & !self.umask
     }
 
-    /// Returns the mode to create an entry with. It is owner-only while its owner may still have to change, or its
-    /// group, which a set-group-ID directory decides. Set-ID bits come last, because a change of group clears them.
+    /// Returns the mode to create an entry with. It is owner-only while its owner may still have to change,
+    /// or its group, which a set-group-ID directory decides. Set-ID bits come last, because a change of group
+    /// clears them.
     pub(super) fn initial_mode(&self, local: &Metadata) -> u16 {
         let mode = u32::from(self.mode(local));
         let ignores_group = mode & SET_GROUP_ID == 0 && mode >> 3 & 7 == mode & 7;
@@ -126,8 +127,8 @@ impl<'a> Preserver<'a> {
         self.times || self.initial_mode(local) != self.mode(local)
     }
 
-    /// Returns `mode` with the set-group-ID bit of a directory whose mode is `current`. Only `--preserve` clears
-    /// that bit, so that new entries in a shared directory keep getting its group.
+    /// Returns `mode` with the set-group-ID bit of a directory whose mode is `current`. Only `--preserve`
+    /// clears that bit, so that new entries in a shared directory keep getting its group.
     pub(super) fn with_inherited(&self, mode: u32, current: u32, directory: bool) -> u32 {
         if directory && self.accounts.is_none() { mode | current & SET_GROUP_ID } else { mode }
     }
@@ -171,9 +172,10 @@ impl<'a> Preserver<'a> {
     /// Sets a time that the cluster can store.
     pub(super) async fn set_time(&self, stored: &FileStatus, time: UnixNs) -> Result<()> {
         // Masters of the first releases know only the request by path.
-        match time.is_whole_ms() {
-            true => self.cluster.set_modified(&stored.path, time.to_ms()).await?,
-            false => drop(self.cluster.set_modified_ns(stored.node, time).await?),
+        if time.is_whole_ms() {
+            self.cluster.set_modified(&stored.path, time.to_ms()).await?
+        } else {
+            drop(self.cluster.set_modified_ns(stored.node, time).await?)
         }
         Ok(())
     }
@@ -224,7 +226,8 @@ impl<'a> Preserver<'a> {
         let mode = u32::from(mode_without_acl(status));
         let mode = match (&self.accounts, replaced) {
             (Some(accounts), _) => {
-                let (user, group) = (accounts.users.id(&status.owner), accounts.groups.id(&status.group));
+                let user = accounts.users.id(&status.owner);
+                let group = accounts.groups.id(&status.group);
                 if change_local_owner(file, user, group)? {
                     mode
                 } else {
@@ -248,7 +251,8 @@ impl<'a> Preserver<'a> {
     /// Like [`Preserver::apply`], for a symbolic link.
     pub(super) fn apply_to_link(&self, link: &Path, status: &FileStatus) -> std::io::Result<()> {
         if let Some(accounts) = &self.accounts {
-            let (user, group) = (accounts.users.id(&status.owner), accounts.groups.id(&status.group));
+            let user = accounts.users.id(&status.owner);
+            let group = accounts.groups.id(&status.group);
             self.count_ownership(lchown(link, user, group).is_ok() && user.and(group).is_some());
         }
         if self.times {
@@ -282,8 +286,8 @@ fn times_of(status: &FileStatus) -> Timestamps {
     }
 }
 
-/// Returns the mode for a copy that does not get the ACL. With an ACL the group bits are the mask, which may grant
-/// more than the owning group has.
+/// Returns the mode for a copy that does not get the ACL. With an ACL the group bits are the mask, which may
+/// grant more than the owning group has.
 pub(super) fn mode_without_acl(status: &FileStatus) -> u16 {
     status.mode & !0o070 | status.permissions().owning_group_bits() << 3
 }

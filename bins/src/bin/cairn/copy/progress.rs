@@ -70,16 +70,18 @@ impl Progress {
     /// Like `begin_tree`, and counts a cluster tree in the background.
     pub(crate) fn begin_remote(&self, cluster: &Cluster, top: String) {
         if self.begin_tree() {
-            let (totals, cluster) = (self.totals.clone(), cluster.clone());
+            let totals = self.totals.clone();
+            let cluster = cluster.clone();
             drop(tokio::spawn(async move {
                 let mut pending = vec![top];
                 while let Some(directory) = pending.pop() {
                     let mut listing = cluster.list(&directory);
                     while let Ok(Some(entries)) = listing.next_page().await {
                         for entry in entries {
-                            match entry.directory {
-                                true => pending.push(join(&directory, &entry.path)),
-                                false => totals.add(entry.length),
+                            if entry.directory {
+                                pending.push(join(&directory, &entry.path))
+                            } else {
+                                totals.add(entry.length)
                             }
                         }
                     }

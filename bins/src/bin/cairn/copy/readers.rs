@@ -2,8 +2,8 @@
 
 use cairn_core::access::acl::{Permissions, READ};
 
-/// Returns whether `copy` admits a reader whom `source` denies, other than root and the user who has made the copy.
-/// Memberships are unknown, so each group counts with and without each user.
+/// Returns whether `copy` admits a reader whom `source` denies, other than root and the user who has made the
+/// copy. Memberships are unknown, so each group counts with and without each user.
 pub(super) fn has_more_readers(copy: Permissions<'_>, source: Permissions<'_>, copier: &str) -> bool {
     // The empty name stands for all users and groups that neither file names.
     let mut users = vec!["", copy.owner, source.owner];

@@ -62,8 +62,8 @@ impl Copier<'_> {
         {
             self.overwrite(from, source, old).await?.length
         } else {
-            // With `preserve`, the copy is private until it has its owner and ACL. Otherwise it has a different
-            // owner, so setuid and setgid are dropped.
+            // With `preserve`, the copy is private until it has its owner and ACL. Otherwise it has a
+            // different owner, so setuid and setgid are dropped.
             let mode =
                 if preserve { source.mode & 0o700 } else { creation_mode(mode_without_acl(source) & 0o777) };
             let result = self.cluster.concat([from], to, force, mode).await;
@@ -74,7 +74,8 @@ impl Copier<'_> {
         self.out.print_json(&json!({ "path": to, "from": from, "length": length }))
     }
 
-    /// Replaces the file `old` with a copy that keeps its owner, group, mode and ACL, as if it had been written to.
+    /// Replaces the file `old` with a copy that keeps its owner, group, mode and ACL, as if it had been
+    /// written to.
     async fn overwrite(&self, from: &str, source: &FileStatus, mut old: FileStatus) -> Result<FileStatus> {
         let Identity { user, groups } = self.cluster.identity();
         // In a secure cluster, only the master knows the groups.
@@ -147,7 +148,8 @@ pub(crate) async fn cp(cluster: &Cluster, out: Output, mut args: CpArgs) -> Resu
 
 async fn copy_sources(copier: &Copier<'_>, args: &CpArgs, scratch: &ScratchPaths<'_>) -> Result<()> {
     let copy_durably = async |transfer: Transfer| {
-        let (from, to) = (transfer.from.clone(), transfer.to.clone());
+        let from = transfer.from.clone();
+        let to = transfer.to.clone();
         copy_source(copier, args, transfer).await?;
         scratch.make_durable(&from, &to).await
     };
@@ -196,13 +198,11 @@ async fn claim_destination(copier: &Copier<'_>, args: &CpArgs, source: &str) -> 
     copier.tally.add_entry();
     let contents = contents_of(source);
     let from = contents.unwrap_or(without_slash(source));
-    // As in POSIX, `-r` copies a link as a link, unless a trailing slash or `/.` asks for the directory behind it.
-    // A link has no point in time to preserve, so `--at-once` follows one that the user names.
+    // As in POSIX, `-r` copies a link as a link, unless a trailing slash or `/.` asks for the directory
+    // behind it. A link has no point in time to preserve, so `--at-once` follows one that the user names.
     let is_followed = !args.recursive || from != source || args.at_once && !args.matched.contains(source);
-    let status = match is_followed {
-        true => copier.cluster.stat_target(from).await?,
-        false => copier.cluster.stat(from).await?,
-    };
+    let status =
+        if is_followed { copier.cluster.stat_target(from).await? } else { copier.cluster.stat(from).await? };
     let to = match args.no_target_directory || contents.is_some() {
         true => without_slash(&args.target).to_owned(),
         // With several sources, the target is a directory.
@@ -284,7 +284,8 @@ fn suggest_local_command(error: anyhow::Error, source: &str, target: &str) -> an
         _ => return error,
     };
     let is_missing = |path: &str| path == missing || path.starts_with(&join(missing, ""));
-    let (from, to) = (local_path(source), local_path(target));
+    let from = local_path(source);
+    let to = local_path(target);
     let is_local_directory = |directory: &Path| directory.as_os_str().is_empty() || directory.is_dir();
     let recursive_flag = if from.is_dir() { "-r " } else { "" };
     let command = if is_missing(source) && from.exists() {
@@ -322,8 +323,8 @@ async fn copy_from_snapshot(copier: &Copier<'_>, from: &str, to: &str, archive: 
     .await
 }
 
-/// Fails if a copy of the directory `from` would exceed a quota at `to`. Without the figures it succeeds: the master
-/// still checks each entry.
+/// Fails if a copy of the directory `from` would exceed a quota at `to`. Without the figures it succeeds: the
+/// master still checks each entry.
 async fn check_quotas(cluster: &Cluster, from: &str, to: &str) -> Result<(), ClientError> {
     let lookup = async {
         let quotas = cluster.quotas_at(to).await?;

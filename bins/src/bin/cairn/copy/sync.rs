@@ -233,9 +233,10 @@ impl Synchronizer<'_> {
 
     async fn step(&self, Step { path, entry, existing }: Step) -> Result<Vec<Step>> {
         self.copier.check_interrupted()?;
-        let result = match entry.directory {
-            true => self.compare_directory(path.clone(), entry, existing.as_ref()).await,
-            false => self.copy_file(&path, &entry, existing.as_ref()).await.map(|()| Vec::new()),
+        let result = if entry.directory {
+            self.compare_directory(path.clone(), entry, existing.as_ref()).await
+        } else {
+            self.copy_file(&path, &entry, existing.as_ref()).await.map(|()| Vec::new())
         };
         match result {
             // It is normal for files to vanish during a sync.
@@ -257,7 +258,8 @@ impl Synchronizer<'_> {
         entry: Entry,
         existing: Option<&Entry>,
     ) -> Result<Vec<Step>> {
-        let (from, to) = (self.from.join(&path), self.to.join(&path));
+        let from = self.from.join(&path);
+        let to = self.to.join(&path);
         if self.copier.is_own_volume(&from).await? {
             if path.is_empty() {
                 self.copier.tally.add_entry();
@@ -382,7 +384,8 @@ impl Synchronizer<'_> {
     }
 
     async fn copy_file(&self, path: &str, entry: &Entry, existing: Option<&Entry>) -> Result<()> {
-        let (from, to) = (self.from.join(path), self.to.join(path));
+        let from = self.from.join(path);
+        let to = self.to.join(path);
         if let Some(existing) =
             existing.filter(|existing| !existing.is_special && existing.link == entry.link)
             && (entry.link.is_some()

@@ -37,9 +37,10 @@ pub(crate) async fn append(cluster: &Cluster, out: Output, args: AppendArgs, sto
         return Err(usage("standard input is closed; pipe the records into it"));
     }
     // Read a single-record input completely before touching the file.
-    let single_record = match args.whole || args.expect_length.is_some() {
-        true => Some(stop.unless_signalled(read_single_record()).await?),
-        false => None,
+    let single_record = if args.whole || args.expect_length.is_some() {
+        Some(stop.unless_signalled(read_single_record()).await?)
+    } else {
+        None
     };
     if args.parents
         && let Some((parent, _)) = without_slash(&args.path).rsplit_once('/')
@@ -189,7 +190,8 @@ mod tests {
     use super::*;
 
     async fn records(input: &[u8], delimiter: u8) -> Vec<Vec<u8>> {
-        let (mut records, mut collected) = (Records::new(input, delimiter), Vec::new());
+        let mut records = Records::new(input, delimiter);
+        let mut collected = Vec::new();
         while let Some(record) = records.next().await.unwrap() {
             collected.push(record.to_vec());
         }

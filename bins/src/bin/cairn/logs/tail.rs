@@ -56,9 +56,10 @@ pub(crate) async fn tail(cluster: &Cluster, out: Output, args: TailArgs) -> Resu
         let id = reader.id();
         let mut follower = reader.follow();
         let mut replacement = pin!(async {
-            match args.follow_name {
-                true => wait_for_new_file(cluster, path, Some(id)).await,
-                false => std::future::pending().await,
+            if args.follow_name {
+                wait_for_new_file(cluster, path, Some(id)).await
+            } else {
+                std::future::pending().await
             }
         });
         let new_reader = loop {

@@ -1,6 +1,6 @@
-//! Support for `mount -t cairn` and /etc/fstab. mount(8) runs `mount.cairn SOURCE DIRECTORY [-sfnv] [-N NAMESPACE]
-//! [-o OPTIONS]`, which is this program under another name. This module translates the arguments into those of
-//! `cairn mount`.
+//! Support for `mount -t cairn` and /etc/fstab. mount(8) runs `mount.cairn SOURCE DIRECTORY [-sfnv] [-N
+//! NAMESPACE] [-o OPTIONS]`, which is this program under another name. This module translates the arguments
+//! into those of `cairn mount`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -10,7 +10,8 @@ use std::process::ExitCode;
 use super::omitted_options;
 use super::remount::REMOUNT;
 
-/// The helper names that mount(8) looks for: by the type in the fstab, and for a remount by the type in the mount table.
+/// The helper names that mount(8) looks for: by the type in the fstab, and for a remount by the type in the
+/// mount table.
 const HELPER_NAMES: [&[u8]; 2] = [b"mount.cairn", b"mount.fuse.cairn"];
 const DEFAULT_PORT: &str = "7400";
 /// The exit codes of mount(8) for a usage error and for a failed mount.
@@ -23,7 +24,8 @@ pub(crate) fn is_invoked_as_helper(arguments: &[OsString]) -> bool {
     name.is_some_and(|name| HELPER_NAMES.contains(&name.as_bytes())) || is_invoked_by_fuse_helper(arguments)
 }
 
-/// Without `mount.fuse.cairn`, mount(8) passes a remount to `mount.fuse`, which runs `cairn SOURCE DIRECTORY -o OPTIONS`.
+/// Without `mount.fuse.cairn`, mount(8) passes a remount to `mount.fuse`, which runs
+/// `cairn SOURCE DIRECTORY -o OPTIONS`.
 fn is_invoked_by_fuse_helper(arguments: &[OsString]) -> bool {
     matches!(arguments, [_, source, _, flag, _] if source.as_bytes().starts_with(cairn_mount::SCHEME.as_bytes()) && flag == "-o")
 }

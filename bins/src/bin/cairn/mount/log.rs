@@ -11,7 +11,8 @@ use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_mount::LogFile;
 
-/// How long the mount waits for its log file. After that, it starts without one, and uses the file when its disk responds.
+/// How long the mount waits for its log file. After that, it starts without one, and uses the file when its
+/// disk responds.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends warnings to standard error.

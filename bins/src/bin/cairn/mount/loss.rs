@@ -13,7 +13,8 @@ use serde_json::json;
 /// The largest extended attribute that Linux passes on.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
-/// Returns what the mount at `mount_point` lost and where it saved the data, if there is an unacknowledged loss.
+/// Returns what the mount at `mount_point` lost and where it saved the data, if there is an unacknowledged
+/// loss.
 pub(super) fn describe(mount_point: &Path) -> Result<Option<String>, Errno> {
     read_attribute(mount_point, LOSS_ATTRIBUTE)
 }

@@ -26,7 +26,8 @@ use self::log::BackgroundLog;
 use crate::args::{MountArgs, UmountArgs};
 use crate::waiting::report_unresponsive_master;
 
-/// Environment variable that marks the background process, which prints [`READY_LINE`] once the mount is ready.
+/// Environment variable that marks the background process, which prints [`READY_LINE`] once the mount is
+/// ready.
 const BACKGROUND_VAR: &str = "CAIRN_MOUNT_IN_BACKGROUND";
 const READY_LINE: &str = "mounted";
 

@@ -1,7 +1,8 @@
 //! Recovers the options that mount(8) does not pass to a helper.
 //!
-//! It takes `suid` and `dev` for everyone's defaults, and passes only their opposites. For a mount they are not the defaults, so the helper reads
-//! what mount(8) itself was given: its command line, and its line of the fstab.
+//! It takes `suid` and `dev` for everyone's defaults, and passes only their opposites. For a mount they are
+//! not the defaults, so the helper reads what mount(8) itself was given: its command line, and its line of
+//! the fstab.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -47,7 +48,8 @@ pub(super) fn is_run_by_mount() -> bool {
     mount_command_line().is_some()
 }
 
-/// Returns the arguments of the mount(8) that has started this process. A shell or the helper's own foreground process may be in between.
+/// Returns the arguments of the mount(8) that has started this process. A shell or the helper's own
+/// foreground process may be in between.
 fn mount_command_line() -> Option<Vec<String>> {
     let parent_of = |process: &str| {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).ok()?;

@@ -1,4 +1,5 @@
-//! `-o remount`: changes the options that the kernel enforces. The others belong to the mount's process, which cannot change them.
+//! `-o remount`: changes the options that the kernel enforces. The others belong to the mount's process,
+//! which cannot change them.
 
 use std::fs::File;
 use std::path::Path;
@@ -72,7 +73,8 @@ fn process_options(mount_point: &Path) -> Vec<String> {
     text.unwrap_or_default().split(',').map(str::to_owned).collect()
 }
 
-/// Applies the requested options to the current flags. mount(8) repeats those of the fstab or the mount table, so an option that is in effect is no change.
+/// Applies the requested options to the current flags. mount(8) repeats those of the fstab or the mount
+/// table, so an option that is in effect is no change.
 fn new_flags(entry: &Entry, process_options: &[String], requested: &[String]) -> Result<MountFlags, String> {
     let is_listed = |name: &str| entry.options.iter().any(|option| option == name);
     let all = CHANGEABLE.into_iter().map(|(flag, set, _)| (flag, set)).chain(KEPT);

@@ -182,9 +182,10 @@ async fn edits_of(args: &SetfaclArgs) -> Result<Vec<Edit>> {
 fn read_entries(file: &Path) -> Result<Entries> {
     let invalid =
         |reason: &dyn std::fmt::Display| usage(format!("--set-file {}: {reason}", display_path(file)));
-    let input: Box<dyn Read> = match file.as_os_str() == "-" {
-        true => Box::new(std::io::stdin()),
-        false => Box::new(std::fs::File::open(file).map_err(|error| invalid(&error))?),
+    let input: Box<dyn Read> = if file.as_os_str() == "-" {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(file).map_err(|error| invalid(&error))?)
     };
     let mut text = String::new();
     let length = input.take(MAX_FILE_BYTES + 1).read_to_string(&mut text).map_err(|error| invalid(&error))?;

@@ -93,7 +93,8 @@ pub(crate) async fn class(
                         ": {} encoded",
                         format_fraction(totals.coded_bytes, totals.bytes)
                     ));
-                    (value["bytes"], value["coded_bytes"]) = (totals.bytes.into(), totals.coded_bytes.into());
+                    value["bytes"] = totals.bytes.into();
+                    value["coded_bytes"] = totals.coded_bytes.into();
                     value["not_encoded_bytes"] = not_encoded_reasons(&totals)
                         .into_iter()
                         .map(|(key, bytes, _)| (key, bytes))
@@ -124,7 +125,8 @@ async fn warn_of_missing_servers(cluster: &Cluster, out: Output, replicas: u8) -
 
 /// Formats a fraction of a size, such as `1.2 of 3.4 TiB`.
 fn format_fraction(part: u64, whole: u64) -> String {
-    let (part, whole) = (output::size(part), output::size(whole));
+    let part = output::size(part);
+    let whole = output::size(whole);
     match part.split_once(' ') {
         Some((number, unit)) if whole.split(' ').next_back() == Some(unit) => format!("{number} of {whole}"),
         _ => format!("{part} of {whole}"),
@@ -157,8 +159,8 @@ pub(super) fn class_json(path: &str, status: &ClassStatus) -> Value {
     value
 }
 
-/// Pages through the files at and below `path`, polling each page until `is_page_done` accepts it. Returns the
-/// totals of all pages.
+/// Pages through the files at and below `path`, polling each page until `is_page_done` accepts it. Returns
+/// the totals of all pages.
 pub(super) async fn poll_progress(
     cluster: &Cluster,
     path: &str,
@@ -304,8 +306,8 @@ fn describe_medium(status: &ClusterStatus, medium: Medium) -> String {
 async fn list(cluster: &Cluster, out: Output) -> Result<()> {
     let status = cluster.status().await?;
     let classes = cluster.classes().await?;
-    let (memory_servers, ssd_servers) =
-        (servers_with(&status, Medium::Ram), servers_with(&status, Medium::Ssd));
+    let memory_servers = servers_with(&status, Medium::Ram);
+    let ssd_servers = servers_with(&status, Medium::Ssd);
     let descriptions = [
         ("standard", "on disks".to_owned()),
         ("hot", describe_medium(&status, Medium::Ssd)),

@@ -1,4 +1,5 @@
-//! Waiting for storage classes with a master of an earlier release, which reports progress only for the whole cluster.
+//! Waiting for storage classes with a master of an earlier release, which reports progress only for the whole
+//! cluster.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Which symbolic links a command follows in its arguments. Links in the middle of a path are always followed. For the last component, each
-//! command does what the POSIX tool of the same name does. Links inside a tree are never followed.
+//! Which symbolic links a command follows in its arguments. Links in the middle of a path are always
+//! followed. For the last component, each command does what the POSIX tool of the same name does. Links
+//! inside a tree are never followed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,8 @@ use crate::paths::{CLUSTER_PREFIX, join, without_slash};
 #[derive(Clone, Copy, PartialEq)]
 enum LastLink {
     Follow,
-    /// Followed unless the link is dangling, so that nothing is created at a place that the user did not name.
+    /// Followed unless the link is dangling, so that nothing is created at a place that the user did not
+    /// name.
     FollowIfPresent,
     /// Followed only if the link leads to a directory.
     FollowIfDirectory,
@@ -102,7 +104,8 @@ fn path_arguments(command: &mut Command) -> Vec<(&mut String, LastLink)> {
 /// Resolves the paths of one command.
 struct Resolver<'a> {
     cluster: &'a Cluster,
-    /// Whether the command changes something, and so must not follow a link that another user may have planted.
+    /// Whether the command changes something, and so must not follow a link that another user may have
+    /// planted.
     is_mutating: bool,
     /// Whether patterns are expanded.
     expands_patterns: bool,
@@ -112,9 +115,10 @@ struct Resolver<'a> {
 
 impl Resolver<'_> {
     async fn real_path(&self, path: &str) -> Result<String, ClientError> {
-        match self.is_mutating {
-            true => self.cluster.trusted_path(path).await,
-            false => self.cluster.real_path(path).await,
+        if self.is_mutating {
+            self.cluster.trusted_path(path).await
+        } else {
+            self.cluster.real_path(path).await
         }
     }
 
@@ -198,7 +202,8 @@ impl Resolver<'_> {
         Ok(operands)
     }
 
-    /// How `cp` treats a target that is a link. It writes a file through it, but a copied link or directory never replaces what it leads to.
+    /// How `cp` treats a target that is a link. It writes a file through it, but a copied link or directory
+    /// never replaces what it leads to.
     async fn cp_target_rule(&self, args: &CpArgs) -> LastLink {
         let ([source], true) = (&args.sources[..], args.recursive) else { return LastLink::FollowIfPresent };
         let status = self.cluster.stat(without_slash(source)).await;
@@ -222,8 +227,8 @@ impl Resolver<'_> {
     }
 }
 
-/// Returns what `link` leads to, if anything. The link is about to be moved or copied to `to`, so this fails if it would
-/// replace that very file.
+/// Returns what `link` leads to, if anything. The link is about to be moved or copied to `to`, so this fails
+/// if it would replace that very file.
 pub(crate) async fn link_target(cluster: &Cluster, link: &str, to: &str) -> Result<Option<FileStatus>> {
     match cluster.stat_target(link).await {
         Ok(target) if target.path == to => {

@@ -38,8 +38,8 @@ pub(crate) async fn ls(cluster: &Cluster, out: Output, args: LsArgs) -> Result<(
     for_each_operand(out, &args.paths.operands, "listed", list).await
 }
 
-/// Lists a directory or a single file, with its path as a heading if `with_heading`. Returns the subdirectories to
-/// recurse into.
+/// Lists a directory or a single file, with its path as a heading if `with_heading`. Returns the
+/// subdirectories to recurse into.
 async fn list_directory(
     cluster: &Cluster,
     out: Output,

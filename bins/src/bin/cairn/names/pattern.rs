@@ -53,7 +53,8 @@ pub(super) fn is_pattern(text: &str) -> bool {
 }
 
 /// Replaces each pattern with its matches, in order, and returns the set of matches. A pattern is left as it
-/// is if it matches nothing, or if it exists as a literal path. With a trailing slash it matches only directories.
+/// is if it matches nothing, or if it exists as a literal path. With a trailing slash it matches only
+/// directories.
 pub(crate) async fn expand(cluster: &Cluster, paths: &mut Vec<String>) -> Result<BTreeSet<String>> {
     let mut matched = BTreeSet::new();
     let mut expanded = Vec::with_capacity(paths.len());

@@ -44,7 +44,8 @@ impl ScratchPaths<'_> {
         if self.overlaps(from) { self.wait_until_on_disk(to).await } else { Ok(()) }
     }
 
-    /// As [`ScratchPaths::make_durable`] for data from a snapshot or the trash, which keeps the class that it once had.
+    /// As [`ScratchPaths::make_durable`] for data from a snapshot or the trash, which keeps the class that it
+    /// once had.
     pub(crate) async fn make_restored_durable(&self, from: &str, to: &str) -> Result<()> {
         if self.overlaps(from) || self.is_in_memory(to).await? {
             self.wait_until_on_disk(to).await

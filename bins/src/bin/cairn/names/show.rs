@@ -39,9 +39,10 @@ pub(crate) async fn stat(cluster: &Cluster, out: Output, args: Paths) -> Result<
         let mut head = Some(head);
         let print_page = |extents: &[ExtentPlan]| {
             let head = head.take();
-            let page = match out.json {
-                true => extents_json(cluster_id, extents, head.is_some()),
-                false => extents_text(cluster_id, extents, head.is_some()),
+            let page = if out.json {
+                extents_json(cluster_id, extents, head.is_some())
+            } else {
+                extents_text(cluster_id, extents, head.is_some())
             };
             out.print_part(&format!("{}{page}", head.unwrap_or_default()))
         };

@@ -142,12 +142,14 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     let rows = snapshots.iter().map(|snapshot| {
         let frees = if snapshot.frees == 0 { String::new() } else { output::size(snapshot.frees) };
         let creator = if snapshot.by_schedule { "schedule" } else { "user" };
-        let (path, name) = (escaped(&snapshot.path).into_owned(), escaped(&snapshot.name).into_owned());
+        let path = escaped(&snapshot.path).into_owned();
+        let name = escaped(&snapshot.name).into_owned();
         vec![path, name, output::time(snapshot.at), creator.into(), frees]
     });
-    let mut text = match snapshots.is_empty() {
-        true => "There are no snapshots.".to_owned(),
-        false => output::table(&["DIRECTORY", "NAME", "CREATED", "MADE BY", "FREES"], rows.collect(), &[4]),
+    let mut text = if snapshots.is_empty() {
+        "There are no snapshots.".to_owned()
+    } else {
+        output::table(&["DIRECTORY", "NAME", "CREATED", "MADE BY", "FREES"], rows.collect(), &[4])
     };
     for scheduled in &schedules {
         let Schedule { hourly, daily, weekly } = scheduled.schedule;
@@ -167,7 +169,8 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
         let Schedule { hourly, daily, weekly } = scheduled.schedule;
         json!({ "path": scheduled.path, "hourly": hourly, "daily": daily, "weekly": weekly })
     });
-    let (snapshots, schedules) = (Vec::from_iter(snapshot_values), Vec::from_iter(schedule_values));
+    let snapshots = Vec::from_iter(snapshot_values);
+    let schedules = Vec::from_iter(schedule_values);
     out.print_result(&text, &json!({ "snapshots": snapshots, "kept": schedules }))
 }
 

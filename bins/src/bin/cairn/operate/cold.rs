@@ -38,9 +38,10 @@ pub(crate) fn describe(status: &ClusterStatus) -> String {
 
 /// Formats a stripe's code and the number of available shards.
 pub(crate) fn stripe_text(GroupPlan { code, there: available, .. }: &GroupPlan) -> String {
-    match usize::from(*available) == code.width() {
-        true => format!("{code}, all {available} available"),
-        false => format!("{code}, {available} of {} available", code.width()),
+    if usize::from(*available) == code.width() {
+        format!("{code}, all {available} available")
+    } else {
+        format!("{code}, {available} of {} available", code.width())
     }
 }
 
@@ -80,8 +81,8 @@ pub(super) fn lines(status: &ClusterStatus) -> String {
     text
 }
 
-/// Describes the consequences of draining `drained`, if fewer chunkservers would remain than the widest stripe
-/// has shards.
+/// Describes the consequences of draining `drained`, if fewer chunkservers would remain than the widest
+/// stripe has shards.
 pub(super) fn drain_objection(status: &ClusterStatus, drained: ServerId) -> Option<String> {
     let has_disk =
         |server: &ServerStatus| server.volumes.iter().any(|volume| volume.medium != Some(Medium::Ram));

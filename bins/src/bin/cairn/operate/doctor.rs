@@ -118,13 +118,14 @@ impl Doctor {
             )?;
         }
         let free = space.f_bavail.saturating_mul(space.f_frsize);
-        match free < reserve.saturating_mul(2) {
-            true => self.problem(
+        if free < reserve.saturating_mul(2) {
+            self.problem(
                 subject,
                 format!("{path_text} has {} free, of which {} is reserved", size(free), size(reserve)),
                 "free some space, or use a larger disk",
-            )?,
-            false => self.good(subject, format!("{path_text} has {} free", size(free)))?,
+            )?
+        } else {
+            self.good(subject, format!("{path_text} has {} free", size(free)))?
         }
         if space.f_files > 0 && space.f_ffree < 100_000 {
             let finding = format!("{path_text} has only {} free inodes", space.f_ffree);
@@ -174,8 +175,8 @@ impl Doctor {
         }
     }
 
-    /// Checks a listen address. `is_daemon_running` means that the daemon is running, so its port is expected to be in
-    /// use.
+    /// Checks a listen address. `is_daemon_running` means that the daemon is running, so its port is expected
+    /// to be in use.
     fn check_listen_address(
         &mut self,
         subject: &str,

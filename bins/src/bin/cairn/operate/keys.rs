@@ -98,12 +98,10 @@ async fn print_warnings(keys: &Keys, out: Output) -> Result<()> {
 
 pub(crate) async fn public(cluster: &Cluster, out: Output, args: PublicArgs) -> Result<()> {
     set_public(cluster, &args.root.root, &args.bucket, !args.off).await?;
-    let text = match args.off {
-        false => format!("{} allows anonymous reads of files that are readable by others.", args.bucket),
-        true => format!(
-            "{} now requires an access key, except where its policy allows anonymous reads.",
-            args.bucket
-        ),
+    let text = if args.off {
+        format!("{} now requires an access key, except where its policy allows anonymous reads.", args.bucket)
+    } else {
+        format!("{} allows anonymous reads of files that are readable by others.", args.bucket)
     };
     out.print_result(&text, &json!({ "bucket": args.bucket, "public": !args.off }))
 }

@@ -82,10 +82,12 @@ fn describe(source: &Cluster, target: &Cluster, pair: &MirrorPair, options: Mirr
 }
 
 async fn verify(source: &Cluster, target: &Cluster, out: Output, pair: &MirrorPair) -> Result<()> {
-    let (mut printed, mut is_source_damaged) = (Ok(()), false);
+    let mut printed = Ok(());
+    let mut is_source_damaged = false;
     let on_mismatch = |mismatch: &Mismatch| {
         is_source_damaged |= mismatch.kind == MismatchKind::UnreadableAtSource;
-        let (kind, path) = (mismatch.kind.name(), format!("{}{}", pair.target, mismatch.path));
+        let kind = mismatch.kind.name();
+        let path = format!("{}{}", pair.target, mismatch.path);
         if printed.is_ok() {
             printed = out.print_result(
                 &format!("{kind}: {}", escaped(&path)),
@@ -102,9 +104,10 @@ async fn verify(source: &Cluster, target: &Cluster, out: Output, pair: &MirrorPa
     }))?;
     let path = escaped(&pair.target);
     if mismatches > 0 {
-        let advice = match is_source_damaged {
-            true => "the source has lost data, so first copy those files from the standby to the source",
-            false => "repair the standby with `cairn mirror run --resync`",
+        let advice = if is_source_damaged {
+            "the source has lost data, so first copy those files from the standby to the source"
+        } else {
+            "repair the standby with `cairn mirror run --resync`"
         };
         return Err(Exit::Failed.because(format!(
             "{mismatches} of the {entries} entries of {path} differ from the source; {advice}"

@@ -19,8 +19,8 @@ use crate::args::{InviteArgs, JoinArgs, RevokeArgs};
 
 const PAGE_SIZE: u32 = 1_000;
 
-/// Returns the identity file that this account's commands will use. `identity_option` comes from `--identity` or
-/// `$CAIRN_IDENTITY`.
+/// Returns the identity file that this account's commands will use. `identity_option` comes from `--identity`
+/// or `$CAIRN_IDENTITY`.
 fn identity_file(identity_option: Option<&OsStr>) -> Result<PathBuf> {
     let is_file = |file: &PathBuf| !matches!(file.as_os_str().as_encoded_bytes(), b"" | b"none");
     if let Some(file) = identity_option.map(PathBuf::from).filter(is_file) {

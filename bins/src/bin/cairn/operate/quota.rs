@@ -139,7 +139,8 @@ pub(super) fn space_text(path: &str, space: &FileSystemStatus, units: &Units) ->
 }
 
 pub(super) fn space_json(space: &FileSystemStatus) -> Value {
-    let (bytes, inodes) = (space.bytes, space.inodes);
+    let bytes = space.bytes;
+    let inodes = space.inodes;
     json!({
         "limit_bytes": bytes.map(|bytes| bytes.limit), "used_bytes": bytes.map(|bytes| bytes.used),
         "available_bytes": space.available_bytes,

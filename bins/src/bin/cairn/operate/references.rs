@@ -67,9 +67,10 @@ fn describe_references(chunk: ChunkId, users: &ChunkUsers, in_bytes: bool) -> St
     if let Some(group) = group.as_deref()
         && *count == 0
     {
-        let purpose = match group.place < group.code.data {
-            true => "that no file uses; retained for the other shards of its stripe until that is replaced",
-            false => "of parity for a stripe of cold chunks",
+        let purpose = if group.place < group.code.data {
+            "that no file uses; retained for the other shards of its stripe until that is replaced"
+        } else {
+            "of parity for a stripe of cold chunks"
         };
         return format!("{chunk}: {} {purpose} ({})", size(*length), cold::stripe_text(group));
     }

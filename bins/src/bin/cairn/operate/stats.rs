@@ -157,7 +157,8 @@ fn render(document: &Value) -> String {
     });
     let header = ["ADDRESS", "RACK", "STATE", "READS", "WRITES", "COPIES", "USED", "OF", "READS AND WRITES"];
     let servers = output::table(&header, rows.collect(), &[3, 4, 5, 6, 7]);
-    let (total, free) = (metric("total_bytes"), metric("free_bytes"));
+    let total = metric("total_bytes");
+    let free = metric("free_bytes");
     format!(
         "{}  {}\n\
          {}; {} files, {} chunks, {} under-replicated, {} repairs running; {} of {} free\n\n\

@@ -45,9 +45,10 @@ fn status_text(status: &ClusterStatus) -> String {
     let (listed, retired): (Vec<_>, Vec<_>) =
         status.servers.iter().partition(|server| server.live || lists_dead_servers);
     let retired: Vec<String> = retired.iter().map(|server| server.address.to_string()).collect();
-    let retired = match retired.is_empty() {
-        true => String::new(),
-        false => format!("; dead and no longer needed: {}", retired.join(", ")),
+    let retired = if retired.is_empty() {
+        String::new()
+    } else {
+        format!("; dead and no longer needed: {}", retired.join(", "))
     };
     let space = Space::of(status);
     let health = headline(status, health(status));
@@ -140,9 +141,10 @@ fn status_text(status: &ClusterStatus) -> String {
         ));
     }
     if let Some(access) = &status.access {
-        text.push_str(match access.closed {
-            true => "\nsecurity      authentication is required",
-            false => "\nsecurity      unauthenticated peers are also served",
+        text.push_str(if access.closed {
+            "\nsecurity      authentication is required"
+        } else {
+            "\nsecurity      unauthenticated peers are also served"
         });
         if !access.strangers.is_empty() {
             let rows = access.strangers.iter().map(|peer| {

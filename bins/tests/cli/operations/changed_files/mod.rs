@@ -38,7 +38,8 @@ const REPLACED: Outcome = Says("was replaced; it was put back");
 const UNPROTECTED: Outcome = Says("was write-protected; its mode was restored");
 const OVERWRITTEN: Outcome = Says("was overwritten; it was put back");
 const PUT_BACK: [Outcome; 4] = [REMOVED, REPLACED, OVERWRITTEN, UNPROTECTED];
-/// `cairn-master secure` and `cairn-chunkserver join` replace keys, so another valid one is the operator's will.
+/// `cairn-master secure` and `cairn-chunkserver join` replace keys, so another valid one is the operator's
+/// will.
 const KEY: [Outcome; 4] = [REMOVED, Harmless, OVERWRITTEN, Harmless];
 /// These exist for milliseconds. They are held like the files that they become.
 const TEMPORARY: [Outcome; 4] = [Skipped; 4];

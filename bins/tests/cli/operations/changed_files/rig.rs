@@ -176,7 +176,8 @@ impl Rig {
         self.runtime.block_on(async { work(builder.connect()).await })
     }
 
-    /// Appends a record, writes a file whose sidecar passes through `staging/`, and has a chunk dropped. Returns whether all succeeded.
+    /// Appends a record, writes a file whose sidecar passes through `staging/`, and has a chunk dropped.
+    /// Returns whether all succeeded.
     fn change(&mut self, timeout: Duration) -> bool {
         self.rounds += 1;
         let path = format!("/{}", self.rounds);

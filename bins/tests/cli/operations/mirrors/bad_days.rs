@@ -21,7 +21,8 @@ fn hard_link(cluster: &impl Target, from: &str, to: &str) {
 
 #[test]
 fn lost_data_prevents_a_promotion_until_a_cycle_has_sent_it_again() {
-    let (source, mut target) = (Dev::start(), Daemons::start(3));
+    let source = Dev::start();
+    let mut target = Daemons::start(3);
     let data = random_bytes(1, 1_500_000);
     source.cairn_line("mkdir -p /data/dir").ok();
     source.put("/data/dir/file", &data);
@@ -52,7 +53,8 @@ fn lost_data_prevents_a_promotion_until_a_cycle_has_sent_it_again() {
 
 #[test]
 fn resync_without_a_common_snapshot_sends_only_what_differs() {
-    let (source, target) = (Dev::start(), Dev::start());
+    let source = Dev::start();
+    let target = Dev::start();
     let mut data = random_bytes(2, 2 << 20);
     source.cairn_line("mkdir -p /old/gone /new/added").ok();
     for top in ["/old", "/new"] {
@@ -76,7 +78,8 @@ fn resync_without_a_common_snapshot_sends_only_what_differs() {
 
 #[test]
 fn standby_follows_changed_exclusions_and_moves_across_them() {
-    let (source, target) = (Dev::start(), Dev::start());
+    let source = Dev::start();
+    let target = Dev::start();
     source.cairn_line("mkdir -p /data/cache/inner /data/work").ok();
     for path in ["cache/inner/file", "cache/linked", "work/a.tmp", "work/kept"] {
         source.put(&format!("/data/{path}"), path.as_bytes());
@@ -110,7 +113,8 @@ fn standby_follows_changed_exclusions_and_moves_across_them() {
 
 #[test]
 fn change_of_direction_keeps_the_history_of_the_standby() {
-    let (east, west) = (Dev::start(), Dev::start());
+    let east = Dev::start();
+    let west = Dev::start();
     east.cairn_line("mkdir -p /data/dir").ok();
     (0..14).for_each(|_| _ = run_once(&east, &west, "/data /data --keep 20").ok());
     east.cairn_line("mirror demote /data").ok();
@@ -123,7 +127,8 @@ fn change_of_direction_keeps_the_history_of_the_standby() {
 
 #[test]
 fn cycle_that_exceeds_a_quota_ends_once_the_source_fits() {
-    let (source, target) = (Dev::start(), Dev::start());
+    let source = Dev::start();
+    let target = Dev::start();
     source.cairn_line("mkdir -p /data/incoming").ok();
     source.put("/data/incoming/file", &[7; 100_000]);
     run_once(&source, &target, "/data /copy").ok();
@@ -141,7 +146,8 @@ fn cycle_that_exceeds_a_quota_ends_once_the_source_fits() {
 
 #[test]
 fn sites_that_mirror_each_other_leave_out_their_standbys() {
-    let (east, west) = (Dev::start(), Dev::start());
+    let east = Dev::start();
+    let west = Dev::start();
     east.put("/a", b"east");
     west.put("/b", b"west");
     for _ in 0..3 {

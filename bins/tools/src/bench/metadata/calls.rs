@@ -121,7 +121,8 @@ impl Calls {
         let started = Instant::now();
         let callers: Vec<_> = (0..CALLERS)
             .map(|caller| {
-                let (calls, numbers) = (self.clone(), numbers.clone());
+                let calls = self.clone();
+                let numbers = numbers.clone();
                 tokio::spawn(async move {
                     while started.elapsed() < duration {
                         call(calls.clone(), caller, numbers.fetch_add(1, Ordering::Relaxed)).await?;

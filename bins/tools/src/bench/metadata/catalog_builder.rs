@@ -54,9 +54,10 @@ impl CatalogSpec {
     /// Returns the chunk with the given index.
     pub(super) fn sealed(self, number: u64) -> SealedChunk {
         let random = random(number);
-        let length = match self.packed {
-            true => (self.files - number * FILES_PER_CHUNK).min(FILES_PER_CHUNK) * SMALL_BYTES,
-            false => 1 + random % CHUNK_BYTES,
+        let length = if self.packed {
+            (self.files - number * FILES_PER_CHUNK).min(FILES_PER_CHUNK) * SMALL_BYTES
+        } else {
+            1 + random % CHUNK_BYTES
         };
         SealedChunk { chunk: ChunkId(number + 1), version: ChunkVersion(2), length, crc: random as u32 }
     }
@@ -88,12 +89,12 @@ pub(super) fn path(number: u64, files: u64) -> String {
     let random = random(number);
     // Mimic the output of batch jobs: one directory per run, and file names with a sequence number and a
     // random suffix.
-    match number < files / 10 {
-        true => format!("{LARGE}/part-{number:08}-{random:08x}.parquet"),
-        false => {
-            let (run, part) = (number / FILES_PER_DIR, number % FILES_PER_DIR);
-            format!("/warehouse/events/run-{run:06}/part-{part:05}-{random:08x}.parquet")
-        }
+    if number < files / 10 {
+        format!("{LARGE}/part-{number:08}-{random:08x}.parquet")
+    } else {
+        let run = number / FILES_PER_DIR;
+        let part = number % FILES_PER_DIR;
+        format!("/warehouse/events/run-{run:06}/part-{part:05}-{random:08x}.parquet")
     }
 }
 
@@ -136,8 +137,8 @@ impl CatalogBuilder {
     }
 
     fn copy(&mut self, copy: u64) -> Result<()> {
-        let (files, from) =
-            (self.spec.files, self.spec.files / FILES_PER_DIR * FILES_PER_DIR - FILES_PER_DIR);
+        let files = self.spec.files;
+        let from = self.spec.files / FILES_PER_DIR * FILES_PER_DIR - FILES_PER_DIR;
         let identity = self.identity.clone();
         let path = format!("/copies/{copy}");
         self.apply(Change::Mkdir { identity, path: path.clone(), parents: true, mode: 0o755 })?;
@@ -181,9 +182,10 @@ impl CatalogBuilder {
         if self.spec.packed || self.spec.snapshots > 0 {
             self.apply(Change::Raise { level: levels::LATEST, clients: CLIENTS })?;
         }
-        match self.spec.packed {
-            true => chunks.into_iter().try_for_each(|chunk| self.create_packed_files(chunk)),
-            false => chunks.into_iter().try_for_each(|number| self.create_large_file(number)),
+        if self.spec.packed {
+            chunks.into_iter().try_for_each(|chunk| self.create_packed_files(chunk))
+        } else {
+            chunks.into_iter().try_for_each(|number| self.create_large_file(number))
         }
     }
 
@@ -194,7 +196,8 @@ impl CatalogBuilder {
         self.name_bytes += name.len() as u64;
         if self.directory != directory {
             self.directory = directory.to_owned();
-            let (identity, path) = (self.identity.clone(), self.directory.clone());
+            let identity = self.identity.clone();
+            let path = self.directory.clone();
             self.apply(Change::Mkdir { identity, path, parents: true, mode: 0o755 })?;
         }
         Ok(path)
@@ -239,7 +242,8 @@ impl CatalogBuilder {
         let members = members();
         self.apply(Change::GrantTail { identity: identity.clone(), file: pack, term, members })?;
         let SealedChunk { chunk, length, crc, .. } = self.spec.sealed(number);
-        let (first, end) = (number * FILES_PER_CHUNK, number * FILES_PER_CHUNK + length / SMALL_BYTES);
+        let first = number * FILES_PER_CHUNK;
+        let end = number * FILES_PER_CHUNK + length / SMALL_BYTES;
         let mut next = first;
         while next < end {
             let mut edits = Vec::new();

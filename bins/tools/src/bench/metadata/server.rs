@@ -56,7 +56,8 @@ impl Session {
 
     fn send_heartbeat(&mut self) -> u64 {
         self.heartbeats += 1;
-        let (sequence, acked) = (self.heartbeats, self.heartbeats - 1);
+        let sequence = self.heartbeats;
+        let acked = self.heartbeats - 1;
         let volumes = vec![self.volume];
         self.send_to_master(FromServer::Heartbeat {
             sequence,

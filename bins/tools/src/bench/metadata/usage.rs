@@ -17,7 +17,8 @@ fn usage() -> MasterRequest {
     MasterRequest::Usage { path: TREE.into() }
 }
 
-/// A catalog without packs or snapshots is of an earlier level, so the master that was `started` with it counts it first.
+/// A catalog without packs or snapshots is of an earlier level, so the master that was `started` with it
+/// counts it first.
 pub(super) async fn measure_usage(
     calls: &Calls,
     report: &mut Report,
@@ -47,7 +48,8 @@ pub(super) async fn measure_usage(
     )
 }
 
-/// Measures `mkdir` and `create` in the root with and without a quota. Short turns cancel the drift of the machine's speed.
+/// Measures `mkdir` and `create` in the root with and without a quota. Short turns cancel the drift of the
+/// machine's speed.
 pub(super) async fn measure_quota(calls: &Calls, report: &mut Report) -> Result<()> {
     let limit = Some(QuotaLimits::MAX);
     let limits = [QuotaLimits { bytes: limit, inodes: limit, snapshots: None }, QuotaLimits::default()];

@@ -53,8 +53,8 @@ impl Call {
 
     /// Runs the operation in `dir` and returns the elapsed time.
     pub(in crate::bench) fn run(self, dir: &Path, amount: u64) -> Result<Duration> {
-        let (large, path_of) =
-            (dir.join("large"), |kind: &str, number: u64| dir.join(format!("{kind}{number}")));
+        let large = dir.join("large");
+        let path_of = |kind: &str, number: u64| dir.join(format!("{kind}{number}"));
         fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
         if self == Call::Read {
             fadvise(File::open(&large)?, 0, None, Advice::DontNeed)?;
@@ -103,7 +103,8 @@ fn read(path: &Path, length: u64) -> io::Result<()> {
 
 fn in_parallel(count: u64, work: impl Fn(u64) -> io::Result<()> + Sync) -> io::Result<()> {
     std::thread::scope(|scope| {
-        let (work, step) = (&work, CONCURRENCY as usize);
+        let work = &work;
+        let step = CONCURRENCY as usize;
         let start = |first| scope.spawn(move || (first..count).step_by(step).try_for_each(work));
         let threads: Vec<_> = (0..u64::from(CONCURRENCY)).map(start).collect();
         threads

@@ -77,7 +77,8 @@ pub(super) async fn measure(
     // `initdb` does not run as root, so it needs a mount that other users can access.
     let shared_mount = if is_root { Some(Mount::new(access, true, mode).await?) } else { None };
     let tree = if args.files > 0 { Some(Tree::generate(dir, args.files).await?) } else { None };
-    let (mut cairn_rounds, mut baseline_rounds) = (Vec::new(), Vec::new());
+    let mut cairn_rounds = Vec::new();
+    let mut baseline_rounds = Vec::new();
     for round in 1..=ROUNDS {
         progress.step(&format!("round {round} of {ROUNDS}: the mount"));
         let shared_dir = shared_mount.as_ref().unwrap_or(&mount).path();

@@ -67,7 +67,8 @@ impl Tree {
         if !["tar", "grep"].into_iter().all(is_installed) {
             return Ok(Vec::new());
         }
-        let (archive, top) = (self.dir.join("tree.tar"), dir.join("tree"));
+        let archive = self.dir.join("tree.tar");
+        let top = dir.join("tree");
         let mut measurements = vec![
             self.rate("untar", "tar x", Command::new("tar").arg("xf").arg(archive).arg("-C").arg(dir))
                 .await?,
@@ -86,7 +87,8 @@ impl Tree {
         if !is_installed("git") {
             return Ok(None);
         }
-        let (from, to) = (self.dir.join("tree"), dir.join("clone"));
+        let from = self.dir.join("tree");
+        let to = dir.join("clone");
         let measurement = self
             .rate("git_clone", "git clone", git().args(["clone", "--no-hardlinks"]).arg(from).arg(&to))
             .await?;

@@ -166,7 +166,8 @@ impl FillWorkload {
     async fn store_small(&mut self) -> Result<(), ClientError> {
         let mut writes = tokio::task::JoinSet::new();
         for _ in 0..CONCURRENT_WRITES {
-            let (client, (path, content)) = (self.client.clone(), self.new_file(SMALL_BYTES));
+            let client = self.client.clone();
+            let (path, content) = self.new_file(SMALL_BYTES);
             writes.spawn(async move {
                 let result = async {
                     let file = client.edit(&path).create(true).await?;

@@ -143,7 +143,8 @@ impl MountWorkload {
             workload.mounts.push((mounted, MountPoint(mount_point.clone())));
             for is_writer in [true, false] {
                 let mut rng = round.rng(&format!("host {host} of round {number}, {is_writer}"));
-                let (history, mount_point) = (workload.history.clone(), mount_point.clone());
+                let history = workload.history.clone();
+                let mount_point = mount_point.clone();
                 workload.programs.spawn_worker(round, |mut worker| async move {
                     while worker.should_continue(rng.below(PAUSE_MS)).await {
                         // One host saves the document, and the other reads it.
@@ -200,15 +201,18 @@ impl MountHistory {
             acknowledged.last += 1;
             acknowledged.last
         };
-        let script = match is_document {
-            true => format!(r#"{WRITE_COMMAND} of="$0/{number}" && exec mv -f "$0/{number}" "$0/document""#),
-            false => format!(r#"exec {WRITE_COMMAND} of="$0/log" oflag=append,dsync conv=notrunc"#),
+        let script = if is_document {
+            format!(r#"{WRITE_COMMAND} of="$0/{number}" && exec mv -f "$0/{number}" "$0/document""#)
+        } else {
+            format!(r#"exec {WRITE_COMMAND} of="$0/log" oflag=append,dsync conv=notrunc"#)
         };
         let is_done = run(&script, mount_point, &text(number)).await.is_some();
         let mut acknowledged = self.acknowledged();
         match (is_document, is_done) {
             (true, true) => acknowledged.saved = number,
-            (true, false) => drop(acknowledged.unknown.insert(number)),
+            (true, false) => {
+                acknowledged.unknown.insert(number);
+            }
             (false, _) => acknowledged.lines.extend(is_done.then_some(number)),
         }
     }
@@ -232,9 +236,10 @@ impl MountHistory {
         let read = async |name: &str| {
             client.read(format!("{}/{name}", self.dir)).await.map_err(|error| format!("{name}: {error}"))
         };
-        self.report(match acknowledged.lines.is_empty() {
-            true => Err("no line was synced, so nothing was tested".into()),
-            false => read("log").await.and_then(|bytes| acknowledged.check_log(&bytes)),
+        self.report(if acknowledged.lines.is_empty() {
+            Err("no line was synced, so nothing was tested".into())
+        } else {
+            read("log").await.and_then(|bytes| acknowledged.check_log(&bytes))
         });
         if acknowledged.saved > 0 {
             self.report(read("document").await.and_then(|bytes| acknowledged.check_document(&bytes)));

@@ -70,7 +70,8 @@ impl<T: Send + 'static> Team<T> {
     where
         F: Future<Output = T> + Send + 'static,
     {
-        let (access, violations) = (round.access.clone(), round.violations.clone());
+        let access = round.access.clone();
+        let violations = round.violations.clone();
         let worker = Worker { access, killed: Arc::default(), stopped: self.stop.subscribe(), violations };
         self.kill_switches.push(worker.killed.clone());
         self.tasks.spawn(new_task(worker));

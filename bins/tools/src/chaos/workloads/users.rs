@@ -91,7 +91,8 @@ impl FileWorkload {
     /// Starts the users of a round.
     pub(in crate::chaos) fn start(round: &Round<'_>) -> FileWorkload {
         let mut team = Team::new();
-        let (first, end) = (round.number * USERS, (round.number + 1) * USERS);
+        let first = round.number * USERS;
+        let end = (round.number + 1) * USERS;
         for number in first..end {
             let steps = steps(&mut round.rng(&format!("user{number}")), round.workload_params, number, end);
             team.spawn_worker(round, |worker| run_user(worker, number, steps));

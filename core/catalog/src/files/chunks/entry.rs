@@ -28,8 +28,8 @@ pub struct Chunk {
     pub class: StorageClass,
     /// The stripe that the chunk is a shard of, and its role there.
     pub group: Option<(ChunkId, ShardRole)>,
-    /// For the open chunk of a pack: the end of the last range that any edit has referred to. `None` if the chunk
-    /// was granted before [`cairn_core_types::levels::DURABILITY`].
+    /// For the open chunk of a pack: the end of the last range that any edit has referred to. `None` if the
+    /// chunk was granted before [`cairn_core_types::levels::DURABILITY`].
     pub referenced_end: Option<u64>,
 }
 

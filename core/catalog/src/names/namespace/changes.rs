@@ -130,11 +130,13 @@ impl Namespace {
         invariant!(is_new && node.parent == NOWHERE, "{id} is attached twice, or under a name that is taken");
         let has_entries = node.directory().is_some_and(|directory| directory.entries > 0);
         self.journal.note(id, NodeChange::Attached { to: Name { parent, name: name.clone() }, has_entries });
-        (node.parent, node.name) = (parent, name);
+        node.parent = parent;
+        node.name = name;
         self.attach_marks(id, parent);
         self.count_link(&node, 1);
         self.put(id, &node);
-        let (weight, mut path_bytes) = (self.weight_of(id, &node), node.path_bound());
+        let weight = self.weight_of(id, &node);
+        let mut path_bytes = node.path_bound();
         let mut parent_node = self.existing_node(parent);
         self.clock.on_entries_changed(&mut parent_node, at);
         if let Kind::Directory(directory) = &mut parent_node.kind {
@@ -154,7 +156,8 @@ impl Namespace {
     /// Detaches a node and its subtree from its directory.
     pub(crate) fn detach(&mut self, id: FileId, at: UnixMs) {
         let mut node = self.existing_node(id);
-        let (parent, weight) = (node.parent, self.weight_of(id, &node));
+        let parent = node.parent;
+        let weight = self.weight_of(id, &node);
         let was_present = self.entries.remove(&entry_key(parent, &node.name));
         invariant!(was_present, "{id} is not in its directory {parent}");
         self.journal.note(id, NodeChange::Detached { from: Name { parent, name: node.name.clone() } });
@@ -198,7 +201,8 @@ impl Namespace {
         if let Kind::File(file) = &mut node.kind {
             change(&mut self.extents, file);
         }
-        (node.modified, node.changed) = (at, None);
+        node.modified = at;
+        node.changed = None;
         self.put(id, &node);
         self.update_ancestor_bytes(id, &node, before);
         node.weight().bytes

@@ -10,7 +10,8 @@ use cairn_core_types::time::{UnixMs, UnixNs};
 pub(crate) struct Clock {
     /// The time of the client that requested the change.
     pub(crate) client: Option<UnixNs>,
-    /// Whether renames, unlinks and changes of a directory's entries update the change time. Records of earlier feature levels did not.
+    /// Whether renames, unlinks and changes of a directory's entries update the change time. Records of
+    /// earlier feature levels did not.
     pub(crate) has_posix_ctime: bool,
 }
 

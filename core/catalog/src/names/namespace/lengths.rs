@@ -1,8 +1,9 @@
 //! Maintains the total file length below each directory.
 //!
-//! Earlier feature levels did not keep this total. A logged cursor runs over the node ids, and a file's length is
-//! in its ancestors' totals exactly when its id is below the cursor. Moves, deletions and failovers during the
-//! count therefore need no special case. Totals use wrapping arithmetic, so that a change can be negative.
+//! Earlier feature levels did not keep this total. A logged cursor runs over the node ids, and a file's
+//! length is in its ancestors' totals exactly when its id is below the cursor. Moves, deletions and failovers
+//! during the count therefore need no special case. Totals use wrapping arithmetic, so that a change can be
+//! negative.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -25,8 +26,8 @@ type Parents = Arc<BTreeMap<FileId, u64>>;
 pub(crate) struct Lengths {
     /// The lengths of the files below this id are counted.
     pub(crate) cursor: FileId,
-    /// The hard-linked file that the current record is editing, its directories, and the change of its length that
-    /// their totals still lack.
+    /// The hard-linked file that the current record is editing, its directories, and the change of its length
+    /// that their totals still lack.
     deferred: Option<(FileId, Parents, u64)>,
 }
 
@@ -55,12 +56,14 @@ impl Namespace {
         Weight { length, ..node.weight() }
     }
 
-    /// Returns the total file length of an entry and its subtree. It walks the subtree if that was not counted.
+    /// Returns the total file length of an entry and its subtree. It walks the subtree if that was not
+    /// counted.
     pub(crate) fn total_length(&self, entry: FileId) -> u64 {
         if self.is_counted() {
             return self.weight_of(entry, &self.existing_node(entry)).length;
         }
-        let (mut pending, mut total) = (Vec::from([entry]), 0_u64);
+        let mut pending = Vec::from([entry]);
+        let mut total = 0_u64;
         while let Some(id) = pending.pop() {
             total = total.saturating_add(self.file_length(self.link_target(id)));
             pending.extend(self.entries(id));
@@ -83,14 +86,16 @@ impl Namespace {
             NOWHERE => self
                 .links_of(id)
                 .for_each(|name| *parents.entry(self.existing_node(name).parent).or_default() += 1),
-            parent => drop(parents.insert(parent, 1)),
+            parent => {
+                parents.insert(parent, 1);
+            }
         }
         parents.remove(&NOWHERE);
         Arc::new(parents)
     }
 
-    /// Collects the changes of a hard-linked file's length until [`Namespace::settle_lengths`], so that consecutive
-    /// edits visit its names only once. Returns the number of names in each of its directories.
+    /// Collects the changes of a hard-linked file's length until [`Namespace::settle_lengths`], so that
+    /// consecutive edits visit its names only once. Returns the number of names in each of its directories.
     pub(crate) fn defer_lengths(&mut self, id: FileId, node: &Node) -> Parents {
         let parents = self.parents_of(id, node);
         self.settle_lengths();
@@ -134,17 +139,20 @@ impl Namespace {
         }
     }
 
-    /// Returns the given directories and their ancestors, each with the sum of the amounts at and below it. Each is
-    /// visited once, and comes before its parent.
+    /// Returns the given directories and their ancestors, each with the sum of the amounts at and below it.
+    /// Each is visited once, and comes before its parent.
     pub(crate) fn sum_upwards<T: Copy + Default>(
         &self,
         amounts: BTreeMap<FileId, T>,
         add: impl Fn(T, T) -> T,
     ) -> Vec<(FileId, Node, T)> {
-        // Each walk up ends where an earlier one has been. With its nodes reversed, parents precede their children.
-        let (mut ancestors, mut positions) = (Vec::new(), BTreeMap::new());
+        // Each walk up ends where an earlier one has been. With its nodes reversed, parents precede their
+        // children.
+        let mut ancestors = Vec::new();
+        let mut positions = BTreeMap::new();
         for start in amounts.keys() {
-            let (first, mut at) = (ancestors.len(), *start);
+            let first = ancestors.len();
+            let mut at = *start;
             while !positions.contains_key(&at)
                 && let Some(node) = self.node(at)
             {
@@ -169,7 +177,9 @@ impl Namespace {
         if self.is_counted() {
             return;
         }
-        let (mut amounts, mut work, mut cursor) = (BTreeMap::<FileId, u64>::new(), 0, ALL_COUNTED);
+        let mut amounts = BTreeMap::<FileId, u64>::new();
+        let mut work = 0;
+        let mut cursor = ALL_COUNTED;
         let mut rows = self.nodes.from(&key(self.lengths.cursor.0));
         while let Some((mut key, row)) = rows.next() {
             let Some((id, node)) = take_key(&mut key).map(FileId).zip(Node::read(row)) else { continue };

@@ -1,7 +1,7 @@
 //! Finds the snapshots, delegations and open tails below a directory without visiting those elsewhere.
 //!
-//! The index holds the marked nodes and the paths that lead to them. Moving a tree only changes the paths above it,
-//! however many marks it contains.
+//! The index holds the marked nodes and the paths that lead to them. Moving a tree only changes the paths
+//! above it, however many marks it contains.
 
 use alloc::vec::Vec;
 
@@ -53,7 +53,9 @@ impl Namespace {
                 match pending.last_mut()?.next() {
                     Some((id, ITSELF)) => return Some(id),
                     Some((_, child)) => pending.push(self.paths_from(child, mark)),
-                    None => drop(pending.pop()),
+                    None => {
+                        pending.pop();
+                    }
                 }
             }
         })

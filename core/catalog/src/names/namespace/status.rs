@@ -35,7 +35,8 @@ impl Namespace {
             Kind::Directory(directory) => status.length = directory.entries,
             Kind::HardLink(_) => status.directory = false,
             Kind::Special(kind, target) => {
-                (status.directory, status.kind) = (false, *kind);
+                status.directory = false;
+                status.kind = *kind;
                 status.notes = (**target).into();
             }
             Kind::File(file) => {

@@ -36,7 +36,8 @@ impl TwoUsers {
         Change::Link { identity: caller(user), file: self.file, to: to.into() }
     }
 
-    /// Applies a change, restarts from a checkpoint, and returns the replication target that the class scan then gives the file's chunk.
+    /// Applies a change, restarts from a checkpoint, and returns the replication target that the class scan
+    /// then gives the file's chunk.
     #[track_caller]
     fn target_after(&mut self, change: Change) -> Keeping {
         self.fixture.ok(change);
@@ -69,17 +70,16 @@ fn linking_needs_ownership_or_read_and_write_permission_without_set_id() {
     for (mode, is_allowed) in modes.into_iter().chain([(0o606, true), (0o2606, true)]) {
         users.fixture.ok(chmod("ann", "/ann/f", mode));
         let link = users.link("bob", &format!("/bob/{mode:o}"));
-        match is_allowed {
-            true => drop(users.fixture.ok(link)),
-            false => users.fixture.refused_for("ownership", link),
-        }
+        if is_allowed { drop(users.fixture.ok(link)) } else { users.fixture.refused_for("ownership", link) }
     }
     users.fixture.ok(chmod("ann", "/ann/f", 0o4000));
     users.fixture.refused_for("already exists", users.link("bob", "/ann/f"));
     for user in ["ann", "root"] {
         users.fixture.ok(users.link(user, &format!("/bob/{user}")));
     }
-    let (identity, path, target) = (caller("ann"), "/ann/pipe".into(), String::new());
+    let identity = caller("ann");
+    let path = "/ann/pipe".into();
+    let target = String::new();
     let pipe =
         Change::MakeNode { identity, path, mode: 0o666, kind: FileKind::Fifo, target, options: OPTIONS };
     users.file = users.fixture.status_of(pipe).node;
@@ -138,8 +138,11 @@ fn file_with_two_cold_names_is_encoded_at_the_later_age() {
 
 #[test]
 fn a_move_by_another_user_does_not_lower_the_class() {
-    let (identity, from, to) = (|| caller("bob"), || String::from("/ann/f"), || String::from("/bob/f"));
-    let (replaces, notes) = (Replaces::Anything, String::new());
+    let identity = || caller("bob");
+    let from = || String::from("/ann/f");
+    let to = || String::from("/bob/f");
+    let replaces = Replaces::Anything;
+    let notes = String::new();
     let move_sequences = [
         vec![rename("bob", "/ann/f", "/bob/f", false)],
         vec![Change::Move {

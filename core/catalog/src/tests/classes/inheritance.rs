@@ -195,7 +195,9 @@ fn another_user_cannot_lower_a_tree_by_moving_it_over_an_empty_directory() {
     fixture.put("ann", "/shared/data/f", 10, false);
     fixture.ok(mkdir("bob", "/shared/weak"));
     fixture.ok(set_class("bob", "/shared/weak", Some(standard(1))));
-    let (identity, from, to) = (caller("bob"), "/shared/data".into(), "/shared/weak".into());
+    let identity = caller("bob");
+    let from = "/shared/data".into();
+    let to = "/shared/weak".into();
     fixture.ok(Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: DAY });
     assert_eq!(fixture.class_at("/shared/weak/f"), standard(3));
 }

@@ -10,9 +10,11 @@ const fn cold(replicas: u8) -> Keeping {
     Keeping { class: StorageClass::Cold, replicas }
 }
 
-/// Returns whether a file matches its class, the entries examined, and the targets that await a snapshot search.
+/// Returns whether a file matches its class, the entries examined, and the targets that await a snapshot
+/// search.
 fn examine(fixture: &Fixture, file: FileId) -> (bool, usize, Vec<Keeping>) {
-    let (now, mut lowerable) = (UnixMs(fixture.now), Vec::new());
+    let now = UnixMs(fixture.now);
+    let mut lowerable = Vec::new();
     let (matches, cost) =
         fixture.catalog.matches_class(file, now, &mut BTreeMap::new(), |goal| lowerable.push(goal.keeping));
     (matches, cost, lowerable)
@@ -24,7 +26,8 @@ fn a_class_needs_a_valid_replica_count() {
     for replicas in [0, 9] {
         fixture.refused_for("is not between 1 and 8", set_class("ann", "/d", Some(standard(replicas))));
     }
-    let (identity, path) = (caller("ann"), String::from("/d"));
+    let identity = caller("ann");
+    let path = String::from("/d");
     fixture.refused_for(
         "at least 2",
         Change::SetCold { identity, path, replicas: 1, after_ms: 0, at_once: false },
@@ -49,7 +52,8 @@ fn classes_are_listed_until_they_are_removed_or_their_node_is_deleted() {
     let all = [("/a/b".to_string(), cold(3), Some(50)), ("/c".to_string(), standard(2), None)];
     assert_eq!(listed(&fixture, "ann"), all);
     assert_eq!(listed(&fixture, "bob"), all[1..]);
-    let (inner, entry) = (fixture.id_of("/a/b"), fixture.discard("/a"));
+    let inner = fixture.id_of("/a/b");
+    let entry = fixture.discard("/a");
     fixture.ok(set_class("ann", "/c", None));
     assert_eq!(listed(&fixture, "ann"), []);
     fixture.ok(reclaim(entry));
@@ -126,7 +130,8 @@ fn a_copy_in_the_trash_keeps_the_target_of_its_chunks() {
     let mut fixture = Fixture::at_latest_level();
     let chunk = fixture.one_chunk("/f", 10);
     fixture.ok(concat("ann", &["/f"], "/copy", true));
-    let (copy, entry) = (fixture.id_of("/copy"), fixture.discard("/copy"));
+    let copy = fixture.id_of("/copy");
+    let entry = fixture.discard("/copy");
     fixture.ok(set_class("ann", "/f", Some(standard(1))));
     assert_eq!(fixture.scan(&["/f"]), []);
     assert_eq!(examine(&fixture, copy), (true, 2, vec![]));

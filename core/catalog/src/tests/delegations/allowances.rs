@@ -21,7 +21,8 @@ impl Mount {
     fn request(&self, number: FileId, change: DelegatedChange) -> Change {
         let Mount { holder, pack, .. } = *self;
         let steps = vec![Step { number, at: UnixMs(0), change, precise: None }];
-        let (identity, first) = (caller("ann"), self.last.done);
+        let identity = caller("ann");
+        let first = self.last.done;
         Change::Changes {
             identity,
             client: CLIENT,
@@ -39,7 +40,8 @@ impl Mount {
         let Ok(MasterReply::Changed(changed)) = fixture.apply(self.request(number, change)).reply else {
             return false;
         };
-        (self.holder, self.last) = (changed.loan.as_ref().unwrap().holder, *changed);
+        self.holder = changed.loan.as_ref().unwrap().holder;
+        self.last = *changed;
         true
     }
 
@@ -103,7 +105,8 @@ fn the_delegations_of_a_holder_span_no_quota_boundary() {
 fn quotas_acls_and_usage_recall_a_delegation_but_free_space_does_not() {
     let mut fixture = Fixture::with_directories(&["/q", "/q/a"]);
     assert!(Mount::default().gets_tree(&mut fixture, "/q/a"));
-    let (top, limits) = (fixture.id_of("/q"), QuotaLimits { bytes: Some(1), ..QuotaLimits::default() });
+    let top = fixture.id_of("/q");
+    let limits = QuotaLimits { bytes: Some(1), ..QuotaLimits::default() };
     let set_quota = Change::SetQuota { identity: caller("root"), path: "/q".into(), limits, merge: false };
     for change in [set_quota, set_default("ann", top, Some(acl_for_bob()))] {
         let applied =
@@ -154,7 +157,8 @@ fn a_full_quota_recalls_in_the_response_and_rejects_only_what_exceeds_the_allowa
 #[test]
 fn a_quota_that_is_set_after_a_revocation_does_not_reject_the_replay() {
     let mut fixture = Fixture::with_directories(&["/q"]);
-    let (mut mount, top) = (Mount::default(), fixture.id_of("/q"));
+    let mut mount = Mount::default();
+    let top = fixture.id_of("/q");
     assert!(mount.gets_tree(&mut fixture, "/q"));
     fixture.ok(Change::RevokeDelegations { holder: mount.holder });
     fixture.limit("/q", Some(0), Some(0));

@@ -102,7 +102,8 @@ fn only_changes_to_what_existed_at_the_revocation_prevent_a_replay() {
     assert!(fixture.catalog.is_revoked(holder));
     fixture.put("ann", "/top/d/new", 10, false);
     for (path, is_old) in [("/top/d/old", true), ("/top/d/new", false)] {
-        let (file, upload) = (fixture.id_of(path), fixture.begin("ann", path, true));
+        let file = fixture.id_of(path);
+        let upload = fixture.begin("ann", path, true);
         let files =
             ["/top/d/missing", path].map(|path| FileToDelete { path: path.into(), only: None }).into();
         let changes = [

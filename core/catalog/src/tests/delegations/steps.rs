@@ -9,7 +9,8 @@ fn step(number: u64, change: DelegatedChange) -> Step {
 }
 
 fn steps(client: u64, holder: FileId, first: u64, steps: Vec<Step>) -> Change {
-    let (identity, client) = (caller("ann"), ClientId(client));
+    let identity = caller("ann");
+    let client = ClientId(client);
     Change::Changes {
         identity,
         client,
@@ -163,7 +164,8 @@ fn a_tree_is_delegated_only_if_the_holder_can_handle_every_node_alone() {
     ];
     for obstacle in obstacles {
         let mut fixture = Fixture::with_directories(&["/d", "/d/sub"]);
-        let (file, top) = (fixture.empty_file("/d/sub/f"), fixture.id_of("/d"));
+        let file = fixture.empty_file("/d/sub/f");
+        let top = fixture.id_of("/d");
         assert_eq!(fixture.catalog.check(&request_tree(top, FileId(0))), Ok(()));
         let change = obstacle(&mut fixture, file);
         fixture.ok(change.clone());

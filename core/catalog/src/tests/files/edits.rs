@@ -68,7 +68,8 @@ fn overwrite_splices_in_pack_data_and_keeps_its_chunk_alive() {
 #[test]
 fn appending_keeps_the_content_id() {
     let mut fixture = Fixture::at_latest_level();
-    let (file, pack) = (fixture.empty_file("/f"), fixture.pack("ann"));
+    let file = fixture.empty_file("/f");
+    let pack = fixture.pack("ann");
     fixture.open_tail("ann", pack);
     let append = |at| Edit::Append { file, piece: checksummed_piece(at, 50) };
     let done = fixture.edit("ann", pack, vec![append(0), append(50)]);
@@ -90,7 +91,8 @@ fn appending_keeps_the_content_id() {
 #[test]
 fn invalid_edits_are_rejected() {
     let mut fixture = Fixture::at_latest_level();
-    let (file, pack) = (fixture.empty_file("/f"), fixture.pack("ann"));
+    let file = fixture.empty_file("/f");
+    let pack = fixture.pack("ann");
     fixture.ok(mkdir("ann", "/d"));
     let directory = fixture.catalog.stat(&caller("ann"), "/d").unwrap().node;
     let chunk = fixture.open_tail("ann", pack);
@@ -210,7 +212,8 @@ fn attributes_in_an_edit_follow_the_data_and_need_the_usual_permissions() {
     use cairn_core_types::time::UnixNs;
     let mut fixture = Fixture::at_latest_level();
     let (pack, _) = fixture.open_pack("ann");
-    let (file, modified) = (fixture.empty_file("/a"), UnixNs::from_nanos(-5));
+    let file = fixture.empty_file("/a");
+    let modified = UnixNs::from_nanos(-5);
     let set = |mode, owner: Option<&str>| Edit::SetAttributes {
         file,
         mode: Some(mode),
@@ -270,9 +273,11 @@ proptest! {
         let files: Vec<FileId> = ["/a", "/b", "/c"].iter().map(|path| fixture.empty_file(path)).collect();
         let mut model: Vec<Vec<(ChunkId, u64)>> = vec![Vec::new(); 3];
         let (mut pack, mut chunk) = fixture.open_pack("ann");
-        let (mut end, mut base) = (0, 0);
+        let mut end = 0;
+let mut base = 0;
         for (step, index, at, length) in steps {
-            let (file, bytes) = (files[index], &mut model[index]);
+            let file = files[index];
+let bytes = &mut model[index];
             if end - base + u64::from(length) > CAPACITY || step == 7 {
                 fixture.seal_tail(chunk, end - base);
                 if step == 7 {
@@ -284,7 +289,8 @@ proptest! {
                 chunk = fixture.open_tail("ann", pack);
             }
             let new: Vec<(ChunkId, u64)> = (0..length.into()).map(|byte| (chunk, end - base + byte)).collect();
-            let (offset, piece) = (at.min(bytes.len() as u64), checksummed_piece(end, length));
+            let offset = at.min(bytes.len() as u64);
+let piece = checksummed_piece(end, length);
             let edit = match step {
                 0..4 => {
                     let to = bytes.len().min(offset as usize + new.len());

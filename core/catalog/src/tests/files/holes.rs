@@ -199,7 +199,8 @@ proptest! {
                 image.fixture.ok(raise(levels::LATEST));
             }
             let offset = offset.min(model.len() as u64);
-            let (start, end) = (offset as usize, (offset + length) as usize);
+            let start = offset as usize;
+let end = (offset + length) as usize;
             match kind {
                 0 => {
                     image.edit(Edit::Cut { file, length: offset });

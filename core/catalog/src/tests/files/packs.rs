@@ -95,7 +95,8 @@ fn an_open_chunk_of_a_pack_outlives_its_last_reference() {
 #[test]
 fn edits_change_the_content_id_and_checksum_only_when_they_must() {
     type Case = (fn(FileId) -> Edit, u64, u64, bool, bool);
-    // The edit, its offset, the new length, whether the content id changes, and whether the checksum is known.
+    // The edit, its offset, the new length, whether the content id changes, and whether the checksum is
+    // known.
     let cases: [Case; 10] = [
         (|file| Edit::Write { file, offset: 100, piece: piece(0, 10) }, 100, 110, false, true),
         (|file| Edit::Write { file, offset: 99, piece: piece(0, 10) }, 99, 109, true, false),
@@ -111,7 +112,8 @@ fn edits_change_the_content_id_and_checksum_only_when_they_must() {
     for (make, offset, length, is_renewed, has_crc) in cases {
         let mut fixture = Fixture::at_latest_level();
         fixture.one_chunk("/f", 100);
-        let (file, (pack, _)) = (fixture.id_of("/f"), fixture.open_pack("ann"));
+        let file = fixture.id_of("/f");
+        let (pack, _) = fixture.open_pack("ann");
         let done = fixture.edit("ann", pack, vec![make(file)]);
         let status = fixture.catalog.stat(&caller("ann"), "/f").unwrap();
         assert_eq!(done, [Edited::Done { offset, length, content: status.id }], "{:?}", make(file));
@@ -124,7 +126,8 @@ fn edits_change_the_content_id_and_checksum_only_when_they_must() {
 fn a_guard_blocks_later_edits_of_its_file_once_its_holder_has_ended() {
     let mut fixture = Fixture::at_latest_level();
     let [file, other] = ["/f", "/g"].map(|path| fixture.empty_file(path));
-    let ((pack, _), holder) = (fixture.open_pack("ann"), fixture.pack("ann"));
+    let (pack, _) = fixture.open_pack("ann");
+    let holder = fixture.pack("ann");
     let append = |file| Edit::Append { file, piece: piece(0, 10) };
     let edits = vec![Edit::Guard { file, holder }, append(file), append(other)];
     let done = fixture.edit("ann", pack, edits.clone());
@@ -138,7 +141,8 @@ fn a_guard_blocks_later_edits_of_its_file_once_its_holder_has_ended() {
 #[test]
 fn a_file_with_an_exclusive_writer_cannot_be_edited() {
     let mut fixture = Fixture::at_latest_level();
-    let (file, pack) = (fixture.empty_file("/f"), fixture.pack("ann"));
+    let file = fixture.empty_file("/f");
+    let pack = fixture.pack("ann");
     fixture.ok(Change::TakeTail { identity: caller("ann"), file });
     assert!(refusal(&mut fixture, pack, Edit::Cut { file, length: 0 }).is_some());
     fixture.ok(Change::ReleaseTail { identity: caller("ann"), file, term: ExclusiveWriter(1) });
@@ -154,7 +158,8 @@ fn data_with_too_few_replicas_is_rejected_unless_the_class_scan_can_raise_it() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     let options = StorageOptions { replication: 4, ..OPTIONS };
     let create = Change::CreateFile { identity: caller("ann"), path: "/f".into(), mode: 0o644, options };
-    let (file, (pack, chunk)) = (fixture.status_of(create).node, fixture.open_pack("ann"));
+    let file = fixture.status_of(create).node;
+    let (pack, chunk) = fixture.open_pack("ann");
     let append = Edit::Append { file, piece: piece(0, 10) };
     let message = refusal(&mut fixture, pack, append.clone()).unwrap();
     assert!(message.contains("has 4 replicas, but the new data has only 3"), "{message}");
@@ -187,7 +192,8 @@ fn oversized_holes_are_rejected_before_their_extents_are_built() {
 
 #[test]
 fn a_file_that_is_made_from_a_pack_takes_over_the_class_of_the_file_it_replaces() {
-    let (path, piece) = (String::from("/f"), Some(piece(0, 10)));
+    let path = String::from("/f");
+    let piece = Some(piece(0, 10));
     let make =
         Edit::Make { path: path.clone(), replace: true, mode: 0o644, modified: Some(UnixMs(5)), piece };
     let publish =
@@ -210,7 +216,8 @@ fn a_file_that_is_made_from_a_pack_takes_over_the_class_of_the_file_it_replaces(
 fn moved_data_keeps_its_old_chunk_for_the_retention_time_of_the_trash() {
     let mut fixture = Fixture::at_latest_level();
     let old = fixture.one_chunk("/f", 100);
-    let (file, (pack, new)) = (fixture.id_of("/f"), fixture.open_pack("ann"));
+    let file = fixture.id_of("/f");
+    let (pack, new) = fixture.open_pack("ann");
     let piece = Piece { crc: fixture.catalog.sealed(old).unwrap().crc, ..piece(0, 100) };
     let change = Edit::Move { file, offset: 0, chunk: old, from: 0, piece, keep: true };
     let change = Change::Edit { identity: caller("root"), pack, edits: vec![change], undelete_ms: DAY };

@@ -5,7 +5,8 @@ use cairn_core_types::erasure::Code;
 
 const CODE: Code = Code { data: 2, parity: 2 };
 
-/// Returns a catalog with the cold files `/c/a`, `/c/b` and `/c/c` of 100, 200 and 400 bytes, and their chunks.
+/// Returns a catalog with the cold files `/c/a`, `/c/b` and `/c/c` of 100, 200 and 400 bytes, and their
+/// chunks.
 fn cold_files() -> (Fixture, [ChunkId; 3]) {
     let mut fixture = Fixture::with_directories(&["/c"]);
     let chunks = [("/c/a", 100), ("/c/b", 200), ("/c/c", 400)].map(|(path, n)| fixture.one_chunk(path, n));

@@ -8,7 +8,8 @@ const HOUR: u64 = 3_600_000;
 const MARK: WriterMark = WriterMark { writer: WriterId(5), number: 9, end: 30 };
 
 fn seal(chunk: ChunkId, version: u32, length: u64) -> Change {
-    let (version, marks) = (ChunkVersion(version), vec![MARK]);
+    let version = ChunkVersion(version);
+    let marks = vec![MARK];
     Change::SealTail { chunk, version, length, crc: 77, marks, modified: UnixMs(500) }
 }
 
@@ -117,7 +118,8 @@ fn a_tail_on_several_servers_has_a_quorum_of_at_least_two() {
         let mut fixture = Fixture::at_latest_level();
         let options = StorageOptions { quorum: requested, ..OPTIONS };
         let create = Change::CreateFile { identity: caller("ann"), path: "/f".into(), mode: 0o644, options };
-        let (file, members) = (fixture.status_of(create).node, (1..=servers).map(member).collect());
+        let file = fixture.status_of(create).node;
+        let members = (1..=servers).map(member).collect();
         let change =
             Change::GrantTail { identity: caller("ann"), file, term: ExclusiveWriter::NONE, members };
         let MasterReply::Tail { grant, .. } = fixture.ok(change) else { panic!() };

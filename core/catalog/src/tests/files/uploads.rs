@@ -126,7 +126,8 @@ fn a_seal_applies_only_to_the_open_version() {
 fn aborted_upload_releases_its_chunks() {
     let mut fixture = Fixture::new();
     let upload = fixture.begin("ann", "/f", false);
-    let (a, b) = (fixture.grant(upload, 0), fixture.grant(upload, 1));
+    let a = fixture.grant(upload, 0);
+    let b = fixture.grant(upload, 1);
     fixture.seal(a, 5, 0);
     let abort = |user: &str| Change::AbortUpload { identity: caller(user), upload };
     assert!(fixture.refused(abort("eve")).contains("permission denied"));
@@ -177,7 +178,8 @@ fn a_grant_needs_distinct_servers_a_reachable_quorum_and_a_valid_capacity() {
         (&[1, 2], 2, 3, MAX_CHUNK_BYTES + 1, false),
     ];
     for (servers, quorum, replication, capacity, is_valid) in cases {
-        let (upload, durability) = (fixture.begin("ann", "/f", false), Durability::Sync);
+        let upload = fixture.begin("ann", "/f", false);
+        let durability = Durability::Sync;
         let members = servers.iter().copied().map(member).collect();
         let change =
             Change::GrantChunk { upload, ordinal: 0, members, replication, quorum, durability, capacity };

@@ -42,7 +42,8 @@ fn directory_id_survives_renames_until_deletion() {
     assert!(fixture.refused(make("ann", &at(file, "x"))).contains("not a directory"));
     assert!(fixture.refused(make("ann", &at(site, "../x"))).contains("not a valid path"));
 
-    let (identity, path) = (caller("ann"), at(site, "g"));
+    let identity = caller("ann");
+    let path = at(site, "g");
     fixture.ok(Change::Unlink { identity, path, directory: false, keep_ms: None, undelete_ms: DAY });
     assert!(fixture.trash_of("ann")[0].contains(" /aside/site/g "), "{:?}", fixture.trash_of("ann"));
     fixture.ok(delete("ann", "/aside", true));

@@ -23,7 +23,8 @@ impl Fixture {
 
     /// Returns whether the hold was granted.
     fn hold(&mut self, user: &str, holder: FileId, file: FileId, is_writable: bool) -> bool {
-        let (identity, hold) = (caller(user), vec![Hold { file, is_writable }]);
+        let identity = caller(user);
+        let hold = vec![Hold { file, is_writable }];
         self.ok(Change::HoldFiles { identity, holder, hold, release: Vec::new() })
             == MasterReply::Held { refused: Vec::new() }
     }
@@ -63,7 +64,8 @@ fn the_clients_clock_sets_every_timestamp() {
         group: None,
         modified: UnixNs::from_nanos(nanos),
     };
-    let (directory, file) = (fixture.status_at("/d").node, fixture.status_at("/d/f").node);
+    let directory = fixture.status_at("/d").node;
+    let file = fixture.status_at("/d/f").node;
     fixture.at_time(12, set(file, -1_500_000_001));
     fixture.at_time(13, set(directory, 1 << 62));
     assert_eq!((fixture.times("/d"), fixture.times("/d/f")), ((1 << 62, 13), (-1_500_000_001, 12)));
@@ -107,7 +109,8 @@ fn a_clients_time_is_logged_only_if_it_is_plausible_and_all_masters_can_read_it(
 fn exchange_swaps_entries_of_any_type() {
     let mut fixture = Fixture::with_directories(&["/a", "/a/d", "/a/d/e", "/b"]);
     fixture.put("ann", "/b/f", 9, false);
-    let (directory, file) = (fixture.status_at("/a/d").node, fixture.status_at("/b/f").node);
+    let directory = fixture.status_at("/a/d").node;
+    let file = fixture.status_at("/b/f").node;
     fixture.refused_for("itself", exchange("ann", "/a/d/e", "/a"));
     fixture.refused_for("itself", exchange("ann", "/a", "/a/d/e"));
     fixture.refused(exchange("ann", "/a/d", "/b/missing"));
@@ -123,7 +126,8 @@ fn exchange_swaps_entries_of_any_type() {
 fn holes_are_counted_until_they_are_overwritten() {
     let mut fixture = Fixture::at_latest_level();
     let chunks = fixture.put("ann", "/f", 5_000, false);
-    let (file, (pack, _)) = (fixture.status_at("/f").node, fixture.open_pack("ann"));
+    let file = fixture.status_at("/f").node;
+    let (pack, _) = fixture.open_pack("ann");
     let mut edit = |edit| {
         assert!(matches!(fixture.edit("ann", pack, vec![edit])[..], [Edited::Done { .. }]));
         let status = fixture.status_at("/f");
@@ -140,9 +144,11 @@ fn holes_are_counted_until_they_are_overwritten() {
 #[test]
 fn a_held_file_outlives_its_tree_until_the_last_hold_ends() {
     let mut fixture = Fixture::with_directories(&["/d"]);
-    let (held, other) = (fixture.put("ann", "/d/f", 9, false), fixture.put("ann", "/d/g", 9, false));
+    let held = fixture.put("ann", "/d/f", 9, false);
+    let other = fixture.put("ann", "/d/g", 9, false);
     let file = fixture.status_at("/d/f").node;
-    let (anns_pack, bobs_pack) = (fixture.pack("ann"), fixture.pack("bob"));
+    let anns_pack = fixture.pack("ann");
+    let bobs_pack = fixture.pack("bob");
     fixture.ok(Change::Chmod { identity: caller("ann"), path: "/d/f".into(), mode: 0o644 });
     assert!(!fixture.hold("bob", bobs_pack, file, true));
     assert!(fixture.hold("bob", bobs_pack, file, false) && fixture.hold("ann", anns_pack, file, true));
@@ -181,7 +187,8 @@ fn a_held_file_outlives_its_tree_until_the_last_hold_ends() {
 fn a_writable_hold_survives_a_change_of_owner() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     fixture.put("ann", "/d/f", 9, false);
-    let (file, pack) = (fixture.status_at("/d/f").node, fixture.pack("ann"));
+    let file = fixture.status_at("/d/f").node;
+    let pack = fixture.pack("ann");
     assert!(fixture.hold("ann", pack, file, true));
     for path in ["/d", "/d/f"] {
         fixture.ok(Change::Chown {
@@ -209,9 +216,11 @@ fn an_unnamed_file_can_be_linked_by_its_owner() {
         options: OPTIONS,
     };
     fixture.refused(make("bob"));
-    let (linked, dropped) = (fixture.status_of(make("ann")), fixture.status_of(make("ann")));
+    let linked = fixture.status_of(make("ann"));
+    let dropped = fixture.status_of(make("ann"));
     assert_eq!((linked.names, fixture.status_at("/d")), (0, before));
-    let (file, pack) = (linked.node, fixture.pack("ann"));
+    let file = linked.node;
+    let pack = fixture.pack("ann");
     assert!(fixture.hold("ann", pack, file, true));
     fixture.empty_trash();
     assert!(fixture.catalog.stat_file(&caller("ann"), dropped.node).is_err());

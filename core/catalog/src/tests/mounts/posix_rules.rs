@@ -1,4 +1,5 @@
-//! Tests of the rules that the master shares with the Linux kernel. Records of the previous level ignore them.
+//! Tests of the rules that the master shares with the Linux kernel. Records of the previous level ignore
+//! them.
 
 use super::*;
 
@@ -18,7 +19,8 @@ fn is_denied(fixture: &Fixture, change: &Change) -> bool {
 }
 
 fn set_attributes(user: &str, file: FileId, mode: Option<u16>, owner: Option<&str>) -> Change {
-    let (identity, owner) = (caller(user), owner.map(Into::into));
+    let identity = caller(user);
+    let owner = owner.map(Into::into);
     Change::SetAttributes { identity, file, mode, owner, group: None, modified: None }
 }
 
@@ -84,7 +86,9 @@ fn only_root_creates_devices() {
             ("ann", FileKind::Fifo, "", true),
             ("root", FileKind::BlockDevice, "8:0", true),
         ] {
-            let (identity, path, target) = (caller(user), "/n".into(), target.into());
+            let identity = caller(user);
+            let path = "/n".into();
+            let target = target.into();
             let make = Change::MakeNode { identity, path, mode: 0o600, kind, target, options: OPTIONS };
             assert_eq!(is_denied(&fixture, &make), has_rules && !is_allowed, "{make:?}");
         }
@@ -102,7 +106,9 @@ fn directory_needs_write_permission_to_change_its_parent() {
             first: first.into(),
             second: second.into(),
         };
-        let (identity, from, to) = (caller("ann"), "/a/d".into(), "/b/d".into());
+        let identity = caller("ann");
+        let from = "/a/d".into();
+        let to = "/b/d".into();
         for change in [
             rename("ann", "/a/d", "/b/d", false),
             Change::Move { identity, from, to, replace: true, keep_ms: None, undelete_ms: DAY },
@@ -129,7 +135,9 @@ fn only_the_owner_sets_attributes_of_links_and_sticky_directories() {
             ("ann", "/sticky", true),
             ("bob", "/open", true),
         ] {
-            let (identity, file, name) = (caller(user), fixture.status_at(path).node, "user.a".into());
+            let identity = caller(user);
+            let file = fixture.status_at(path).node;
+            let name = "user.a".into();
             let set = Change::SetXattr { identity, file, name, value: Some(vec![1]), exists: None };
             assert_eq!(is_denied(&fixture, &set), has_rules && !is_allowed, "{user} {path}");
         }

@@ -17,7 +17,9 @@ fn with_private_file() -> (Fixture, FileId) {
 }
 
 fn make(identity: Identity, path: &str) -> Change {
-    let (path, kind, target) = (path.into(), FileKind::CharDevice, "1:3".into());
+    let path = path.into();
+    let kind = FileKind::CharDevice;
+    let target = "1:3".into();
     Change::MakeNode { identity, path, mode: 0o600, kind, target, options: OPTIONS }
 }
 
@@ -53,7 +55,8 @@ fn access_privilege_passes_modes_and_sticky_bits_in_the_name_of_the_real_user() 
 fn only_the_ownership_privilege_changes_the_attributes_of_others() {
     let (mut fixture, file) = with_private_file();
     let changes = |identity: Identity| {
-        let (owner, group) = (Some("eve".into()), Some("wheel".into()));
+        let owner = Some("eve".into());
+        let group = Some("wheel".into());
         let chown = Change::SetAttributes {
             identity: identity.clone(),
             file,
@@ -80,7 +83,8 @@ fn privileges_neither_lift_nor_change_quotas() {
     let (mut fixture, _) = with_private_file();
     fixture.limit("/d", None, Some(1));
     fixture.refused_for("quota", make(bob(Privilege::Ownership), "/d/null"));
-    let (identity, limits) = (bob(Privilege::Ownership), QuotaLimits::default());
+    let identity = bob(Privilege::Ownership);
+    let limits = QuotaLimits::default();
     fixture.refused_for("root", Change::SetQuota { identity, path: "/d".into(), limits, merge: false });
 }
 
@@ -91,7 +95,10 @@ fn privilege_needs_level_8_and_cannot_be_a_group_of_a_principal() {
     assert!(earlier.check_privilege(&identity).is_err() && earlier.check_privilege(&caller("bob")).is_ok());
     let mut fixture = Fixture::at_latest_level();
     assert_eq!(fixture.catalog.check_privilege(&identity), Ok(()));
-    let (hash, role, name, groups) = (Sha256Digest([1; 32]), Role::User, identity.user, identity.groups);
+    let hash = Sha256Digest([1; 32]);
+    let role = Role::User;
+    let name = identity.user;
+    let groups = identity.groups;
     let invite = Change::Invite { identity: caller("root"), hash, role, name, groups, valid_ms: DAY };
     fixture.refused_for("control character", invite);
 }

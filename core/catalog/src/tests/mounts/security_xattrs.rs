@@ -69,7 +69,8 @@ fn change_of_data_or_owner_removes_only_the_capabilities() {
         |fixture, _| _ = fixture.ok(chown("root", "/f", Some("ann"), None)),
         |fixture, _| _ = fixture.ok(chown("ann", "/f", None, Some("anns"))),
         |fixture, file| {
-            let (identity, owner) = (caller("root"), Some("bob".into()));
+            let identity = caller("root");
+            let owner = Some("bob".into());
             fixture.ok(Change::SetAttributes {
                 identity,
                 file,
@@ -82,7 +83,9 @@ fn change_of_data_or_owner_removes_only_the_capabilities() {
         // S3 replaces an object in this way.
         |fixture, _| {
             fixture.ok(create("bob", "/new", 0o644));
-            let (identity, sources, to) = (caller("bob"), vec!["/new".into()], "/f".into());
+            let identity = caller("bob");
+            let sources = vec!["/new".into()];
+            let to = "/f".into();
             let mode = CreationMode::overwrite(0o644);
             fixture.ok(Change::Concat { identity, sources, to, replace: true, mode, undelete_ms: DAY });
         },

@@ -3,7 +3,9 @@
 use super::*;
 
 fn move_with_whiteout(from: &str, to: &str, replace: bool) -> Change {
-    let (identity, from, to) = (caller("ann"), from.into(), to.into());
+    let identity = caller("ann");
+    let from = from.into();
+    let to = to.into();
     Change::MoveWithWhiteout { identity, from, to, replace, keep_ms: Some(MINUTE), undelete_ms: DAY }
 }
 

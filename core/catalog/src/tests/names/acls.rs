@@ -20,7 +20,10 @@ fn set_acl(user: &str, file: FileId, acl: Acl, expected: Option<NodeAcls>) -> Ch
 }
 
 fn publish_new(user: &str, from: &str, to: &str) -> Change {
-    let (identity, from, to, notes) = (caller(user), from.into(), to.into(), String::new());
+    let identity = caller(user);
+    let from = from.into();
+    let to = to.into();
+    let notes = String::new();
     Change::PublishNew {
         identity,
         from,
@@ -51,7 +54,9 @@ impl Fixture {
 
     /// Creates the first five files of [`CREATED`], each in its own way.
     fn create_in_every_way(&mut self, mode: u16) {
-        let (identity, path, target) = (caller("ann"), CREATED[1].into(), String::new());
+        let identity = caller("ann");
+        let path = CREATED[1].into();
+        let target = String::new();
         self.ok(create("ann", CREATED[0], mode));
         self.ok(Change::MakeNode { identity, path, mode, kind: FileKind::Regular, target, options: OPTIONS });
         let upload = self.begin_with_mode(CREATED[2], mode);
@@ -62,7 +67,9 @@ impl Fixture {
             pack,
             vec![Edit::Make { path: CREATED[3].into(), replace: false, mode, modified: None, piece: None }],
         );
-        let (identity, sources, to) = (caller("ann"), vec![CREATED[0].into()], CREATED[4].into());
+        let identity = caller("ann");
+        let sources = vec![CREATED[0].into()];
+        let to = CREATED[4].into();
         self.ok(Change::Concat { identity, sources, to, replace: false, mode, undelete_ms: DAY });
     }
 
@@ -161,7 +168,8 @@ fn an_inherited_acl_adds_at_most_four_bytes_to_a_file() {
 fn an_acl_decides_access_and_chmod_changes_its_mask() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     fixture.put("ann", "/d/f", 10, false);
-    let (directory, file) = (fixture.id_of("/d"), fixture.id_of("/d/f"));
+    let directory = fixture.id_of("/d");
+    let file = fixture.id_of("/d/f");
     let crc = |fixture: &Fixture| fixture.catalog.stat(&caller("bob"), "/d/f").unwrap().crc;
     assert_eq!((fixture.may_locate("bob", "/d/f"), crc(&fixture)), (false, 0));
     for node in [directory, file] {
@@ -222,7 +230,8 @@ fn a_change_of_acls_makes_the_leader_check_running_appenders() {
 fn a_snapshot_keeps_its_acls_and_a_restore_brings_them_back() {
     let mut fixture = Fixture::with_directories(&["/d", "/d/sub"]);
     fixture.put("ann", "/d/f", 10, false);
-    let (directory, file) = (fixture.id_of("/d/sub"), fixture.id_of("/d/f"));
+    let directory = fixture.id_of("/d/sub");
+    let file = fixture.id_of("/d/f");
     let set_all = |fixture: &mut Fixture, acl: Acl| {
         fixture.ok(set_acl("ann", file, acl.clone(), None));
         fixture.ok(set_default("ann", directory, Some(acl)));

@@ -113,7 +113,8 @@ fn a_chmod_under_a_delegation_reports_a_file_with_an_open_tail() {
         options: OPTIONS,
         undelete_ms: DAY,
     };
-    let (mut catalog, mut events) = (Fixture::at_latest_level().catalog, Vec::new());
+    let mut catalog = Fixture::at_latest_level().catalog;
+    let mut events = Vec::new();
     // This skips the conflict check, which would recall the delegation before a tail is opened under it.
     let mut apply = |change: Change| catalog.execute(&change, UnixMs(1), &mut events).unwrap();
     let path = format!("{}/d/", cairn_core_types::path::numbered(FileId(1)));

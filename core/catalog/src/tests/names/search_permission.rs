@@ -148,7 +148,8 @@ fn tail_checksum_is_hidden_from_a_write_only_appender() {
     let mut fixture = Fixture::at_latest_level();
     let file = open_to_all(&mut fixture, "/log");
     let MasterReply::Tail { grant, .. } = fixture.ok(grant_tail("ann", file)) else { panic!("a tail") };
-    let (chunk, version) = (grant.chunk, grant.version);
+    let chunk = grant.chunk;
+    let version = grant.version;
     let seal = Change::SealTail { chunk, version, length: 5, crc: 77, marks: vec![], modified: UnixMs(1) };
     fixture.ok(seal);
     fixture.ok(chmod("ann", "/log", 0o622));

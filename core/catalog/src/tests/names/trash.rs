@@ -3,7 +3,8 @@
 use super::*;
 
 fn unlink_retained(path: &str, keep_ms: u64) -> Change {
-    let (identity, keep_ms) = (caller("ann"), Some(keep_ms));
+    let identity = caller("ann");
+    let keep_ms = Some(keep_ms);
     Change::Unlink { identity, path: path.into(), directory: false, keep_ms, undelete_ms: DAY }
 }
 

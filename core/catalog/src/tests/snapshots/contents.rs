@@ -91,7 +91,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (file, name) = (|| 0..NAMES.len(), || 0..3_usize);
+    let file = || 0..NAMES.len();
+    let name = || 0..3_usize;
     prop_oneof![
         3 => (file(), 0..9_000_u64).prop_map(|(file, length)| Step::Put(file, length)),
         4 => (file(), 0..5_000_u64, 1..300_u32).prop_map(|(file, at, length)| Step::Write(file, at, length)),
@@ -187,7 +188,8 @@ impl Fixture {
     fn step_gc(&mut self, pass: &mut Option<GcPass>) {
         let mut running = pass.take().unwrap_or_else(|| GcPass::new(&self.catalog));
         if running.step(&self.catalog, 2) {
-            let (chunks, since) = (running.results.unneeded, running.since);
+            let chunks = running.results.unneeded;
+            let since = running.since;
             self.ok(Change::FreeSnapshotChunks { chunks, since });
         } else {
             *pass = Some(running);
@@ -237,7 +239,10 @@ impl Fixture {
             let (namespace, id, _) = self.catalog.namespace_of(part.place.file).unwrap();
             let crc = namespace.node(id).unwrap().file().unwrap().crc;
             let piece = Piece { at: packing.used, length: part.length, crc };
-            let (file, offset, chunk, from) = (part.place.file, part.place.offset, part.chunk, part.at);
+            let file = part.place.file;
+            let offset = part.place.offset;
+            let chunk = part.chunk;
+            let from = part.at;
             let edited =
                 self.edit("root", packing.pack, vec![Edit::Move { file, offset, chunk, from, piece, keep }]);
             assert!(matches!(edited[..], [Edited::Done { .. }]), "{part:?}: {edited:?}");
@@ -272,7 +277,8 @@ fn extent_overwritten_since_the_search_is_not_moved() {
         let extents = fixture.catalog.movable(finder, &Default::default());
         extents.iter().map(|part| (part.place.file, part.place.offset)).collect()
     };
-    let (before, finder) = (positions(&fixture, search(&fixture)), search(&fixture));
+    let before = positions(&fixture, search(&fixture));
+    let finder = search(&fixture);
     assert!(files.iter().all(|file| before.contains(&(*file, 60))), "{before:?}");
     write(&mut fixture, files[0], 60, 40);
     let left: Vec<(FileId, u64)> = before.into_iter().filter(|place| *place != (files[0], 60)).collect();
@@ -325,7 +331,9 @@ proptest! {
     #[test]
     fn snapshot_contents_survive_random_operations(steps in proptest::collection::vec(step(), 1..80)) {
         let mut fixture = Fixture::with_directories(&["/d", "/d/sub"]);
-        let (mut expected, mut pass, mut packing) = (SnapshotContents::new(), None, fixture.begin_packing());
+        let mut expected = SnapshotContents::new();
+let mut pass = None;
+let mut packing = fixture.begin_packing();
         let mut moved = MovedRanges::default();
         for step in steps {
             let node = |fixture: &Fixture, file: usize| {
@@ -375,7 +383,8 @@ proptest! {
                     prop_assert_eq!(fixture.apply(drop_snapshot("ann", "/d", &name)).reply.is_ok(), existed);
                 }
                 Step::RestoreSnapshot(name, keep_as) => {
-                    let (name, keep_as) = (name.to_string(), keep_as.to_string());
+                    let name = name.to_string();
+let keep_as = keep_as.to_string();
                     let live_extents = |fixture: &Fixture| moved.all(&NAMES.map(|file| fixture.extents(file)));
                     let before = live_extents(&fixture);
                     let is_done = fixture.apply(restore_snapshot("ann", "/d", &name, &keep_as)).reply.is_ok();

@@ -12,7 +12,8 @@ impl Fixture {
         let mut fixture = Fixture::with_directories(&["/d"]);
         let (pack, chunk) = fixture.open_pack("ann");
         let make = |(name, at, length)| {
-            let (path, piece) = (format!("/d/{name}"), Some(Piece { at, length, crc: 7 }));
+            let path = format!("/d/{name}");
+            let piece = Some(Piece { at, length, crc: 7 });
             Edit::Make { path, replace: false, mode: 0o644, modified: None, piece }
         };
         fixture.edit("ann", pack, [("a", 0, 100), ("b", 100, 200), ("c", 300, 300)].map(make).into());
@@ -193,7 +194,8 @@ fn move_needs_root_the_current_extent_and_a_matching_checksum() {
 fn move_of_a_freed_extent_outside_the_snapshots_directory_does_not_panic() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     let chunk = fixture.one_chunk("/outside", 100);
-    let (file, crc) = (fixture.id_of("/outside"), fixture.status_at("/outside").crc);
+    let file = fixture.id_of("/outside");
+    let crc = fixture.status_at("/outside").crc;
     fixture.ok(snapshot("ann", "/d", "1"));
     fixture.erase("/outside");
     fixture.ok(Change::FreeSnapshotChunks { chunks: vec![chunk], since: fixture.catalog.applied() });

@@ -31,7 +31,8 @@ fn use_numbers(fixture: &mut Fixture, count: usize) {
 #[track_caller]
 fn assert_only_new_ids_resolve(fixture: &Fixture, old: [FileId; 2], new: [FileId; 2]) {
     assert_eq!(old[0].0 >> FileId::SNAPSHOT_BIT, new[0].0 >> FileId::SNAPSHOT_BIT, "the number was reused");
-    let (catalog, ann) = (fixture.checkpointed(), caller("ann"));
+    let catalog = fixture.checkpointed();
+    let ann = caller("ann");
     let resolves = |[directory, file]: [FileId; 2]| {
         [
             catalog.stat_file(&ann, directory).is_ok(),
@@ -51,7 +52,8 @@ fn inode_numbers(fixture: &Fixture) -> [u64; 2] {
     let mut nodes = Nodes::new("/d", SeenAttributes::of(&status("/d"), (0, 0)));
     let mut parent = ROOT;
     let [_, directory, file] = ["/d/.snapshot", PATHS[0], PATHS[1]].map(|path| {
-        let (number, name) = (status(path).node.0, path.rsplit('/').next().unwrap());
+        let number = status(path).node.0;
+        let name = path.rsplit('/').next().unwrap();
         let known = nodes.found(number, parent, name, SeenAttributes::of(&status(path), (0, 0)));
         parent = number;
         nodes.visible_inode_number(number, &known)

@@ -12,8 +12,10 @@ impl Fixture {
     /// Describes everything visible at and below `top`. Each file is listed with the first name found for it,
     /// which exposes hard links.
     fn describe_tree(&self, top: &str) -> Vec<String> {
-        let (root, mut pending, mut first_paths, mut lines) =
-            (caller("root"), vec![String::new()], alloc::collections::BTreeMap::new(), Vec::new());
+        let root = caller("root");
+        let mut pending = vec![String::new()];
+        let mut first_paths = alloc::collections::BTreeMap::new();
+        let mut lines = Vec::new();
         while let Some(relative_path) = pending.pop() {
             let path = format!("{top}{relative_path}");
             let status = self.catalog.stat(&root, &path).unwrap();
@@ -182,7 +184,8 @@ fn ending_a_pack_deletes_its_temporary_snapshot_and_unfinished_copy() {
     let mut fixture = Fixture::with_directories(&["/d", "/older"]);
     fixture.put("ann", "/d/f", 10, false);
     for (copy, left) in [("/half", ["d", "older"].as_slice()), ("/older", &["d", "half", "older"])] {
-        let (identity, pack) = (caller("ann"), fixture.pack("ann"));
+        let identity = caller("ann");
+        let pack = fixture.pack("ann");
         fixture.ok(Change::BorrowSnapshot {
             identity,
             path: "/d".into(),
@@ -208,11 +211,14 @@ proptest! {
     fn restore_reproduces_the_snapshot_after_any_changes(
         steps in proptest::collection::vec((0_u8..16, 0..PATHS.len(), 0..PATHS.len()), 1..70),
     ) {
-        let (mut fixture, mut snapshot_count) = (Fixture::with_directories(&["/d"]), 0);
+        let mut fixture = Fixture::with_directories(&["/d"]);
+let mut snapshot_count = 0;
         fixture.put("ann", "/form", 5_000, false);
         for (step, index, other) in steps {
-            let (path, to) = (PATHS[index], PATHS[other]);
-            let (identity, file) = (caller("ann"), fixture.catalog.file_at(path).unwrap_or_default());
+            let path = PATHS[index];
+let to = PATHS[other];
+            let identity = caller("ann");
+let file = fixture.catalog.file_at(path).unwrap_or_default();
             let change = match step {
                 0..3 => mkdir("ann", path),
                 3..5 => copy_of("/form", path),
@@ -233,7 +239,8 @@ proptest! {
                 _ => {
                     let name = (1 + index % snapshot_count).to_string();
                     let outside = |fixture: &Fixture| fixture.catalog.file_at("/out").map(|_| fixture.describe_tree("/out"));
-                    let (before, others) = (fixture.describe_tree("/d"), outside(&fixture));
+                    let before = fixture.describe_tree("/d");
+let others = outside(&fixture);
                     snapshot_count += 1;
                     fixture.ok(restore_snapshot("ann", "/d", &name, &snapshot_count.to_string()));
                     prop_assert_eq!(fixture.describe_tree("/d"), fixture.describe_tree(&format!("/d/.snapshot/{name}")));

@@ -36,7 +36,8 @@ fn schedules_keep_the_newest_of_each_kind_for_years() {
         // The periods that began since the last clock error changed. The latest `keep` of them must have a
         // snapshot.
         let mut begun: [BTreeSet<u64>; 3] = Default::default();
-        let (mut hours, mut ahead) = (24 * 20_810_u64, 0_i64);
+        let mut hours = 24 * 20_810_u64;
+        let mut ahead = 0_i64;
         // Hours since the clock was last adjusted.
         let mut steady = 0;
         for step in 0..2 * 365 * 24 {

@@ -133,7 +133,8 @@ fn lost_files_are_listed_under_each_name_for_any_page_size() {
     fixture.ok(link("root", fixture.id_of("/d/z"), "/d/link"));
     fixture.act(StandbyAction::Demote);
     for budget in [1, 3, 100] {
-        let (mut paths, mut remaining) = (Vec::new(), Some(None));
+        let mut paths = Vec::new();
+        let mut remaining = Some(None);
         while let Some(after) = remaining {
             let is_available = |chunk, _: &_| !lost.contains(&chunk);
             let (page, next) =

@@ -30,7 +30,8 @@ fn unlocated(servers: Range<u16>) -> Ticket {
 
 impl Server {
     fn decode_range(&mut self, from: u64, ticket: &Ticket, offset: u64, length: u32) {
-        let (key, ticket) = (Secret([0; 32]), Box::new(ticket.clone()));
+        let key = Secret([0; 32]);
+        let ticket = Box::new(ticket.clone());
         self.receive(conn(from), ReadMessage::Decode { read: 1, offset, length, token: None, key, ticket });
     }
 
@@ -62,7 +63,8 @@ const DECODED: [&str; 1] = ["c1 reply 1 0..10"];
 
 #[test]
 fn exactly_k_shards_are_read_and_the_load_is_spread_over_all() {
-    let (mut s, mut used) = (Server::new(), BTreeSet::new());
+    let mut s = Server::new();
+    let mut used = BTreeSet::new();
     for _ in 0..20 {
         let fetches = s.decode(&ticket(3));
         assert!(fetches.len() == 2 && fetches[0].chunk != fetches[1].chunk, "{fetches:?}");
@@ -110,8 +112,8 @@ fn range_is_checked_and_cut_to_the_length_of_each_shard() {
 #[test]
 fn failed_shard_is_replaced_at_once_and_the_last_failure_is_the_cause() {
     type Failure = fn(&mut Server, &Fetch);
-    let (unknown, wrong) =
-        (format!("{}", ChunkError::UnknownChunk(CHUNK)), "a chunkserver sent the wrong range");
+    let unknown = format!("{}", ChunkError::UnknownChunk(CHUNK));
+    let wrong = "a chunkserver sent the wrong range";
     let rows: [(Failure, &str); 4] = [
         (|s, fetch| s.respond(fetch, Err(ChunkError::UnknownChunk(CHUNK))), &unknown),
         (|s, fetch| s.respond(fetch, Ok(payload(1..11))), wrong),
@@ -134,7 +136,8 @@ fn failed_shard_is_replaced_at_once_and_the_last_failure_is_the_cause() {
 
 #[test]
 fn nothing_is_read_if_too_few_shards_have_a_source() {
-    let (mut s, mut ticket) = (Server::new(), ticket(1));
+    let mut s = Server::new();
+    let mut ticket = ticket(1);
     ticket.shards[1].sources.clear();
     assert!(s.decode(&ticket).is_empty());
     assert_eq!(s.cause(), "their chunkservers are down");
@@ -244,7 +247,8 @@ fn source_that_was_not_late_when_the_read_ended_is_not_avoided() {
 
 #[test]
 fn located_shard_is_read_from_one_source_at_a_time() {
-    let (mut s, ticket) = (Server::new(), Ticket { is_located: true, ..unlocated(1..3) });
+    let mut s = Server::new();
+    let ticket = Ticket { is_located: true, ..unlocated(1..3) };
     let first = s.decode(&ticket);
     assert_eq!(first.len(), 2);
     s.respond(&first[0], Err(ChunkError::NoSpace));
@@ -286,7 +290,8 @@ fn absence_from_a_searched_source_does_not_hide_the_real_error() {
 #[test]
 fn local_shard_is_preferred_and_is_replaced_if_it_cannot_be_read() {
     for is_located in [true, false] {
-        let (mut s, mut ticket) = (Server::new(), Ticket { is_located, ..ticket(3) });
+        let mut s = Server::new();
+        let mut ticket = Ticket { is_located, ..ticket(3) };
         ticket.servers[1].0 = s.machine.server();
         s.store_replicated(11, 100, Durability::Sync);
         for _ in 0..8 {

@@ -138,7 +138,9 @@ fn tokens_in_a_decode_request_open_no_shard_to_the_client() {
     let mut stripe = Stripe::new();
     let ReadMessage::Decode { token, ticket, .. } = stripe.request(FILE.start, 10) else { unreachable!() };
     for (node, shard) in ticket.shards[1..].iter().enumerate() {
-        let (chunk, version, offset) = (shard.chunk, shard.version, FILE.start.into());
+        let chunk = shard.chunk;
+        let version = shard.version;
+        let offset = FILE.start.into();
         let read = |token| ReadMessage::Request { read: 1, chunk, version, offset, length: 1, token };
         assert!(stripe.world.request_read(node, read(token)).is_err());
         assert!(stripe.world.request_read(node, read(shard.sources[0].token)).is_err());

@@ -6,7 +6,8 @@ use cairn_core_types::limits::JOURNAL_BATCH_BYTES;
 const CHUNK_WRITE: &str = "write data5";
 const JOURNAL_SYNC: &str = "sync journal";
 
-/// Returns the only replica of chunk 5, with "first" acknowledged and " second" held up by the operations `held`.
+/// Returns the only replica of chunk 5, with "first" acknowledged and " second" held up by the operations
+/// `held`.
 fn with_held_record(held: &[&'static str]) -> Server {
     let mut s = Server::with(|config| {
         config.small_write_bytes = 600;

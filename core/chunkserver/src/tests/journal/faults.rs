@@ -18,7 +18,9 @@ fn journal_is_not_rewritten_until_all_waiters_have_resumed() {
     // queue behind one batch and complete together.
     world.nodes[2].delayed_ops = &["journal-"];
     world.write(7, &bytes);
-    let (chunk, version, volume) = (grant.chunk, grant.version, world.nodes[2].volumes[0]);
+    let chunk = grant.chunk;
+    let version = grant.version;
+    let volume = world.nodes[2].volumes[0];
     world.order(2, fence(&grant, 2, 0));
     world.order(2, ToServer::Drop { chunk, version, volume, reason: DropReason::Reclaimed });
     world.order(2, copy(&world, 2, sealed, &["cs1"]));

@@ -242,7 +242,8 @@ fn listing_from_before_a_copy_does_not_mark_the_copy_damaged() {
         "List(DiskPath { volume: 0, name: \"chunks/05\" })",
     ];
     world.order(0, copy(&world, 0, sealed, &["cs1"]));
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
+    let chunk = ChunkId(5);
+    let volume = world.nodes[0].volumes[0];
     world.order(0, ToServer::Drop { chunk, version: V1, volume, reason: DropReason::Stale });
     world.pass(6_000);
     world.nodes[0].delayed_ops = &[];

@@ -82,7 +82,8 @@ fn heartbeats_show_a_scrubber_that_hangs_and_omit_one_that_is_disabled() {
 #[test]
 fn large_read_delays_the_next_one_in_proportion() {
     let mut s = Server::with_setup(|setup| {
-        (setup.config.scrub_bytes_per_second, setup.config.copy_read_bytes) = (512 * 1024, 768 * 1024);
+        setup.config.scrub_bytes_per_second = 512 * 1024;
+        setup.config.copy_read_bytes = 768 * 1024;
     });
     s.store(5, &pattern(768 * 1024 + 1));
     let start = start_of_scrubbing(&s);

@@ -38,7 +38,8 @@ fn signed(world: &World, grant: Grant) -> Grant {
 
 /// Reads the first bytes of chunk 5 from server 0.
 fn read(world: &mut World, token: Option<Token>) -> Result<(), ChunkError> {
-    let (chunk, version) = (ChunkId(5), V1);
+    let chunk = ChunkId(5);
+    let version = V1;
     world
         .request_read(0, ReadMessage::Request { read: 1, chunk, version, offset: 0, length: 3, token })
         .map(drop)

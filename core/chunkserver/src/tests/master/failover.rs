@@ -131,7 +131,8 @@ impl Masters {
 #[test]
 fn rejection_by_a_foreign_master_is_fatal_only_if_no_other_accepts() {
     let mut masters = Masters::new();
-    (masters.foreign, masters.leader) = (Some("m1"), "m2");
+    masters.foreign = Some("m1");
+    masters.leader = "m2";
     for _ in 0..20 {
         assert!(masters.time_to_register(5_000) < 5_000);
         masters.restart();

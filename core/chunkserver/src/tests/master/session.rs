@@ -260,7 +260,8 @@ fn unanswered_heartbeats_count_as_slow_responses() {
     let mut s = Server::new();
     s.leader = None;
     s.run_until(4_500);
-    // The samples are 0 and 0 from the registration, and the ages of the oldest heartbeat: 790, 1760, 2660, 3490.
+    // The samples are 0 and 0 from the registration, and the ages of the oldest heartbeat: 790, 1760, 2660,
+    // 3490.
     assert_eq!(last_pace(&s), Pace { answer_us: 1_760_000, sync_us: 0 });
 }
 
@@ -283,7 +284,9 @@ fn idle_volume_is_probed_until_a_sync_is_fast_again() {
 #[test]
 fn another_clusters_master_is_refused() {
     let mut world = World::new();
-    let (session, heartbeat_ms, block_report_ms) = (SessionId(50), 1_000, 5_000);
+    let session = SessionId(50);
+    let heartbeat_ms = 1_000;
+    let block_report_ms = 5_000;
     world.restart(1, false);
     world.lose(1, Peer::Dial(Address::new("master")));
     // The response to the next registration comes from another cluster's master.
@@ -301,9 +304,12 @@ fn another_clusters_master_is_refused() {
 fn later_session_wins_when_two_registrations_are_accepted() {
     let mut world = World::new();
     let session_of = |world: &World| world.nodes[0].machine.cx.session_id().unwrap();
-    let (first, heartbeat_ms, block_report_ms) = (session_of(&world), 1_000, 5_000);
+    let first = session_of(&world);
+    let heartbeat_ms = 1_000;
+    let block_report_ms = 5_000;
     // The registration was repeated because the first one seemed lost or its response was late.
-    let (cluster, later) = (world.nodes[0].machine.cluster(), SessionId(first.0 + 1));
+    let cluster = world.nodes[0].machine.cluster();
+    let later = SessionId(first.0 + 1);
     world.deliver_order(
         0,
         ToServer::Registered { cluster, session: later, heartbeat_ms, block_report_ms, paged_reports: false },

@@ -32,7 +32,9 @@ fn read(s: &mut Server, chunk: u64, token: Option<Token>) {
 #[test]
 fn rejected_connection_is_closed_unless_it_has_authenticated_or_shown_a_valid_token() {
     let mut s = requiring_tokens(60_000);
-    let (public, private, closed) = (token(&s, false), token(&s, true), "c2 reply 1: Busy; close c2");
+    let public = token(&s, false);
+    let private = token(&s, true);
+    let closed = "c2 reply 1: Busy; close c2";
     let expect = |s: &mut Server, token, expected| {
         read(s, 5, token);
         s.expect_only(&["c2 reply", "close"], &[expected]);

@@ -11,7 +11,8 @@ const INSTALL: &str =
 
 #[test]
 fn copy_is_staged_read_back_and_renamed_without_waiting_for_a_timer() {
-    let (mut s, bytes) = (Server::new(), pattern(BLOCK + 10));
+    let mut s = Server::new();
+    let bytes = pattern(BLOCK + 10);
     s.copy(sealed(5, &bytes), &["a"]);
     s.expect(&["remove staging/data5; create staging/data5; fetch a 0..65536; fetch a 65536..65546"]);
     assert!(s.table_size("orders") == 1 && s.table_size("reads of other servers") == 2);
@@ -31,7 +32,8 @@ fn copy_is_staged_read_back_and_renamed_without_waiting_for_a_timer() {
 
 #[test]
 fn copy_reserves_its_length_until_the_space_is_measured_again() {
-    let (mut s, bytes) = (Server::new(), pattern(100));
+    let mut s = Server::new();
+    let bytes = pattern(100);
     let free = s.status(0).free_bytes;
     s.copy(sealed(5, &bytes), &["a"]);
     assert_eq!(s.status(0).free_bytes, free - 100);
@@ -122,7 +124,8 @@ fn copy_goes_to_the_requested_volume_or_else_to_the_disk_with_most_room() {
         ([100, 500, 500, 500], true, no_space),
     ] {
         let mut s = Server::with_setup(|setup| {
-            (setup.volumes, setup.config.reserve_bytes) = (4, 0);
+            setup.volumes = 4;
+            setup.config.reserve_bytes = 0;
             setup.media = vec![None, None, None, Some(Medium::Ram)];
         });
         s.hold("space");

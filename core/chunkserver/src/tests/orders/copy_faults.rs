@@ -185,7 +185,8 @@ fn copy_waits_while_its_source_is_busy() {
 #[test]
 fn newer_order_replaces_a_copy_that_its_source_refuses() {
     let mut world = World::with(|config| config.reads_per_connection = 1);
-    let (first, later) = (world.store(&[1], 5, b"first"), world.store(&[1, 2], 6, b"later"));
+    let first = world.store(&[1], 5, b"first");
+    let later = world.store(&[1, 2], 6, b"later");
     world.nodes[1].hanging_op = Some("Read {");
     world.copy(0, first, &["cs1"]);
     world.copy(0, later, &["cs1"]);

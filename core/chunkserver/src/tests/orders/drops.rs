@@ -177,12 +177,16 @@ fn drop_is_rejected_at_once_if_sixteen_orders_are_queued() {
 #[test]
 fn queued_order_with_tokens_is_replaced_by_a_newer_one_of_its_kind() {
     let mut s = Server::new();
-    let (sealed, chunk, incarnation) = (sealed(5, b"bytes"), ChunkId(5), s.machine.incarnation(0));
+    let sealed = sealed(5, b"bytes");
+    let chunk = ChunkId(5);
+    let incarnation = s.machine.incarnation(0);
     s.copy(sealed, &["a"]);
     for source in ["b", "c"] {
-        let (sources, tokens) = (addresses(&[source]), cairn_core_types::access::Tokens::default());
+        let sources = addresses(&[source]);
+        let tokens = cairn_core_types::access::Tokens::default();
         let terms = vec![Term { factor: 1, chunk: sealed, sources: sources.clone(), tokens: tokens.clone() }];
-        let (marks, volume) = (Vec::new(), incarnation.volume);
+        let marks = Vec::new();
+        let volume = incarnation.volume;
         s.order(ToServer::Complete {
             chunk,
             version: V1,

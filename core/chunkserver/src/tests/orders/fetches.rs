@@ -17,7 +17,8 @@ fn busy() -> Result<Payload, ChunkError> {
 
 /// Starts a copy of `length` bytes with at most `reads` reads in flight.
 fn copying(length: usize, reads: u32, sources: &[&str]) -> (Server, Vec<u8>) {
-    let (mut s, bytes) = (Server::with(|config| config.copy_reads = reads), pattern(length));
+    let mut s = Server::with(|config| config.copy_reads = reads);
+    let bytes = pattern(length);
     s.copy(sealed(5, &bytes), sources);
     s.clear();
     (s, bytes)
@@ -198,7 +199,8 @@ fn reconstruct(s: &mut Server, sealed: SealedChunk, terms: Vec<Term>, trailer: &
 
 #[test]
 fn computation_holds_one_piece_per_input_and_at_most_two_pending_writes() {
-    let (mut s, bytes) = (Server::new(), pattern(4 * BLOCK));
+    let mut s = Server::new();
+    let bytes = pattern(4 * BLOCK);
     s.hold("write");
     reconstruct(&mut s, sealed(5, &bytes), vec![input(6, &bytes, "a"), input(7, &[0; 10], "b")], b"");
     s.expect_only(&["fetch"], &["fetch a 0..65536; fetch b 0..10"]);
@@ -215,7 +217,8 @@ fn computation_holds_one_piece_per_input_and_at_most_two_pending_writes() {
 
 #[test]
 fn computation_stops_fetching_at_its_first_error_and_reports_that_one() {
-    let (mut s, bytes) = (Server::new(), pattern(4 * BLOCK));
+    let mut s = Server::new();
+    let bytes = pattern(4 * BLOCK);
     s.hold("write");
     reconstruct(&mut s, sealed(5, &bytes), vec![input(6, &bytes, "a")], b"");
     s.serve(&bytes);

@@ -15,7 +15,8 @@ fn term(factor: u8, chunk: SealedChunk, source: &str) -> Term {
 /// coefficients 1 and 2.
 fn two_chunks() -> (World, [SealedChunk; 2], Vec<u8>) {
     let mut world = World::with(|config| config.copy_read_bytes = 65_536);
-    let (long, short) = (pattern(LONGER), pattern(100_000).split_off(7));
+    let long = pattern(LONGER);
+    let short = pattern(100_000).split_off(7);
     let chunks =
         [(5, 1, &long), (6, 2, &short)].map(|(chunk, node, bytes)| world.store(&[node], chunk, bytes));
     let parity = long.iter().enumerate().map(|(i, byte)| byte ^ times(short.get(i).copied().unwrap_or(0), 2));
@@ -38,7 +39,9 @@ fn reconstruct(
     is_new: bool,
     terms: [Term; 2],
 ) -> (u32, Option<String>) {
-    let (terms, trailer, volume) = (terms.into(), TRAILER.into(), world.nodes[0].volumes[0]);
+    let terms = terms.into();
+    let trailer = TRAILER.into();
+    let volume = world.nodes[0].volumes[0];
     outcome_of(world, 0, ToServer::Derive { sealed, is_new, terms, trailer, volume })
 }
 
@@ -66,7 +69,8 @@ fn parity_is_encoded_with_its_trailer_and_verification_detects_a_mismatch() {
 #[test]
 fn encoding_fails_and_leaves_no_files_on_bad_input_or_checksum_mismatch() {
     let (mut world, [long, short], bytes) = two_chunks();
-    let (parity, other) = (sealed(7, &bytes), SealedChunk { crc: 1, ..short });
+    let parity = sealed(7, &bytes);
+    let other = SealedChunk { crc: 1, ..short };
     for (sealed, is_new, second, reason) in [
         (parity, true, term(2, other, "cs2"), "not match the sealed checksum"),
         (parity, false, term(3, short, "cs2"), "not match the sealed checksum"),

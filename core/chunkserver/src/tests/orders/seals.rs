@@ -26,7 +26,8 @@ fn with_unflushed_replica() -> Server {
 fn seal_reads_and_syncs_only_what_it_must() {
     let bytes = pattern(BLOCK + 10);
     let create = "mkdir chunks/05; sync chunks; create data5; ";
-    // The durability, the flush delay, the sealed length, the steps before the sidecar, and whether it is synced.
+    // The durability, the flush delay, the sealed length, the steps before the sidecar, and whether it is
+    // synced.
     for (durability, lazy_sync_ms, length, first, is_synced) in [
         (Durability::Sync, 5_000, BLOCK + 10, "", true),
         (Durability::Sync, 5_000, BLOCK + 4, "read data5 65536..65540; ", true),
@@ -39,9 +40,10 @@ fn seal_reads_and_syncs_only_what_it_must() {
         let mut s = Server::with(|config| config.lazy_sync_ms = lazy_sync_ms);
         s.write_alone(5, durability, &bytes);
         s.seal(5, &bytes[..length]);
-        let rest = match is_synced {
-            true => format!("{INSTALL}; truncate data5 {length}; sync data5"),
-            false => format!("rename staging/meta5 meta5; truncate data5 {length}"),
+        let rest = if is_synced {
+            format!("{INSTALL}; truncate data5 {length}; sync data5")
+        } else {
+            format!("rename staging/meta5 meta5; truncate data5 {length}")
         };
         s.expect(&[&format!("{first}{STAGE}"), &rest, SEALED]);
         assert_eq!(s.machine.replica(ChunkId(5)).unwrap().is_durable, is_synced);

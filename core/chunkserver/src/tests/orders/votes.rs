@@ -12,9 +12,12 @@ fn fenced(bytes: &[u8]) -> (Server, Grant) {
 }
 
 fn complete(s: &mut Server, grant: &Grant, bytes: &[u8], marks: &[WriterMark]) {
-    let (Grant { chunk, version, .. }, incarnation) = (grant.clone(), grant.members[0].incarnation());
+    let Grant { chunk, version, .. } = grant.clone();
+    let incarnation = grant.members[0].incarnation();
     let SealedChunk { length, crc, .. } = sealed(5, bytes);
-    let (sources, tokens, marks) = (addresses(&["a"]), <_>::default(), marks.into());
+    let sources = addresses(&["a"]);
+    let tokens = <_>::default();
+    let marks = marks.into();
     s.order(ToServer::Complete { chunk, version, incarnation, length, crc, sources, tokens, marks });
 }
 
@@ -136,7 +139,8 @@ fn completion_fetches_only_the_missing_bytes_and_votes_with_the_new_marks() {
         "write data5 1024..65536; write data5 65536..65546; sync data5",
         "log Marks Ready Fenced; sync journal; vote 65546",
     ]);
-    let (chunk, incarnation) = (ChunkId(5), grant.members[0].incarnation());
+    let chunk = ChunkId(5);
+    let incarnation = grant.members[0].incarnation();
     let vote =
         FromServer::Vote { chunk, version: V1, incarnation, vote: prefix(&bytes), marks: marks.to_vec() };
     assert_eq!(s.to_master.last(), Some(&vote));

@@ -115,7 +115,8 @@ fn misdirected_record_is_rejected_without_stopping_the_stream() {
         (2, CHUNK, V1, 7, "c2 failed: Fenced"),
     ] {
         let mut s = last_replica(Durability::Sync);
-        let (writer, payload) = (WriterId(writer), payload(0..9));
+        let writer = WriterId(writer);
+        let payload = payload(0..9);
         s.receive(
             conn(from),
             AppendMessage::Data { chunk, version, writer, record: 1, committed: 0, payload },
@@ -129,7 +130,8 @@ fn misdirected_record_is_rejected_without_stopping_the_stream() {
 #[test]
 fn record_must_be_well_formed_and_fit_the_chunk_and_the_window() {
     let max = u64::from(MAX_PAYLOAD);
-    let (malformed, full) = (Some("c1 failed: OutOfBounds"), Some("c1 failed: Busy"));
+    let malformed = Some("c1 failed: OutOfBounds");
+    let full = Some("c1 failed: Busy");
     // The capacity, the window, and the record that follows three acknowledged bytes.
     for (capacity, window, payload, error) in [
         (10, 100, payload(3..10), None),
@@ -147,7 +149,8 @@ fn record_must_be_well_formed_and_fit_the_chunk_and_the_window() {
         s.open(Grant { capacity, ..s.grant(5, Durability::Sync) });
         s.append_range(1, 0..3);
         s.clear();
-        let (writer, ready) = (WriterId(7), format!("c1 ready [{}]", payload.end()));
+        let writer = WriterId(7);
+        let ready = format!("c1 ready [{}]", payload.end());
         let data =
             AppendMessage::Data { chunk: CHUNK, version: V1, writer, record: 2, committed: 0, payload };
         s.receive(conn(1), data);

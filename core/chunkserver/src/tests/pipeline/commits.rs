@@ -73,7 +73,9 @@ fn downstream_failure_ends_pacing_and_only_the_next_replica_stops_forwarding() {
 fn messages_from_another_peer_or_for_another_version_are_ignored() {
     let mut s = with_records(1);
     for (downstream, version) in [(conn(1), V1), (s.downstream(), V2)] {
-        let (chunk, server, error) = (CHUNK, ServerId(102), ChunkError::NoSpace);
+        let chunk = CHUNK;
+        let server = ServerId(102);
+        let error = ChunkError::NoSpace;
         s.receive(downstream.clone(), AppendMessage::Ready { chunk, version, ends: vec![90] });
         s.receive(downstream, AppendMessage::Failed { chunk, version, server, error });
     }
@@ -117,7 +119,9 @@ fn secondary_learns_the_committed_length_from_records_up_to_what_it_has() {
     for (position, claims) in [(1, [(30, 30), (0, 30), (500, 92)]), (0, [(30, 0), (0, 0), (500, 0)])] {
         let mut s = with_records(position);
         for (n, (claim, expected)) in (0..).zip(claims) {
-            let (writer, record, payload) = (WriterId(7), 4 + n, payload(90 + n..91 + n));
+            let writer = WriterId(7);
+            let record = 4 + n;
+            let payload = payload(90 + n..91 + n);
             let data =
                 AppendMessage::Data { chunk: CHUNK, version: V1, writer, record, committed: claim, payload };
             s.receive(conn(1), data);

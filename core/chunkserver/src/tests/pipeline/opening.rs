@@ -42,9 +42,11 @@ fn grant_is_checked_up_to_each_limit() {
         grant.addresses.resize(replicas.into(), name(1));
     }
     fn reboot(grant: &mut Grant, durability: Durability) {
-        (grant.durability, grant.members[0].boot) = (durability, BootId(9));
+        grant.durability = durability;
+        grant.members[0].boot = BootId(9);
     }
-    let (malformed, foreign) = ("c1 failed: OutOfBounds", "c1 failed: WrongIncarnation");
+    let malformed = "c1 failed: OutOfBounds";
+    let foreign = "c1 failed: WrongIncarnation";
     type Change = fn(&mut Grant);
     let rows: &[(Change, &str)] = &[
         (|grant| grant.addresses.truncate(2), malformed),

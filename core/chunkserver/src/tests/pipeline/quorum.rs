@@ -33,7 +33,8 @@ fn only_writes_that_wait_for_a_sync_get_disk_hints() {
         world.nodes[0].hinted.iter().map(hint_and_path).collect::<Vec<(DiskHint, String)>>()
     };
     let read = (DiskHint::CacheIfRepeated, "chunks/".into());
-    let (data, journal) = ((DiskHint::Growing, "chunks/".into()), (DiskHint::SyncFollows, "journal".into()));
+    let data = (DiskHint::Growing, "chunks/".into());
+    let journal = (DiskHint::SyncFollows, "journal".into());
     assert_eq!(hints(Durability::Sync), [data, journal, read.clone()]);
     assert_eq!(hints(Durability::Async), [read]);
 }

@@ -34,8 +34,11 @@ impl Server {
 
     fn frame(&mut self, batch: Batch, payload: Payload) {
         let Batch { writer, number, length, expected } = batch;
-        let (from, writer, length) = (conn(writer), WriterId(writer), length as u32);
-        let (chunk, version) = (CHUNK, V1);
+        let from = conn(writer);
+        let writer = WriterId(writer);
+        let length = length as u32;
+        let chunk = CHUNK;
+        let version = V1;
         self.receive(
             from,
             AppendMessage::Batch { chunk, version, writer, number, length, expected, payload },
@@ -274,7 +277,8 @@ fn tail_outlives_the_connection_that_opened_it_and_responds_on_the_latest_one() 
 #[test]
 fn tail_takes_only_batches_and_an_upload_only_records() {
     let mut s = tail(|_| ());
-    let (marks, payload) = (Vec::new(), payload(0..3));
+    let marks = Vec::new();
+    let payload = payload(0..3);
     s.receive(
         conn(1),
         AppendMessage::Merged { chunk: CHUNK, version: V1, record: 1, committed: 0, marks, payload },
@@ -292,7 +296,8 @@ fn secondary_forwards_merged_records_and_votes_with_their_sequence_numbers() {
     s.position = 1;
     s.receive(conn(1), AppendMessage::OpenTail { grant: s.grant(5, Durability::Sync), position: 1 });
     let expected = vec![WriterMark { writer: WriterId(4), number: 2, end: 3 }];
-    let (marks, payload) = (expected.clone(), payload(0..3));
+    let marks = expected.clone();
+    let payload = payload(0..3);
     s.receive(
         conn(1),
         AppendMessage::Merged { chunk: CHUNK, version: V1, record: 1, committed: 0, marks, payload },
@@ -407,7 +412,8 @@ fn length_query_returns_the_committed_length_and_the_idle_time_of_an_open_tail()
         s.order(ToServer::Measure { chunk: ChunkId(chunk), version, question: 1 });
         s.sent().concat()
     };
-    let (mut s, unknown) = (tail(|_| ()), "measured None idle 0");
+    let mut s = tail(|_| ());
+    let unknown = "measured None idle 0";
     s.pass(70);
     assert_eq!(measure(&mut s, 5, V1), "measured Some(0) idle 70");
     s.fill_pipeline();

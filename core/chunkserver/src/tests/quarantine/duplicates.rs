@@ -136,7 +136,8 @@ fn intact_replica_that_is_marked_as_damaged_is_preferred_to_a_corrupt_duplicate(
 fn copy_is_rejected_until_the_duplicate_is_quarantined() {
     let bytes = pattern(10_000);
     let (mut world, duplicate) = two_replicas(&bytes);
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[usize::from(1 - duplicate)]);
+    let chunk = ChunkId(5);
+    let volume = world.nodes[0].volumes[usize::from(1 - duplicate)];
     world.deliver_order(0, ToServer::Drop { chunk, version: V2, volume, reason: DropReason::Excess });
     let copy = |world: &mut World| {
         world.copy_to(duplicate, sealed(5, &bytes), false);
@@ -234,8 +235,8 @@ fn unwritten_duplicate_of_an_unreadable_replica_keeps_its_journaled_data() {
     assert_eq!(world.read(0, 5, V2, 0..5).unwrap().bytes, &b"bytes"[..]);
 }
 
-/// Returns a world in which server 0 has a fenced replica of chunk 5 on volume 0, and a sealed one on volume 1
-/// that it knows to be corrupt.
+/// Returns a world in which server 0 has a fenced replica of chunk 5 on volume 0, and a sealed one on volume
+/// 1 that it knows to be corrupt.
 fn fenced_fallback() -> World {
     let mut world = World::with_two_volumes();
     world.store(&[1], 5, b"bytes");
@@ -263,7 +264,8 @@ fn copy_or_drop_removes_a_duplicate_that_stayed_in_place() {
     for (kind, start) in [unwritten_fallback, fenced_fallback].into_iter().enumerate() {
         for target in [Some(0), Some(1), None] {
             let mut world = start();
-            let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[1]);
+            let chunk = ChunkId(5);
+            let volume = world.nodes[0].volumes[1];
             match target {
                 Some(target) => world.copy_to(target, sealed(5, b"bytes"), false),
                 None => world.deliver_order(

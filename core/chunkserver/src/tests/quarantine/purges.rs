@@ -85,7 +85,8 @@ fn purge_waits_for_the_old_files_of_a_replica_that_moved_to_another_volume() {
 fn sidecar_of_a_stalled_drop_is_kept_while_an_idle_journal_has_the_replica() {
     let config = ChunkserverConfig { quarantine_ms: 1_000, lazy_sync_ms: 60_000, ..Default::default() };
     let mut world = World::journaling(config);
-    let (chunk, volume) = (ChunkId(5), world.nodes[0].volumes[0]);
+    let chunk = ChunkId(5);
+    let volume = world.nodes[0].volumes[0];
     let grant = world.write(5, b"bytes");
     // Only a fenced replica is sealed through the journal.
     world.fence(0, &grant);
@@ -143,7 +144,8 @@ fn the_quarantine_is_purged_as_fast_as_it_is_filled() {
     let volume = world.nodes[0].volumes[0];
     for chunk in 1..=60 {
         world.store(&[0], chunk, b"bytes");
-        let (chunk, reason) = (ChunkId(chunk), DropReason::Reclaimed);
+        let chunk = ChunkId(chunk);
+        let reason = DropReason::Reclaimed;
         world.order(0, ToServer::Drop { chunk, version: V2, volume, reason });
     }
     world.run();

@@ -128,7 +128,8 @@ fn replica_with_an_unreadable_sidecar_is_preferred_to_an_unsealed_one() {
     let bytes = pattern(10_000);
     let mut world = World::with_two_volumes();
     world.store(&[1], 6, &bytes);
-    let (open, copied) = (world.view(0, 6).unwrap().volume_index, 1 - world.view(0, 6).unwrap().volume_index);
+    let open = world.view(0, 6).unwrap().volume_index;
+    let copied = 1 - world.view(0, 6).unwrap().volume_index;
     world.copy_files_from(1, 6, copied);
     world.while_failing(0, SIDECAR_READ, io_error(), |world| world.restart(0, false));
     assert_eq!(world.view(0, 6).map(|r| (r.state, r.volume_index)), Some((ReplicaState::Damaged, copied)));

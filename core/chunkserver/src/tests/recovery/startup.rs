@@ -319,7 +319,8 @@ fn sidecar_of_another_chunk_does_not_describe_the_replica() {
 
 #[test]
 fn retained_files_return_only_as_a_complete_replica_and_are_never_purged() {
-    let (meta, data) = ("rename quarantine/meta5.1.keep meta5", "rename quarantine/data5.1.keep data5");
+    let meta = "rename quarantine/meta5.1.keep meta5";
+    let data = "rename quarantine/data5.1.keep data5";
     // The files that are in the quarantine, those that are in place, and the moves.
     let rows: [(&[&str], &[&str], &[&str]); 5] = [
         (&["data5", "meta5"], &[], &[meta, data]),

@@ -36,7 +36,8 @@ fn free_space_excludes_the_reserve_and_what_is_set_aside_on_that_volume() {
         let mut s = Server::with_volumes(2, |config| config.reserve_bytes = 1_000);
         s.volume = 1;
         event(&mut s);
-        let (free, volumes) = (s.disk.free - 1_000, s.next_heartbeat().1);
+        let free = s.disk.free - 1_000;
+        let volumes = s.next_heartbeat().1;
         assert_eq!([volumes[0].free_bytes, volumes[1].free_bytes], [free, free - reserved], "row {row}");
     }
 }
@@ -56,7 +57,8 @@ fn condition_of_each_volume_is_in_heartbeats_and_metrics() {
         let mut s = Server::new();
         event(&mut s);
         s.pass(1_000);
-        let (status, is_good) = (s.next_heartbeat().1.remove(0), condition == VolumeCondition::Good);
+        let status = s.next_heartbeat().1.remove(0);
+        let is_good = condition == VolumeCondition::Good;
         assert_eq!(
             (status.condition, status.writable, status.free_bytes),
             (Some(condition), is_good, is_good.into())

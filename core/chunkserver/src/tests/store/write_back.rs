@@ -244,7 +244,8 @@ fn seal_is_synced_at_once_beyond_the_limit_or_without_a_delay() {
 
 #[test]
 fn only_the_exact_durable_replica_is_confirmed() {
-    let (mut s, good) = (journaling(), sealed(5, &pattern(3)));
+    let mut s = journaling();
+    let good = sealed(5, &pattern(3));
     let absent = "check failed: there is no such replica";
     assert_eq!(s.confirm(good), absent);
     s.store_replicated(5, 3, Durability::Async);

@@ -35,7 +35,9 @@ impl Memory {
                 directory.names.remove(name);
                 directory.status.length = directory.names.len() as u64;
             }
-            None => drop(self.delegations.get_mut(&parent)?.remove(name)),
+            None => {
+                self.delegations.get_mut(&parent)?.remove(name);
+            }
         }
         self.nodes.remove(&node).map(drop)
     }

@@ -40,8 +40,8 @@ impl Memory {
         Some(Some(current))
     }
 
-    /// Returns the path of a name from the start of its tree's confirmed route. As the master's path does, it shows the mount that the directory
-    /// has not moved.
+    /// Returns the path of a name from the start of its tree's confirmed route. As the master's path does, it
+    /// shows the mount that the directory has not moved.
     pub(super) fn routed_path(&self, path: &str) -> Option<String> {
         let (mut current, rest) = split_numbered(path)?;
         let mut names: Vec<&str> = Vec::new();
@@ -55,8 +55,8 @@ impl Memory {
         }
     }
 
-    /// Returns the shortest beginning of a path, of more than `checked` bytes, that may refer to a delegated directory, and those directories.
-    /// `None` if the path is known to enter a tree.
+    /// Returns the shortest beginning of a path, of more than `checked` bytes, that may refer to a delegated
+    /// directory, and those directories. `None` if the path is known to enter a tree.
     pub(in crate::delegation) fn unchecked_prefix<'a>(
         &self,
         path: &'a str,

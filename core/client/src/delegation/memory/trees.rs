@@ -23,7 +23,8 @@ impl Memory {
         if is_new {
             self.first_new_id = self.first_new_id.min(tree_root);
         }
-        // The only route that needs no confirmation. It is the whole path if the parent is the mounted directory.
+        // The only route that needs no confirmation. It is the whole path if the parent is the mounted
+        // directory.
         self.routes.insert(tree_root, format!("{}/{name}", numbered(parent)));
         self.delegations.entry(parent).or_default().insert(name.clone(), tree_root);
         let mut unvisited = VecDeque::from([(status.with_path(name), parent, room as usize)]);

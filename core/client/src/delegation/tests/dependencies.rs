@@ -3,7 +3,8 @@
 use super::Handling::*;
 use super::*;
 
-/// Directory 101 with the uncommitted `a` (1000), `sub` (1001), `sub/c` (1002) and the symbolic link `l` (1003).
+/// Directory 101 with the uncommitted `a` (1000), `sub` (1001), `sub/c` (1002) and the symbolic link `l`
+/// (1003).
 fn populated(mut fixture: Fixture) -> Fixture {
     for request in [create("101/a"), create("101/sub/"), create("1001/c"), symlink("101/l", "a")] {
         fixture.call_ok(request);
@@ -79,7 +80,9 @@ fn reads_wait_only_if_they_may_see_a_queued_change() {
 
 #[test]
 fn change_of_names_that_memory_cannot_decide_waits_for_the_return() {
-    let (kind, target, file) = (FileKind::Regular, String::new(), FileId(101));
+    let kind = FileKind::Regular;
+    let target = String::new();
+    let file = FileId(101);
     let other_options =
         MasterRequest::MakeNode { path: path("101/x"), mode: 0o644, kind, target, options: STORAGE_OPTIONS };
     let moved = |replace, keep_ms| {

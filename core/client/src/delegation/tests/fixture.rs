@@ -112,8 +112,8 @@ impl Fixture {
         fixture
     }
 
-    /// Repeats a creation in directory 10 that fails because the name exists. Returns how many it takes until a
-    /// delegation is requested.
+    /// Repeats a creation in directory 10 that fails because the name exists. Returns how many it takes until
+    /// a delegation is requested.
     pub(super) fn changes_until_acquire(&mut self) -> Option<u32> {
         self.take_sent();
         (1..=200).find(|_| {
@@ -340,7 +340,8 @@ impl Fixture {
 
     /// Fires timers for at most `ms`. Returns the time that it takes until `is_done` holds.
     fn run(&mut self, ms: u64, is_done: impl Fn(&Fixture) -> bool) -> Option<u64> {
-        let (start, end) = (self.now, self.now + Span::from_ms(ms));
+        let start = self.now;
+        let end = self.now + Span::from_ms(ms);
         while !is_done(self) {
             let Some(at) = self.delegated.next_wake().filter(|at| *at <= end) else {
                 self.now = end;

@@ -217,9 +217,10 @@ fn ended_holder_loses_only_what_the_request_in_flight_does_not_commit() {
         fixture.advance_ms(1_000);
         fixture.expect(&["steps 0..1 in 0"]);
         assert_eq!((fixture.delegated.unsent(), fixture.delegated.next_wake()), ((1, 0), None));
-        match is_committed {
-            true => fixture.succeed("steps"),
-            false => fixture.respond("steps", timed_out()),
+        if is_committed {
+            fixture.succeed("steps")
+        } else {
+            fixture.respond("steps", timed_out())
         }
         fixture.expect(&["end 100"]);
         assert_eq!(fixture.delegated.unsent(), (0, losses));

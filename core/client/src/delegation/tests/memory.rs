@@ -119,7 +119,8 @@ fn only_an_edit_that_replaces_bytes_takes_a_new_content_id() {
         (vec![cut_to(3), data_at(3, "x")], 3, 4, 1004, true),
         (vec![cut_to(0)], 0, 0, 1005, true),
     ] {
-        let (now, content) = (advance_clock(&mut fixture), FileId(content));
+        let now = advance_clock(&mut fixture);
+        let content = FileId(content);
         assert_eq!(
             fixture.call_ok(edit(1000, &edits)),
             ClientResponse::Edited { offset, length, content },
@@ -168,7 +169,8 @@ fn time_of_a_write_is_taken_if_plausible_and_never_moves_the_change_time_back() 
     for (offset, is_taken) in [(5, true), (-skew, true), (-skew - 1, false), (skew, true), (skew + 1, false)]
     {
         let mut fixture = Fixture::with_file();
-        let (created, now) = (times(&mut fixture, 1000).1, advance_clock(&mut fixture));
+        let created = times(&mut fixture, 1000).1;
+        let now = advance_clock(&mut fixture);
         fixture
             .call_ok(edit(1000, &[data_at(0, "x"), FileEdit::StampNs { modified: add_nanos(now, offset) }]));
         let modified = if is_taken { add_nanos(now, offset) } else { now };

@@ -33,7 +33,8 @@ fn master(request: MasterRequest) -> ClientRequest {
 }
 
 fn create_node(path_text: &str, mode: u16, kind: FileKind, target: &str) -> ClientRequest {
-    let (target, options) = (target.into(), StorageOptions::default());
+    let target = target.into();
+    let options = StorageOptions::default();
     master(MasterRequest::MakeNode { path: path(path_text), mode, kind, target, options })
 }
 
@@ -75,7 +76,8 @@ fn open(file: u64) -> ClientRequest {
 }
 
 fn set_attributes(file: u64, mode: Option<u16>, owner: Option<&str>, group: Option<&str>) -> ClientRequest {
-    let (owner, group) = (owner.map(String::from), group.map(String::from));
+    let owner = owner.map(String::from);
+    let group = group.map(String::from);
     master(MasterRequest::SetAttributes { file: FileId(file), mode, owner, group, modified: None })
 }
 

@@ -35,12 +35,14 @@ fn steps_are_batched_for_25_ms_and_one_request_is_in_flight() {
         let precise = Some(cairn_core_types::message::StepTimes { at: at.into(), modified: None });
         Step { number: FileId(number), at, change, precise }
     };
-    let (path, kind) = (path("101/a"), FileKind::Regular);
+    let path = path("101/a");
+    let kind = FileKind::Regular;
     let steps = vec![
         step(1000, 0, DelegatedChange::Make { path: path.clone(), mode: 0o644, kind, target: String::new() }),
         step(1001, 24, DelegatedChange::Unlink { path, directory: false, keep_ms: None }),
     ];
-    let (holder, pack) = (FileId(100), FileId(0));
+    let holder = FileId(100);
+    let pack = FileId(0);
     assert_eq!(
         fixture.request("steps"),
         master(MasterRequest::Changes { holder, pack, first: 0, steps, options: STORAGE_OPTIONS })
@@ -113,14 +115,13 @@ fn data_is_written_again_when_its_pack_is_lost() {
         fixture.advance_ms(25);
         fixture.succeed("append 1");
         fixture.take_sent();
-        match is_expired {
-            true => fixture.respond_with_changed("steps", |changed| {
+        if is_expired {
+            fixture.respond_with_changed("steps", |changed| {
                 (changed.done, changed.refusal) = (2, Some(holder_gone()))
-            }),
-            false => {
-                fixture.respond("append 2", timed_out());
-                fixture.respond("steps", timed_out());
-            }
+            })
+        } else {
+            fixture.respond("append 2", timed_out());
+            fixture.respond("steps", timed_out());
         }
         fixture.expect(&["close 200", "end 200"]);
         assert_eq!(fixture.ms_until_sent("begin"), Some(200));
@@ -239,7 +240,8 @@ fn request_is_limited_in_steps_and_weight() {
 
 #[test]
 fn full_pack_takes_no_more_changes_and_ends_once_its_steps_are_committed() {
-    let (mut queue, data) = (empty_queue(), Bytes::from(vec![0; 32 << 20]));
+    let mut queue = empty_queue();
+    let data = Bytes::from(vec![0; 32 << 20]);
     let opened = ClientResponse::Appending { handle: HandleId(7), file: FileId(200), length: 0, term: 0 };
     queue.on_reply(Time::ZERO, QueueCall::Open, Ok(opened)).unwrap();
     for step in 1..=8 {

@@ -13,7 +13,8 @@ fn copy(fixture: &mut Fixture) -> Unsent {
 fn operations_are_described_in_order_with_their_current_locations() {
     let mut fixture = Fixture::as_user("root").with_new_directory(levels::QUOTAS, |_| {});
     let masked = cairn_core_types::message::CreationMode::encode(0o666, 0o027);
-    let (file, modified) = (FileId(1001), Some(UnixMs(2)));
+    let file = FileId(1001);
+    let modified = Some(UnixMs(2));
     let touch = master(MasterRequest::SetAttributes { file, mode: None, owner: None, group: None, modified });
     let rows = [
         (create("101/d/"), "create with mode 0755: 5/top/d/"),

@@ -49,7 +49,8 @@ pub(super) fn open_tail(avoid: &[u64]) -> Out {
 }
 
 pub(super) fn seal_tail(chunk: u64) -> Out {
-    let (chunk, writer) = (ChunkId(chunk), WriterId::default());
+    let chunk = ChunkId(chunk);
+    let writer = WriterId::default();
     Request(MasterRequest::SealTail { file: NODE, chunk, version: VERSION, writer })
 }
 
@@ -71,7 +72,8 @@ pub(super) fn appended(call: u64, offset: u64) -> Out {
 }
 
 pub(super) fn decline(fixture: &mut Fixture, number: u64, error: ChunkError) -> Vec<Out> {
-    let (chunk, writer) = (ChunkId(1), fixture.writer(1));
+    let chunk = ChunkId(1);
+    let writer = fixture.writer(1);
     fixture.receive(PRIMARY, AppendMessage::Declined { chunk, version: VERSION, writer, number, error })
 }
 
@@ -231,7 +233,8 @@ fn conditional_record_has_its_own_batch_and_fails_alone() {
 fn long_record_is_sent_in_frames_unless_the_tail_is_known_to_be_too_full() {
     let frames = |length: usize| -> Vec<Out> {
         let frame = |at: usize| {
-            let (bytes, length) = (slice(at..length.min(at + 16)), length as u32);
+            let bytes = slice(at..length.min(at + 16));
+            let length = length as u32;
             Out::Batch { chunk: 1, number: 2, length, expected: None, offset: at as u64, bytes }
         };
         (0..length).step_by(16).map(frame).collect()
@@ -271,8 +274,9 @@ fn messages_about_another_batch_writer_or_tail_are_ignored() {
         (PRIMARY, 1, 1, WriterId(2), 1),
         (PRIMARY, 1, 1, own_writer, 2),
     ] {
-        let (chunk, version, mark) =
-            (ChunkId(chunk), ChunkVersion(version), WriterMark { writer, number, end: 10 });
+        let chunk = ChunkId(chunk);
+        let version = ChunkVersion(version);
+        let mark = WriterMark { writer, number, end: 10 };
         assert_eq!(fixture.receive(from, AppendMessage::Placed { chunk, version, mark }), []);
         let error = ChunkError::NoSpace;
         assert_eq!(

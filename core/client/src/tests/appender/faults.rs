@@ -265,7 +265,8 @@ fn suspect_is_listed_once_until_a_timeout_after_its_last_failure() {
     use crate::suspects::Suspects;
 
     let at = |ms| Time::ZERO + Span::from_ms(ms);
-    let (config, mut rng) = (Cluster::config(), cairn_core_types::rng::Rng::new(1));
+    let config = Cluster::config();
+    let mut rng = cairn_core_types::rng::Rng::new(1);
     let mut suspects = Suspects::default();
     let mut add = |suspects: &mut Suspects, ms, ids: &[u64]| {
         suspects.add(&Context::new(at(ms), &config, &mut rng, &<_>::default()), servers(ids));

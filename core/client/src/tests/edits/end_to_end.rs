@@ -145,9 +145,10 @@ fn batched_calls_get_their_own_results_when_others_are_rejected() {
     let mut is_first = true;
     let mut cluster = Cluster::scripted(move |_, message| {
         let is_edit = matches!(body(message), Some(MasterRequest::Edit { .. }));
-        match is_edit && core::mem::take(&mut is_first) {
-            true => Delivery::Refused(MasterError::Busy("one moment".into())),
-            false => Delivery::Delivered,
+        if is_edit && core::mem::take(&mut is_first) {
+            Delivery::Refused(MasterError::Busy("one moment".into()))
+        } else {
+            Delivery::Delivered
         }
     });
     let write = |offset| FileEdit::Write { offset, data: Bytes::from_static(b"bytes") };

@@ -94,7 +94,9 @@ fn assert_sent_as(change: FileEdit, chunk_bytes: u64, expected: Vec<Edit>) {
 
 #[test]
 fn data_is_split_into_pieces_of_at_most_one_chunk() {
-    let (file, chunk, data) = (FILE, ChunkId(3), slice(0..250));
+    let file = FILE;
+    let chunk = ChunkId(3);
+    let data = slice(0..250);
     let pieces = [(0, 100), (100, 200), (200, 250)];
     let pieces = pieces.map(|(at, end)| (at as u64, piece(1_000 + at as u64, &data[at..end])));
     let writes = pieces.map(|(at, piece)| Edit::Write { file, offset: 7 + at, piece });
@@ -117,8 +119,13 @@ fn data_is_split_into_pieces_of_at_most_one_chunk() {
 
 #[test]
 fn edits_without_data_keep_their_arguments() {
-    let (file, holder, ms, ns) = (FILE, FileId(4), UnixMs(5), UnixNs { seconds: 6, nanos: 7 });
-    let (mode, owner, group) = (Some(0o600), Some("bob".to_string()), Some("staff".to_string()));
+    let file = FILE;
+    let holder = FileId(4);
+    let ms = UnixMs(5);
+    let ns = UnixNs { seconds: 6, nanos: 7 };
+    let mode = Some(0o600);
+    let owner = Some("bob".to_string());
+    let group = Some("staff".to_string());
     for (change, expected) in [
         (FileEdit::Guard { holder }, Edit::Guard { file, holder }),
         (FileEdit::Stamp { modified: ms }, Edit::Stamp { file, modified: ms }),
@@ -137,7 +144,8 @@ fn block_of_zeros_grows_with_the_hole_up_to_one_chunk() {
     for (length, chunk_bytes, block) in
         [(10, 1 << 20, 10), (5_000, 1 << 20, 4_096), (20 << 20, 1 << 20, 8_192), (5_000, 100, 100)]
     {
-        let (file, piece) = (FILE, piece(1_000, &vec![0; block]));
+        let file = FILE;
+        let piece = piece(1_000, &vec![0; block]);
         let hole = Edit::Hole { file, offset: 7, length, piece };
         assert_sent_as(FileEdit::Hole { offset: 7, length }, chunk_bytes, vec![hole]);
         let fill = Edit::Fill { file, length: 7 + length, piece };
@@ -173,11 +181,13 @@ fn moved_bytes_share_an_earlier_copy_that_contains_them() {
         // The two reads of the same extent returned different bytes.
         (3, 20, 0..20, true, 1_020),
     ] {
-        let (mut fixture, data) = (Fixture::new(), slice(range));
+        let mut fixture = Fixture::new();
+        let data = slice(range);
         store_in_new_pack(&mut fixture, edit(1, moved(3, 20, slice(20..40), true)), pack(PACK, 100));
         fixture.respond(applied(1));
         let out = fixture.call(2, edit(2, moved(chunk, from, data.clone(), shares)));
-        let (chunk, piece) = (ChunkId(chunk), piece(at, &data));
+        let chunk = ChunkId(chunk);
+        let piece = piece(at, &data);
         let expected = Edit::Move { file: FileId(2), offset: 0, chunk, from, piece, keep: false };
         assert_eq!(fixture.store(out), [apply(PACK, vec![expected])]);
     }
@@ -194,8 +204,10 @@ fn result_has_the_offset_of_the_first_edit_and_the_state_after_the_last() {
 
 #[test]
 fn edit_shares_a_pack_unless_it_is_large_all_zeros_or_stored_differently() {
-    let (grow, hole) = (FileEdit::Grow { from: 0, length: 9 }, FileEdit::Hole { offset: 0, length: 9 });
-    let (stamp, guard) = (FileEdit::Stamp { modified: UnixMs(1) }, FileEdit::Guard { holder: FileId(4) });
+    let grow = FileEdit::Grow { from: 0, length: 9 };
+    let hole = FileEdit::Hole { offset: 0, length: 9 };
+    let stamp = FileEdit::Stamp { modified: UnixMs(1) };
+    let guard = FileEdit::Guard { holder: FileId(4) };
     let stamp_ns = FileEdit::StampNs { modified: UnixNs::EPOCH };
     let write = |length| FileEdit::Write { offset: 0, data: vec![0; length].into() };
     let replicated = ClientRequest::Edit {
@@ -253,7 +265,9 @@ fn request_holds_at_most_a_thousand_edits_unless_one_call_has_more() {
 fn request_holds_at_most_half_a_mebibyte_of_paths_and_metadata() {
     for (notes, count) in [((256 << 10) - 2, 2), ((256 << 10) - 1, 1)] {
         let mut fixture = editing(Fixture::new(), 100);
-        let (path, replaces, notes) = ("/a".into(), Replaces::Anything, "n".repeat(notes));
+        let path = "/a".into();
+        let replaces = Replaces::Anything;
+        let notes = "n".repeat(notes);
         let file = crate::SmallFile { path, replaces, mode: 0, notes, data: Bytes::new() };
         for call in [2, 3] {
             fixture.call(call, edit(0, vec![FileEdit::Publish(file.clone())]));
@@ -280,7 +294,8 @@ fn edit_waits_only_for_older_edits_of_its_file_in_other_packs() {
     // New files all have the id 0, but are unrelated.
     for (first, second, waits) in [(1, 1, true), (1, 2, false), (0, 0, false)] {
         let mut fixture = with_pack(100);
-        let (older, newer) = (truncations(PACK, &[(first, 5)]), truncations(91, &[(second, 6)]));
+        let older = truncations(PACK, &[(first, 5)]);
+        let newer = truncations(91, &[(second, 6)]);
         fixture.call(2, truncate(first, 5));
         fixture.call(3, in_other_class(truncate(second, 6)));
         assert_eq!(fixture.call(4, truncate(1, 7)), []);

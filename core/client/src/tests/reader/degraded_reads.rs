@@ -1,5 +1,5 @@
-//! Reads of an erasure-coded chunk whose server fails. Shard `shard` is chunk `shard` on server `shard`, and the file is
-//! shard 1.
+//! Reads of an erasure-coded chunk whose server fails. Shard `shard` is chunk `shard` on server `shard`, and
+//! the file is shard 1.
 
 use std::boxed::Box;
 
@@ -163,9 +163,10 @@ fn server_that_was_overtaken_is_avoided_until_it_delivers() {
         assert_eq!(fixture.data(call), contents(1)[..16]);
         fixture.assert_idle();
         assert_eq!(fixture.preferred_servers(handle, 0), ["s2", "s3", "s4"]);
-        match delivers {
-            true => fixture.serve_read(&direct),
-            false => fixture.reject_read(&direct, busy()),
+        if delivers {
+            fixture.serve_read(&direct)
+        } else {
+            fixture.reject_read(&direct, busy())
         }
         assert_eq!(fixture.preferred_servers(handle, 0), expected);
     }

@@ -23,7 +23,8 @@ fn failed_read_goes_to_another_replica_at_once_and_a_faulty_server_is_avoided_fo
         if name == "corrupt" {
             let report = sent.pop().unwrap();
             let server = ServerId(first.to[1..].parse().unwrap());
-            let (chunk, version) = (ChunkId(10), ChunkVersion(2));
+            let chunk = ChunkId(10);
+            let version = ChunkVersion(2);
             assert_eq!(report.body(), &MasterRequest::ReportBadReplica { chunk, version, server });
             fixture.reply(&report, Ok(MasterReply::Done));
         }

@@ -74,7 +74,9 @@ impl FakeMasters {
         while let Some(input) = self.queue.pop_front() {
             for effect in effects_of(&mut self.client, self.now, input) {
                 match effect {
-                    Effect::Reply { call, response } => drop(self.results.insert(call, response)),
+                    Effect::Reply { call, response } => {
+                        self.results.insert(call, response);
+                    }
                     Effect::Send { to: Peer::Dial(master), message } => self.respond(master, message),
                     _ => {}
                 }

@@ -10,7 +10,8 @@ pub(crate) const ABORT_UPLOAD: Out = Request(MasterRequest::AbortUpload { upload
 const KEEP_UPLOAD: Out = Request(MasterRequest::KeepUpload { upload: UPLOAD });
 
 pub(crate) fn created(config: ClientConfig) -> Fixture {
-    let (mut fixture, options) = (Fixture::with(config), StorageOptions::default());
+    let mut fixture = Fixture::with(config);
+    let options = StorageOptions::default();
     fixture.call(0, ClientRequest::Create { path: "/a".into(), replace: false, mode: 0o644, options });
     fixture.respond(MasterReply::Upload { upload: UPLOAD, options });
     fixture
@@ -216,7 +217,9 @@ fn reports_from_another_server_or_about_other_data_are_ignored() {
     let mut fixture = writing(10);
     fixture.call(2, CLOSE);
     for (from, chunk, version) in [("s2", 1, 1), (PRIMARY, 2, 1), (PRIMARY, 1, 2)] {
-        let (chunk, version, server) = (ChunkId(chunk), ChunkVersion(version), ServerId(2));
+        let chunk = ChunkId(chunk);
+        let version = ChunkVersion(version);
+        let server = ServerId(2);
         let committed = AppendMessage::Committed { chunk, version, end: 10, record: 1, everywhere: 10 };
         assert_eq!(fixture.receive(from, committed), []);
         let error = ChunkError::NoSpace;

@@ -21,8 +21,10 @@ const LIMITS: Limits = Limits {
 fn source(chunk: u64, is_sparse: bool, files: &[(u32, u32, Keeping)]) -> Source {
     let extent = |(n, &(at, length, keeping)): (u64, &(u32, u32, Keeping))| {
         let file = FileId(chunk * 1_000 + n);
-        let (place, pack_key) = (PartPlace { file, offset: 0 }, PackKey::default());
-        let (chunk, is_continued) = (ChunkId(chunk), false);
+        let place = PartPlace { file, offset: 0 };
+        let pack_key = PackKey::default();
+        let chunk = ChunkId(chunk);
+        let is_continued = false;
         let part =
             LivePart { place, content: file, chunk, at, length, replication: 3, pack_key, is_continued };
         (part, Some(Requirement { keeping, key: PackKey::of_class(keeping, 0) }))
@@ -57,7 +59,8 @@ fn each_step_fills_one_stripe_with_shards_that_can_be_encoded() {
         assert_eq!((plan.unpaced, plan.steps.last().map(|step| step.end)), (0, Some(plan.parts.len())));
         for parts in steps(&plan) {
             let shards: Vec<u64> = bytes_by_pack(parts).into_values().collect();
-            let (shortest, longest) = (*shards.iter().min().unwrap(), *shards.iter().max().unwrap());
+            let shortest = *shards.iter().min().unwrap();
+            let longest = *shards.iter().max().unwrap();
             assert_eq!(shards.len(), 4);
             assert!(shortest >= 64_000 && shortest * 4 >= longest * 3 && longest <= CHUNK, "{shards:?}");
             let stops: Vec<bool> = parts.iter().map(|part| !part.is_continued).collect();

@@ -106,7 +106,8 @@ fn only_a_real_change_queues_a_reindex_and_only_a_possible_loss_counts_meanwhile
     for (name, event, expected) in rows {
         let mut locations = stored(&[&[1, 2, 3]]);
         event(&mut locations);
-        let (is_queued, under) = (!locations.is_indexed(), locations.class_counts(1, 0).0);
+        let is_queued = !locations.is_indexed();
+        let under = locations.class_counts(1, 0).0;
         reindex(&mut locations);
         assert_eq!((is_queued, under, locations.index().to_copy()), *expected, "{name}");
     }

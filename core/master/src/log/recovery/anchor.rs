@@ -17,7 +17,8 @@ pub(super) struct Anchor {
 }
 
 impl Anchor {
-    /// Returns `None` for a checkpoint of an earlier release, which did not promise to store these values exactly.
+    /// Returns `None` for a checkpoint of an earlier release, which did not promise to store these values
+    /// exactly.
     pub(super) fn of(catalog: &Catalog) -> Option<Anchor> {
         let anchor = Anchor { term: catalog.term(), at: catalog.latest(), is_contradicted: false };
         (catalog.rules().level >= levels::DURABILITY).then_some(anchor)

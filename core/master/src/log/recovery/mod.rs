@@ -70,8 +70,8 @@ pub(crate) enum Step {
     Blank,
     /// The log cannot be opened. The message names the file, the position and the remedy.
     Failed(String),
-    /// A write has failed, or recovery has a bug. That does not show the log to be damaged, so the master keeps its vote, and the next
-    /// start continues as after a crash.
+    /// A write has failed, or recovery has a bug. That does not show the log to be damaged, so the master
+    /// keeps its vote, and the next start continues as after a crash.
     WriteFailed(String),
 }
 

@@ -1,4 +1,5 @@
-//! A leader that was elected without all voters serves only once enough chunkservers have durably recorded it.
+//! A leader that was elected without all voters serves only once enough chunkservers have durably recorded
+//! it.
 
 use alloc::collections::BTreeSet;
 
@@ -57,8 +58,8 @@ impl RaftNode {
     }
 
     /// Handles a chunkserver's report of the leader run that it has durably recorded. A chunkserver of an
-    /// earlier release sends none (`reports_persisted_leader` is false), and is assumed to have recorded the run shortly
-    /// after the response that named it.
+    /// earlier release sends none (`reports_persisted_leader` is false), and is assumed to have recorded the
+    /// run shortly after the response that named it.
     pub(crate) fn on_leader_recorded(&mut self, now: Time, catalog: &Catalog, report: RecordedLeader) {
         let RecordedLeader { server, reports_persisted_leader, acked, written } = report;
         if self.startup.recorded_by.is_none() {

@@ -27,7 +27,8 @@ pub(super) struct Script {
 impl Script {
     /// Appends a record of the current term.
     pub(super) fn append(&mut self, op: u8, payload: Bytes) -> u64 {
-        let (term, index) = (self.raft_status.term, self.raft_status.end.1 + 1);
+        let term = self.raft_status.term;
+        let index = self.raft_status.end.1 + 1;
         let entry = Entry { index, term, op, payload };
         self.raft_status.end = (term, index);
         self.uncommitted.push_back(entry.clone());
@@ -60,7 +61,8 @@ impl Scripted {
 impl Consensus for Scripted {
     fn begin(&mut self, start: Start) {
         let mut script = self.get();
-        let (leads, term) = (start.members.is_empty(), start.ballot.term);
+        let leads = start.members.is_empty();
+        let term = start.ballot.term;
         let end =
             start.entries.last().map_or((start.applied.1, start.applied.0), |last| (last.term, last.index));
         script.raft_status = RaftStatus {
@@ -70,8 +72,9 @@ impl Consensus for Scripted {
             is_state_current: leads || start.is_state_current,
             ..RaftStatus::default()
         };
-        (script.work, script.uncommitted, script.durable) =
-            (VecDeque::new(), start.entries.clone().into(), 0);
+        script.work = VecDeque::new();
+        script.uncommitted = start.entries.clone().into();
+        script.durable = 0;
         script.start = start;
     }
 

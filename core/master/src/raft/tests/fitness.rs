@@ -9,8 +9,8 @@ fn fit(f: &mut Fixture, master: u64, has_fast_disk: bool, servers: u32, clients:
     f.receive(master, PeerMessage::Fitness(Fitness { has_fast_disk, servers, clients, served_ms: 0 }));
 }
 
-/// Ticks every 100 ms, each time after the other masters have reported and `refresh` has run. Returns the time
-/// to the next transfer, and the masters that it excludes.
+/// Ticks every 100 ms, each time after the other masters have reported and `refresh` has run. Returns the
+/// time to the next transfer, and the masters that it excludes.
 fn next_transfer(f: &mut Fixture, refresh: impl Fn(&mut Fixture)) -> Option<(u64, String)> {
     (0..=120).find_map(|tick| {
         f.pass(if tick == 0 { 0 } else { 100 });
@@ -297,7 +297,8 @@ fn follower_offers_to_lead_if_the_leader_is_unfit_and_it_has_a_majority_without_
 
 #[test]
 fn master_with_a_bad_disk_campaigns_only_if_no_other_is_better() {
-    let (slow, full): (Setup, Setup) = (Fixture::slow_down_disk, Fixture::fill_disk);
+    let slow: Setup = Fixture::slow_down_disk;
+    let full: Setup = Fixture::fill_disk;
     let rows: &[(Setup, Option<bool>, bool, u64, bool)] = &[
         (|_| {}, Some(true), false, APPLIED, true),
         (slow, Some(true), false, APPLIED, false),

@@ -1,5 +1,5 @@
-//! The Raft component of master 2, in a group of the voters 1 to 3 with four chunkservers. Master `n` is at the
-//! address `m{n}`.
+//! The Raft component of master 2, in a group of the voters 1 to 3 with four chunkservers. Master `n` is at
+//! the address `m{n}`.
 
 use super::*;
 
@@ -32,7 +32,8 @@ pub(super) fn unopened_log() -> Oplog {
 }
 
 fn open_log() -> Oplog {
-    let (mut log, mut disk) = (unopened_log(), MemoryDisk::new());
+    let mut log = unopened_log();
+    let mut disk = MemoryDisk::new();
     let mut next = log.advance(Time::ZERO).disk;
     while let Some((op, request)) = next {
         next = log.on_disk(Time::ZERO, op, disk.perform(&request)).disk;
@@ -79,7 +80,8 @@ impl Fixture {
     pub(super) fn single() -> Fixture {
         let mut f = Fixture::with_servers(levels::LATEST);
         f.group.start_single_master(f.catalog.applied());
-        (f.group.leader_term, f.may_serve) = (Some(0), true);
+        f.group.leader_term = Some(0);
+        f.may_serve = true;
         f
     }
 
@@ -118,7 +120,8 @@ impl Fixture {
         self.raft_status(|raft_status| {
             (raft_status.leader, raft_status.leads, raft_status.is_state_current) = (ME, true, true)
         });
-        (self.group.leader_term, self.may_serve) = (Some(TERM), true);
+        self.group.leader_term = Some(TERM);
+        self.may_serve = true;
         self.run(|group, view, _| group.on_elected(view));
     }
 
@@ -152,7 +155,8 @@ impl Fixture {
     }
 
     pub(super) fn run<R>(&mut self, step: impl FnOnce(&mut RaftNode, View<'_>, &mut Actions) -> R) -> R {
-        let (mut out, at) = (Actions::default(), self.wall());
+        let mut out = Actions::default();
+        let at = self.wall();
         let Fixture { now, may_serve, config, catalog, log, group, .. } = self;
         let result =
             step(group, View { now: *now, at, may_serve: *may_serve, config, catalog, log }, &mut out);
@@ -229,9 +233,12 @@ impl Fixture {
     pub(super) fn disk(&mut self, result: DiskResult) {
         let op = self.operations.pop_front().expect("a disk operation");
         assert_ne!(self.group.votes.owns(op), self.group.transfer.owns(op));
-        self.run(|group, view, out| match group.votes.owns(op) {
-            true => group.on_vote_disk(view, result, out),
-            false => group.on_transfer_disk(view, op, result, out),
+        self.run(|group, view, out| {
+            if group.votes.owns(op) {
+                group.on_vote_disk(view, result, out)
+            } else {
+                group.on_transfer_disk(view, op, result, out)
+            }
         });
     }
 
@@ -264,7 +271,8 @@ impl Fixture {
         peer_message: PeerMessage,
         change: impl FnOnce(&mut Envelope),
     ) {
-        let (address, to) = (address(from), self.group.membership.me);
+        let address = address(from);
+        let to = self.group.membership.me;
         let mut envelope =
             Envelope { cluster: CLUSTER, from, address, level: levels::LATEST, to, peer_message };
         change(&mut envelope);
@@ -277,7 +285,8 @@ impl Fixture {
 
     /// The status of a confirmed master with the same log.
     pub(super) fn status(&self) -> PeerStatus {
-        let (end, accepted_backup_at) = (self.raft.raft_status().end, self.catalog.adopted());
+        let end = self.raft.raft_status().end;
+        let accepted_backup_at = self.catalog.adopted();
         PeerStatus {
             term: TERM,
             end,

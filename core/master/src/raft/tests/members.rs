@@ -25,10 +25,14 @@ fn status_request(f: &Fixture) -> PeerMessage {
 #[test]
 fn message_gets_the_response_that_fits_its_sender_and_receiver() {
     type Role = fn() -> Fixture;
-    let (leader, follower, single): (Role, Role, Role) =
-        (Fixture::leader, Fixture::follower, Fixture::single);
-    let (own, other, none) = (CLUSTER, ClusterId(8), ClusterId(0));
-    let (request, offer) = (status_request(&leader()), Offer { index: 50, term: TERM });
+    let leader: Role = Fixture::leader;
+    let follower: Role = Fixture::follower;
+    let single: Role = Fixture::single;
+    let own = CLUSTER;
+    let other = ClusterId(8);
+    let none = ClusterId(0);
+    let request = status_request(&leader());
+    let offer = Offer { index: 50, term: TERM };
     let serving = PeerStatus(super::PeerStatus { serves: true, ..leader().status() });
     let receiving: &[_] = &["Info", "remove checkpoint.copy"];
     let rows: &[(Role, _, u64, u64, _, &[&str])] = &[

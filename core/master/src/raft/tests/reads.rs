@@ -60,7 +60,8 @@ fn leader_that_was_frozen_for_2_seconds_checks_its_quorum() {
     }
 }
 
-/// Requests the status of the others. The response of `from` arrives after 100 ms. Returns the age after that.
+/// Requests the status of the others. The response of `from` arrives after 100 ms. Returns the age after
+/// that.
 fn exchange(f: &mut Fixture, from: u64, records: u64, change: fn(&mut PeerStatus)) -> Option<u64> {
     f.tick();
     let mut status = PeerStatus {

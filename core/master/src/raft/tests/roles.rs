@@ -45,7 +45,8 @@ impl Node {
         node.request(1, MasterRequest::AddMaster { address: address(4), votes: true });
         node.pass(0);
         let invitation = node.envelopes.pop().unwrap();
-        let (to, peer_message) = (invitation.from, PeerMessage::CanJoin);
+        let to = invitation.from;
+        let peer_message = PeerMessage::CanJoin;
         node.receive(&Envelope {
             cluster: ClusterId(0),
             from: 4,
@@ -71,7 +72,8 @@ impl Node {
 
     fn begin_term(&mut self, leads: bool) {
         let mut script = self.raft.get();
-        (script.raft_status.term, script.raft_status.leads) = (script.raft_status.term + 1, leads);
+        script.raft_status.term = script.raft_status.term + 1;
+        script.raft_status.leads = leads;
         script.append(0, Bytes::new());
         script.proposed.clear();
         drop(script);
@@ -121,7 +123,9 @@ impl Node {
     }
 
     fn request(&mut self, n: u64, body: MasterRequest) {
-        let (client, request, identity) = (ClientId(n), RequestId(1), user("root"));
+        let client = ClientId(n);
+        let request = RequestId(1);
+        let identity = user("root");
         let message =
             Message::MasterRequest { client, request, identity, stale_ms: 0, age_ms: 0, time: None, body };
         self.feed(Input::Message { from: conn(n), message });
@@ -256,7 +260,8 @@ fn master_that_lost_its_vote_or_records_waits_for_a_copy_under_a_new_id() {
 
 #[test]
 fn empty_master_installs_the_checkpoint_of_the_leader_and_starts_raft() {
-    let (mut leader, mut node) = (Fixture::leader(), Node::start(MemoryDisk::new(), true));
+    let mut leader = Fixture::leader();
+    let mut node = Node::start(MemoryDisk::new(), true);
     let me = node.me();
     leader.apply(Change::RemoveMaster { master: 3 });
     leader.apply(seat(me, 3, Role::Joins));

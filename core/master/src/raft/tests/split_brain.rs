@@ -46,7 +46,8 @@ fn group_that_served_since_the_acceptance_overrules_it_and_logs_that_once() {
 #[test]
 fn time_of_an_acceptance_is_corrected_for_the_clock_of_its_master() {
     let mut f = serving();
-    let (clock, accepted) = (UnixMs(f.wall().0 - 60_000), UnixMs(f.wall().0 - 65_000));
+    let clock = UnixMs(f.wall().0 - 60_000);
+    let accepted = UnixMs(f.wall().0 - 65_000);
     let status =
         PeerStatus { accepted_backup_at: Some(accepted), commit_position: Some(f.position(1)), ..f.status() };
     f.receive(9, PeerMessage::PeerStatus(status.clone()));
@@ -254,8 +255,8 @@ fn backup_is_accepted_only_if_the_other_masters_cannot_continue() {
         (
             "two of four voters",
             |f| {
-                (f.group.restored, f.group.recovered_commit_index) =
-                    (vec![record(12, seat(4, 4, Role::Votes))], 12);
+                f.group.restored = vec![record(12, seat(4, 4, Role::Votes))];
+                f.group.recovered_commit_index = 12;
                 f.all_report();
             },
             2_000,
@@ -273,7 +274,8 @@ fn backup_is_accepted_only_if_the_other_masters_cannot_continue() {
     ];
     for (name, refresh, time, action) in rows {
         let mut f = Fixture::starting();
-        (f.group.membership.runs_raft, f.group.accepts_backup) = (false, true);
+        f.group.membership.runs_raft = false;
+        f.group.accepts_backup = true;
         f.group.begin_accept_backup(f.now);
         let outcome = (0..=100).find_map(|tick| {
             refresh(&mut f);

@@ -21,7 +21,8 @@ fn all_but(f: &mut Fixture, master: u64, change: fn(&mut PeerStatus)) {
 
 #[test]
 fn only_the_newest_log_of_a_quorum_may_lead() {
-    // Whether it may campaign, which masters it may vote for, and whether it advances the term and campaigns at once.
+    // Whether it may campaign, which masters it may vote for, and whether it advances the term and campaigns
+    // at once.
     let rows: &[(_, Setup, _, &[u64], &[&str])] = &[
         ("alone", |_| {}, false, &[], &[]),
         ("only chunkservers", |f| f.servers_report(&[0; 4]), false, &[], &[]),
@@ -131,8 +132,9 @@ fn restarted_masters_elect_a_leader_without_one_whose_disk_hangs() {
             PeerStatus { commit_position: Some(f.position(committed)), ..status_with_hung_write(ms, true) };
         f.report(3, |status| *status = PeerStatus { responds_to: status.responds_to, ..hung });
         f.report(1, |status| {
-            (status.is_state_current, status.server_reports, status.lacks_committed) =
-                (false, servers.len() as u32, committed > 0);
+            status.is_state_current = false;
+            status.server_reports = servers.len() as u32;
+            status.lacks_committed = committed > 0;
         });
         f.servers_report(servers);
         f.tick();
@@ -267,8 +269,8 @@ fn leaderless_master_also_tries_configured_addresses_and_probes_unknown_releases
     ];
     for (level, leader, expected) in rows {
         let mut f = Fixture::starting_at(level);
-        (f.group.membership.address, f.group.membership.configured_addresses) =
-            (address(8), [1, 7, 8].map(address).into());
+        f.group.membership.address = address(8);
+        f.group.membership.configured_addresses = [1, 7, 8].map(address).into();
         f.raft_status(|raft_status| raft_status.leader = leader);
         f.contact(1, levels::PEER_STATUS);
         f.tick();
@@ -279,7 +281,8 @@ fn leaderless_master_also_tries_configured_addresses_and_probes_unknown_releases
 #[test]
 fn status_request_is_answered_with_the_current_state() {
     let mut f = Fixture::follower();
-    let (requested_at, own) = (Some(Time(7)), f.group.own_status(f.view()));
+    let requested_at = Some(Time(7));
+    let own = f.group.own_status(f.view());
     let expected = PeerStatus {
         commit_position: Some(f.position(0)),
         has_leader: true,
@@ -299,7 +302,9 @@ fn status_request_is_answered_with_the_current_state() {
     f.servers_report(&[1]);
     f.fill_disk();
     f.tick();
-    let (lacks_committed, full, diverged_from) = (true, true, Some((1, TERM)));
+    let lacks_committed = true;
+    let full = true;
+    let diverged_from = Some((1, TERM));
     let expected =
         PeerStatus { lacks_committed, full, diverged_from, server_reports: 1, has_leader: false, ..expected };
     assert_eq!(f.group.own_status(f.view()), expected);

@@ -51,7 +51,8 @@ fn each_request_extends_the_transfer_and_the_last_one_leaves_time_to_load() {
     fetch(&mut f, 0);
     assert!(after(&mut f, 19_999).is_empty());
     assert_eq!(after(&mut f, 1), ["supplied 3: false"]);
-    let (mut f, mut offset) = (sending(), 0);
+    let mut f = sending();
+    let mut offset = 0;
     while let next = fetch(&mut f, offset)
         && next > offset
     {
@@ -205,8 +206,8 @@ fn offer_replaces_only_a_transfer_that_has_not_begun_or_has_stalled() {
 
 #[test]
 fn offer_is_declined_if_the_log_has_it_and_ignored_if_the_logs_have_diverged() {
-    let (declined, taken): (&[_], &[_]) =
-        (&["CheckpointInstalled to 1 at m1"], &["Info", "remove checkpoint.copy"]);
+    let declined: &[_] = &["CheckpointInstalled to 1 at m1"];
+    let taken: &[_] = &["Info", "remove checkpoint.copy"];
     let rows: &[(Setup, u64, u64, &[&str])] = &[
         (|_| {}, APPLIED, TERM - 1, declined),
         (|f| f.raft_status(|raft_status| raft_status.end.1 = 50), 50, TERM, declined),
@@ -258,14 +259,17 @@ fn received_checkpoint_is_installed_only_if_the_log_is_behind_it() {
         (Some(2), vec![other_run.clone()], 11, true),
         (Some(2), vec![other_run], 12, false),
     ] {
-        let (mut f, mut sender) = (Fixture::starting(), Fixture::starting());
+        let mut f = Fixture::starting();
+        let mut sender = Fixture::starting();
         (0..ahead.unwrap_or(0)).for_each(|_| sender.apply(Change::RecordTime {}));
-        (f.group.restored, f.group.recovered_commit_index) = (replayed, committed);
+        f.group.restored = replayed;
+        f.group.recovered_commit_index = committed;
         f.group.transfer.waiting = Some((50, ahead.map(|_| Box::new(sender.catalog))));
         f.run(RaftNode::join);
-        let expected = match is_installed {
-            true => ["step down, closing 0".to_string(), "recover, replacing: true".into()],
-            false => [format!("remove {RECEIVED}"), "read master-vote".into()],
+        let expected = if is_installed {
+            ["step down, closing 0".to_string(), "recover, replacing: true".into()]
+        } else {
+            [format!("remove {RECEIVED}"), "read master-vote".into()]
         };
         assert_eq!(f.actions(), expected, "{ahead:?} {committed}");
     }

@@ -214,7 +214,8 @@ fn chunks_leave_a_full_disk_for_an_empty_one() {
 #[test]
 fn balancing_waits_for_repairs() {
     let mut rig = Rig::with_servers(3);
-    let (first, second) = (file(&mut rig, "/first"), file(&mut rig, "/second"));
+    let first = file(&mut rig, "/first");
+    let second = file(&mut rig, "/second");
     rig.disconnect(3);
     let all = one_each(Medium::Hdd, &[80, 40, 40, 10]);
     advance(&mut rig, 17, &all[..2]);
@@ -327,7 +328,8 @@ fn data_leaving_scratch_gets_a_durable_class_immediately() {
     let seals = |rig: &Rig| rig.master.table_sizes().into_iter().find(|(name, _)| *name == "seals");
     advance(&mut rig, 2, &servers);
     assert_eq!(seals(&rig), Some(("seals", 0)));
-    let (from, to) = ("/scratch/log".into(), "/log".into());
+    let from = "/scratch/log".into();
+    let to = "/log".into();
     rig.call(MasterRequest::Rename { from, to, replace: false }).unwrap();
     advance(&mut rig, 2, &servers);
     assert_eq!(seals(&rig), Some(("seals", 1)));

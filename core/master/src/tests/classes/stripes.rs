@@ -25,8 +25,8 @@ fn cold(is_guarded: bool, knows: u32) -> (Rig, [SealedChunk; 2]) {
 /// For `seconds`, servers execute every order successfully, except those for which `fails` is true. Returns
 /// the orders.
 fn execute_orders(rig: &mut Rig, seconds: u64, fails: impl Fn(&ToServer) -> bool) -> Vec<ToServer> {
-    let (mut all, servers) =
-        (Vec::new(), Vec::from_iter(1..=rig.master.cluster.servers.iter().count() as u64));
+    let mut all = Vec::new();
+    let servers = Vec::from_iter(1..=rig.master.cluster.servers.iter().count() as u64);
     for _ in 0..seconds {
         rig.advance(1_000, &servers);
         let orders = servers.iter().flat_map(|n| rig.orders(*n).into_iter().map(move |order| (*n, order)));

@@ -84,7 +84,8 @@ impl Fleet {
                     volumes[0].free_bytes = volumes[0].total_bytes / 100 * percent;
                 }
                 if self.full.contains(&server) {
-                    (volumes[0].free_bytes, volumes[0].writable) = (0, false);
+                    volumes[0].free_bytes = 0;
+                    volumes[0].writable = false;
                 }
                 if self.ssds.contains(&server) {
                     volumes[0].medium = Some(Medium::Ssd);
@@ -178,7 +179,8 @@ impl Fleet {
     #[track_caller]
     fn assert_restored(&mut self, racks: &str, codes: &str) {
         self.assert_guarantee(racks);
-        let (status, cold) = (self.rig.status(), self.cold());
+        let status = self.rig.status();
+        let cold = self.cold();
         assert_eq!((status.under_replicated, cold.too_wide, cold.risk), (0, 0, None), "{racks}");
         assert_eq!((self.codes(), self.rig.fsck(None, 500).0), (codes.into(), Vec::new()), "{racks}");
     }
@@ -310,8 +312,8 @@ fn stripes_that_lost_data_shards_are_merged_into_full_width_ones() {
             data * stripes,
             MasterConfig { cold_dead_ms: 3_000, undelete_ms: 1_000, ..config() },
         );
-        let (catalog, codes) =
-            (fleet.rig.master.catalog(), fleet.rig.master.catalog().stripe_codes().clone());
+        let catalog = fleet.rig.master.catalog();
+        let codes = fleet.rig.master.catalog().stripe_codes().clone();
         let all = catalog.stripes_after(ChunkId(0)).filter_map(|stripe_id| catalog.group(stripe_id));
         let paths: Vec<String> = all
             .flat_map(|stripe| stripe.data.into_iter().take(deleted))
@@ -320,7 +322,8 @@ fn stripes_that_lost_data_shards_are_merged_into_full_width_ones() {
         assert_eq!(paths.len(), deleted * stripes);
         for path in paths {
             fleet.rig.delete(&path, false);
-            // One after the other, so that some stripes are rewritten as narrow ones before they have partners.
+            // One after the other, so that some stripes are rewritten as narrow ones before they have
+            // partners.
             fleet.run(2);
         }
         fleet.run(60);

@@ -85,7 +85,8 @@ impl CompactionFixture {
         }
     }
 
-    /// Starts a search, and returns its first result and the number of empty pages, which must stay below `limit`.
+    /// Starts a search, and returns its first result and the number of empty pages, which must stay below
+    /// `limit`.
     fn first_page_with_extents(&mut self, limit: u32) -> ((usize, Option<PartPlace>), u32) {
         let mut page = self.list(None);
         let mut empty_pages = 0;
@@ -154,7 +155,8 @@ impl CompactionFixture {
         }
     }
 
-    /// Requests a page and moves its extents, leaving the packs open. Returns how many bytes moved, and where to continue.
+    /// Requests a page and moves its extents, leaving the packs open. Returns how many bytes moved, and where
+    /// to continue.
     fn compact_page(&mut self, after: Option<PartPlace>) -> (u64, Option<PartPlace>) {
         let request =
             self.rig.send_request(MasterRequest::ListParts { after, limit: 1_000, dead_percent: 20 });
@@ -169,12 +171,14 @@ impl CompactionFixture {
         (parts.iter().map(|part| u64::from(part.length)).sum(), next)
     }
 
-    /// Compacts until the list ends, for at most `pages` pages. Returns how many bytes moved, and where to continue.
+    /// Compacts until the list ends, for at most `pages` pages. Returns how many bytes moved, and where to
+    /// continue.
     fn compact(&mut self, mut after: Option<PartPlace>, pages: usize) -> (u64, Option<PartPlace>) {
         let mut moved = 0;
         for _ in 0..pages {
             let (bytes, next) = self.compact_page(after);
-            (moved, after) = (moved + bytes, next);
+            moved = moved + bytes;
+            after = next;
             if next.is_none() {
                 break;
             }

@@ -106,7 +106,8 @@ fn steps_without_encoding(packs: usize, total_mib: u64, free_mib: u64) -> usize 
             return steps;
         }
         assert_eq!((f.move_extents(&parts).len(), time), (2, 0));
-        (after, steps) = (next, steps + 1);
+        after = next;
+        steps = steps + 1;
     }
 }
 

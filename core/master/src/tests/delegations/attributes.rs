@@ -69,7 +69,8 @@ fn precise_times_come_from_the_hosts_clock() {
 #[test]
 fn names_of_any_bytes_are_served_from_memory() {
     let (mut host, top) = Host::new("ann");
-    let (longest, other) = (name::escape(&[0xff; 255]), name::escape(b"line\nbreak"));
+    let longest = name::escape(&[0xff; 255]);
+    let other = name::escape(b"line\nbreak");
     expect_status(host.call_from_memory(make_node(top, &longest, 0o644)));
     expect_status(host.call_from_memory(make_node(top, "plain", 0o644)));
     assert!(matches!(

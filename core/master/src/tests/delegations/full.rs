@@ -28,7 +28,8 @@ impl Host {
     }
 }
 
-/// `/above/old` and `/above/top/stored` are committed. `/above/top/queued` is acknowledged, and its data does not fit.
+/// `/above/old` and `/above/top/stored` are committed. `/above/top/queued` is acknowledged, and its data does
+/// not fit.
 fn blocked() -> (Host, FileId, FileId) {
     let (mut host, top) = Host::new("ann");
     let above = host.rig.stat("/above").node;

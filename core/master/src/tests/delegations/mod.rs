@@ -85,7 +85,9 @@ impl Host {
     fn collect(&mut self) {
         while let Some(out) = self.delegated.next_action() {
             match out {
-                Out::Reply(call, result) => drop(self.results.insert(call, result)),
+                Out::Reply(call, result) => {
+                    self.results.insert(call, result);
+                }
                 out => self.unsent.push_back(out),
             }
         }

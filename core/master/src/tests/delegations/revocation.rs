@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// `/above/top/stored` is committed. The queue has `first` with five bytes, a rename of `first` to `second`, and the deletion of `stored`.
+/// `/above/top/stored` is committed. The queue has `first` with five bytes, a rename of `first` to `second`,
+/// and the deletion of `stored`.
 fn with_queue() -> (Host, FileId) {
     let (mut host, top) = Host::new("ann");
     expect_status(host.call_from_memory(make_node(top, "stored", 0o644)));
@@ -128,9 +129,10 @@ fn time_in_which_the_master_is_stalled_or_cut_off_does_not_count() {
     for is_stalled in [true, false] {
         let (mut host, top) = with_queue();
         assert!(host.other_client_waits(list(top)));
-        match is_stalled {
-            true => host.rig.now = host.rig.now + Span::from_ms(30_000),
-            false => host.rig.advance(30_000, &[]),
+        if is_stalled {
+            host.rig.now = host.rig.now + Span::from_ms(30_000)
+        } else {
+            host.rig.advance(30_000, &[])
         }
         assert!(host.other_client_waits(list(top)) && !host.is_revoked());
     }

@@ -20,7 +20,8 @@ fn demote(f: &mut Fixture, leader: u64) {
 
 fn call_stale(f: &mut Fixture, stale_ms: u64, body: MasterRequest) -> RequestResult {
     f.rig.requests += 1;
-    let (client, request) = (ClientId(1), RequestId(f.rig.requests));
+    let client = ClientId(1);
+    let request = RequestId(f.rig.requests);
     let message =
         Message::MasterRequest { client, request, identity: root(), stale_ms, age_ms: 0, time: None, body };
     f.rig.message(conn(CLIENT), message);

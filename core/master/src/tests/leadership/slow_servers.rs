@@ -17,7 +17,8 @@ fn is_slow(f: &Fixture) -> bool {
 
 #[test]
 fn latency_below_a_fraction_of_the_heartbeat_interval_is_never_slow() {
-    let (answer, sync) = (7 * HEARTBEAT, MIN_SLOW_SYNC_PERMILLE * HEARTBEAT);
+    let answer = 7 * HEARTBEAT;
+    let sync = MIN_SLOW_SYNC_PERMILLE * HEARTBEAT;
     let rows = [((answer - 1, sync - 1), false), ((answer, 100), true), ((100, sync), true)];
     assert_table(&rows, |(answer_us, sync_us)| {
         let mut f = Fixture::new("aaa", config());

@@ -26,7 +26,8 @@ fn a_start_reads_the_checkpoint_and_the_end_of_the_log() {
     let (mut rig, names) = checkpointed();
     assert_eq!(rig.files("checkpoint-").len(), 2, "the newest and the one before");
     assert!(rig.files("master-00000000000000000001.log").is_empty(), "{:?}", rig.files("master-"));
-    let (applied, last) = (rig.master.applied_index(), rig.requests);
+    let applied = rig.master.applied_index();
+    let last = rig.requests;
     rig.restart();
     assert_eq!(
         rig.master.applied_index(),

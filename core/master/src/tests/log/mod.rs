@@ -39,7 +39,8 @@ proptest! {
         let config =
             MasterConfig { log_segment_bytes: 500, checkpoint_bytes: 700, ..MasterConfig::default() };
         let mut rig = Rig::started(MemoryDisk::new(), config);
-        let (mut pending, mut acknowledged) = (Vec::new(), Vec::new());
+        let mut pending = Vec::new();
+let mut acknowledged = Vec::new();
         for (n, action) in actions.into_iter().enumerate() {
             rig.disk_held = true;
             match action {
@@ -76,7 +77,8 @@ fn a_blank_directory_is_formatted_and_read_again() {
     assert!(rig.files("cairn-master").contains(&"cairn-master".into()));
     let cluster = rig.master.catalog().cluster();
     assert_eq!(rig.mkdir("/a"), Ok(MasterReply::Done));
-    let (applied, epoch) = (rig.master.applied_index(), rig.master.catalog().epoch());
+    let applied = rig.master.applied_index();
+    let epoch = rig.master.catalog().epoch();
     rig.restart();
     assert_eq!(rig.master.catalog().cluster(), cluster);
     assert_eq!(rig.master.catalog().epoch(), epoch + 1);
@@ -321,9 +323,11 @@ fn full_disk_does_not_block_copy_or_seal_orders() {
 /// Returns the number of failed writes.
 fn start_on_a_full_disk(disk: MemoryDisk) -> (Rig, usize) {
     let mut rig = Rig::on(disk, MasterConfig::default());
-    (rig.requests, rig.disk_held) = (1_000, true);
+    rig.requests = 1_000;
+    rig.disk_held = true;
     rig.settle();
-    let (mut full, mut tried) = (0, false);
+    let mut full = 0;
+    let mut tried = false;
     while !rig.master.is_ready() && rig.halted.is_none() {
         let writes = matches!(rig.held.front(), Some((_, DiskRequest::Write { .. })));
         if !writes || tried {
@@ -331,7 +335,8 @@ fn start_on_a_full_disk(disk: MemoryDisk) -> (Rig, usize) {
             rig.step_disk();
             continue;
         }
-        (full, tried) = (full + 1, true);
+        full = full + 1;
+        tried = true;
         rig.fail_disk(DiskError::NoSpace);
         let request = rig.send_request(stat("/kept"));
         let answer = rig.take_result(request);

@@ -96,9 +96,10 @@ fn a_failed_copy_is_tried_elsewhere() {
         let second = 9 - first;
         assert!(first == 4 || is_ordered_to_copy(&mut rig, 5));
         let error = Some("checksum mismatch".into());
-        match is_failure_reported {
-            true => rig.message(conn(first), FromServer::CopyDone { target: sealed, error }),
-            false => rig.disconnect(first),
+        if is_failure_reported {
+            rig.message(conn(first), FromServer::CopyDone { target: sealed, error })
+        } else {
+            rig.disconnect(first)
         }
         rig.advance(2_500, &[1, 2, second]);
         assert!(is_ordered_to_copy(&mut rig, second), "the other server is asked");

@@ -1,4 +1,5 @@
-//! The work of placement, repair and balancing in clusters of two sizes, and the limits that grow with the cluster.
+//! The work of placement, repair and balancing in clusters of two sizes, and the limits that grow with the
+//! cluster.
 
 use super::*;
 use crate::servers::visits;
@@ -12,7 +13,8 @@ pub(super) fn cluster(servers: u64, racks: usize, config: MasterConfig) -> Fixtu
     Fixture::new(letters.leak(), config)
 }
 
-/// Writes chunks that each have a replica on `shared`, and two on other servers from `first` on. Copies are then held.
+/// Writes chunks that each have a replica on `shared`, and two on other servers from `first` on. Copies are
+/// then held.
 pub(super) fn spread_files(f: &mut Fixture, count: u64, shared: u64, first: u64) -> Vec<ChunkId> {
     let others = f.servers().len() as u64 - first + 1;
     let write = |n: u64| {
@@ -93,9 +95,10 @@ fn work_of_a_finished_copy_grows_neither_with_the_cluster_nor_with_the_backlog()
     for has_one_source in [false, true] {
         assert_independent_of_size(|servers| {
             let mut f = cluster(servers, 1, config());
-            match has_one_source {
-                true => _ = f.files(1_000, &[&[1, 2][..]].repeat(2 * servers as usize)),
-                false => _ = spread_files(&mut f, 2 * servers, 1, 2),
+            if has_one_source {
+                _ = f.files(1_000, &[&[1, 2][..]].repeat(2 * servers as usize))
+            } else {
+                _ = spread_files(&mut f, 2 * servers, 1, 2)
             }
             f.held.push(Kind::Copy);
             f.stop(1);
@@ -116,7 +119,8 @@ fn work_of_a_finished_copy_grows_neither_with_the_cluster_nor_with_the_backlog()
 #[test]
 fn backlog_beyond_the_step_budget_is_repaired_in_order_without_a_background_step() {
     let mut f = cluster(18, 1, MasterConfig { step_budget: 4, repair_streams: 2, ..config() });
-    let (mild, severe) = (spread_files(&mut f, 20, 1, 3), spread_files(&mut f, 20, 2, 3));
+    let mild = spread_files(&mut f, 20, 1, 3);
+    let severe = spread_files(&mut f, 20, 2, 3);
     mild.iter().for_each(|chunk| f.lose_replica(1, *chunk));
     for chunk in &severe {
         f.holders(*chunk)[..2].iter().for_each(|server| f.lose_replica(*server, *chunk));

@@ -115,7 +115,8 @@ fn move_reserves_its_space_and_reads_from_the_least_busy_connected_holder_other_
     f.stop(4);
     f.add_volume(2, Medium::Hdd, 0);
     let sealed = f.sealed(chunks[1]);
-    let (master, mut out) = (&mut f.rig.master, Outbox::default());
+    let master = &mut f.rig.master;
+    let mut out = Outbox::default();
     let order = MoveOrder::new(sealed, ServerId(2), VolumeId(21));
     assert!(master.leader.repair.order_move(&master.cx, &mut master.cluster, order, &mut out));
     let sent = out.into_events().pop();
@@ -252,7 +253,9 @@ fn unsealed_surplus_replica_gets_the_seal_each_step_and_is_dropped_if_that_keeps
     f.take(Kind::Seal);
     assert_eq!(f.time_to(Kind::Drop), Some(STEP + DEAD_AFTER));
     assert_eq!(servers_of(&f.take(Kind::Seal)), [3; (DEAD_AFTER / STEP) as usize]);
-    let (version, volume, reason) = (ChunkVersion(1), VolumeId(30), DropReason::Stale);
+    let version = ChunkVersion(1);
+    let volume = VolumeId(30);
+    let reason = DropReason::Stale;
     assert_eq!(f.take(Kind::Drop)[0].body, ToServer::Drop { chunk: chunks[0], version, volume, reason });
     f.run(STEP);
     assert_eq!(f.table_size("chunks with unsealed surplus replicas"), 0);
@@ -304,7 +307,8 @@ fn deleted_chunk_is_dropped_from_a_disconnected_server_after_its_next_report() {
     );
     f.start(2);
     assert!(f.rig.master.leader.deletion.is_freeing());
-    let (volume, reason) = (VolumeId(20), DropReason::Reclaimed);
+    let volume = VolumeId(20);
+    let reason = DropReason::Reclaimed;
     let drops = f.take_after(STEP, Kind::Drop);
     assert_eq!(drops[0].body, ToServer::Drop { chunk: chunks[0], version, volume, reason });
     assert_eq!((drops.len(), f.rig.master.leader.deletion.dropped()), (1, 2));

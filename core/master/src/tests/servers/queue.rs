@@ -15,7 +15,8 @@ fn page(report: u64, replicas: usize) -> FromServer {
 #[test]
 fn one_page_is_admitted_at_a_time_and_only_heartbeats_overtake_it() {
     let mut queue = SessionQueue::default();
-    let (beat, other) = (heartbeat(1, 0, Vec::new()), FromServer::ReportReady);
+    let beat = heartbeat(1, 0, Vec::new());
+    let other = FromServer::ReportReady;
     assert_eq!(queue.push('a', page(1, 0)), Some(page(1, 0)));
     for (connection, message) in
         [('a', page(2, 0)), ('a', other.clone()), ('a', page(3, 0)), ('b', page(4, 0))]

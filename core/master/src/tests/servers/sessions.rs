@@ -308,7 +308,8 @@ fn slow_server_is_logged_with_its_latency_and_recovers_after_ten_heartbeats() {
     for ((answer_us, sync_us), text) in rows {
         let mut f = Fixture::new("aaa", config());
         let usual = Some(Pace { answer_us: 1_250, sync_us: 2_000 });
-        (f.node(2).pace, f.node(3).pace) = (usual, usual);
+        f.node(2).pace = usual;
+        f.node(3).pace = usual;
         f.node(1).pace = Some(Pace { answer_us, sync_us });
         f.run(0);
         f.rig.advance(STEP, &[]);

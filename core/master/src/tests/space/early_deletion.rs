@@ -1,5 +1,5 @@
-//! When a full cluster deletes restorable data for a writer, and which. The simulator's profile `space` covers the
-//! earlier steps with real disks.
+//! When a full cluster deletes restorable data for a writer, and which. The simulator's profile `space`
+//! covers the earlier steps with real disks.
 
 use super::*;
 use cairn_core_types::message::{Edit, Piece};

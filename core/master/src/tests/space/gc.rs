@@ -103,7 +103,8 @@ fn list_includes_files_that_were_deleted_since_the_last_pass() {
 #[test]
 fn later_pages_come_at_once_and_reduce_the_backlog() {
     let (mut f, _) = sparse_packs();
-    let (mut after, mut offsets) = (None, Vec::new());
+    let mut after = None;
+    let mut offsets = Vec::new();
     for (limit, count, left) in [(4, 4, 700), (0, 1, 600), (5, 5, 100), (1, 1, 0)] {
         let ((parts, next), time) = f.list_extents(after, limit, 30);
         assert!(after.is_none() || time == 0);

@@ -36,7 +36,8 @@ fn report_one_gib_free(rig: &mut Rig) {
 #[test]
 fn purging_trash_frees_its_space_immediately() {
     let mut rig = Rig::with_servers(3);
-    let (first, second) = (file(&mut rig, "/first"), file(&mut rig, "/second"));
+    let first = file(&mut rig, "/first");
+    let second = file(&mut rig, "/second");
     let entry = rig.delete("/first", true);
     rig.delete("/second", true);
     assert_eq!(trash(&mut rig).iter().map(|entry| entry.bytes).collect::<Vec<_>>(), [15, 15]);
@@ -182,7 +183,8 @@ fn replica_on_a_read_only_disk_is_copied_elsewhere_and_kept() {
     let mut rig = Rig::with_servers(3);
     let sealed = file(&mut rig, "/f");
     rig.register(4, 4);
-    let (read_only_server, free) = (1, 4);
+    let read_only_server = 1;
+    let free = 4;
     rig.advance(3_000, &[1, 2, 3, 4]);
     rig.orders(free);
     for _ in 0..10 {

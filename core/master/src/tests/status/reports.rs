@@ -299,8 +299,10 @@ fn volume_is_shown_as_full_once_it_has_no_room_for_another_chunk() {
     assert_table(&rows, |(free, quarantined, writable, condition)| {
         let mut f = Fixture::new("aaa", config());
         f.change_volume(1, |disk| {
-            (disk.free_bytes, disk.quarantine_bytes) = (free, quarantined);
-            (disk.writable, disk.condition) = (writable, Some(condition));
+            disk.free_bytes = free;
+            disk.quarantine_bytes = quarantined;
+            disk.writable = writable;
+            disk.condition = Some(condition);
         });
         // A reservation does not make it full.
         f.rig.open_chunk("/f", 2);
@@ -473,7 +475,8 @@ fn readiness_names_each_phase_of_a_start_and_a_shutdown() {
         assert_eq!(rig.call(stat("/")), Err(MasterError::Unavailable(reason.into())));
     };
     let mut rig = Rig::on(MemoryDisk::new(), config());
-    (rig.disk_held, rig.awaits_first) = (true, true);
+    rig.disk_held = true;
+    rig.awaits_first = true;
     rig.settle();
     assert_waits(&mut rig, "starting: reading the operation log");
     rig.release_disk();

@@ -80,7 +80,8 @@ fn lost_and_shared_shards_are_counted_and_listed_until_the_stripe_is_whole_again
     let mut f = Fixture::with_layout(SEVEN, WHOLE);
     for (layout, (counts, findings)) in rows {
         f.set_layout(0, layout);
-        let (status, cold) = (f.rig.status(), f.cold_status());
+        let status = f.rig.status();
+        let cold = f.cold_status();
         let tolerance = cold.tolerance.unwrap();
         let actual = (status.under_replicated, status.missing, cold.hurt, tolerance.servers, status.wanted);
         assert_eq!((actual, f.shard_findings().as_str()), (counts, findings), "{layout}");
@@ -113,7 +114,8 @@ fn rack_with_more_shards_than_the_stripe_can_lose_is_reported() {
     let mut f = Fixture::with_layout(THREE_RACKS, WHOLE);
     for (layout, expected) in rows {
         f.set_layout(0, layout);
-        let (cold, findings) = (f.cold_status(), f.shard_findings());
+        let cold = f.cold_status();
+        let findings = f.shard_findings();
         let risk = cold.risk.as_ref().map(|risk| {
             (risk.by_servers, risk.by_rack, risk.fatal_servers.len(), risk.fatal_rack.as_deref().unwrap())
         });
@@ -129,7 +131,8 @@ fn lost_shards_of_deleted_files_are_not_missing_and_their_bytes_are_not_at_risk(
     f.purge("/0");
     f.run(2 * STEP);
     f.set_layout(0, "- - 3 4 5 -");
-    let (status, cold) = (f.rig.status(), f.cold_status());
+    let status = f.rig.status();
+    let cold = f.cold_status();
     assert_eq!((status.missing, f.shard_findings().as_str()), (1, "LM...L"));
     assert_eq!((cold.coded_bytes, cold.dead_bytes, cold.risk.unwrap().bytes), (3_000, 1_000, 3_000));
 }

@@ -277,7 +277,8 @@ fn last_replica_of_a_chunk_that_leaves_its_stripe_waits_for_a_busy_server_in_ano
         let others = ["/d/a", "/d/b"].map(|path| f.file(path, 9, &[3, 4]));
         f.run(REPAIR_DELAY);
         let config = &mut f.rig.master.cx.config;
-        (config.background_bytes_per_second, config.repair_streams_per_server) = (0, 2);
+        config.background_bytes_per_second = 0;
+        config.repair_streams_per_server = 2;
         f.add_servers("b");
         f.held.push(Kind::Copy);
         others.into_iter().for_each(|chunk| f.lose_replica(3, chunk));

@@ -97,7 +97,8 @@ fn stripes_and_replicated_chunks_are_repaired_in_the_order_of_their_fault_tolera
 fn lost_shard_is_reconstructed_once_from_k_others_on_a_server_without_a_shard() {
     for shard in [0, 3, 4, 5] {
         let mut f = Fixture::encoded(SEVEN, 4, config());
-        let (shards, spare) = (f.stripes().remove(0), f.spare_servers());
+        let shards = f.stripes().remove(0);
+        let spare = f.spare_servers();
         f.held.push(Kind::Derive);
         f.stop(f.shard_server(shard));
         let orders = f.take_after(DEAD_AFTER + 3 * STEP, Kind::Derive);
@@ -250,7 +251,8 @@ fn status_describes_a_degraded_stripe_until_its_server_returns() {
     f.held.push(Kind::Derive);
     f.stop(server);
     f.run(DEAD_AFTER);
-    let (status, cold) = (f.rig.status(), f.cold_status());
+    let status = f.rig.status();
+    let cold = f.cold_status();
     assert_eq!((status.under_replicated, status.missing, cold.hurt, cold.widest), (1, 0, 1, 6));
     let risk = cold.risk.unwrap();
     assert_eq!((risk.stripes, risk.bytes, risk.by_servers, risk.by_rack), (1, 4_000, 1, 0));

@@ -28,8 +28,10 @@ fn in_phase(kind: Kind) -> (Fixture, Vec<Order>) {
 #[test]
 fn parity_is_computed_from_all_data_and_verified_with_all_parity() {
     let mut f = Fixture::cold(SEVEN, &[900, 1_000, 950, 800], config());
-    let (parity, verification) = (f.take_next(Kind::Derive), f.take(Kind::Try).remove(0));
-    let (shards, code) = (f.stripes().remove(0), Code { data: 4, parity: 2 });
+    let parity = f.take_next(Kind::Derive);
+    let verification = f.take(Kind::Try).remove(0);
+    let shards = f.stripes().remove(0);
+    let code = Code { data: 4, parity: 2 };
     let data = Vec::from_iter(shards[..4].iter().map(|shard| f.sealed(*shard)));
     for order in parity.iter().chain([&verification]) {
         let (ToServer::Derive { terms, .. } | ToServer::Try { terms, .. }) = &order.body else { panic!() };
@@ -72,7 +74,9 @@ fn data_shards_are_copied_only_if_too_few_servers_have_them() {
 
 #[test]
 fn partners_on_distinct_servers_are_preferred_to_neighbours_that_would_have_to_move() {
-    let (first, second, third): (&[u64], &[u64], &[u64]) = (&[1, 2], &[3, 4], &[5, 6]);
+    let first: &[u64] = &[1, 2];
+    let second: &[u64] = &[3, 4];
+    let third: &[u64] = &[5, 6];
     let mut f = cold_on(SEVEN, &[first, first, first, second, third]);
     f.take_next(Kind::Try);
     assert_eq!(f.stripes()[0][..4], [2, 3, 4, 5].map(ChunkId));
@@ -147,7 +151,8 @@ fn responses_for_another_stripe_server_or_phase_are_ignored() {
         let last = orders.pop().unwrap();
         orders.iter().for_each(|order| f.execute(order));
         let stripe_id = *f.rig.master.catalog().pending_stripes().keys().next().unwrap();
-        let (chunk, error) = (last.chunk, Some(String::from("late")));
+        let chunk = last.chunk;
+        let error = Some(String::from("late"));
         let checked = |group| FromServer::Checked { group, chunk, error: error.clone() };
         let target = SealedChunk { chunk, ..f.sealed(ChunkId(1)) };
         let other_phase = match kind {

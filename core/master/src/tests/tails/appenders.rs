@@ -1,5 +1,6 @@
-//! The master seals the tail of a file after a change of permissions, so that its appenders are checked again,
-//! and when the tail lacks replicas. An exclusive writer keeps other appenders out until it releases the tail.
+//! The master seals the tail of a file after a change of permissions, so that its appenders are checked
+//! again, and when the tail lacks replicas. An exclusive writer keeps other appenders out until it releases
+//! the tail.
 
 use super::*;
 

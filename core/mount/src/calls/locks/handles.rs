@@ -53,7 +53,8 @@ impl LockHandles {
         self.handles.remove(&(target.file, target.handle));
     }
 
-    /// Removes all handles for a successor, and withdraws their notices. Returns the file, the number and the owners of each.
+    /// Removes all handles for a successor, and withdraws their notices. Returns the file, the number and the
+    /// owners of each.
     pub fn save(&mut self) -> Vec<(FileId, u64, Vec<Owner>)> {
         let handles = core::mem::take(&mut self.handles).into_iter();
         handles.map(|((file, handle), locks)| (file, handle, locks.owners.into_iter().collect())).collect()

@@ -1,5 +1,6 @@
-//! `flock` and `fcntl` locks. Acquiring a lock makes what other clients have written to the file visible, and releasing one first stores
-//! what this host has written, also through mappings. Design: `docs/internals/locks.md`.
+//! `flock` and `fcntl` locks. Acquiring a lock makes what other clients have written to the file visible, and
+//! releasing one first stores what this host has written, also through mappings. Design:
+//! `docs/internals/locks.md`.
 
 mod close_notices;
 mod handles;
@@ -33,14 +34,16 @@ const RESERVATION_POLL_INTERVAL: (Span, Span) = (Span::from_ms(2), Span::from_ms
 pub trait LockRuntime: Runtime {
     /// Locks the table of handles that were used for locking.
     fn lock_handles(&self) -> impl DerefMut<Target = LockHandles>;
-    /// Waits for earlier lock calls and close notices of a file, in order, and returns a guard that excludes later ones.
+    /// Waits for earlier lock calls and close notices of a file, in order, and returns a guard that excludes
+    /// later ones.
     fn order_lock_calls(&self, file: FileId) -> impl Future<Output = impl Send> + Send;
     /// Returns the client with the mount's own identity, which owns its locks.
     fn own_client(&self) -> Self::Client;
-    /// Returns whether a thread's process has a writable shared mapping of an inode, or `None` if the mount cannot see that.
+    /// Returns whether a thread's process has a writable shared mapping of an inode, or `None` if the mount
+    /// cannot see that.
     fn has_mapping(&self, thread: u32, number: u64) -> impl Future<Output = Option<bool>> + Send;
-    /// Waits for a step of a blocked call. Any signal interrupts it. During a handover it does not return, because the successor repeats
-    /// the call.
+    /// Waits for a step of a blocked call. Any signal interrupts it. During a handover it does not return,
+    /// because the successor repeats the call.
     fn wait_for_lock<T: Send>(
         &self,
         context: &Self::Context,
@@ -95,7 +98,8 @@ impl<R: LockRuntime> Caches<'_, R> {
         Ok(Reply::Done)
     }
 
-    /// Releases the locks of a handle whose last descriptor and last mapping are gone. The kernel has written back its pages.
+    /// Releases the locks of a handle whose last descriptor and last mapping are gone. The kernel has written
+    /// back its pages.
     pub async fn release_locks(&self, target: Target) -> Response<Reply> {
         let _guard = self.0.order_lock_calls(target.file).await;
         let reply = self.0.call_write_path(target, FileCall::Release).await;
@@ -124,8 +128,9 @@ impl<R: LockRuntime> Caches<'_, R> {
 
     /// Has the kernel pass on the dirty pages of a file, if `lock` may let in a process on another host.
     ///
-    /// The kernel reports neither mappings nor dirty pages, and writes them back only when it drops the file's whole cache. A reader
-    /// would lose that cache after every transaction, so the end of a shared lock counts only for a process that has a mapping.
+    /// The kernel reports neither mappings nor dirty pages, and writes them back only when it drops the
+    /// file's whole cache. A reader would lose that cache after every transaction, so the end of a shared
+    /// lock counts only for a process that has a mapping.
     async fn write_back_mapped_pages(&self, target: Target, lock: &Lock) {
         let number = target.file.0;
         let Some(released) = self.0.query_write_path(|path| path.locks().released_by(target.file, lock))
@@ -189,8 +194,8 @@ impl<R: LockRuntime> Call<'_, R> {
         self.runtime.wait(self.context, testing).await
     }
 
-    /// Acquires, converts or releases a lock. A blocking call has a `waiter`: a number other than 0 that no other call in progress has, and
-    /// that a successor of this mount repeats.
+    /// Acquires, converts or releases a lock. A blocking call has a `waiter`: a number other than 0 that no
+    /// other call in progress has, and that a successor of this mount repeats.
     pub async fn lock(
         &self,
         handle: &Arc<R::Handle>,
@@ -239,8 +244,8 @@ impl<R: LockRuntime> Call<'_, R> {
         outcome
     }
 
-    /// Fails only because of a lock that is held. If the lock is merely reserved for a waiter, that waiter either takes it
-    /// in a moment, or has been interrupted and is soon ignored.
+    /// Fails only because of a lock that is held. If the lock is merely reserved for a waiter, that waiter
+    /// either takes it in a moment, or has been interrupted and is soon ignored.
     async fn lock_at_once(&self, target: Target, lock: &Lock) -> Result<LockOutcome> {
         let caches = self.caches();
         let deadline = self.runtime.now() + RESERVATION_TIMEOUT;
@@ -286,7 +291,8 @@ impl<R: LockRuntime> Call<'_, R> {
     /// A process closes one of its descriptors. The kernel has written back the file's mapped pages.
     pub async fn close(&self, handle: &R::Handle, process: u64) -> Result<()> {
         let target = handle.target(self.thread());
-        // After a failed flush the locks stay until the data is stored, so other hosts should not expect them to end.
+        // After a failed flush the locks stay until the data is stored, so other hosts should not expect them
+        // to end.
         if self.file_call(target, FileCall::Close { process }).await? != Reply::Done {
             return Err(Failure::Unavailable);
         }

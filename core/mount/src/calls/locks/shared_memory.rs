@@ -1,12 +1,14 @@
 //! Keeps a file that programs use as shared memory on one mount at a time.
 //!
-//! Each process of SQLite in WAL mode or of LMDB holds a shared lock on one byte of that file, the *liveness byte*, and first probes
-//! whether it could lock that byte exclusively. The first process can: it rebuilds the file, and downgrades its lock. The others trust the
-//! contents, which change without file locks and are current only in the page cache of the first one's mount.
+//! Each process of SQLite in WAL mode or of LMDB holds a shared lock on one byte of that file, the *liveness
+//! byte*, and first probes whether it could lock that byte exclusively. The first process can: it rebuilds
+//! the file, and downgrades its lock. The others trust the contents, which change without file locks and are
+//! current only in the page cache of the first one's mount.
 //!
-//! A process that has locked the byte in this way, and has then mapped the file, gets a *marker* at the master: a shared lock on a byte
-//! that programs cannot address and that names the mount. It ends with the process's other locks, so it also outlasts a killed mount.
-//! A process whose probe has failed cannot join while another mount has a marker.
+//! A process that has locked the byte in this way, and has then mapped the file, gets a *marker* at the
+//! master: a shared lock on a byte that programs cannot address and that names the mount. It ends with the
+//! process's other locks, so it also outlasts a killed mount. A process whose probe has failed cannot join
+//! while another mount has a marker.
 
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Lock, LockKind, LockPlace};
@@ -21,9 +23,11 @@ use crate::write_path::{FileCall, Reply, Target};
 const MARKERS: LockPlace = LockPlace { whole: false, from: (1 << 63) + 2, to: u64::MAX };
 /// How many further locks a process may take before it maps the file.
 const MAX_LOCKS_BEFORE_MAPPING: u8 = 8;
-/// Every process of SQLite probes this byte first, so none can use its file from another mount unnoticed. Other programs may not.
+/// Every process of SQLite probes this byte first, so none can use its file from another mount unnoticed.
+/// Other programs may not.
 const SQLITE_LIVENESS_BYTE: u64 = 128;
-/// Mounts of 0.3.0 and earlier leave no markers. They protect the files with these suffixes and liveness bytes, and so must later ones.
+/// Mounts of 0.3.0 and earlier leave no markers. They protect the files with these suffixes and liveness
+/// bytes, and so must later ones.
 const UNMARKED_FILES: [(&str, u64); 3] = [("-shm", SQLITE_LIVENESS_BYTE), ("lock.mdb", 0), ("mdb-lock", 0)];
 
 /// Whose shared memory a file is.
@@ -168,7 +172,8 @@ impl<R: LockRuntime> Caches<'_, R> {
         })
     }
 
-    /// Marks the file if an owner's next lock shows that it is shared memory. Returns false if another mount has done so first.
+    /// Marks the file if an owner's next lock shows that it is shared memory. Returns false if another mount
+    /// has done so first.
     async fn advance_role(&self, target: Target, lock: &Lock) -> Response<bool> {
         let owner = Owner::of(target.file, lock);
         let has_mapping = || self.0.has_mapping(target.thread, target.file.0);
@@ -235,7 +240,8 @@ impl<R: LockRuntime> Caches<'_, R> {
                 (Marker::Missing, _) => role = Some(Role::Unmapped { byte, locks: 0 }),
             },
         }
-        // A process that has mapped the file before it knew whether it is alone does not take the lock as proof of anything.
+        // A process that has mapped the file before it knew whether it is alone does not take the lock as
+        // proof of anything.
         if let Some(role) = role
             && self.0.has_mapping(target.thread, target.file.0).await != Some(true)
         {
@@ -248,7 +254,8 @@ impl<R: LockRuntime> Caches<'_, R> {
         Ok(true)
     }
 
-    /// Ends an owner's role if an unlock covers its liveness byte. Returns the request that removes its marker, if it has one.
+    /// Ends an owner's role if an unlock covers its liveness byte. Returns the request that removes its
+    /// marker, if it has one.
     pub(super) fn leave_shared_memory(&self, file: FileId, unlock: &Lock) -> Option<Lock> {
         let owner = Owner::of(file, unlock);
         let role = self.role(owner);

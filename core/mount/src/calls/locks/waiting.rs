@@ -12,7 +12,8 @@ use crate::write_path::{Reply, Target, Waiter};
 /// The first and the maximum interval between requests, if the master has no queue or no room in it.
 const MIN_RETRY_INTERVAL: Span = Span::from_ms(5);
 const MAX_RETRY_INTERVAL: Span = Span::from_ms(200);
-/// How long an interrupted call waits to be removed from the queue. The master soon ignores a silent waiter anyway.
+/// How long an interrupted call waits to be removed from the queue. The master soon ignores a silent waiter
+/// anyway.
 const LEAVE_TIMEOUT: Span = Span::from_ms(200);
 
 /// A call that may block.
@@ -94,7 +95,8 @@ impl<R: LockRuntime> Call<'_, R> {
             if reply != Reply::Conflict {
                 return Ok(reply.into());
             }
-            // Any signal interrupts this wait, as on a local disk. No request is in flight that could still grant the lock.
+            // Any signal interrupts this wait, as on a local disk. No request is in flight that could still
+            // grant the lock.
             loop {
                 match self.runtime.wait_for_lock(self.context, caches.await_turn(target, lock, wait)).await? {
                     Ok(true) => break,

@@ -113,8 +113,8 @@ impl AclBuilder {
     }
 }
 
-/// Applies `edits` in order, and returns the new access ACL and default ACL. Default entries are ignored unless
-/// the node is a directory.
+/// Applies `edits` in order, and returns the new access ACL and default ACL. Default entries are ignored
+/// unless the node is a directory.
 pub fn apply(
     edits: &[Edit],
     recalculate: Recalculate,
@@ -122,7 +122,8 @@ pub fn apply(
     default: Option<&Acl>,
     is_directory: bool,
 ) -> Result<(Acl, Option<Acl>), AclError> {
-    let (mut access, mut default) = (AclBuilder::from_acl(Some(access)), AclBuilder::from_acl(default));
+    let mut access = AclBuilder::from_acl(Some(access));
+    let mut default = AclBuilder::from_acl(default);
     for edit in edits {
         match edit {
             Edit::Modify(entries) | Edit::Remove(entries) | Edit::Set(entries) => {

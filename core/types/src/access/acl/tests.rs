@@ -57,8 +57,9 @@ fn access_is_decided_as_on_linux() {
 
 #[test]
 fn default_acl_replaces_the_umask() {
-    let (default, minimal, creator) =
-        (acl("u::rwx,g::rx,g:x:rwx,o::-"), acl("u::rwx,g::rwx,o::r"), identity("ann a"));
+    let default = acl("u::rwx,g::rx,g:x:rwx,o::-");
+    let minimal = acl("u::rwx,g::rwx,o::r");
+    let creator = identity("ann a");
     let new = |default, kind, mode| {
         inherit(Parent { mode: 0o755, group: "grp", default }, &creator, NewNode { kind, mode, umask: 0o077 })
     };
@@ -83,7 +84,8 @@ fn set_group_id_directory_passes_on_its_group() {
         ("ann a grp", NodeKind::File, 0o2755, 0o2755),
         ("root", NodeKind::File, 0o2755, 0o2755),
     ] {
-        let (parent, creator) = (Parent { mode: 0o2777, group: "grp", default: None }, identity(caller));
+        let parent = Parent { mode: 0o2777, group: "grp", default: None };
+        let creator = identity(caller);
         let new = inherit(parent, &creator, NewNode { kind, mode, umask: 0 });
         assert_eq!((new.mode, new.group), (expected, "grp"), "{caller} {mode:o}");
     }
@@ -136,7 +138,8 @@ fn edits_recalculate_the_mask_as_setfacl_does() {
     use Recalculate::{Always, Never, UnlessGiven};
     let modify = |text| Edit::Modify(parse_entries(text).unwrap());
     let remove = |text| Edit::Remove(parse_removals(text).unwrap());
-    let (plain, masked) = ("u::rw,g::r,o::-", "u::rw,u:ann:rwx,g::rw,m::r,o::-");
+    let plain = "u::rw,g::r,o::-";
+    let masked = "u::rw,u:ann:rwx,g::rw,m::r,o::-";
     for (before, edit, recalculate, after) in [
         (plain, modify("u:ann:wX"), UnlessGiven, Ok("u::rw,u:ann:w,g::r,m::rw,o::-")),
         (plain, modify("u:ann:w"), Never, Ok("u::rw,u:ann:w,g::r,m::r,o::-")),

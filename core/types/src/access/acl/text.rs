@@ -1,7 +1,7 @@
 //! The text form of ACLs, as `setfacl` reads it and `getfacl` prints it.
 //!
-//! Entries such as `user:ann:rw-` or `d:g::rX` are separated by commas or newlines, and `#` starts a comment. In
-//! a name, a byte can be written as a backslash and three octal digits.
+//! Entries such as `user:ann:rw-` or `d:g::rX` are separated by commas or newlines, and `#` starts a comment.
+//! In a name, a byte can be written as a backslash and three octal digits.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -141,7 +141,8 @@ fn parse_permissions(text: &str) -> Option<(u8, bool)> {
 }
 
 fn unquote(name: &str) -> Result<String, SyntaxProblem> {
-    let (mut bytes, mut rest) = (Vec::new(), name.as_bytes());
+    let mut bytes = Vec::new();
+    let mut rest = name.as_bytes();
     loop {
         let (byte, after) = match rest {
             [] => return String::from_utf8(bytes).map_err(|_| SyntaxProblem::Name),

@@ -71,7 +71,10 @@ pub fn decode(
     if entries.len() / ENTRY_BYTES > MAX_NAMED_ENTRIES + 4 {
         return Err(AclError::TooManyEntries);
     }
-    let (mut owner, mut group, mut mask, mut other) = (None, None, None, None);
+    let mut owner = None;
+    let mut group = None;
+    let mut mask = None;
+    let mut other = None;
     let mut extended = ExtendedAcl::default();
     let mut previous = 0;
     for entry in entries.chunks_exact(ENTRY_BYTES) {
@@ -113,8 +116,9 @@ pub fn decode(
     Ok(Some(acl))
 }
 
-/// Copies into `new` the entries of `old` that [`encode`] hides, so that `setfacl -m` on one host does not drop
-/// the users that only other hosts know. An ACL without a mask, as `setfacl -b` writes it, drops them too.
+/// Copies into `new` the entries of `old` that [`encode`] hides, so that `setfacl -m` on one host does not
+/// drop the users that only other hosts know. An ACL without a mask, as `setfacl -b` writes it, drops them
+/// too.
 ///
 /// The result may exceed the size limits, so validate it afterwards.
 pub fn keep_unmapped(new: &mut Acl, old: &Acl, mut id_of: impl FnMut(Qualifier, &str) -> Option<u32>) {

@@ -35,7 +35,8 @@ macro_rules! requests {
                 }
             }
 
-            /// The paths that the request names. It is empty for a request that names files only by id, and for a mount's batched changes.
+            /// The paths that the request names. It is empty for a request that names files only by id, and
+            /// for a mount's batched changes.
             pub fn paths(&self) -> Vec<&str> {
                 match self {
                     $(MasterRequest::$name { $($($field),*)? } => collect_paths($paths),)*
@@ -52,7 +53,8 @@ macro_rules! requests {
             }
         }
 
-        /// Passes the RPC of every request to the macro `then`, so that the Protobuf conversions stay in `wire`.
+        /// Passes the RPC of every request to the macro `then`, so that the Protobuf conversions stay in
+        /// `wire`.
         macro_rules! with_rpcs {
             ($d then:ident, $d dollar:tt) => {
                 $d then! {

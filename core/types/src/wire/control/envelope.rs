@@ -1,6 +1,7 @@
 //! The self-describing encoding of control-plane messages, for the simulator and for stored replies.
 //!
-//! The functions are `#[inline]`, so only the crates that call them compile their Protobuf codecs, which are large.
+//! The functions are `#[inline]`, so only the crates that call them compile their Protobuf codecs, which are
+//! large.
 
 use alloc::vec::Vec;
 use prost::Message as _;

@@ -83,9 +83,9 @@ trait Wire<P>: Sized {
 }
 
 /// Implements `Wire` for a struct whose Protobuf fields have the same names. `if check` rejects decoded
-/// values that fail `check`. `as encode, decode` names functions that adjust the Protobuf value after encoding and
-/// before decoding, for fields that have a different meaning on the wire. `and field` names a Protobuf field that
-/// only these functions use.
+/// values that fail `check`. `as encode, decode` names functions that adjust the Protobuf value after
+/// encoding and before decoding, for fields that have a different meaning on the wire. `and field` names a
+/// Protobuf field that only these functions use.
 macro_rules! record {
     ($core:ident = $proto:path { $($field:ident),* } $(and $derived:ident)? $(max $max:literal)? $(if $check:path)? $(as $encode:ident, $decode:ident)?) => {
         impl Wire<$proto> for $core {

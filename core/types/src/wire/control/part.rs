@@ -51,8 +51,8 @@ record!(FileStatus = proto::FileStatus {
 } and escaped_target max 10_000 as encode_status, decode_status);
 
 /// Earlier releases assume that the checksum is known unless the file is growing, so a file without a
-/// checksum is sent as growing. They cannot create a link whose target has a NUL, so a flag replaces the one that
-/// ends an [escaped target](crate::name::escape_target).
+/// checksum is sent as growing. They cannot create a link whose target has a NUL, so a flag replaces the one
+/// that ends an [escaped target](crate::name::escape_target).
 fn encode_status(mut status: proto::FileStatus) -> proto::FileStatus {
     if status.kind == proto::FileKind::Link as i32 && status.notes.ends_with(crate::name::TARGET_END) {
         status.escaped_target = status.notes.pop().is_some();

@@ -76,7 +76,8 @@ impl Load {
     fn start(mut step: impl FnMut(u64) + Send + 'static) -> Load {
         let steps = Arc::new(AtomicU64::new(0));
         let is_stopped = Arc::new(AtomicBool::new(false));
-        let (count, stop) = (steps.clone(), is_stopped.clone());
+        let count = steps.clone();
+        let stop = is_stopped.clone();
         let thread = thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 step(count.load(Ordering::Relaxed));
@@ -120,7 +121,8 @@ impl Load {
         })
     }
 
-    /// Reads a log from the start again and again, so that pages are in flight while its growth invalidates them.
+    /// Reads a log from the start again and again, so that pages are in flight while its growth invalidates
+    /// them.
     fn reader(path: &Path, tolerated: &'static [Errno]) -> Load {
         let path = path.to_owned();
         Load::start(move |_| {

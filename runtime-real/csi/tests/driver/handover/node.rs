@@ -165,7 +165,8 @@ impl Node {
         assert!(plugin.0.wait().unwrap().success());
     }
 
-    /// Starts a successor, lets `end_predecessor` stop the plugin, and waits until the volume is served again.
+    /// Starts a successor, lets `end_predecessor` stop the plugin, and waits until the volume is served
+    /// again.
     fn start_successor(&mut self, end_predecessor: impl FnOnce(&mut Node, &Process)) {
         let successor = self.run_until_logged("release plugin.lock", |node| node.spawn_plugin());
         self.run_until_logged("serves volume", |node| end_predecessor(node, &successor));

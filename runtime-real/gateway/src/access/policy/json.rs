@@ -1,5 +1,5 @@
-//! JSON that rejects repeated names. `serde_json::Value` keeps only the last of them, which would silently drop
-//! a statement or a condition.
+//! JSON that rejects repeated names. `serde_json::Value` keeps only the last of them, which would silently
+//! drop a statement or a condition.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Finds the parts of Deny statements that match no request. A mistyped Allow is noticed at once, but a mistyped
-//! Deny only after the damage. Earlier releases stored such policies, so these are not parse errors.
+//! Finds the parts of Deny statements that match no request. A mistyped Allow is noticed at once, but a
+//! mistyped Deny only after the damage. Earlier releases stored such policies, so these are not parse errors.
 
 use std::collections::BTreeSet;
 

@@ -163,12 +163,15 @@ impl Parser<'_> {
 
     fn condition(&self, operator: &str, key: &str, values: Json) -> Parsed<Condition> {
         let values = texts(Some(values), &format!("the value of {key:?}"));
-        let check_operator = |supported: &[&str]| match supported.contains(&operator) {
-            true => Ok(()),
-            false => Err(format!(
-                "the operator {operator:?} is not supported for {key}: use {}",
-                supported.join(", ")
-            )),
+        let check_operator = |supported: &[&str]| {
+            if supported.contains(&operator) {
+                Ok(())
+            } else {
+                Err(format!(
+                    "the operator {operator:?} is not supported for {key}: use {}",
+                    supported.join(", ")
+                ))
+            }
         };
         let test = match &*key.to_ascii_lowercase() {
             name @ ("s3:prefix" | "s3:delimiter") => {
@@ -212,7 +215,8 @@ fn users(value: Json) -> Parsed<Option<BTreeSet<String>>> {
         return if name == "*" { Ok(None) } else { Err(unsupported(name)) };
     }
     let [names] = members(value, "Principal", ["AWS"])?;
-    let (mut users, mut is_everyone) = (BTreeSet::new(), false);
+    let mut users = BTreeSet::new();
+    let mut is_everyone = false;
     for arn in texts(names, "Principal")? {
         match arn.strip_prefix(USER_ARN) {
             Some(name) if !name.is_empty() && !name.contains(['*', '?']) && !name.contains("${") => {

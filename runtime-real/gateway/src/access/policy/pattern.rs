@@ -14,11 +14,13 @@ pub(super) struct Pattern(Vec<Token>);
 impl Pattern {
     /// Without `has_wildcards`, `*` and `?` stand for themselves. Fails with the text of an unknown variable.
     pub(super) fn parse(text: &str, has_wildcards: bool) -> Result<Pattern, &str> {
-        let (mut tokens, mut rest) = (Vec::new(), text);
+        let mut tokens = Vec::new();
+        let mut rest = text;
         while let Some(first) = rest.chars().next() {
-            let length = match rest.starts_with("${") {
-                true => rest.find('}').map_or(rest.len(), |at| at + 1),
-                false => first.len_utf8(),
+            let length = if rest.starts_with("${") {
+                rest.find('}').map_or(rest.len(), |at| at + 1)
+            } else {
+                first.len_utf8()
             };
             let piece;
             (piece, rest) = rest.split_at(length);
@@ -60,7 +62,8 @@ impl Pattern {
     /// A user's name matches only itself, even if it contains a wildcard. Without a user, a pattern with the
     /// variable matches nothing. Takes at most the product of both lengths in time.
     pub(super) fn matches(&self, text: &str, user: Option<&str>) -> bool {
-        let (mut at, mut rest) = (0, text);
+        let mut at = 0;
+        let mut rest = text;
         // Where to continue if the last `*` takes one more character. Earlier ones never need to.
         let mut retry: Option<(usize, &str)> = None;
         loop {

@@ -37,8 +37,8 @@ enum Activity {
     RevertingToReplicas,
 }
 
-/// Loses servers twice, if the plan has this phase. Returns whether it ran, in which case the users' files must be
-/// verified again.
+/// Loses servers twice, if the plan has this phase. Returns whether it ran, in which case the users' files
+/// must be verified again.
 pub async fn check(cluster: &Cluster, plan: &Plan, violations: &Violations) -> bool {
     if !plan.has_phase(Phase::StripeLosses) || violations.any() {
         return false;
@@ -83,7 +83,8 @@ pub(super) fn set_class(cluster: &Cluster, class: StorageClass) {
 
 /// Writes the test files, and returns the numbers of those that were stored.
 pub(super) async fn store(cluster: &Cluster) -> Vec<u32> {
-    let (client, storage) = (&cluster.clients[0], cluster.shape.storages[0]);
+    let client = &cluster.clients[0];
+    let storage = cluster.shape.storages[0];
     perform(client, &Operation::Mkdir { path: ROOT.to_owned(), parents: true }).await;
     set_class(cluster, StorageClass::Standard);
     let mut stored = Vec::new();
@@ -149,7 +150,8 @@ async fn lose_servers(
     files: &[u32],
     rng: &mut Rng,
 ) -> Result<(), String> {
-    let (world, mut servers) = (&cluster.world, cluster.server_names());
+    let world = &cluster.world;
+    let mut servers = cluster.server_names();
     rng.shuffle(&mut servers);
     let loses_three =
         activity == Activity::Nothing && servers.len() >= 10 && survives(cluster, &servers[..3]);
@@ -158,10 +160,11 @@ async fn lose_servers(
     cluster.injected.record("stripe-losses");
     world.note(format_args!("{servers:?} are lost permanently during {activity:?}"));
     for server in &servers {
-        match rng.chance(1, 2) {
-            true => world.kill(server),
+        if rng.chance(1, 2) {
+            world.kill(server)
+        } else {
             // Its peers are not notified.
-            false => world.power_cut(server),
+            world.power_cut(server)
         }
         (0..cluster.volumes(server)).for_each(|volume| world.wipe_volume(server, volume));
     }

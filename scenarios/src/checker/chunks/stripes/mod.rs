@@ -193,8 +193,8 @@ fn check_stripe(cluster: &Cluster, stripe: &Stripe, shards: &[&[FileLocation]]) 
     Ok(())
 }
 
-/// Computes parity shard `parity_index` by Horner's rule, with doubling only, which is independent of the daemons'
-/// implementation.
+/// Computes parity shard `parity_index` by Horner's rule, with doubling only, which is independent of the
+/// daemons' implementation.
 fn compute_parity(data: &[Vec<u8>], parity_index: usize) -> Vec<u8> {
     let scaled: Vec<u8> = (0..=255)
         .map(|byte| {

@@ -1,5 +1,6 @@
-//! A cluster with cold data loses servers without replacement, has servers drained, and has its racks renamed. After each change the data returns to
-//! its guaranteed fault tolerance (invariant 75), and meanwhile the master never overstates it (invariant 74).
+//! A cluster with cold data loses servers without replacement, has servers drained, and has its racks
+//! renamed. After each change the data returns to its guaranteed fault tolerance (invariant 75), and
+//! meanwhile the master never overstates it (invariant 74).
 
 use std::collections::BTreeSet;
 
@@ -79,7 +80,8 @@ impl Shrinking<'_> {
             .await
     }
 
-    /// Polls the status until `condition` holds. `checks_reports`: the master can know of every change, so it must not overstate anything meanwhile.
+    /// Polls the status until `condition` holds. `checks_reports`: the master can know of every change, so it
+    /// must not overstate anything meanwhile.
     async fn poll_until(
         &self,
         failure: &str,
@@ -159,9 +161,10 @@ impl Shrinking<'_> {
             let has_returned = |status: &ClusterStatus| {
                 // If the rack is unchanged, the status may still show the previous process.
                 let is_registered = world.inspect(server, Chunkserver::is_ready) == Some(true);
-                match is_registered && live_entries(status, server).any(|entry| entry.rack == rack) {
-                    true => Ok(()),
-                    false => Err(format!("{server} has not registered in {rack}")),
+                if is_registered && live_entries(status, server).any(|entry| entry.rack == rack) {
+                    Ok(())
+                } else {
+                    Err(format!("{server} has not registered in {rack}"))
                 }
             };
             self.poll_until("a server does not return", false, has_returned).await?;
@@ -198,8 +201,9 @@ impl Shrinking<'_> {
         self.has_guarantee(true)
     }
 
-    /// Checks the disks: each stripe survives as many server failures as it has parity, and a rack failure if there are several racks.
-    /// `with_replicas`: the same for cold chunks outside of stripes, which survive the loss of all replicas but one.
+    /// Checks the disks: each stripe survives as many server failures as it has parity, and a rack failure if
+    /// there are several racks. `with_replicas`: the same for cold chunks outside of stripes, which survive
+    /// the loss of all replicas but one.
     fn has_guarantee(&self, with_replicas: bool) -> Result<(), String> {
         let read = |catalog: &Catalog| {
             let encoded = stripes(catalog).into_iter().map(|(name, stripe)| (name, stripe.parity, stripe));

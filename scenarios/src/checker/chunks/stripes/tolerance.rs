@@ -1,5 +1,6 @@
-//! The reported fault tolerance never exceeds the true one (invariant 74). The true one comes from the files on the simulated disks, by trying
-//! failures; the master gets there from the other side, by trying sets of shards.
+//! The reported fault tolerance never exceeds the true one (invariant 74). The true one comes from the files
+//! on the simulated disks, by trying failures; the master gets there from the other side, by trying sets of
+//! shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -34,7 +34,8 @@ pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> RequestResult<V
 /// Puts a directory that the user cannot empty somewhere below the user's own.
 async fn above_protected_tree(cluster: &Cluster, rng: &mut Rng) -> RequestResult<Vec<R>> {
     let root = &cluster.clients[0];
-    let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
+    let owner = &acting(root, "owner");
+    let guest = &acting(root, "guest");
     let parent = format!("{HOME}{}", "/open".repeat(rng.below(3) as usize));
     let protected = format!("{parent}/protected");
     master(guest, R::Mkdir { path: parent, parents: true, mode: 0o777 }).await?;
@@ -66,7 +67,8 @@ async fn above_protected_tree(cluster: &Cluster, rng: &mut Rng) -> RequestResult
 /// Closes the shared directory after the user has begun to use it.
 async fn after_revocation(cluster: &Cluster) -> RequestResult<Vec<R>> {
     let root = &cluster.clients[0];
-    let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
+    let owner = &acting(root, "owner");
+    let guest = &acting(root, "guest");
     master(owner, R::Mkdir { path: SHARED.into(), parents: false, mode: 0o777 }).await?;
     // Nothing renews the upload below, so it must not wait for this one, which may meet a dead connection.
     let file = put(cluster, guest, &format!("{SHARED}/file")).await?;
@@ -89,8 +91,10 @@ async fn after_revocation(cluster: &Cluster) -> RequestResult<Vec<R>> {
 
 /// Lets the user write to a program that runs with its owner's permissions.
 async fn keeps_set_id_bits(cluster: &Cluster) -> RequestResult<bool> {
-    let (root, path) = (&cluster.clients[0], "/forbidden/program");
-    let (owner, guest) = (&acting(root, "owner"), &acting(root, "guest"));
+    let root = &cluster.clients[0];
+    let path = "/forbidden/program";
+    let owner = &acting(root, "owner");
+    let guest = &acting(root, "guest");
     let program = put(cluster, owner, path).await?;
     master(owner, R::Chmod { path: path.into(), mode: SET_ID_BITS | 0o777 }).await?;
     let edits = vec![FileEdit::Write { offset: 0, data: Bytes::from_static(b"changed") }];

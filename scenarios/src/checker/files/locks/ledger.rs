@@ -163,10 +163,7 @@ impl Ledger {
 }
 
 fn slots_of(range: &LockPlace) -> std::ops::Range<usize> {
-    match range.whole {
-        true => BYTES..SLOTS,
-        false => range.from as usize..range.to.min(BYTES as u64 - 1) as usize + 1,
-    }
+    if range.whole { BYTES..SLOTS } else { range.from as usize..range.to.min(BYTES as u64 - 1) as usize + 1 }
 }
 
 fn strength(kind: LockKind) -> u8 {

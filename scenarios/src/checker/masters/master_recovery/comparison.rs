@@ -38,7 +38,8 @@ pub(super) fn compare(live: &MasterPromises, recovered: &MasterPromises) -> Resu
         return Err(Broken::Lost(format!("lack record {} of term {}", entry.index, entry.term)));
     }
     if recovered.catalog.applied() > catalog.applied() {
-        // A checkpoint from another master, or an interrupted start, takes a recovery beyond the live master's records.
+        // A checkpoint from another master, or an interrupted start, takes a recovery beyond the live
+        // master's records.
         let Some(expected) = advance(live, &recovered.catalog)? else { return Ok(()) };
         return compare_catalogs(&expected, &recovered.catalog);
     }
@@ -99,7 +100,8 @@ mod tests {
         Command { origin: None, at: UnixMs(at), change, client_time: None }
     }
 
-    /// Returns a follower with the records 1 to `last`, of which it has applied `applied`. Record n has the time n.
+    /// Returns a follower with the records 1 to `last`, of which it has applied `applied`. Record n has the
+    /// time n.
     fn master(applied: u64, last: u64) -> MasterPromises {
         let mut catalog = Catalog::default();
         catalog.apply(&command(Change::Format { cluster: ClusterId(1) }, 1));

@@ -64,7 +64,8 @@ pub(super) async fn check(cluster: &Cluster, rng: Rng, ready_within: Span, viola
 
 impl User<'_> {
     async fn run_scenario(&mut self, ready_within: Span) -> Result<(), String> {
-        let (cluster, world) = (self.cluster, &self.cluster.world);
+        let cluster = self.cluster;
+        let world = &self.cluster.world;
         for _ in 0..2 + self.rng.below(6) {
             self.store().await;
         }
@@ -150,9 +151,11 @@ impl User<'_> {
             master(client, MasterRequest::CreateSnapshot { path: UNRELATED.into(), name: "s".into() }).await;
     }
 
-    /// Starts all nodes. In half of the runs, some chunkservers start only after the master counts them as dead.
+    /// Starts all nodes. In half of the runs, some chunkservers start only after the master counts them as
+    /// dead.
     async fn restart_after_restore(&self) {
-        let (cluster, world) = (self.cluster, &self.cluster.world);
+        let cluster = self.cluster;
+        let world = &self.cluster.world;
         let mut rng = Rng::stream(world.seed(), "late servers");
         let are_some_late = rng.chance(1, 2);
         let (late, early): (Vec<_>, Vec<_>) =
@@ -201,7 +204,8 @@ impl User<'_> {
         let lengths: Vec<u32> =
             (0..1 + self.rng.below(5)).map(|_| 8 + self.rng.below(longest - 7) as u32).collect();
         let first = self.allocate_numbers(lengths.len() as u32);
-        let (path, storage) = (path.to_owned(), self.storage);
+        let path = path.to_owned();
+        let storage = self.storage;
         Operation::Append { path, first, lengths, storage, at_once: false, alone: false }
     }
 

@@ -1,5 +1,5 @@
-//! Lists the promises of a live chunkserver that those of a recovered one do not cover. It knows nothing of faults: the
-//! caller decides which losses they excuse.
+//! Lists the promises of a live chunkserver that those of a recovered one do not cover. It knows nothing of
+//! faults: the caller decides which losses they excuse.
 
 use cairn_core::chunkserver::promises::{
     ChunkserverPromises, Contents, LeaderPromises, Prefix, ReplicaPromises, TombstonePromise, VolumePromises,
@@ -109,9 +109,10 @@ fn broken_prefix(live: &Prefix, found: &Prefix) -> Option<String> {
     }
     // At different lengths, only the whole blocks are comparable.
     let whole_blocks = (acknowledged / BLOCK_BYTES) as usize;
-    let has_same_bytes = match found.length == *length {
-        true => (&found.crcs, found.record) == (crcs, *record),
-        false => found.crcs.get(..whole_blocks) == crcs.get(..whole_blocks),
+    let has_same_bytes = if found.length == *length {
+        (&found.crcs, found.record) == (crcs, *record)
+    } else {
+        found.crcs.get(..whole_blocks) == crcs.get(..whole_blocks)
     };
     if !has_same_bytes {
         return Some("have other checksums or another last record in its replica".into());
@@ -163,7 +164,8 @@ mod tests {
 
     type Edit = fn(&mut ChunkserverPromises);
 
-    /// Returns a server with one promise of each kind. Its unsealed replica has acknowledged one of two blocks.
+    /// Returns a server with one promise of each kind. Its unsealed replica has acknowledged one of two
+    /// blocks.
     fn server() -> ChunkserverPromises {
         let grant = Grant {
             cluster: ClusterId(1),

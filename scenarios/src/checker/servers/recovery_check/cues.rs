@@ -382,7 +382,8 @@ mod tests {
     #[test]
     fn drop_of_truncated_replica_triggers_a_check_when_its_files_move() {
         let mut server = Server::default();
-        let (chunk, other) = (ChunkId(5), ChunkId(6));
+        let chunk = ChunkId(5);
+        let other = ChunkId(6);
         server.truncated.insert(chunk);
         let path = |name: String| DiskPath::new(0, &name);
         let mut rename = |subject: ChunkId| {

@@ -1,4 +1,5 @@
-//! Draws the arguments of calls: a few names, so that calls collide, and values near the limits of their rules.
+//! Draws the arguments of calls: a few names, so that calls collide, and values near the limits of their
+//! rules.
 
 use cairn_core::message::Xattr;
 
@@ -9,8 +10,8 @@ use crate::file_system::call::{GROUPS, MISSING_PREFIX, PAST_PREFIX, USERS};
 use crate::file_system::model::rights::{Acl, SET_GROUP_ID, SET_ID, SET_USER_ID, STICKY};
 use crate::file_system::{Call, EditStep, EmptyNode, Precondition};
 
-/// In a listing `d1-` follows `d1`, but as a path it sorts before `d1/f0`. The last name has a newline and a byte that
-/// is not UTF-8.
+/// In a listing `d1-` follows `d1`, but as a path it sorts before `d1/f0`. The last name has a newline and a
+/// byte that is not UTF-8.
 const FILES: [&str; 4] = ["f0", "f1", "d1-", "f\u{91}0Aé\u{91}FF"];
 
 impl Generator<'_> {

@@ -1,5 +1,5 @@
-//! How often a seed draws each kind of call. With one fixed mix, frequent calls undo what rare ones need: a directory
-//! never fills if deletions keep pace with creations.
+//! How often a seed draws each kind of call. With one fixed mix, frequent calls undo what rare ones need: a
+//! directory never fills if deletions keep pace with creations.
 
 use cairn_core::rng::Rng;
 

@@ -155,8 +155,8 @@ impl State {
         Ok(File { data: data.into(), holes, may_have_tail: false })
     }
 
-    /// Returns the file that an edit may change. In the library, the owner may do so regardless of the mode, because
-    /// programs create read-only files and then write to them.
+    /// Returns the file that an edit may change. In the library, the owner may do so regardless of the mode,
+    /// because programs create read-only files and then write to them.
     pub(super) fn editable(&self, attempt: &Attempt, path: &str) -> Allowed<NodeId> {
         let user = &attempt.identity();
         let id = self.changeable(user, path, !attempt.is_native())?;

@@ -1,6 +1,7 @@
 //! The rules for holds and locks, which last as long as their user's lease.
 //!
-//! A held file has a handle: a pseudo path such as `#7`, under which the model finds it whatever happens to its names.
+//! A held file has a handle: a pseudo path such as `#7`, under which the model finds it whatever happens to
+//! its names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,7 +115,8 @@ impl State {
         Ok(())
     }
 
-    /// Creates and holds a file. It gets the name `path` for now, because it needs room for one inode, as on Linux.
+    /// Creates and holds a file. It gets the name `path` for now, because it needs room for one inode, as on
+    /// Linux.
     pub(super) fn make_unnamed(&mut self, attempt: &Attempt, path: &str) -> Allowed {
         let user = &attempt.identity();
         self.check_free(user, path)?;

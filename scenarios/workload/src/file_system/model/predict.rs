@@ -297,7 +297,8 @@ impl State {
             Call::Snapshot { directory, .. }
             | Call::DropSnapshot { directory, .. }
             | Call::RenameSnapshot { directory, .. } => attempt.user == "root" || !is_in_cycle(directory),
-            // A mount sends nothing for writes that are cut off again, and leaves their side effects to the kernel.
+            // A mount sends nothing for writes that are cut off again, and leaves their side effects to the
+            // kernel.
             Call::Edit { file, steps }
                 if attempt.is_native()
                     && steps.iter().skip(1).any(|step| matches!(step, EditStep::Cut { .. })) =>

@@ -1,5 +1,5 @@
-//! Usage and quotas. Usage is found by walking the tree, and a change is judged by comparing the states before and
-//! after it, so no kind of call has a rule of its own.
+//! Usage and quotas. Usage is found by walking the tree, and a change is judged by comparing the states
+//! before and after it, so no kind of call has a rule of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -186,8 +186,8 @@ impl State {
         after.quotas().filter_map(verdict_of).max().unwrap_or(QuotaVerdict::Fits)
     }
 
-    /// Like `quota_verdict`, for a change of one file's data. If it has no name, the quotas at its last path apply,
-    /// which the model does not remember.
+    /// Like `quota_verdict`, for a change of one file's data. If it has no name, the quotas at its last path
+    /// apply, which the model does not remember.
     pub(super) fn quota_verdict_for_file(&self, after: &State, file: NodeId) -> QuotaVerdict {
         let has_grown = after.nodes[&file].length() > self.nodes[&file].length();
         match self.names_of(file).next() {

@@ -245,7 +245,9 @@ mod tests {
 
     #[test]
     fn first_matching_class_decides_and_the_mask_limits_it() {
-        let (ann, bob, eve) = (identity("ann"), identity("bob"), identity("eve"));
+        let ann = identity("ann");
+        let bob = identity("bob");
+        let eve = identity("eve");
         let users = named(&[("ann", 7), ("eve", 6)]);
         let acl = Acl { owner: 4, users, group: 4, groups: named(&[("ops", 2)]), mask: Some(7), other: 7 };
         let rights = with(acl.clone());

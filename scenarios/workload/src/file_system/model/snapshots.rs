@@ -54,7 +54,8 @@ impl State {
         self.add_snapshot(id, name, tree.into())
     }
 
-    /// Takes a snapshot away from its name. Those of mirrors belong to root, and a standby keeps what it needs.
+    /// Takes a snapshot away from its name. Those of mirrors belong to root, and a standby keeps what it
+    /// needs.
     pub(super) fn take_snapshot(
         &mut self,
         user: &Identity,
@@ -133,8 +134,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns whether a file below a directory also has a name outside it. Whether the two stay linked through a
-    /// restore or a cycle depends on times and ids.
+    /// Returns whether a file below a directory also has a name outside it. Whether the two stay linked
+    /// through a restore or a cycle depends on times and ids.
     pub(super) fn has_links_across(&self, path: &str) -> bool {
         self.below(path).any(|(_, id)| self.names_of(id).any(|name| !super::is_within(name, path)))
     }

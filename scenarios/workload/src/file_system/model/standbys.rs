@@ -42,7 +42,8 @@ impl State {
         self.below(path).any(|(_, id)| self.standbys.contains_key(&id))
     }
 
-    /// Returns whether a cycle is open at or below a path, so that its usage includes a tree that the model lacks.
+    /// Returns whether a cycle is open at or below a path, so that its usage includes a tree that the model
+    /// lacks.
     pub(in crate::file_system) fn has_open_cycle_below(&self, path: &str) -> bool {
         self.below(path).any(|(_, id)| self.standbys.get(&id).is_some_and(|standby| standby.cycle.is_some()))
     }

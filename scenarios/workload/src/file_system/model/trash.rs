@@ -73,7 +73,8 @@ impl Trash {
         first.is_none_or(|entry| entry.names.is_some() && entry.is_visible_to(user).is_some())
     }
 
-    /// Compares the entries with root's listing, and learns their ids. Unless `keeps_all`, old entries may be gone.
+    /// Compares the entries with root's listing, and learns their ids. Unless `keeps_all`, old entries may be
+    /// gone.
     pub(in crate::file_system) fn check_listing(
         &mut self,
         listed: &[TrashEntry],

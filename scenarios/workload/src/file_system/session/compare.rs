@@ -243,7 +243,8 @@ fn check_change_time(seen: &SeenTree, path: &str) -> Compared {
     let Some((node, directory)) = seen.get(path).zip(seen.get(parent(path))) else { return Ok(()) };
     let status = &node.status;
     let expected = directory.status.modified_at();
-    // As documented, a directory's change time of whole milliseconds is never shown before its modification time.
+    // As documented, a directory's change time of whole milliseconds is never shown before its modification
+    // time.
     let is_raised = status.directory && status.changed_ns.is_none() && expected == status.changed.into();
     if status.growing || is_raised {
         return Ok(());
@@ -252,8 +253,8 @@ fn check_change_time(seen: &SeenTree, path: &str) -> Compared {
 }
 
 impl Workspace {
-    /// Reads the directory, and compares it with the model. That rules out the possible states before the one that it
-    /// is in.
+    /// Reads the directory, and compares it with the model. That rules out the possible states before the one
+    /// that it is in.
     pub(super) async fn compare(&mut self, depth: Depth) -> Checked {
         let observation = self.observe(&depth).await?;
         if self.possible.is_empty() {

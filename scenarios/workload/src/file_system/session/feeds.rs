@@ -1,7 +1,7 @@
 //! Follows the change feeds of the workload's directories (invariant 92).
 //!
-//! Each consumer keeps an index as the manual describes, and refreshes it from the model instead of the cluster. Once
-//! it has read all events, the index must equal the model.
+//! Each consumer keeps an index as the manual describes, and refreshes it from the model instead of the
+//! cluster. Once it has read all events, the index must equal the model.
 
 use cairn_core::error::Reason;
 use cairn_core::message::{
@@ -17,7 +17,8 @@ use crate::perform::{RequestResult, master, unexpected};
 
 /// Events per request.
 const PAGE: u32 = 5;
-/// A feed that is too small to keep many events is read only after this many attempts, so that some cursors expire.
+/// A feed that is too small to keep many events is read only after this many attempts, so that some cursors
+/// expire.
 const SMALL_FEED_BYTES: u64 = 1_000;
 const SMALL_FEED_EVERY: u32 = 4;
 

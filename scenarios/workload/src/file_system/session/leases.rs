@@ -1,4 +1,5 @@
-//! Holds files open and locks them, as a mount does. Each user has one lease, which the session keeps renewing.
+//! Holds files open and locks them, as a mount does. Each user has one lease, which the session keeps
+//! renewing.
 
 use cairn_core::client::Caller;
 use cairn_core::error::{ClientError, MasterError};

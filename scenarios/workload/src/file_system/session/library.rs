@@ -1,4 +1,5 @@
-//! Makes a change with the client library. Where several requests can express it, the attempt's variant selects one.
+//! Makes a change with the client library. Where several requests can express it, the attempt's variant
+//! selects one.
 
 use bytes::Bytes;
 use cairn_core::access::Privilege;
@@ -304,7 +305,8 @@ impl Workspace {
     async fn concat(&self, attempt: &Attempt, sources: &[String]) -> Sent {
         let sent = self.send_request(attempt).await;
         if let Err(Failure::Refused(error @ MasterError::InvalidArgument(_))) = &sent {
-            // Without classes, the sources must have the same number of replicas, which the model does not follow.
+            // Without classes, the sources must have the same number of replicas, which the model does not
+            // follow.
             let mut counts = Vec::new();
             for source in sources {
                 counts.push(self.status_of(source).await?.replication);

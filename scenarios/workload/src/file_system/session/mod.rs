@@ -1,7 +1,7 @@
 //! Makes the attempts of a workload one after the other, and checks each against the model.
 //!
-//! A change with an unknown outcome may still take effect later. The session then abandons its directory, which it
-//! compares with the possible states at the end, and continues in a new one.
+//! A change with an unknown outcome may still take effect later. The session then abandons its directory,
+//! which it compares with the possible states at the end, and continues in a new one.
 
 mod changes;
 mod compaction;
@@ -177,7 +177,8 @@ impl Session {
         workspace.attempt(attempt).await
     }
 
-    /// Ends the workload, and lets the leases expire. The write-back mounts must have sent or lost their queues.
+    /// Ends the workload, and lets the leases expire. The write-back mounts must have sent or lost their
+    /// queues.
     pub fn finish(&mut self) {
         self.abandoned.extend(self.current.take().map(Workspace::without_leases));
         if self.environment.take_queue_loss() {
@@ -194,7 +195,8 @@ impl Session {
         }
     }
 
-    /// Compares all directories with their possible states, after [`Session::finish`] and the end of the faults.
+    /// Compares all directories with their possible states, after [`Session::finish`] and the end of the
+    /// faults.
     pub fn settle(&mut self) -> Pending<'_, Result<(), String>> {
         Box::pin(async move {
             for workspace in &mut self.abandoned {
@@ -224,7 +226,8 @@ impl Session {
         (0..self.directories).map(|number| format!("{}-{number}", self.home)).collect()
     }
 
-    /// Returns the files that the master must free, because they were released after their last name was gone.
+    /// Returns the files that the master must free, because they were released after their last name was
+    /// gone.
     pub fn released(&self) -> impl Iterator<Item = Released> {
         self.abandoned.iter().flat_map(|workspace| workspace.released.iter().copied())
     }
@@ -334,7 +337,8 @@ impl Workspace {
         }
         if attempt.interface == Interface::S3 {
             // As for an object without a canned ACL.
-            (attempt.mode, attempt.umask) = (Some(0o666), 0o022);
+            attempt.mode = Some(0o666);
+            attempt.umask = 0o022;
         }
         Ok(Some(attempt))
     }
@@ -409,7 +413,8 @@ impl Workspace {
         self.follow_feeds().await
     }
 
-    /// Returns why the result of an attempt proves nothing, if something outside the model has changed the directory.
+    /// Returns why the result of an attempt proves nothing, if something outside the model has changed the
+    /// directory.
     async fn excuse(&mut self, result: &Checked<Outcome>) -> Option<Skip> {
         if self.environment.take_queue_loss() {
             return Some(Skip::LostQueue);

@@ -71,7 +71,8 @@ impl Workspace {
         self.environment.supports(attempt).then_some(call)
     }
 
-    /// S3 has no directories: it creates missing ones, replaces empty ones, and hides what is no regular file.
+    /// S3 has no directories: it creates missing ones, replaces empty ones, and hides what is no regular
+    /// file.
     fn s3_call(&self, attempt: &Attempt) -> Option<NativeCall> {
         let [path] = &attempt.call.paths()[..] else { return None };
         let is_object = self.state.node(path).map(|node| node.file().is_some());

@@ -39,7 +39,8 @@ pub(super) type SeenTree = BTreeMap<String, Seen>;
 pub(super) struct Observation {
     /// The live tree, and the held files under their handles.
     pub(super) live: SeenTree,
-    /// All snapshots by directory and name, with the contents of those that were read. `None` if they were not listed.
+    /// All snapshots by directory and name, with the contents of those that were read. `None` if they were
+    /// not listed.
     pub(super) snapshots: Option<BTreeMap<(String, String), Option<SeenTree>>>,
 }
 

@@ -116,8 +116,8 @@ impl Workspace {
         }
     }
 
-    /// Returns the attributes that root gets for a path, and what a user may reach under that id. Returns `None` if
-    /// the path is missing, or the model cannot tell.
+    /// Returns the attributes that root gets for a path, and what a user may reach under that id. Returns
+    /// `None` if the path is missing, or the model cannot tell.
     async fn by_id(&self, attempt: &Attempt, path: &str) -> Checked<Option<(FileStatus, Allowed<Entry>)>> {
         let user = &attempt.identity();
         let found = self.state.look_up(&identity("root"), path);

@@ -1,4 +1,5 @@
-//! Checks what the master reports about trees: usage, quotas, classes, the trash, snapshots and their differences.
+//! Checks what the master reports about trees: usage, quotas, classes, the trash, snapshots and their
+//! differences.
 
 use cairn_core::error::{ClientError, Reason};
 use cairn_core::message::{

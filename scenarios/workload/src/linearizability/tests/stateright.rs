@@ -49,7 +49,8 @@ fn thousands_of_small_histories_get_the_same_verdict() {
     let mut rng = Rng::stream(1, "cross-check");
     let mut refused = 0;
     for round in 0..5_000 {
-        let (calls, threads) = (2 + rng.below(8) as usize, 1 + rng.below(4) as usize);
+        let calls = 2 + rng.below(8) as usize;
+        let threads = 1 + rng.below(4) as usize;
         let mut history = linearizable_history(&mut rng, calls, threads);
         for _ in 0..rng.below(3) {
             corrupt_response(&mut rng, &mut history);

@@ -57,7 +57,8 @@ impl DeletionPlan {
         }
         // Only a local source can be on an unmounted disk.
         let mount_hint = if matches!(from, Location::Local(_)) { ": is its disk mounted?" } else { ";" };
-        let (from, to) = (from.join("").display(), to.join("").display());
+        let from = from.join("").display();
+        let to = to.join("").display();
         Some(if source_is_empty {
             format!(
                 "{from} is empty, so --delete would delete all {files} files of {to}{mount_hint} \
@@ -94,7 +95,8 @@ impl Synchronizer<'_> {
     /// both.
     async fn compare_names(&self, path: String, plan: &DeletionPlan) -> Result<Vec<String>> {
         self.copier.check_interrupted()?;
-        let (from, to) = (self.from.join(&path), self.to.join(&path));
+        let from = self.from.join(&path);
+        let to = self.to.join(&path);
         let target = match to.list(self.cluster).await {
             Ok(target) => target,
             Err(_) if to.is_gone(self.cluster).await => return Ok(Vec::new()),
@@ -147,10 +149,8 @@ impl Synchronizer<'_> {
     ) -> Result<(Vec<(String, Entry)>, bool)> {
         self.copier.check_interrupted()?;
         self.record_if_read_only(&path, &entry, plan);
-        let children = match entry.directory {
-            true => self.to.join(&path).list(self.cluster).await.map(Some),
-            false => Ok(None),
-        };
+        let children =
+            if entry.directory { self.to.join(&path).list(self.cluster).await.map(Some) } else { Ok(None) };
         let children = match children {
             Ok(Some(children)) => children,
             Err(error) if is_fatal(&error) => return Err(error),

@@ -1,5 +1,5 @@
-//! The modes that target directories have during a sync: writable by their owner, and no more open to others than
-//! at the end.
+//! The modes that target directories have during a sync: writable by their owner, and no more open to others
+//! than at the end.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -19,7 +19,8 @@ impl Synchronizer<'_> {
         !self.is_root && existing.directory && existing.mode & OWNER_BITS != OWNER_BITS
     }
 
-    /// Returns the mode of an existing directory without the group and other permissions that its final mode lacks.
+    /// Returns the mode of an existing directory without the group and other permissions that its final mode
+    /// lacks.
     pub(super) fn restricted_mode(&self, existing: &Entry, source: &Entry) -> u32 {
         existing.mode & (self.mode(source) | !0o077)
     }

@@ -32,7 +32,8 @@ pub(super) async fn run(source: &Cluster, target: &Cluster, out: Output, args: &
     if args.once && keep.is_none() {
         mirror = mirror.spare_history();
     }
-    let (mut retry_delay, mut takeover_timeout) = (MIN_RETRY_DELAY, MIN_TAKEOVER_TIMEOUT);
+    let mut retry_delay = MIN_RETRY_DELAY;
+    let mut takeover_timeout = MIN_TAKEOVER_TIMEOUT;
     let mut noted = BTreeSet::new();
     let mut may_have_diverged = rewind || resync;
     loop {
@@ -51,7 +52,9 @@ pub(super) async fn run(source: &Cluster, target: &Cluster, out: Output, args: &
                 if std::mem::take(&mut may_have_diverged) {
                     list_diverged(target, out, &pair.target).await;
                 }
-                (retry_delay, takeover_timeout, resync) = (MIN_RETRY_DELAY, MIN_TAKEOVER_TIMEOUT, false);
+                retry_delay = MIN_RETRY_DELAY;
+                takeover_timeout = MIN_TAKEOVER_TIMEOUT;
+                resync = false;
                 // A resumed cycle has published an old snapshot, and a switchover needs the present state.
                 if report.was_resumed {
                     continue;
@@ -121,9 +124,11 @@ async fn cycle(
     result
 }
 
-/// Waits until no mirror has a claim on the standby, or the one that has it has shown no progress for `takeover_timeout`.
+/// Waits until no mirror has a claim on the standby, or the one that has it has shown no progress for
+/// `takeover_timeout`.
 async fn await_other_mirror(target: &Cluster, path: &str, takeover_timeout: Duration) {
-    let (mut last_seen, mut changed_at) = (None, Instant::now());
+    let mut last_seen = None;
+    let mut changed_at = Instant::now();
     while changed_at.elapsed() < takeover_timeout {
         let standbys = target.standbys().await.unwrap_or_default();
         let claimed = standbys.into_iter().find(|standby| standby.path == path && standby.token.is_some());

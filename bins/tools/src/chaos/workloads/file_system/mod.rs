@@ -1,5 +1,5 @@
-//! Runs the simulator's [model of the file system](workload::file_system) on the real daemons: through the library,
-//! an S3 gateway and, with `--mount`, two mounts.
+//! Runs the simulator's [model of the file system](workload::file_system) on the real daemons: through the
+//! library, an S3 gateway and, with `--mount`, two mounts.
 
 mod gateway;
 mod mounts;

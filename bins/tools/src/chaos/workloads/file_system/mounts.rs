@@ -1,4 +1,5 @@
-//! Makes the model's calls through two mounts that serve all users: one in the default mode, and one in write-back mode.
+//! Makes the model's calls through two mounts that serve all users: one in the default mode, and one in
+//! write-back mode.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

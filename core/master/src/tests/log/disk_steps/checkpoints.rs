@@ -6,12 +6,13 @@ use crate::log::checkpoint::CheckpointSource;
 use crate::log::checkpoint::{CheckpointReader, Checkpoints};
 use cairn_core_types::machine::Effect;
 
-/// Starts a checkpoint if `threshold` bytes of log make one due, and runs it to its end. Returns its requests, with
-/// repetitions merged, and its log messages.
+/// Starts a checkpoint if `threshold` bytes of log make one due, and runs it to its end. Returns its
+/// requests, with repetitions merged, and its log messages.
 fn attempt(fixture: &mut Fixture, checkpoints: &mut Checkpoints, threshold: u64) -> Vec<String> {
     let config = MasterConfig { checkpoint_bytes: threshold, ..MasterConfig::default() };
-    let (catalog, mut effects, mut steps) =
-        (catalog_at(fixture.log.last()), MasterEffects::default(), Vec::new());
+    let catalog = catalog_at(fixture.log.last());
+    let mut effects = MasterEffects::default();
+    let mut steps = Vec::new();
     checkpoints.start_if_due(
         fixture.now,
         CheckpointSource { config: &config, catalog: &catalog, log: &fixture.log },
@@ -47,7 +48,8 @@ const WRITING_STEPS: usize = 5;
 
 #[test]
 fn a_checkpoint_is_due_when_the_log_has_grown_by_the_configured_size() {
-    let (mut fixture, mut checkpoints) = (Fixture::with_records(3, ONE_SEGMENT), Checkpoints::default());
+    let mut fixture = Fixture::with_records(3, ONE_SEGMENT);
+    let mut checkpoints = Checkpoints::default();
     let bytes_since_checkpoint = fixture.log.bytes_since_checkpoint();
     for threshold in [0, bytes_since_checkpoint + 1] {
         assert_eq!(attempt(&mut fixture, &mut checkpoints, threshold), NO_REQUESTS);
@@ -67,7 +69,8 @@ fn a_checkpoint_is_due_when_the_log_has_grown_by_the_configured_size() {
 
 #[test]
 fn the_next_checkpoint_waits_for_an_eighth_of_the_size_of_the_last() {
-    let (mut fixture, mut checkpoints) = (Fixture::with_records(3, ONE_SEGMENT), Checkpoints::default());
+    let mut fixture = Fixture::with_records(3, ONE_SEGMENT);
+    let mut checkpoints = Checkpoints::default();
     attempt(&mut fixture, &mut checkpoints, 1);
     let eighth = fixture.bytes_in(".tree") / 8;
     let overhead = (BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 1).len()
@@ -90,7 +93,8 @@ fn no_checkpoint_starts_while_the_log_waits_for_space() {
 
 #[test]
 fn the_previous_checkpoint_and_the_log_after_it_are_retained() {
-    let (mut fixture, mut checkpoints) = (Fixture::with_records(3, SMALL_SEGMENTS), Checkpoints::default());
+    let mut fixture = Fixture::with_records(3, SMALL_SEGMENTS);
+    let mut checkpoints = Checkpoints::default();
     // Recovery found checkpoint 1, which no longer exists, and checkpoint 3, which it could not load.
     checkpoints.on_found([1, 2, 3]);
     checkpoints.on_loaded(2);
@@ -112,7 +116,8 @@ fn the_previous_checkpoint_and_the_log_after_it_are_retained() {
 
 #[test]
 fn the_fallback_checkpoint_stays_while_no_record_is_applied_after_the_newest() {
-    let (mut fixture, mut checkpoints) = (Fixture::with_records(3, SMALL_SEGMENTS), Checkpoints::default());
+    let mut fixture = Fixture::with_records(3, SMALL_SEGMENTS);
+    let mut checkpoints = Checkpoints::default();
     checkpoints.on_found([2, 3]);
     checkpoints.on_loaded(3);
     assert_eq!(attempt(&mut fixture, &mut checkpoints, 1), NO_REQUESTS);
@@ -121,13 +126,15 @@ fn the_fallback_checkpoint_stays_while_no_record_is_applied_after_the_newest() {
 #[test]
 fn a_failed_checkpoint_is_removed_and_retried_after_a_minute() {
     for (done, step) in (1..).zip(["remove", "write", "sync checkpoint", "rename", "sync directory"]) {
-        let (mut fixture, mut checkpoints) = (Fixture::with_records(3, ONE_SEGMENT), Checkpoints::default());
+        let mut fixture = Fixture::with_records(3, ONE_SEGMENT);
+        let mut checkpoints = Checkpoints::default();
         fixture.fault = Some((step, DiskError::Io("bad sector".into())));
         assert_eq!(
             attempt(&mut fixture, &mut checkpoints, 1)[done..],
             ["log message", "remove checkpoint.new"]
         );
-        (fixture.fault, fixture.now) = (None, at(59_999));
+        fixture.fault = None;
+        fixture.now = at(59_999);
         assert_eq!(attempt(&mut fixture, &mut checkpoints, 1), NO_REQUESTS);
         fixture.now = at(60_000);
         assert_eq!(attempt(&mut fixture, &mut checkpoints, 1).len(), WRITING_STEPS);
@@ -145,8 +152,10 @@ fn a_checkpoint_is_read_in_pieces_of_any_size_and_its_faults_are_named() {
         reader.finish().map(|catalog| catalog.digest())
     };
     assert_eq!(read(CLUSTER, 3, &intact), Ok(catalog_at(3).digest()));
-    let (mut damaged, mut newer) = (intact.clone(), intact.clone());
-    (damaged[8], newer[8]) = (200, 200);
+    let mut damaged = intact.clone();
+    let mut newer = intact.clone();
+    damaged[8] = 200;
+    newer[8] = 200;
     let crc = crc32fast::hash(&newer[..28]);
     newer[28..32].copy_from_slice(&crc.to_le_bytes());
     for (cluster, index, bytes, reason) in [

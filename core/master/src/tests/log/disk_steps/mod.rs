@@ -1,4 +1,5 @@
-//! Tests of the exact disk operations of the log, of checkpoints and of recovery, without a master around them.
+//! Tests of the exact disk operations of the log, of checkpoints and of recovery, without a master around
+//! them.
 
 mod checkpoints;
 mod recovery;

@@ -109,7 +109,8 @@ fn an_exported_directory_opens_at_its_catalog() {
     let mut lengths = alloc::collections::BTreeMap::<String, u64>::new();
     let written = files::write_directory(&catalog_at(4), |name, piece| {
         let length = lengths.entry(name.into()).or_default();
-        let (offset, data) = (*length, vec![Bytes::copy_from_slice(piece)]);
+        let offset = *length;
+        let data = vec![Bytes::copy_from_slice(piece)];
         *length += piece.len() as u64;
         disk.perform(&DiskRequest::Write { path: path(name), offset, data, create: true }).map(drop)
     });
@@ -186,9 +187,10 @@ fn a_directory_with_only_a_corrupt_received_checkpoint_is_never_formatted() {
     for offset in 0..intact.bytes_in(".taken") as usize {
         for (truncates, joins) in [(false, false), (false, true), (true, false), (true, true)] {
             let mut fixture = intact.restarted();
-            match truncates {
-                true => fixture.disk.edit(".taken").truncate(offset),
-                false => fixture.disk.edit(".taken")[offset] ^= 1,
+            if truncates {
+                fixture.disk.edit(".taken").truncate(offset)
+            } else {
+                fixture.disk.edit(".taken")[offset] ^= 1
             }
             for _restart in 0..2 {
                 fixture.log = Oplog::new(CLUSTER, (1, Vec::new()), ONE_SEGMENT, joins);
@@ -243,7 +245,8 @@ fn an_older_copy_of_the_last_segment_does_not_continue_a_newer_checkpoint() {
         command
     };
     for uncommitted in [Change::RecordTime {}, Change::Lead { term: 2 }] {
-        let (mut fixture, mut catalog) = (Fixture::with_records(1, ONE_SEGMENT), catalog_at(1));
+        let mut fixture = Fixture::with_records(1, ONE_SEGMENT);
+        let mut catalog = catalog_at(1);
         let raise = Change::Raise { level: cairn_core_types::levels::LATEST, clients: 1 };
         catalog.apply(&write(&mut fixture, 2, 10, raise));
         write(&mut fixture, 3, 20, uncommitted);
@@ -253,7 +256,8 @@ fn an_older_copy_of_the_last_segment_does_not_continue_a_newer_checkpoint() {
         for (index, change) in [(3, Change::Lead { term: 3 }), (4, Change::Start {})] {
             catalog.apply(&write(&mut fixture, index, 30, change));
             fixture.store_catalog(&catalog, files::name);
-            let (mut current, mut overwritten) = (fixture.restarted(), fixture.restarted());
+            let mut current = fixture.restarted();
+            let mut overwritten = fixture.restarted();
             *overwritten.disk.edit(".log") = older.clone();
             current.run();
             overwritten.run();

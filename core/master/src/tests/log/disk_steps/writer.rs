@@ -41,12 +41,14 @@ fn a_segment_is_rotated_when_it_is_full_and_the_counters_follow() {
     assert_eq!(Fixture::with_records(2, full + 1).write(3..5), BATCH);
 
     let mut fixture = Fixture::with_records(2, full);
-    let (before, bytes_since_checkpoint) = (fixture.log.stats(), fixture.log.bytes_since_checkpoint());
+    let before = fixture.log.stats();
+    let bytes_since_checkpoint = fixture.log.bytes_since_checkpoint();
     assert_eq!(
         fixture.write(3..5),
         ["write segment-3", "sync segment-3", "sync directory", "write segment-3", "sync segment-3"]
     );
-    let (after, added) = (fixture.log.stats(), fixture.bytes_in(&segment_name(3)));
+    let after = fixture.log.stats();
+    let added = fixture.bytes_in(&segment_name(3));
     assert_eq!(
         [after.groups - before.groups, after.records - before.records, after.syncs - before.syncs],
         [1, 2, 2]

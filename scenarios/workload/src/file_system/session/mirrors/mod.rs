@@ -1,7 +1,9 @@
-//! Runs mirrors between the workload's directories, and checks what they publish and report (invariants 90 and 91).
+//! Runs mirrors between the workload's directories, and checks what they publish and report (invariants 90
+//! and 91).
 //!
-//! The model does not follow a working tree. Whenever a mirror pauses or ends, the session asks which snapshots exist
-//! and which are published. Each must have the contents that the source had when the mirror took it.
+//! The model does not follow a working tree. Whenever a mirror pauses or ends, the session asks which
+//! snapshots exist and which are published. Each must have the contents that the source had when the mirror
+//! took it.
 
 mod process;
 
@@ -128,7 +130,8 @@ impl Workspace {
         common.map(|(_, tree)| tree).collect()
     }
 
-    /// A cycle may replace a standby's data without the operator's consent if both sides have a snapshot of it.
+    /// A cycle may replace a standby's data without the operator's consent if both sides have a snapshot of
+    /// it.
     fn note_common_snapshot(&mut self, source: &str, target: &str) {
         let published = self.state.tree(target);
         let is_common = self
