@@ -1,13 +1,26 @@
 //! A cluster in a simulated world: starts the nodes that a shape describes, and answers queries about its
 //! topology.
 
+pub(crate) mod changes;
 mod chunk_history;
+pub(crate) mod committed_log;
+pub(crate) mod control;
+mod cue_watcher;
 mod exemptions;
 mod fault_history;
 mod files;
+pub(crate) mod grants;
+mod injected;
 mod lasting;
 mod master_history;
+pub mod masters;
+pub mod operator;
+pub(crate) mod per_node;
+pub(crate) mod requested_classes;
+pub(crate) mod reread;
 mod roles;
+pub mod user;
+pub(crate) mod write_path;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -20,18 +33,22 @@ use cairn_core::message::{Identity, Medium};
 use cairn_core::time::Span;
 use runtime_sim::{ClientHandle, DiskFaults, Link, Options, ProcessParams, TokenOptions, World};
 
+use self::changes::ServerChanges;
+use self::committed_log::CommittedLog;
+pub use self::cue_watcher::CueWatcher;
 pub(crate) use self::exemptions::{Exemption, Exemptions};
 pub use self::files::*;
-use crate::checker::changes::ServerChanges;
-use crate::checker::classes::RequestedClasses;
-use crate::checker::committed::CommittedLog;
-use crate::checker::health;
-use crate::masters::{is_master, master_name, start_masters};
-use crate::nemesis::Injected;
-use crate::shape::{ServerShape, Shape};
+pub(crate) use self::injected::Injected;
+use self::masters::{is_master, master_name, start_masters};
+use self::requested_classes::RequestedClasses;
+use crate::plan::shape::{ServerShape, Shape};
+use crate::workload::checker::health;
 
 /// The first master's name and address.
 pub const MASTER: &str = "master";
+
+/// Begins the names of the directories that the file system's model uses.
+pub(crate) const MODEL_HOME: &str = "/tree";
 
 /// Timeout for a checker's requests.
 pub(crate) const REQUEST_TIMEOUT: Span = Span::from_ms(30_000);

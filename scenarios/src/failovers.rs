@@ -7,8 +7,8 @@ use runtime_sim::{DiskFaults, World};
 use serde::Serialize;
 
 use crate::cluster::{self, Cluster};
-use crate::parallel;
-use crate::shape::Shape;
+use crate::plan::shape::Shape;
+use crate::sweep::parallel;
 use crate::workload::perform::master;
 
 /// The number of leader failures per simulation.

@@ -3,6 +3,7 @@
 
 mod converged;
 mod full_restart;
+mod memory;
 mod report;
 mod users;
 mod workloads;
@@ -18,18 +19,19 @@ use crate::checker::{
     self, bounds, committed, early_deletion, halts, known_damage, namespace, once, recovery_check, survivors,
     unwitnessed,
 };
-use crate::cluster::{self, Cluster, Exemptions};
+use crate::cluster::{self, Cluster, Exemptions, Injected, masters, operator};
+use crate::coverage::census;
 use crate::defects::{Defect, switch};
-use crate::hosts::Hosts;
-use crate::nemesis::Injected;
+use crate::nemesis;
+use crate::plan::profile::Profile;
 use crate::plan::{Phase, Plan};
-use crate::profile::Profile;
 use crate::violation::{Violation, Violations};
 use crate::workload::checker::logs::Ledger;
 use crate::workload::linearizability::history::Recorder;
 use crate::workload::operation::Operation;
 use crate::workload::{file_system, shared};
-use crate::{census, masters, memory, nemesis, operator, space};
+use crate::workloads::hosts::Hosts;
+use crate::workloads::space;
 
 /// A new cluster must be serving within this time.
 const STARTUP_TIMEOUT: Span = Span::from_ms(30_000);

@@ -1,6 +1,7 @@
 //! Runs many seeds in parallel, each on its own thread, and aggregates the results.
 
 pub mod junit;
+pub mod parallel;
 pub mod shard;
 
 use std::collections::BTreeMap;
@@ -13,12 +14,12 @@ use runtime_sim::{FaultCounts, TraceMode};
 use serde::Serialize;
 
 use crate::cluster::lock;
-use crate::combinations::{Combinations, Gaps};
+use crate::coverage::census;
+use crate::coverage::combinations::{Combinations, Gaps};
+use crate::plan::profile::Profile;
 use crate::plan::{Feature, Plan};
-use crate::profile::Profile;
 use crate::run::{Report, run};
 use crate::violation::Violation;
-use crate::{census, parallel};
 
 /// The parameters of a sweep.
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use scenarios::census::{self, CI, reason_for_missing};
+use scenarios::coverage::census::{self, CI, reason_for_missing};
 use scenarios::sweep::Sweep;
 
 use super::{shared, sweep};
@@ -41,7 +41,7 @@ pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
         kinds.into_iter().filter(|name| reason_for_missing(name).is_none()).collect();
     if !unexplained.is_empty() {
         anyhow::bail!(
-            "no run uses {}: add it to the workload, or give a reason in scenarios/src/census.rs",
+            "no run uses {}: add it to the workload, or give a reason in scenarios/src/coverage/census.rs",
             unexplained.join(", ")
         );
     }

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use crate::mutation::generated::{MutantBuild, MutantTestSettings, Verdict, draw};
-use scenarios::profile::Profile;
+use scenarios::plan::profile::Profile;
 
 use super::shared;
 

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
 
 use runtime_sim::TraceMode;
-use scenarios::profile::Profile;
+use scenarios::plan::profile::Profile;
 use scenarios::sweep::{Sweep, sweep_traced};
 
 use super::shared;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use crate::mutation::verdicts::{Verdict, median_runs, test_all_mutants};
 use crate::mutation::{cargo, definition_errors};
 use scenarios::defects::Defect;
-use scenarios::profile::Profile;
+use scenarios::plan::profile::Profile;
 use scenarios::workload::printable::printable;
 use serde::Serialize;
 

@@ -4,8 +4,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use scenarios::plan::profile::Profile;
 use scenarios::plan::{Plan, PlanFile};
-use scenarios::profile::Profile;
 
 use super::shared;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use crate::mutation::cargo;
 use anyhow::Context as _;
 use scenarios::defects::{Defect, HAS_MUTANTS};
+use scenarios::plan::profile::Profile;
 use scenarios::plan::{Plan, PlanFile};
-use scenarios::profile::Profile;
 
 /// Returns the requested number of parallel jobs, or by default one per CPU.
 pub(crate) fn jobs(requested: Option<usize>) -> usize {

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::Context as _;
 use cairn_core::coverage::DIRECTED;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
-use scenarios::census;
+use scenarios::coverage::census;
 use scenarios::plan::Feature;
-use scenarios::profile::Profile;
+use scenarios::plan::profile::Profile;
 use scenarios::sweep::shard::Shard;
 use scenarios::sweep::{LONG_RUN, Summary, Sweep, junit, sweep_until};
 

@@ -19,7 +19,7 @@ use super::focus::Focus;
 use super::subject::Subjects;
 use super::timeline::ChunkTimeline;
 use scenarios::cluster::SIDECAR;
-use scenarios::masters::is_master;
+use scenarios::cluster::masters::is_master;
 
 /// The number of steps to keep from the start and from the end of a long narrative.
 const STEPS_SHOWN: (usize, usize) = (40, 120);

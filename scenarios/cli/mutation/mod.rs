@@ -9,7 +9,7 @@ pub(crate) mod verdicts;
 
 use scenarios::defects::Defect;
 use scenarios::defects::text::Hunk;
-use scenarios::profile::Profile;
+use scenarios::plan::profile::Profile;
 
 use self::copy::DefinitionError;
 use self::inject::Change;

@@ -4,10 +4,10 @@ use runtime_sim::TraceMode;
 use serde::Serialize;
 
 use scenarios::defects::Defect;
-use scenarios::parallel;
 use scenarios::plan::Plan;
-use scenarios::profile::Profile;
+use scenarios::plan::profile::Profile;
 use scenarios::run::run;
+use scenarios::sweep::parallel;
 use scenarios::violation::Violation;
 
 /// The result for one mutant.

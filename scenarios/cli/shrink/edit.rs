@@ -73,7 +73,7 @@ pub(super) fn beginning(plan: &Plan, divisor: usize) -> Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use scenarios::profile::Profile;
+    use scenarios::plan::profile::Profile;
 
     #[test]
     fn ranges_are_counted_over_all_users() {

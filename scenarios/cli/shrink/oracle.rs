@@ -9,9 +9,9 @@ use runtime_sim::TraceMode;
 
 use super::ShrinkError;
 use scenarios::defects::Defect;
-use scenarios::parallel;
 use scenarios::plan::Plan;
 use scenarios::run::run;
+use scenarios::sweep::parallel;
 use scenarios::violation::Violation;
 
 /// Maximum number of suspects to retain. One is enough to start investigating.

@@ -121,7 +121,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use scenarios::profile::Profile;
+    use scenarios::plan::profile::Profile;
 
     #[test]
     fn samples_are_small_plans() {

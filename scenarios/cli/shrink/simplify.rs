@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use runtime_sim::small_limits;
 
 use super::{Search, edit};
-use scenarios::nemesis::Target;
-use scenarios::plan::{Injection, Plan};
+use scenarios::plan::{Injection, Plan, Target};
 use scenarios::workload::generate::Step;
 use scenarios::workload::mix::Mix;
 use scenarios::workload::operation::{Operation, Storage};
@@ -212,7 +211,7 @@ fn use_whole_writes(plan: &mut Plan) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use scenarios::profile::Profile;
+    use scenarios::plan::profile::Profile;
 
     #[test]
     fn every_simplification_terminates() {

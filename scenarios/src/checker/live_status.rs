@@ -12,8 +12,8 @@ use cairn_core::message::{ClusterStatus, Finding, Problem, ServerStatus, Storage
 use cairn_core::time::{Span, Time};
 use runtime_sim::NodeState;
 
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, may_affect};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "live-status";

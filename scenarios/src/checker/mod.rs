@@ -5,6 +5,7 @@ pub mod bounds;
 mod chunks;
 pub mod convergence;
 mod files;
+mod journaled;
 pub mod live_status;
 pub mod liveness;
 mod masters;
@@ -18,9 +19,30 @@ pub use self::chunks::*;
 pub use self::files::*;
 pub use self::masters::*;
 pub use self::servers::*;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Exemption};
 use crate::violation::Violations;
 pub use crate::workload::checker::{durability, health, namespace};
+
+/// The checkers that compare one chunkserver with its own disks, whatever the masters' history and the other
+/// disks.
+const LOCAL_CHECKERS: [&str; 8] = [
+    alarms::NAME,
+    batch_headers::NAME,
+    claims::NAME,
+    hung_disks::NAME,
+    journals::NAME,
+    known_damage::NAME,
+    quarantine::NAME,
+    scrubbing::NAME,
+];
+
+impl Cluster {
+    /// For the rest of the run, ignores all checkers except `checkers` and those of a single chunkserver.
+    #[track_caller]
+    pub(crate) fn restrict_checkers(&self, exemption: Exemption, checkers: &[&'static str]) {
+        self.ignore_checkers_except(exemption, [checkers, &LOCAL_CHECKERS].concat());
+    }
+}
 
 /// Starts the checkers that observe a whole run and need nothing but the cluster.
 pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {

@@ -10,7 +10,7 @@ use cairn_core::message::{Message, ToServer};
 use runtime_sim::World;
 
 use super::{Cluster, SharedState, chunk_of_data_or_sidecar, lock};
-use crate::checker::grants::grant_in;
+use crate::cluster::grants::grant_in;
 
 #[derive(Default)]
 pub(super) struct ChunkHistory {

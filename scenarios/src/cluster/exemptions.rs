@@ -14,23 +14,7 @@ use runtime_sim::{Damage, IoError};
 
 pub(crate) use self::causes::Exemption;
 use super::{Cluster, chunk_of_any, lock};
-use crate::checker::{
-    alarms, batch_headers, claims, hung_disks, journals, known_damage, quarantine, scrubbing,
-};
 use crate::violation::Violations;
-
-/// The checkers that compare one chunkserver with its own disks, whatever the masters' history and the other
-/// disks.
-const LOCAL_CHECKERS: [&str; 8] = [
-    alarms::NAME,
-    batch_headers::NAME,
-    claims::NAME,
-    hung_disks::NAME,
-    journals::NAME,
-    known_damage::NAME,
-    quarantine::NAME,
-    scrubbing::NAME,
-];
 
 #[derive(Clone, Default)]
 pub(crate) struct Exemptions {
@@ -71,11 +55,11 @@ impl Cluster {
         *lock(&self.exemptions.uses).entry((Location::caller().file(), exemption)).or_default() += 1;
     }
 
-    /// For the rest of the run, ignores all checkers except `checkers` and those of a single chunkserver.
+    /// For the rest of the run, ignores all checkers except `checkers`.
     #[track_caller]
-    pub(crate) fn restrict_checkers(&self, exemption: Exemption, checkers: &[&'static str]) {
+    pub(crate) fn ignore_checkers_except(&self, exemption: Exemption, checkers: Vec<&'static str>) {
         self.count_exemption(exemption);
-        self.exemptions.violations.restrict_to_checkers([checkers, &LOCAL_CHECKERS].concat());
+        self.exemptions.violations.restrict_to_checkers(checkers);
     }
 
     /// Returns whether damage that matches `predicate` was ever injected into a node's disks.

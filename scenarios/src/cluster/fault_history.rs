@@ -8,7 +8,7 @@ use cairn_core::id::BootId;
 use cairn_core::time::Time;
 
 use super::{Cluster, lock};
-use crate::masters::is_master;
+use crate::cluster::masters::is_master;
 
 #[derive(Default)]
 pub(super) struct FaultHistory {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cluster, lock};
-use crate::masters::is_master;
+use crate::cluster::masters::is_master;
 
 #[derive(Default)]
 pub(super) struct Lasting {

@@ -9,7 +9,7 @@ use cairn_core::master::{Master, segment_index};
 use runtime_sim::World;
 
 use super::{Cluster, SharedState, is_log_segment, lock, log_segments};
-use crate::masters::{Records, is_master, read_segments};
+use crate::cluster::masters::{Records, is_master, read_segments};
 
 #[derive(Default)]
 pub(super) struct MasterHistory {

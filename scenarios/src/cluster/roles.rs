@@ -8,9 +8,9 @@ use cairn_core::message::Grant;
 use runtime_sim::World;
 
 use super::{Cluster, SharedState, client_name, lock, server_name};
-use crate::checker::grants::grant_in;
-use crate::masters::master_name;
-use crate::nemesis::Target;
+use crate::cluster::grants::grant_in;
+use crate::cluster::masters::master_name;
+use crate::plan::Target;
 
 #[derive(Default)]
 pub(super) struct Roles {

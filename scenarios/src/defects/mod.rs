@@ -8,7 +8,6 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use self::text::Definition;
-use crate::profile::Profile;
 
 include!(concat!(env!("OUT_DIR"), "/defects.rs"));
 
@@ -51,9 +50,9 @@ impl Defect {
         self.definition().about
     }
 
-    /// Returns the fault profile that exposes the mutant fastest.
-    pub fn profile(self) -> Profile {
-        self.definition().profile.and_then(|profile| profile.parse().ok()).unwrap_or(Profile::All)
+    /// Returns the name of the fault profile that exposes the mutant fastest, unless that is `all`.
+    pub(crate) fn profile_name(self) -> Option<&'static str> {
+        self.definition().profile
     }
 
     /// Returns the `core` test that detects the mutant, if no simulation run can.

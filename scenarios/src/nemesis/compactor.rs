@@ -4,8 +4,8 @@ use cairn_core::client::compaction::{Compactor, clean};
 use cairn_core::id::Address;
 use cairn_core::time::Span;
 
-use super::Fault;
 use crate::cluster::{Cluster, root};
+use crate::plan::Fault;
 use crate::plan::{Feature, Plan};
 
 /// The client of the leader's compactor.

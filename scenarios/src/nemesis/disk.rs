@@ -1,11 +1,13 @@
 //! Injects disk faults: errors, full disks, hangs and slowness.
 
-use cairn_core::chunkserver::Chunkserver;
 use runtime_sim::DiskFaults;
 
-use super::{Fault, Undo, on_end};
-use crate::cluster::{self, Cluster};
-use crate::masters::is_master;
+use super::{Undo, on_end};
+use crate::cluster::Cluster;
+use crate::cluster::control::{
+    had_disk_errors, hang_lists, hide_volume, normal, restore_disks, set_all_volumes, set_normal, set_volume,
+};
+use crate::plan::Fault;
 
 pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     let node = cluster.resolve(fault.target());
@@ -52,9 +54,9 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::UnnamedCopy { .. } => true,
         // Errors that spare the journals need no restart, unless a volume went out of service.
         Fault::DiskErrors { chunks_only: true, .. } => false,
-        _ => had_errors(cluster, &node),
+        _ => had_disk_errors(cluster, &node),
     };
-    on_end(move |cluster| restore(cluster, &node, restarts))
+    on_end(move |cluster| restore_disks(cluster, &node, restarts))
 }
 
 /// Shrinks each chunkserver volume to what it holds, the space that is kept free, and a few more chunks.
@@ -92,74 +94,4 @@ fn hang_volume(cluster: &Cluster, node: String) -> Undo {
     };
     set(cluster, true);
     on_end(move |cluster| set(cluster, false))
-}
-
-/// An error rate, per million, at which every read fails.
-const ALL_PER_MILLION: u32 = 1_000_000;
-
-/// Makes every read on one of a server's volumes fail, and restarts the server.
-pub(crate) fn hide_volume(cluster: &Cluster, node: &str, volume: u16) {
-    cluster.record_disk_errors(node);
-    let unreadable = DiskFaults { read_errors_per_million: ALL_PER_MILLION, ..normal(cluster, node) };
-    set_volume(cluster, node, volume, unreadable);
-    force_restart(cluster, node);
-}
-
-/// Returns whether every read on a volume currently fails.
-pub(crate) fn is_hidden(cluster: &Cluster, node: &str, volume: u16) -> bool {
-    cluster.world.disk_faults(node, volume).read_errors_per_million == ALL_PER_MILLION
-}
-
-/// Restarts a node, killing it first if it is still up.
-pub(super) fn force_restart(cluster: &Cluster, node: &str) {
-    if cluster.world.is_up(node) {
-        cluster.world.kill(node);
-    }
-    cluster.restart(node);
-}
-
-/// Returns a node's normal disk behavior. Stuck listings are preserved, because they are independent of other
-/// faults and have their own duration.
-fn normal(cluster: &Cluster, node: &str) -> DiskFaults {
-    let stuck_lists = cluster.world.disk_faults(node, 0).stuck_lists;
-    DiskFaults { stuck_lists, ..cluster::disk(&cluster.shape) }
-}
-
-/// Starts or stops delaying the result of every second directory listing.
-pub(crate) fn hang_lists(cluster: &Cluster, node: &str, stuck_lists: bool) {
-    for volume in 0..cluster.volumes(node) {
-        let faults = cluster.world.disk_faults(node, volume);
-        cluster.world.set_disk_faults(node, volume, DiskFaults { stuck_lists, ..faults });
-    }
-}
-
-fn set_normal(cluster: &Cluster, node: &str) {
-    set_all_volumes(cluster, node, normal(cluster, node));
-}
-
-/// Ends a node's disk faults, and restarts it if `restarts` is set or one of its volumes is out of service.
-pub(crate) fn restore(cluster: &Cluster, node: &str, restarts: bool) {
-    set_normal(cluster, node);
-    let out_of_use = |server: &Chunkserver| server.failed_volumes().next().is_some();
-    if restarts || !is_master(node) && cluster.world.inspect(node, out_of_use).unwrap_or(false) {
-        // Models an operator replacing the cable, or freeing the space that a volume needs to start, and
-        // restarting the server.
-        force_restart(cluster, node);
-    }
-}
-
-pub(super) fn had_errors(cluster: &Cluster, node: &str) -> bool {
-    cluster.disk_errors().contains(node)
-}
-
-fn set_all_volumes(cluster: &Cluster, node: &str, faults: DiskFaults) {
-    for volume in 0..cluster.volumes(node) {
-        set_volume(cluster, node, volume, faults);
-    }
-}
-
-/// Sets a volume's faults. A nearly full volume stays so.
-fn set_volume(cluster: &Cluster, node: &str, volume: u16, faults: DiskFaults) {
-    let capacity_bytes = faults.capacity_bytes.min(cluster.capacity(node, volume).unwrap_or(u64::MAX));
-    cluster.world.set_disk_faults(node, volume, DiskFaults { capacity_bytes, ..faults });
 }

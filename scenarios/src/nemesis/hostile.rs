@@ -5,8 +5,9 @@ use cairn_core::chunkserver::Chunkserver;
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 
-use super::{Fault, Undo, on_end, send_master_request};
+use super::{Undo, on_end, send_master_request};
 use crate::cluster::Cluster;
+use crate::plan::Fault;
 
 pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     let world = &cluster.world;

@@ -1,11 +1,8 @@
-//! Fault definitions and their injection into a cluster. Each family of faults has its own module.
+//! Injects the faults of a plan into a cluster. Each family of faults has its own module.
 
 pub(crate) mod compactor;
-mod cue;
 mod disk;
-mod fault;
 mod hostile;
-mod injected;
 mod network;
 mod old;
 mod operator;
@@ -13,21 +10,15 @@ mod process;
 mod rot;
 mod schedule;
 pub(crate) mod split_brain;
-mod target;
 
-pub use cue::{Cue, CueWatcher};
-pub(crate) use disk::{hang_lists, hide_volume, is_hidden, restore as restore_disks};
-pub use fault::Fault;
-pub(crate) use injected::Injected;
-pub(crate) use process::bring_down;
 pub(crate) use schedule::chaos;
-pub use target::Target;
 
 use cairn_core::client::ClientRequest;
 use cairn_core::message::MasterRequest;
 use cairn_core::time::Span;
 
-use crate::cluster::{Cluster, Exemption};
+use crate::cluster::{Cluster, Exemption, control};
+use crate::plan::{Fault, Target};
 
 impl Fault {
     /// Injects the fault, and returns the action that ends it.
@@ -168,8 +159,8 @@ pub fn heal(cluster: &Cluster) {
     }
     // A volume that had an error stays out of service until its server restarts.
     for server in cluster.server_names().into_iter().chain(cluster.masters()) {
-        if cluster.exempts(Exemption::FailedVolume, disk::had_errors(cluster, &server)) {
-            disk::force_restart(cluster, &server);
+        if cluster.exempts(Exemption::FailedVolume, control::had_disk_errors(cluster, &server)) {
+            control::force_restart(cluster, &server);
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use runtime_sim::Link;
 
-use super::{Fault, Undo, on_end};
+use super::{Undo, on_end};
 use crate::cluster::Cluster;
+use crate::plan::Fault;
 
 pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     let node = cluster.resolve(fault.target());

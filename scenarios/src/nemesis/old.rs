@@ -8,12 +8,13 @@ use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 use runtime_sim::NodeState;
 
-use super::{Fault, Undo, on_end, restart_on_end};
+use super::{Undo, on_end, restart_on_end};
 use crate::checker::halts::ADOPTION_REFUSED;
 use crate::checker::older_log::DiskImage;
 use crate::checker::{committed, health};
+use crate::cluster::masters::finish_restore;
 use crate::cluster::{Cluster, Exemption, MASTER};
-use crate::masters::finish_restore;
+use crate::plan::Fault;
 
 /// The directory whose changes fill the log.
 const BUSY: &str = "/busy";

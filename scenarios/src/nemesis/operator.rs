@@ -5,10 +5,11 @@ use cairn_core::chunkserver::Chunkserver;
 use cairn_core::id::Address;
 use cairn_core::message::{Keeping, MasterRequest, Schedule, StorageClass};
 
-use super::{Fault, Undo, on_end, restart_on_end, send_master_request};
+use super::{Undo, on_end, restart_on_end, send_master_request};
 use crate::checker::{classes, schedules};
 use crate::cluster::Cluster;
-use crate::masters::master_name;
+use crate::cluster::masters::master_name;
+use crate::plan::Fault;
 use crate::workload::perform::master;
 
 pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {

@@ -3,8 +3,10 @@
 use cairn_core::master::MasterCall;
 use cairn_core::time::Span;
 
-use super::{Fault, Undo, on_end, restart_on_end};
+use super::{Undo, on_end, restart_on_end};
 use crate::cluster::Cluster;
+use crate::cluster::control::bring_down;
+use crate::plan::Fault;
 
 pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     if let Fault::Outage { rack, power } = fault {
@@ -53,14 +55,4 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
 fn long_pause(cluster: &Cluster, nodes: Vec<String>) -> Undo {
     nodes.iter().for_each(|node| cluster.begin_long_pause(node));
     on_end(move |cluster| nodes.iter().for_each(|node| cluster.end_long_pause(node)))
-}
-
-/// Kills the process or, with `power`, cuts the machine's power.
-pub(crate) fn bring_down(cluster: &Cluster, node: &str, power: bool) {
-    if power {
-        cluster.record_power_cut(node);
-        cluster.world.power_cut(node);
-    } else {
-        cluster.world.kill(node);
-    }
 }

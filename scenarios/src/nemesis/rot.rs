@@ -5,11 +5,13 @@ use std::ops::Range;
 use cairn_core::master::checkpoint;
 use cairn_core::rng::Rng;
 
-use super::{Fault, Undo, on_end, process, restart_on_end};
+use super::{Undo, on_end, restart_on_end};
+use crate::cluster::control::bring_down;
+use crate::cluster::reread::{declared_durable_end, ending, records};
 use crate::cluster::{
     Cluster, Exemption, MASTER, chunk_of_data_or_sidecar, is_journal, is_log_segment, log_segments, sidecar,
 };
-use crate::reread::{declared_durable_end, ending, records};
+use crate::plan::Fault;
 
 /// The number of bytes that count as the end of a journal: roughly the last few batches.
 const JOURNAL_TAIL_BYTES: u64 = 300;
@@ -110,7 +112,7 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
             }
         }
         Fault::Wipe { volume, power, .. } => {
-            process::bring_down(cluster, &node, *power);
+            bring_down(cluster, &node, *power);
             world.wipe_volume(&node, volume % cluster.volumes(&node).max(1));
             return restart_on_end(vec![node]);
         }

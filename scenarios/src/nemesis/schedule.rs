@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_core::time::Span;
 
-use super::{CueWatcher, Target};
+use crate::cluster::CueWatcher;
 use crate::cluster::{Cluster, Exemption};
 use crate::plan::Injection;
+use crate::plan::Target;
 
 /// Injects the planned faults until `chaos_ms` have passed. Faults that last longer end when the cluster is
 /// healed.

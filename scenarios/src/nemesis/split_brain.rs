@@ -11,8 +11,8 @@ use cairn_core::time::Span;
 use runtime_sim::{ClientHandle, NodeState};
 
 use crate::checker::{classes, committed, namespace};
+use crate::cluster::masters::{finish_restore, master_name, readd_abandoned_masters};
 use crate::cluster::{Cluster, Exemption, root};
-use crate::masters::{finish_restore, master_name, readd_abandoned_masters};
 use crate::violation::Violations;
 use crate::workload::checker::logs;
 use crate::workload::content::Content;

@@ -6,8 +6,8 @@ use cairn_core::rng::Rng;
 use super::incidents::Incident;
 use super::weights::Choices;
 use super::{Injection, insert};
-use crate::nemesis::Fault;
-use crate::shape::Shape;
+use crate::plan::Fault;
+use crate::plan::shape::Shape;
 use crate::workload::generate::home;
 
 pub(super) fn draw(

@@ -4,8 +4,8 @@
 use cairn_core::rng::Rng;
 
 use super::{Injection, Moment, insert};
-use crate::nemesis::{Cue, Fault, Target};
-use crate::shape::{ServerShape, Shape};
+use crate::plan::shape::{ServerShape, Shape};
+use crate::plan::{Cue, Fault, Target};
 use crate::workload::generate::home;
 
 /// Gives the shape enough servers for each erasure code.

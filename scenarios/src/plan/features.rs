@@ -6,8 +6,8 @@ use cairn_core::config::MasterConfig;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
-use crate::nemesis::{Fault, Target};
-use crate::profile::Profile;
+use crate::plan::profile::Profile;
+use crate::plan::{Fault, Target};
 use crate::workload::appending::is_log;
 use crate::workload::file_system::{Attempt, Call};
 use crate::workload::operation::Operation;

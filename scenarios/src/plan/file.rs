@@ -201,7 +201,7 @@ fn share_lines(lines: &mut Vec<String>, inner: Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::profile::Profile;
+    use crate::plan::profile::Profile;
 
     fn parse_error(text: &str) -> String {
         PlanFile::parse(Path::new("p.json"), text).unwrap_err().to_string()

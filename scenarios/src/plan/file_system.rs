@@ -4,7 +4,7 @@ use cairn_core::rng::Rng;
 
 use super::weights::Choices;
 use super::{Feature, Plan};
-use crate::nemesis::Fault;
+use crate::plan::Fault;
 use crate::workload::file_system::Interface;
 use crate::workload::file_system::generate::{Settings, Topic, steps};
 use crate::workload::generate::Step;

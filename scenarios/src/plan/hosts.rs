@@ -4,8 +4,8 @@ use cairn_core::rng::Rng;
 
 use super::weights::Choices;
 use super::{Feature, Injection, insert};
-use crate::nemesis::Fault;
-use crate::profile::Profile;
+use crate::plan::Fault;
+use crate::plan::profile::Profile;
 
 /// Decides whether a run has no faults besides those that the hosts inject. Only then can a checker tell that
 /// a mount was healthy.

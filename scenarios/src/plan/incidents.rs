@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use cairn_core::rng::Rng;
 
 use super::{Injection, Moment, insert, victim};
-use crate::nemesis::{Cue, Fault, Target};
-use crate::shape::{ServerShape, Shape};
+use crate::plan::shape::{ServerShape, Shape};
+use crate::plan::{Cue, Fault, Target};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Incident {

@@ -3,7 +3,7 @@
 use cairn_core::rng::Rng;
 
 use super::{Injection, insert};
-use crate::nemesis::Fault;
+use crate::plan::Fault;
 
 /// Adds several, mostly overlapping in time.
 pub(super) fn draw(rng: &mut Rng, injections: &mut Vec<Injection>, chaos_ms: u64) {

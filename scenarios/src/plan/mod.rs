@@ -3,6 +3,8 @@
 
 mod classes;
 mod cold;
+mod cue;
+mod fault;
 mod features;
 mod file;
 mod file_system;
@@ -10,21 +12,27 @@ mod hosts;
 mod incidents;
 mod limits;
 mod locks;
+pub mod profile;
 mod regressions;
 mod security;
+pub mod shape;
 mod sharing;
 mod small;
 mod snapshots;
 mod space;
 mod summary;
+mod target;
 mod upgrade;
 mod validity;
 mod volume;
 mod weights;
 
 pub use self::regressions::FINAL_PLAN_WORLDS;
+pub use cue::Cue;
+pub use fault::Fault;
 pub use features::{Feature, Phase};
 pub use file::{PlanError, PlanFile, VERSION};
+pub use target::Target;
 
 use std::collections::BTreeSet;
 
@@ -33,9 +41,8 @@ use serde::{Deserialize, Serialize};
 
 use self::incidents::Incident;
 use self::weights::Choices;
-use crate::nemesis::{Cue, Fault, Target};
-use crate::profile::{Profile, suit_old_disks};
-use crate::shape::{ServerShape, Shape, min_window};
+use crate::plan::profile::{Profile, suit_old_disks};
+use crate::plan::shape::{ServerShape, Shape, min_window};
 use crate::workload::appending;
 use crate::workload::content::Content;
 use crate::workload::generate::{Lengths, Step, WorkloadParams, home, steps_with};

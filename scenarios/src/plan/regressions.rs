@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use cairn_core::rng::Rng;
 
 use super::{Plan, PlanFile};
-use crate::profile::{Profile, extra_pattern};
+use crate::plan::profile::{Profile, extra_pattern};
 
 /// The number of worlds in which a shrunk plan is tried.
 pub const FINAL_PLAN_WORLDS: u64 = 20;

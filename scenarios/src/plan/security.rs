@@ -3,8 +3,8 @@
 use cairn_core::rng::Rng;
 
 use super::{Injection, insert};
-use crate::nemesis::{Fault, Target};
-use crate::shape::{MembersShape, Shape};
+use crate::plan::shape::{MembersShape, Shape};
+use crate::plan::{Fault, Target};
 
 /// Makes the cluster secure, with token keys that rotate every few seconds.
 pub(super) fn draw(rng: &mut Rng, shape: &mut Shape) {

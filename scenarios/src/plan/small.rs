@@ -12,9 +12,9 @@ use super::{
     Feature, Injection, Phase, Plan, cold, file_system, idle_scrubber_sometimes, insert, keeps_trash, limits,
     sharing, volume,
 };
-use crate::nemesis::{Fault, Target};
-use crate::profile::{Profile, suit_old_disks};
-use crate::shape::{ServerShape, Shape};
+use crate::plan::profile::{Profile, suit_old_disks};
+use crate::plan::shape::{ServerShape, Shape};
+use crate::plan::{Fault, Target};
 use crate::workload::appending;
 use crate::workload::file_system::Interface;
 use crate::workload::generate::{Step, WorkloadParams, steps};

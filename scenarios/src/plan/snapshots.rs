@@ -3,8 +3,8 @@
 use cairn_core::rng::Rng;
 
 use super::{Injection, insert, keeps_trash};
-use crate::nemesis::Fault;
-use crate::shape::Shape;
+use crate::plan::Fault;
+use crate::plan::shape::Shape;
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 

@@ -3,9 +3,9 @@
 use cairn_core::rng::Rng;
 
 use super::{Injection, Plan, insert, security};
-use crate::nemesis::Fault;
-use crate::profile::Profile;
-use crate::shape::ServerShape;
+use crate::plan::Fault;
+use crate::plan::profile::Profile;
+use crate::plan::shape::ServerShape;
 
 /// Leaves the chunkservers little free space from some time on, until the cluster is healed.
 pub(super) fn draw_nearly_full(rng: &mut Rng, injections: &mut Vec<Injection>, chaos_ms: u64) {
@@ -21,7 +21,7 @@ pub(super) fn draw_compaction(rng: &mut Rng, injections: &mut Vec<Injection>, ch
     }
 }
 
-/// Returns a plan for one of the scenarios of [`crate::space`], in which nothing frees space by expiring.
+/// Returns a plan for one of the scenarios of [`crate::workloads::space`], in which nothing frees space by expiring.
 pub(super) fn draw_scenario(seed: u64) -> Plan {
     const HOUR_MS: u64 = 3_600_000;
     let mut plan = Plan { profile: Profile::Space, users: Vec::new(), ..Plan::tiny(seed) };

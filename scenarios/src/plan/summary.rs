@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Feature, Plan};
-use crate::nemesis::Fault;
+use crate::plan::Fault;
 
 impl Plan {
     /// Summarizes the cluster, its settings and the faults in a few lines.
@@ -81,7 +81,7 @@ fn count(n: usize, noun: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::Target;
+    use crate::plan::Target;
 
     #[test]
     fn plan_summary_describes_cluster_and_faults() {

@@ -3,8 +3,8 @@
 use cairn_core::rng::Rng;
 
 use super::{Injection, insert};
-use crate::nemesis::{Fault, Target};
-use crate::shape::Shape;
+use crate::plan::shape::Shape;
+use crate::plan::{Fault, Target};
 
 /// Adds a restart of each master, and returns the time from which they raise the feature level.
 pub(super) fn draw(rng: &mut Rng, shape: &mut Shape, injections: &mut Vec<Injection>, chaos_ms: u64) -> u64 {

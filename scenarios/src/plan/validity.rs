@@ -1,7 +1,7 @@
 //! Checks whether a plan can be executed, and whether the cluster can be expected to survive it.
 
 use super::{Phase, Plan, limits};
-use crate::nemesis::{Fault, Target};
+use crate::plan::{Fault, Target};
 
 impl Plan {
     /// Checks that the plan can be executed: all targets exist, and the faults are ordered by time.
@@ -156,9 +156,8 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::Cue;
-    use crate::plan::{Injection, Moment};
-    use crate::profile::Profile;
+    use crate::plan::profile::Profile;
+    use crate::plan::{Cue, Injection, Moment};
 
     fn injection(at_ms: u64, target: Target) -> Injection {
         Injection { at_ms, cue: None, for_ms: 1, fault: Fault::Kill { target } }

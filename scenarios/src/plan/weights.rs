@@ -8,7 +8,7 @@ use cairn_core::rng::Rng;
 
 use super::incidents::Incident;
 use super::{Feature, Phase};
-use crate::profile::Profile;
+use crate::plan::profile::Profile;
 
 /// Percentages, in the order of [`column`].
 type Weights = [u8; 8];

@@ -1,13 +1,14 @@
 //! The checks of a healed cluster whose workloads have ended.
 
 use super::Execution;
-use crate::checker::snapshots::Snapshots;
+use crate::checker::snapshots::{self, Snapshots};
 use crate::checker::{
     classes, compaction, convergence, end_marker, excess_damage, forbidden, halts, held, identical,
-    linearizability, log_agreement, logs, once, one_log, quotas, snapshots, stripes, usage,
+    linearizability, log_agreement, logs, once, one_log, quotas, stripes, usage,
 };
+use crate::nemesis;
 use crate::plan::{Feature, Phase};
-use crate::{hosts, nemesis};
+use crate::workloads::hosts;
 
 impl Execution {
     /// Checks the replicas, and the contents of all files and snapshots.

@@ -8,8 +8,8 @@ use runtime_sim::World;
 use super::Figures;
 use crate::checker::progress::Progress;
 use crate::checker::{early_deletion, logs, open_files};
-use crate::file_system::{HOME, SimEnvironment};
-use crate::user::Account;
+use crate::cluster::MODEL_HOME;
+use crate::cluster::user::Account;
 use crate::violation::Violations;
 use crate::workload::appending::is_log;
 use crate::workload::checker::logs::{Appender, Ledger};
@@ -20,6 +20,7 @@ use crate::workload::model::Model;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::perform;
 use crate::workload::shared;
+use crate::workloads::file_system::SimEnvironment;
 
 /// The observers and settings of one user.
 pub(super) struct UserContext {
@@ -75,7 +76,7 @@ pub(super) async fn user(
     let client = &account.client;
     let caller = format!("user{user}@{}", client.name());
     let mut model = Model::default();
-    let mut session = Session::new(environment.clone(), format!("{HOME}{user}"), environment.storage());
+    let mut session = Session::new(environment.clone(), format!("{MODEL_HOME}{user}"), environment.storage());
     let mut figures = Figures::default();
     for step in steps {
         world.sleep(Span::from_ms(step.pause_ms)).await;

@@ -9,19 +9,19 @@ use cairn_core::time::Span;
 use super::users::{Models, UserContext, user};
 use super::{Execution, Figures};
 use crate::checker::early_deletion::PurgedPaths;
-use crate::checker::snapshots::Snapshots;
-use crate::checker::{bounds, locks, logs, progress, shared_file, snapshots, stale_reads};
-use crate::cluster::Cluster;
-use crate::file_system::SimEnvironment;
-use crate::hosts::Hosts;
-use crate::nemesis::Fault;
-use crate::plan::Injection;
-use crate::user::Account;
+use crate::checker::snapshots::{self, Snapshots};
+use crate::checker::{bounds, locks, logs, progress, shared_file, stale_reads};
+use crate::cluster::user::Account;
+use crate::cluster::{Cluster, operator};
+use crate::nemesis;
+use crate::plan::{Fault, Injection};
 use crate::violation::Violations;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{PARTS, master, perform};
 use crate::workload::shared;
-use crate::{hosts, nemesis, operator, writers};
+use crate::workloads::file_system::SimEnvironment;
+use crate::workloads::hosts::{self, Hosts};
+use crate::workloads::writers;
 
 /// The attempts of the file system's model continue for this long after fault injection ends.
 const ATTEMPTS_OVERTIME: Span = Span::from_ms(3_000);

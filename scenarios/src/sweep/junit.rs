@@ -6,7 +6,7 @@ use quick_xml::Writer;
 use quick_xml::events::{BytesDecl, BytesText, Event};
 
 use super::{Failing, Summary};
-use crate::profile::Profile;
+use crate::plan::profile::Profile;
 
 /// Writes the report to `out`. An `error` of the sweep as a whole becomes an additional test case, so that
 /// the report does not look like a success.

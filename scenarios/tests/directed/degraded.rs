@@ -1,7 +1,7 @@
 //! Degraded reads of erasure-coded files, by ordinary users of a secure cluster and by root.
 
 use cairn_core::message::ExtentPlan;
-use scenarios::user::AsUser;
+use scenarios::cluster::user::AsUser;
 use scenarios::workload::perform::Caller;
 
 use super::*;

@@ -3,7 +3,7 @@
 use cairn_core::client::FileEdit;
 use cairn_core::id::FileId;
 use scenarios::checker::{seal_basis, seal_covers_commits, vote_durability};
-use scenarios::operator::recover_log;
+use scenarios::cluster::operator::recover_log;
 
 use super::*;
 

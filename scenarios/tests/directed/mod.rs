@@ -62,8 +62,8 @@ use scenarios::checker::{
 use scenarios::cluster::{Cluster, MASTER, chunk_of, options, root};
 use scenarios::defects::{Defect, HAS_MUTANTS, switch};
 use scenarios::failovers::{Death, measure};
-use scenarios::nemesis::Target;
-use scenarios::shape::{MembersShape, ServerShape, Shape};
+use scenarios::plan::Target;
+use scenarios::plan::shape::{MembersShape, ServerShape, Shape};
 use scenarios::violation::Violations;
 use scenarios::workload::content::Content;
 use scenarios::workload::operation::{Operation, Outcome, Storage};

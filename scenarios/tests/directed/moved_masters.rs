@@ -1,6 +1,6 @@
 //! Masters that start at a new address on a copy of their disk, with or without the original still running.
 
-use scenarios::masters::master_name;
+use scenarios::cluster::masters::master_name;
 
 use super::masters::mkdir;
 use super::*;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail};
 
 use super::MutantBuild;
 use crate::mutation::copy::{REPORT_ENTRIES, workspace};
-use scenarios::profile::Profile;
+use scenarios::plan::profile::Profile;
 
 /// Limits on the CPU time, in seconds, and the memory, in KiB, of one test program or run. A mutant may loop
 /// forever.

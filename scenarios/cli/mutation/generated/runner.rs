@@ -5,8 +5,8 @@ use serde::Serialize;
 use super::programs::{Run, UnitTests, run};
 use super::{GeneratedMutant, MutantBuild};
 use crate::mutation::copy::REPORT_ENTRIES;
-use scenarios::parallel;
-use scenarios::profile::Profile;
+use scenarios::plan::profile::Profile;
+use scenarios::sweep::parallel;
 
 /// A mutant is abandoned if this many runs execute its function and none of their traces differs.
 const MAX_UNCHANGED_RUNS: u64 = 16;

@@ -9,9 +9,9 @@ use cairn_core::message::{AppendMessage, Grant, MasterRequest, Message, ReadMess
 use cairn_core::time::Span;
 use runtime_sim::{Damage, DamageKind};
 
-use super::grants::{grant_in, remember_grant};
+use crate::checker::journaled::durable_bytes;
+use crate::cluster::grants::{grant_in, remember_grant};
 use crate::cluster::{Cluster, Exemption, chunk_of_any, chunk_path, is_journal};
-use crate::journaled::durable_bytes;
 use crate::violation::Violations;
 
 const NAME: &str = "ack-durability";

@@ -4,44 +4,26 @@
 //! a snapshot's data is never lowered.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
 
-use cairn_core::error::ClientError;
 use cairn_core::id::ChunkId;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::levels;
 use cairn_core::message::{ClusterStatus, Keeping, MasterReply, MasterRequest, Medium, StorageClass};
-use cairn_core::time::{Span, Time, UnixMs};
 
 use crate::checker::stored;
-use crate::cluster::{Cluster, Exemption, lock};
+use crate::cluster::requested_classes::{SnapshotClasses, is_permanent_path, request_class};
+use crate::cluster::{Cluster, Exemption, MODEL_HOME, lock};
 use crate::workload::content::Content;
-use crate::workload::operation::{Operation, Storage, is_definite};
+use crate::workload::operation::{Operation, Storage};
 use crate::workload::perform::{master, perform};
 
 pub const NAME: &str = "classes";
-
-/// Most replication targets follow a class change within this time.
-const CLASS_CHANGE_TIME: Span = Span::from_ms(3_000);
 
 /// A file without a class of its own, and the directory of its second name. The number selects a plain
 /// upload.
 const LINKED_FILE: &str = "/linked-file";
 const LINK_DIRECTORY: &str = "/one-replica";
 const LINKED_CONTENT: Content = Content { number: u32::MAX - 8_191, length: 5_000 };
-
-/// The class changes that operators have requested, in order.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct RequestedClasses {
-    changes: Arc<Mutex<Vec<ClassChange>>>,
-    /// The class that each chunk of a snapshot had when it was first seen.
-    snapshot_classes: Arc<Mutex<SnapshotClasses>>,
-    /// Why the snapshots could not be read then. The next check reports it.
-    error: Arc<Mutex<Option<String>>>,
-}
-
-/// The storage class of each snapshot's chunks. A snapshot is identified by its path and time.
-type SnapshotClasses = BTreeMap<(ChunkId, String, UnixMs), Keeping>;
 
 fn snapshot_classes(catalog: &Catalog) -> Result<SnapshotClasses, String> {
     let mut classes = SnapshotClasses::new();
@@ -53,19 +35,6 @@ fn snapshot_classes(catalog: &Catalog) -> Result<SnapshotClasses, String> {
         }
     }
     Ok(classes)
-}
-
-#[derive(Clone, Debug)]
-struct ClassChange {
-    path: String,
-    /// `None` means that the path inherits from its parent.
-    keeping: Option<Keeping>,
-    requested_at: Time,
-    /// When the change was confirmed. Without a response, it may take effect now, later or never.
-    confirmed_at: Option<Time>,
-    is_rejected: bool,
-    /// When the client stopped retrying.
-    ended_at: Option<Time>,
 }
 
 /// Requests a storage class for a directory or file, and records the request.
@@ -80,48 +49,6 @@ pub fn set_class(cluster: &Cluster, path: &str, keeping: Option<Keeping>, cold_a
         None => cluster.count_exemption(Exemption::LeaderChange),
     }
     cluster.world.spawn(request_class(cluster, path, keeping, cold_after_ms));
-}
-
-/// Records a class change at once, and returns the future that requests it.
-fn request_class(
-    cluster: &Cluster,
-    path: &str,
-    keeping: Option<Keeping>,
-    cold_after_ms: Option<u64>,
-) -> impl Future<Output = ()> + use<> {
-    let client = cluster.clients[0].clone();
-    let requested = cluster.requested_classes.clone();
-    let world = cluster.world.clone();
-    let path = path.to_owned();
-    let change = ClassChange {
-        path: path.clone(),
-        keeping,
-        requested_at: world.now(),
-        confirmed_at: None,
-        is_rejected: false,
-        ended_at: None,
-    };
-    let number = {
-        let mut changes = lock(&requested.changes);
-        changes.push(change);
-        changes.len() - 1
-    };
-    let class = keeping.map(|keeping| keeping.class);
-    let replicas = keeping.map_or(0, |k| k.replicas);
-    async move {
-        let request = match cold_after_ms {
-            Some(after_ms) => MasterRequest::SetColdAfter { path, replicas, after_ms },
-            None => MasterRequest::SetClass { path, class, replicas },
-        };
-        let result = master(&client, request).await;
-        let change = &mut lock(&requested.changes)[number];
-        change.ended_at = Some(world.now());
-        match result {
-            Ok(_) => change.confirmed_at = Some(world.now()),
-            Err(ClientError::Master(error)) => change.is_rejected = is_definite(&error),
-            Err(_) => {}
-        }
-    }
 }
 
 /// Hard-links a new file into a directory whose class is higher but has fewer replicas. [`check`] then
@@ -147,50 +74,6 @@ pub async fn link_into_fewer_replicas(cluster: &Cluster) {
         master(client, MasterRequest::Link { file: file.node, to: format!("{LINK_DIRECTORY}/link") }).await;
 }
 
-impl RequestedClasses {
-    /// Records a request for a path that the file system's model follows itself.
-    pub(crate) fn record_elsewhere(&self, keeping: Keeping, now: Time) {
-        lock(&self.changes).push(ClassChange {
-            path: String::new(),
-            keeping: Some(keeping),
-            requested_at: now,
-            confirmed_at: None,
-            is_rejected: false,
-            ended_at: Some(now),
-        });
-    }
-
-    /// Returns the settings that may be in effect on a path that always names the same directory.
-    fn possible_classes(&self, path: &str) -> Vec<Option<Keeping>> {
-        let changes = lock(&self.changes);
-        let relevant: Vec<&ClassChange> =
-            changes.iter().filter(|change| change.path == path && !change.is_rejected).collect();
-        let is_superseded = |confirmed_at: Time| {
-            relevant.iter().any(|later| later.confirmed_at.is_some() && later.requested_at > confirmed_at)
-        };
-        let latest_classes = relevant
-            .iter()
-            .filter(|change| !change.confirmed_at.is_some_and(is_superseded))
-            .map(|change| change.keeping);
-        let inherited = relevant.iter().all(|change| change.confirmed_at.is_none()).then_some(None);
-        latest_classes.chain(inherited).collect()
-    }
-
-    /// Returns whether a class was changed so recently that replication targets may still be changing.
-    pub(super) fn has_recent_change(&self, now: Time) -> bool {
-        lock(&self.changes)
-            .iter()
-            .any(|change| change.ended_at.is_none_or(|ended| now.since(ended) < CLASS_CHANGE_TIME))
-    }
-
-    /// Returns whether `keeping` was requested for any path that may have been renamed since.
-    fn was_requested(&self, keeping: Keeping) -> bool {
-        lock(&self.changes)
-            .iter()
-            .any(|change| change.keeping == Some(keeping) && !is_permanent_path(&change.path))
-    }
-}
-
 /// Returns the storage options that a new file in the root directory gets, and its class. The class of the
 /// root overrides the options that the writer requests.
 pub(crate) fn effective_storage(cluster: &Cluster) -> (Storage, StorageClass) {
@@ -211,11 +94,6 @@ pub(crate) fn effective_storage(cluster: &Cluster) -> (Storage, StorageClass) {
     }
 }
 
-/// Returns whether a path is never renamed, replaced or deleted: the root and the users' home directories.
-fn is_permanent_path(path: &str) -> bool {
-    path.rfind('/') == Some(0) && !path.starts_with(crate::file_system::HOME)
-}
-
 /// Returns the first violation.
 pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if let Some(text) = lock(&cluster.requested_classes.error).clone() {
@@ -225,8 +103,7 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
         return Err("the master is still scanning for files that do not match their storage class".into());
     }
     let (settings, mut requirements) = cluster.catalog(Requirement::of).ok_or("the master is down")??;
-    let paths: BTreeSet<String> =
-        lock(&cluster.requested_classes.changes).iter().map(|change| change.path.clone()).collect();
+    let paths = cluster.requested_classes.paths();
     for path in paths.iter().chain(settings.keys()) {
         let actual = settings.get(path).copied();
         let possible = cluster.requested_classes.possible_classes(path);
@@ -321,7 +198,7 @@ impl Requirement {
                 .copied()
                 .or_else(|| nearest_class(&settings, &path))
                 .unwrap_or(stored);
-            if path.starts_with(crate::file_system::HOME) {
+            if path.starts_with(MODEL_HOME) {
                 // Users move each other's files there, which then keep their former class as a floor.
                 keeping.replicas = keeping.replicas.max(status.replication);
             }

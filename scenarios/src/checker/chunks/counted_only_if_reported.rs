@@ -16,9 +16,9 @@ use cairn_core::message::{
 
 use super::registered::Registrations;
 use super::{placement, stripes};
+use crate::cluster::masters::is_master;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, lock};
-use crate::masters::is_master;
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "beliefs";

@@ -14,8 +14,8 @@ use cairn_core::message::{DropReason, FromServer, Message, ToServer};
 use cairn_core::time::Time;
 use runtime_sim::{Damage, DamageKind};
 
+use crate::checker::journaled::durable_bytes_on;
 use crate::cluster::{Cluster, Exemption, chunk_path, lock};
-use crate::journaled::durable_bytes_on;
 use crate::violation::Violations;
 
 const NAME: &str = "drops";

@@ -5,7 +5,6 @@ pub mod classes;
 pub mod counted_only_if_reported;
 mod decode_tickets;
 pub mod drops;
-pub(crate) mod grants;
 pub mod identical;
 pub mod leaks;
 pub mod one_primary;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
 use cairn_core::message::{AppendMessage, Grant, Message};
 
-use super::grants::grant_in;
 use crate::cluster::Cluster;
+use crate::cluster::grants::grant_in;
 use crate::violation::Violations;
 
 const NAME: &str = "one-primary";

@@ -12,9 +12,9 @@ use cairn_core::message::{FromServer, Grant, MasterReply, MasterRequest, Medium,
 
 use super::classes;
 use super::registered::Registrations;
+use crate::cluster::masters::is_master;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, Exemption, lock};
-use crate::masters::is_master;
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(super) const NAME: &str = "placement";

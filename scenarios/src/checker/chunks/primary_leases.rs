@@ -9,9 +9,9 @@ use cairn_core::id::{ChunkId, ProcessId};
 use cairn_core::message::{FromServer, Grant, Message, ReplicaState, ToServer};
 use cairn_core::time::{Span, Time};
 
-use super::grants::{grant_in, remember_grant};
+use crate::cluster::grants::{grant_in, remember_grant};
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, lock};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "primaries";

@@ -8,8 +8,8 @@ use cairn_core::id::ChunkId;
 use cairn_core::master::Master;
 use cairn_core::message::SealedChunk;
 
+use crate::cluster::control::is_hidden;
 use crate::cluster::{Cluster, sidecar};
-use crate::nemesis::is_hidden;
 
 pub const NAME: &str = "replication";
 

@@ -12,11 +12,11 @@ use cairn_core::id::{ChunkId, ChunkVersion, ServerId};
 use cairn_core::master::Master;
 use cairn_core::message::{FromServer, Grant, MasterRequest, Message, ToServer, Vote};
 
-use super::grants::{grant_in, remember_grant};
 use super::registered::{Registrations, Session};
+use crate::cluster::grants::{grant_in, remember_grant};
+use crate::cluster::masters::is_master;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, lock};
-use crate::masters::is_master;
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "seal-basis";

@@ -7,7 +7,7 @@ use cairn_core::master::Master;
 use cairn_core::message::{MasterReply, Message, SealedChunk, ToServer};
 
 use crate::cluster::Cluster;
-use crate::masters::{Term, term_of};
+use crate::cluster::masters::{Term, term_of};
 use crate::violation::Violations;
 
 const NAME: &str = "versions";

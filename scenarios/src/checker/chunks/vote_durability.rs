@@ -14,9 +14,9 @@ use cairn_core::message::{
 use cairn_core::time::{Span, Time};
 use runtime_sim::{Damage, DamageKind};
 
-use super::grants::{grant_in, remember_grant};
+use crate::checker::journaled::durable_bytes;
+use crate::cluster::grants::{grant_in, remember_grant};
 use crate::cluster::{Cluster, chunk_path, is_journal, lock, may_affect};
-use crate::journaled::durable_bytes;
 use crate::violation::Violations;
 
 const NAME: &str = "votes";

@@ -10,8 +10,8 @@ use cairn_core::master::{Background, EarlyDeletion, Master};
 use cairn_core::message::{ExtentPlan, VolumeCondition};
 
 use crate::checker::stored;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, chunk_of, is_journal, is_purged, lock};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 use crate::workload::operation::Operation;
 

@@ -18,8 +18,7 @@ use runtime_sim::{ClientHandle, World};
 
 use self::ledger::{BYTES, Ledger, LockRequest, excludes};
 use crate::cluster::{Cluster, Exemption, lock};
-use crate::nemesis::Fault;
-use crate::plan::Plan;
+use crate::plan::{Fault, Plan};
 use crate::violation::Violations;
 use crate::workload::perform::master;
 

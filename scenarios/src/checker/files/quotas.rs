@@ -13,8 +13,8 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::{Change, Command};
 use cairn_core::message::{Edit, FileStatus, QuotaLimits};
 
+use crate::cluster::masters::{Records, replayable};
 use crate::cluster::{Cluster, root};
-use crate::masters::{Records, replayable};
 use crate::violation::Violations;
 
 const NAME: &str = "overshoot";

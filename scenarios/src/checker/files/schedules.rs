@@ -10,8 +10,7 @@ use cairn_core::time::{Span, UnixMs, WallClock};
 use runtime_sim::ClientHandle;
 
 use crate::cluster::Cluster;
-use crate::nemesis::Fault;
-use crate::plan::Plan;
+use crate::plan::{Fault, Plan};
 use crate::violation::Violations;
 use crate::workload::perform::master;
 

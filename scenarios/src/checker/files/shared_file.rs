@@ -18,10 +18,10 @@ use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time, UnixNs};
 use runtime_sim::ClientHandle;
 
+use crate::cluster::write_path::SimWrites;
 use crate::cluster::{Cluster, Exemption};
 use crate::violation::Violations;
 use crate::workload::perform::{RequestResult, has_latest_level, master, read_bytes_by_id, status};
-use crate::write_path::SimWrites;
 
 const NAME: &str = "shared-file";
 const PATHS: [&str; 2] = ["/contended", "/contended-renamed"];

@@ -7,7 +7,7 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::message::{FileKind, FileStatus};
 
 use crate::cluster::Cluster;
-use crate::per_node::PerNode;
+use crate::cluster::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "usage";

@@ -28,9 +28,9 @@ use self::duties::Duty;
 use self::orders::{Order, Orders};
 use self::timers::Timers;
 use self::view::View;
+use crate::cluster::masters::is_master;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, lock};
-use crate::masters::is_master;
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 /// The checker name for work that is late.

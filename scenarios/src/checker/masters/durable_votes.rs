@@ -10,8 +10,8 @@ use cairn_core::master::{Master, checkpoint};
 use cairn_core::message::Message;
 use runtime_sim::{DamageKind, World};
 
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, lock, log_segments, scan};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "promises";

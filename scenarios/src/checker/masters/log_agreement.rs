@@ -8,9 +8,9 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::Command;
 use cairn_core::master::{Master, checkpoint};
 
+use crate::cluster::masters::{Records, replayable};
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, Exemption, is_log_segment, lock};
-use crate::masters::{Records, replayable};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "log-agreement";

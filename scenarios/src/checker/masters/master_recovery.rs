@@ -14,9 +14,9 @@ use cairn_core::time::Time;
 use runtime_sim::{Crash, SecondCrash};
 
 use self::comparison::{Broken, compare};
+use crate::cluster::masters::is_master;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, Exemption};
-use crate::masters::is_master;
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "master-recovery";

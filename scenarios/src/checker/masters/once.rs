@@ -10,8 +10,8 @@ use cairn_core::master::command::{Change, Command};
 use cairn_core::master::{Master, levels};
 use cairn_core::message::{DelegatedChange, Step};
 
-use crate::census;
 use crate::cluster::{Cluster, Exemption};
+use crate::coverage::census;
 use crate::violation::Violations;
 
 const NAME: &str = "once";

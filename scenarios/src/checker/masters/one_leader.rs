@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cairn_core::master::Master;
 
 use crate::cluster::Cluster;
-use crate::masters::{Term, term_of};
+use crate::cluster::masters::{Term, term_of};
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "one-leader";

@@ -8,8 +8,8 @@ use cairn_core::master::Master;
 use cairn_core::time::{Span, UnixMs};
 
 use crate::cluster::Cluster;
-use crate::masters::Records;
-use crate::per_node::PerNode;
+use crate::cluster::masters::Records;
+use crate::cluster::per_node::PerNode;
 use crate::violation::Violations;
 
 pub const NAME: &str = "one-log";

@@ -16,8 +16,8 @@ use cairn_core::time::Time;
 use runtime_sim::{Damage, DamageKind};
 
 use super::durable_votes::has_record;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, is_log_segment, lock};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "quorums";

@@ -5,8 +5,8 @@
 use cairn_core::master::Master;
 
 use crate::cluster::Cluster;
-use crate::masters::{Term, term_of};
-use crate::per_node::PerNode;
+use crate::cluster::masters::{Term, term_of};
+use crate::cluster::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "serves-all";

@@ -10,8 +10,8 @@ use cairn_core::id::{ClientId, Peer, RequestId};
 use cairn_core::master::Master;
 use cairn_core::message::Message;
 
+use crate::cluster::masters::{Term, is_master, term_of};
 use crate::cluster::{Cluster, lock};
-use crate::masters::{Term, is_master, term_of};
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "old-news";

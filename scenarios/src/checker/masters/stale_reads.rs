@@ -8,8 +8,8 @@ use cairn_core::message::MasterRequest;
 use cairn_core::time::{Span, Time};
 use runtime_sim::{ClientHandle, DiskFaults};
 
+use crate::cluster::masters::master_name;
 use crate::cluster::{Cluster, Exemption, root};
-use crate::masters::master_name;
 use crate::violation::Violations;
 use crate::workload::operation::is_definite;
 use crate::workload::perform::{PAGE, list, master};

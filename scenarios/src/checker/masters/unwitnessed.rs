@@ -11,10 +11,9 @@ use cairn_core::master::Master;
 use cairn_core::message::{Message, ToServer};
 
 use super::committed;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, Exemption, lock};
-use crate::nemesis::Fault;
-use crate::per_node::PerNode;
-use crate::plan::Plan;
+use crate::plan::{Fault, Plan};
 
 /// Records whether the exception has applied in this run.
 #[derive(Clone, Default)]

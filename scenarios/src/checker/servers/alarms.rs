@@ -9,8 +9,8 @@ use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 use runtime_sim::{Damage, DamageKind, IoError};
 
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, Exemption, chunk_of, chunk_of_any, is_journal, may_affect, sidecar};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "alarms";

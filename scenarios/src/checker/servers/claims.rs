@@ -10,11 +10,11 @@ use cairn_core::message::ReplicaState;
 
 use runtime_sim::{Damage, DamageKind, IoError};
 
+use crate::checker::journaled::durable_bytes_on;
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{
     Cluster, Exemption, chunk_of_data_or_sidecar, chunk_path, is_journal, is_new, may_affect, sidecar,
 };
-use crate::journaled::durable_bytes_on;
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "claims";

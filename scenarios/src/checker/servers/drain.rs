@@ -12,9 +12,9 @@ use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
 use crate::checker::{health, replication};
+use crate::cluster::control::{hang_lists, hide_volume, restore_disks};
+use crate::cluster::masters::replayable;
 use crate::cluster::{Cluster, FileLocation, MASTER};
-use crate::masters::replayable;
-use crate::nemesis::{hang_lists, hide_volume, restore_disks};
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Storage};

@@ -3,8 +3,8 @@
 
 use cairn_core::time::Span;
 
+use crate::cluster::reread::ending;
 use crate::cluster::{Cluster, Exemption, FileLocation, MASTER, is_journal, log_segments};
-use crate::reread::ending;
 use crate::violation::Violations;
 
 const NAME: &str = "marked-log";

@@ -12,9 +12,9 @@ use super::survivors::until_success;
 use crate::checker::{
     committed, health, log_agreement, one_leader, one_log, quorums, serves_all, stale_leader, usage,
 };
+use crate::cluster::control::bring_down;
+use crate::cluster::operator::recover_log;
 use crate::cluster::{Cluster, Exemption, REQUEST_TIMEOUT, is_journal};
-use crate::nemesis::bring_down;
-use crate::operator::recover_log;
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};

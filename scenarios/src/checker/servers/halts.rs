@@ -5,8 +5,8 @@ use cairn_core::master::checkpoint;
 use cairn_core::message::Medium;
 use runtime_sim::{Damage, DamageKind};
 
+use crate::cluster::masters::is_master;
 use crate::cluster::{Cluster, Exemption, chunk_of_any, is_journal};
-use crate::masters::is_master;
 use crate::violation::Violations;
 
 const NAME: &str = "halts";

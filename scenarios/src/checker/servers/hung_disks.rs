@@ -8,7 +8,7 @@ use cairn_core::message::{FromServer, Message, ReplicaState, VolumeCondition, Vo
 use cairn_core::time::{Span, Time};
 
 use crate::cluster::Cluster;
-use crate::per_node::PerNode;
+use crate::cluster::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "hung_disks";

@@ -10,8 +10,8 @@ use cairn_core::id::VolumeId;
 use cairn_core::message::{FromServer, Message};
 use runtime_sim::DamageKind;
 
+use crate::cluster::reread::ending;
 use crate::cluster::{Cluster, is_journal, is_new, lock};
-use crate::reread::ending;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "journals";

@@ -10,10 +10,10 @@ use cairn_core::id::ChunkId;
 use cairn_core::message::ReplicaState;
 use runtime_sim::{Damage, DamageKind};
 
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{
     Cluster, Exemption, chunk_of_data_or_sidecar, is_journal, is_new, is_quarantined, lock, may_affect,
 };
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "known-damage";

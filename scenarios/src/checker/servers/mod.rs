@@ -2,7 +2,6 @@
 
 pub mod alarms;
 pub mod batch_headers;
-pub(crate) mod changes;
 pub mod claims;
 pub mod drain;
 pub mod end_marker;

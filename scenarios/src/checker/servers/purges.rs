@@ -11,10 +11,10 @@ use cairn_core::message::{AppendMessage, FromServer, Message, ReplicaState, ToSe
 use cairn_core::time::Time;
 use runtime_sim::{Damage, DamageKind};
 
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{
     Cluster, chunk_of, chunk_of_data_or_sidecar, is_journal, is_new, is_purged, lock, sidecar,
 };
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "purges";

@@ -27,7 +27,7 @@ use crate::cluster::{
     is_quarantined, lock,
 };
 use crate::plan::Plan;
-use crate::profile::Profile;
+use crate::plan::profile::Profile;
 use crate::violation::Violations;
 
 const NAME: &str = "comeback";

@@ -6,8 +6,8 @@ use cairn_core::id::{ChunkId, ProcessId};
 use cairn_core::message::{FromServer, Message, ReplicaReport, ReplicaState};
 use runtime_sim::DamageKind;
 
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, Exemption, SIDECAR, chunk_of_data_or_sidecar};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 const NAME: &str = "removed";

@@ -11,8 +11,8 @@ use cairn_core::message::ReplicaState;
 use cairn_core::time::{Span, Time};
 use runtime_sim::IoError;
 
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{Cluster, lock};
-use crate::per_node::PerNode;
 use crate::violation::Violations;
 
 pub(crate) const NAME: &str = "scrubbing";

@@ -11,8 +11,7 @@ use runtime_sim::DamageKind;
 
 use crate::checker::stored::root;
 use crate::cluster::{Cluster, Exemption, chunk_of_any};
-use crate::nemesis::Target;
-use crate::plan::{Plan, victim};
+use crate::plan::{Plan, Target, victim};
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};
@@ -45,7 +44,7 @@ pub(crate) fn stop_minority(cluster: &Cluster, plan: &Plan) -> Vec<String> {
     cluster.record_injection();
     for node in &stopped {
         // Without power, a machine does not even reset its connections.
-        crate::nemesis::bring_down(
+        crate::cluster::control::bring_down(
             cluster,
             node,
             !cluster.exempts(Exemption::PowerCut, shape.is_relaxed()) && rng.chance(1, 2),
@@ -168,7 +167,7 @@ pub(super) async fn until_success(cluster: &Cluster, operation: &Operation) -> R
         if !may_retry || cluster.world.now() > deadline {
             return Err(format!("{} does not succeed: {}", operation.brief(), outcome.brief()));
         }
-        crate::operator::restore_write_quorum(cluster).await;
+        crate::cluster::operator::restore_write_quorum(cluster).await;
         cluster.world.sleep(Span::from_ms(200)).await;
     }
 }

@@ -12,10 +12,9 @@ use cairn_core::time::Span;
 
 use super::NAME;
 use crate::checker::{classes, convergence, trash};
-use crate::cluster::Cluster;
-use crate::nemesis::{Cue, CueWatcher};
-use crate::plan::{Phase, Plan};
-use crate::user::AsUser;
+use crate::cluster::user::AsUser;
+use crate::cluster::{Cluster, CueWatcher};
+use crate::plan::{Cue, Phase, Plan};
 use crate::violation::Violations;
 use crate::workload::checker::namespace::truncated_debug;
 use crate::workload::content::Content;

@@ -12,8 +12,8 @@ use cairn_core::time::Span;
 
 use super::{DiskImage, NAME, POLL_INTERVAL, refuses_to_serve};
 use crate::checker::health;
+use crate::cluster::masters::{finish_restore, remaining_restore_steps};
 use crate::cluster::{Cluster, FileLocation, MASTER, sidecar};
-use crate::masters::{finish_restore, remaining_restore_steps};
 use crate::violation::Violations;
 use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome, Storage};

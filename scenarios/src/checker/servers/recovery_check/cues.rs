@@ -9,10 +9,10 @@ use cairn_core::id::{ChunkId, ChunkVersion};
 use cairn_core::message::{AppendMessage, FromServer, Message, ReplicaState, ToServer, Vote};
 use cairn_core::rng::Rng;
 
+use crate::cluster::per_node::PerNode;
 use crate::cluster::{
     Cluster, chunk_of, chunk_of_any, chunk_of_data_or_sidecar, is_purged, lock, purged_sidecar,
 };
-use crate::per_node::PerNode;
 
 /// The event or activity that triggers a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
