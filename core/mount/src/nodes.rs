@@ -396,12 +396,17 @@ impl Nodes {
         }
     }
 
-    /// Records that another client removed a name. Returns whether it was known.
+    /// Records that another client removed a name. Returns whether the kernel had it cached.
     pub fn vanished(&mut self, directory: u64, name: &str) -> bool {
         let key: DentryKey = (directory, name.into());
         let Some(dentry) = self.dentries.remove(&key) else { return false };
         self.record_former_name(key, dentry, false);
-        true
+        !dentry.is_dropped
+    }
+
+    /// Records that a lookup has failed, which makes the kernel drop the name.
+    pub(crate) fn on_lookup_failed(&mut self, directory: u64, name: &str) {
+        self.dentries.mark_dropped((directory, name.into()));
     }
 
     /// Updates a file's attributes and returns the merged result.

@@ -136,5 +136,5 @@ async fn check_once(cluster: &Cluster, suspect: Option<&str>) -> Result<(), (&'s
     stripes::check(cluster, &status).map_err(blame(stripes::NAME))?;
     bounds::check(cluster).map_err(blame(bounds::NAME))?;
     status_accuracy::check_findings(cluster, client).await.map_err(blame(health::NAME))?;
-    status_accuracy::check_names(client, &status).await.map_err(blame(health::NAME))
+    status_accuracy::check_names(cluster, client, &status).await.map_err(blame(health::NAME))
 }

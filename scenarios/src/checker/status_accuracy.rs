@@ -1,9 +1,11 @@
 //! Checks that the status shown to operators matches the disks and the listings (invariant 7). This covers
 //! what only the simulator can see; `workload::checker::health` works on any cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use cairn_core::master::catalog::Catalog;
 use cairn_core::message::{ClusterStatus, MasterReply, MasterRequest, MasterStatus};
+use cairn_core::time::UnixMs;
 use runtime_sim::ClientHandle;
 
 use super::leaks;
@@ -64,17 +66,21 @@ pub async fn check_findings(cluster: &Cluster, client: &ClientHandle) -> Result<
 }
 
 /// Compares the numbers of files and directories with what listings show.
-pub async fn check_names(client: &ClientHandle, status: &ClusterStatus) -> Result<(), String> {
-    // During a cycle, the status counts a standby's working tree, which no listing shows.
-    if let Ok(MasterReply::Standbys { standbys, .. }) = master(client, MasterRequest::ListStandbys).await
-        && standbys.iter().any(|standby| standby.cycle.is_some())
-    {
-        return Ok(());
-    }
+pub async fn check_names(
+    cluster: &Cluster,
+    client: &ClientHandle,
+    status: &ClusterStatus,
+) -> Result<(), String> {
+    let working_trees = cluster.catalog(working_trees).ok_or("the master is down")?;
     let mut files = 0;
     let mut directories = 0;
     let mut pending = vec![String::new()];
     while let Some(directory) = pending.pop() {
+        if let Some(tree) = working_trees.get(&directory) {
+            files += tree.files;
+            directories += tree.directories;
+            continue;
+        }
         let path = if directory.is_empty() { "/" } else { &directory };
         for (name, is_directory, _) in
             list(client, path, PAGE).await.map_err(|error| format!("{path}: {error}"))?
@@ -94,4 +100,29 @@ pub async fn check_names(client: &ClientHandle, status: &ClusterStatus) -> Resul
         "{} files and {} directories are shown, listings show {files} and {directories}",
         status.files, status.directories
     ))
+}
+
+#[derive(Default)]
+struct Entries {
+    files: u64,
+    directories: u64,
+}
+
+/// Counts the entries of each standby that has an open cycle. The status includes them, but no listing does.
+fn working_trees(catalog: &Catalog) -> BTreeMap<String, Entries> {
+    let count = |top| {
+        let mut entries = Entries::default();
+        let mut pending = catalog.children(top);
+        while let Some(entry) = pending.pop() {
+            if entry.directory {
+                entries.directories += 1;
+                pending.extend(catalog.children(entry.node));
+            } else {
+                entries.files += 1;
+            }
+        }
+        entries
+    };
+    let open = catalog.list_standbys(UnixMs(0)).into_iter().filter(|standby| standby.cycle.is_some());
+    open.map(|standby| (standby.path, count(standby.directory))).collect()
 }

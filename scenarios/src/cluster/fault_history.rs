@@ -65,7 +65,15 @@ impl Cluster {
     /// Records a bit flip near the end of a node's journal. `holed` means that the result differs from
     /// anything that a process crash can leave.
     pub(crate) fn record_torn_journal(&self, node: &str, volume: u16, path: &str, holed: bool) {
-        let boot = if holed { self.journal_boot(node, volume, path) } else { None };
+        self.record_torn(node, if holed { self.journal_boot(node, volume, path) } else { None });
+    }
+
+    /// Records a bit flip in a node's journal that is detectable until the machine loses power.
+    pub(crate) fn record_journal_torn_after_reboot(&self, node: &str) {
+        self.record_torn(node, Some(self.world.boot(node)));
+    }
+
+    fn record_torn(&self, node: &str, boot: Option<BootId>) {
         let now = self.world.now();
         let torn = &mut lock(&self.shared).faults.torn_journals;
         let boot = if torn.get(node).is_some_and(|(_, boot)| boot.is_none()) { None } else { boot };

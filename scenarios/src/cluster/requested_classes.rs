@@ -123,6 +123,13 @@ impl RequestedClasses {
             .any(|change| change.ended_at.is_none_or(|ended| now.since(ended) < CLASS_CHANGE_TIME))
     }
 
+    /// Returns whether a class with this number of replicas was requested for any path.
+    pub(crate) fn has_replica_count(&self, replicas: u8) -> bool {
+        lock(&self.changes)
+            .iter()
+            .any(|change| change.keeping.is_some_and(|class| class.replicas == replicas))
+    }
+
     /// Returns whether `keeping` was requested for any path that may have been renamed since.
     pub(crate) fn was_requested(&self, keeping: Keeping) -> bool {
         lock(&self.changes)

@@ -178,6 +178,9 @@ fn random_bit(log: &[u8], range: Range<u64>, rng: &mut Rng) -> u64 {
 fn record_if_torn(cluster: &Cluster, node: &str, volume: u16, path: &str) {
     if let Some(Some(end)) = cluster.world.with_file(node, volume, path, ending) {
         cluster.record_torn_journal(node, volume, path, end.is_holed);
+    } else if let Some(Some(_)) = cluster.world.with_durable(node, volume, path, ending) {
+        // Only an end marker that is not synced reveals the corruption, so a power cut can hide it.
+        cluster.record_journal_torn_after_reboot(node);
     }
 }
 

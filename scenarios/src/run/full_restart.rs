@@ -41,8 +41,8 @@ impl Execution {
         halts::check(cluster, violations);
         self.verify_all_data().await;
         if let Some(trashed) = trashed {
-            let stranger = Identity { user: "stranger".into(), groups: vec!["stranger".into()] };
-            let unprivileged = cluster.start_unprivileged_client(stranger);
+            let guest = Identity { user: "stranger".into(), groups: vec!["stranger".into()] };
+            let unprivileged = cluster.start_unprivileged_client(guest);
             trash::check(cluster, &unprivileged, &trashed, restarted_at, violations).await;
         }
         self.check_master_logs().await;

@@ -16,9 +16,11 @@ use crate::command::Change;
 use crate::names::namespace::{EntrySlot, Mark, ROOT};
 use crate::names::node::{Node, Weight};
 use crate::names::path::Path;
+use crate::standbys::StandbyPlan;
 use crate::{Catalog, Owner, Upload, as_root};
 use cairn_core_types::error::{MasterError, QuotaResource, QuotaViolation};
 use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, QuotaLimits};
 use cairn_core_types::reached;
 
@@ -128,6 +130,11 @@ impl Catalog {
         }
         match plan {
             Plan::Mkdir(plan) => growth.add(plan.parent, 0, plan.names.len() as u64),
+            // A rollback is never rejected, because a promotion depends on it.
+            Plan::Standby(plan) if self.has_level(levels::STANDBY_REPAIR) => {
+                let StandbyPlan::Create(mkdir) = &**plan else { return Ok(()) };
+                growth.add(mkdir.parent, 0, 1);
+            }
             Plan::MakeNode(plan) => growth.create(self, &plan.to, 0),
             Plan::CreateFile(plan) => growth.create(self, &plan.to, 0),
             Plan::BeginUpload(upload) => return self.check_upload_quota(upload),

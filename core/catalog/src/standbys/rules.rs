@@ -15,7 +15,7 @@ use cairn_core_types::message::{Edit, FencingToken, Identity, MIRROR_SNAPSHOT_PR
 
 impl Catalog {
     /// Rejects a change that would break a standby, or that comes from a fenced mirror.
-    pub(crate) fn check_standby_rules(&self, change: &Change) -> Result<(), MasterError> {
+    pub fn check_standby_rules(&self, change: &Change) -> Result<(), MasterError> {
         if !self.has_level(levels::MIRRORING) {
             return Ok(());
         }
@@ -34,7 +34,10 @@ impl Catalog {
             | Change::SetClass { .. }
             | Change::SetCold { .. }
             | Change::KeepSnapshots { .. } => return Ok(()),
-            Change::GrantTail { file, .. } if self.packs.contains(file) => return Ok(()),
+            // A mirror replaces a pack that has ended, but gives up if it is fenced.
+            Change::GrantTail { file, .. } if self.packs.contains(file) || self.is_gone(*file) => {
+                return Ok(());
+            }
             Change::ScheduledSnapshot { directory, .. } => {
                 return self.check_snapshot_near_standby(*directory, false);
             }
@@ -62,6 +65,10 @@ impl Catalog {
             }
         }
         Ok(())
+    }
+
+    fn is_gone(&self, file: FileId) -> bool {
+        self.namespace.node(file).is_none() || self.is_discarded(file)
     }
 
     /// Returns the nodes that `change` alters, or for a new name its directory.

@@ -46,7 +46,7 @@ pub(crate) fn on_delete_files(env: &mut DeleteEnv<'_>, caller: Caller, files: Ve
     if (is_log_idle || !has_bulk_record)
         && !cx.catalog.logs_rejections()
         // A standby may show a file that its working tree lacks.
-        && !cx.catalog.has_standbys()
+        && cx.catalog.check_standby_rules(&change).is_ok()
         && cx.catalog.conflicting_holders(Some(caller.key.client), &change).is_empty()
         && let Some(reply) = reply_if_none_is_deletable(cx, identity, files)
     {

@@ -61,7 +61,11 @@ impl Seals {
         // Once a seal is overdue, a replica counts only if it has proved that it has all the data.
         let is_overdue = task.is_some_and(|task| !task.is_proposed() && cx.now >= presumed_lost_at(cx, task));
         let longest = intact().flatten().max();
-        let good = intact().filter(|voted| !is_overdue || voted.is_some() && *voted == longest).count();
+        let good = intact()
+            .filter(|voted| !is_overdue || voted.is_some() && *voted == longest)
+            // An empty replica is none of the data that the lost ones may have.
+            .filter(|voted| !is_unreadable || *voted != Some(0))
+            .count();
         Availability {
             good: good as u8,
             is_unreadable,

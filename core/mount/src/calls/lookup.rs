@@ -45,7 +45,11 @@ pub struct PageAge {
 impl<R: Runtime> Call<'_, R> {
     /// Serves a lookup.
     pub async fn lookup(&self, name: EntryName<'_>) -> Result<Entry> {
-        let status = self.stat_entry(name).await?;
+        let status = self.stat_entry(name).await.inspect_err(|failure| {
+            if !matches!(failure, Failure::Interrupted) {
+                self.caches().names().on_lookup_failed(name.parent, name.name);
+            }
+        })?;
         Ok(self.record_entry(name, &status).await)
     }
 

@@ -19,6 +19,8 @@ pub(super) struct Dentry {
     pub(super) found_at: Time,
     /// The cluster no longer has it, but the kernel has not asked again.
     pub(super) is_broken: bool,
+    /// The kernel has dropped it after a failed lookup. It still tells where the inode is.
+    pub(super) is_dropped: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -48,7 +50,10 @@ impl Dentries {
     pub(super) fn insert(&mut self, key: DentryKey, number: u64, found_at: Time) {
         self.insertions += 1;
         self.by_inode.insert((number, self.insertions), key.clone());
-        self.by_name.insert(key, Dentry { number, order: self.insertions, found_at, is_broken: false });
+        self.by_name.insert(
+            key,
+            Dentry { number, order: self.insertions, found_at, is_broken: false, is_dropped: false },
+        );
     }
 
     pub(super) fn remove(&mut self, key: &DentryKey) -> Option<Dentry> {
@@ -61,6 +66,10 @@ impl Dentries {
     pub(super) fn pop(&mut self, number: u64) -> Option<(DentryKey, Dentry)> {
         let key = self.of(number).next()?.0.clone();
         self.remove(&key).map(|dentry| (key, dentry))
+    }
+
+    pub(super) fn mark_dropped(&mut self, key: DentryKey) {
+        self.by_name.entry(key).and_modify(|dentry| dentry.is_dropped = true);
     }
 
     pub(super) fn mark_broken(&mut self, key: &DentryKey) {

@@ -102,7 +102,8 @@ pub fn check(cluster: &Cluster, status: &ClusterStatus) -> Result<(), String> {
     if status.classes_pending {
         return Err("the master is still scanning for files that do not match their storage class".into());
     }
-    let (settings, mut requirements) = cluster.catalog(Requirement::of).ok_or("the master is down")??;
+    let (settings, mut requirements) =
+        cluster.catalog(|catalog| Requirement::of(cluster, catalog)).ok_or("the master is down")??;
     let paths = cluster.requested_classes.paths();
     for path in paths.iter().chain(settings.keys()) {
         let actual = settings.get(path).copied();
@@ -170,7 +171,10 @@ struct Requirement {
 
 impl Requirement {
     /// Returns the explicit settings of directories and files, and the resulting requirements for all chunks.
-    fn of(catalog: &Catalog) -> Result<(Settings, BTreeMap<ChunkId, Requirement>), String> {
+    fn of(
+        cluster: &Cluster,
+        catalog: &Catalog,
+    ) -> Result<(Settings, BTreeMap<ChunkId, Requirement>), String> {
         let mut by_chunk: BTreeMap<ChunkId, (Requirement, u64, u64)> = BTreeMap::new();
         let settings: Settings = catalog
             .all_classes(&stored::root())
@@ -198,9 +202,14 @@ impl Requirement {
                 .copied()
                 .or_else(|| nearest_class(&settings, &path))
                 .unwrap_or(stored);
-            if path.starts_with(MODEL_HOME) {
-                // Users move each other's files there, which then keep their former class as a floor.
-                keeping.replicas = keeping.replicas.max(status.replication);
+            // Users move each other's files there, which then keep their former class as a floor.
+            let may_be_floor = path.starts_with(MODEL_HOME)
+                && status.replication > keeping.replicas
+                && (status.replication == catalog.default_replicas(status.node)
+                    || status.replication == cluster.shape.master.replication
+                    || cluster.requested_classes.has_replica_count(status.replication));
+            if cluster.exempts(Exemption::ClassChange, may_be_floor) {
+                keeping.replicas = status.replication;
             }
             for part in parts {
                 let new = || {

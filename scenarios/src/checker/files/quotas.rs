@@ -11,10 +11,10 @@ use cairn_core::id::{ChunkId, FileId};
 use cairn_core::master::Master;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::{Change, Command};
-use cairn_core::message::{Edit, FileStatus, QuotaLimits};
+use cairn_core::message::{Edit, FileStatus, QuotaLimits, StandbyAction};
 
 use crate::cluster::masters::{Records, replayable};
-use crate::cluster::{Cluster, root};
+use crate::cluster::{Cluster, Exemption, root};
 use crate::violation::Violations;
 
 const NAME: &str = "overshoot";
@@ -52,7 +52,7 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
         let Ok(command) = Command::decode(op, &payload) else {
             return violations.add(NAME, format!("record {index} cannot be decoded"));
         };
-        if let Err(text) = replay.apply(&command) {
+        if let Err(text) = replay.apply(cluster, &command) {
             let mut change = format!("{:?}", command.change);
             change.truncate(change.floor_char_boundary(300));
             return violations.add(NAME, format!("record {index} {text}: {change}"));
@@ -67,7 +67,7 @@ struct Replay {
 }
 
 impl Replay {
-    fn apply(&mut self, command: &Command) -> Result<(), String> {
+    fn apply(&mut self, cluster: &Cluster, command: &Command) -> Result<(), String> {
         let catalog = &mut self.catalog;
         let is_retry =
             command.origin.is_some_and(|(client, request)| catalog.outcome_of(client, request).is_some());
@@ -87,12 +87,14 @@ impl Replay {
             let new = || LimitedDirectory { limits, used, tails: None, delegated: BTreeMap::new() };
             let mut limited =
                 before.remove(&directory).filter(|known| known.limits == limits).unwrap_or_else(new);
-            limited.advance(catalog, directory, used, &command.change, &open_tails).map_err(|text| {
-                format!(
-                    "has brought {} {text}",
-                    catalog.path_of(directory).unwrap_or_else(|| directory.to_string())
-                )
-            })?;
+            limited.advance(cluster, catalog, directory, used, &command.change, &open_tails).map_err(
+                |text| {
+                    format!(
+                        "has brought {} {text}",
+                        catalog.path_of(directory).unwrap_or_else(|| directory.to_string())
+                    )
+                },
+            )?;
             self.limited.insert(directory, limited);
         }
         Ok(())
@@ -114,6 +116,7 @@ impl LimitedDirectory {
     /// Checks the usage after a record. `open_tails` has the tails from before it.
     fn advance(
         &mut self,
+        cluster: &Cluster,
         catalog: &Catalog,
         directory: FileId,
         used: [u64; 2],
@@ -127,13 +130,15 @@ impl LimitedDirectory {
             if used[resource] < limit {
                 self.delegated.values_mut().for_each(|added| added[resource] = 0);
             }
-            // A standby is created, and returns to a snapshot, whatever the limits are.
-            if excess == 0 || matches!(change, Change::Standby { .. }) {
+            if excess == 0 {
                 continue;
             }
             let allowed = if let Change::Changes { holder, .. } = change {
                 let added = &mut self.delegated.entry(*holder).or_default()[resource];
                 ALLOWANCE[resource].saturating_sub(std::mem::replace(added, *added + excess))
+            } else if let Some(standby) = rolled_back_standby(catalog, change) {
+                cluster.count_exemption(Exemption::StandbyRollback);
+                catalog.counters(standby).map_or(0, |usage| [usage.bytes, usage.inodes()][resource])
             } else if resource == 0 && is_buffered(change) {
                 (limit + BUFFERED_OVERSHOOT).saturating_sub(limit.max(self.used[resource]))
             } else if resource == 0 {
@@ -165,6 +170,15 @@ impl LimitedDirectory {
         }
         Ok(())
     }
+}
+
+/// Returns the standby that this record may have returned to a snapshot.
+fn rolled_back_standby(catalog: &Catalog, change: &Change) -> Option<FileId> {
+    use StandbyAction::{Begin, Promote, PromoteIfComplete};
+    let Change::Standby { path, action: Begin { .. } | Promote | PromoteIfComplete, .. } = change else {
+        return None;
+    };
+    catalog.stat(&root(), path).ok().map(|status| status.node)
 }
 
 fn is_buffered(change: &Change) -> bool {

@@ -35,6 +35,9 @@ pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
     // Each acknowledged name, with the time from which the reader must see it.
     let mut names: Vec<(String, Time)> = Vec::new();
     let reader_writes = rng.chance(1, 3);
+    let set_slowness = |slow_factor| {
+        world.set_disk_faults(&follower, 0, DiskFaults { slow_factor, ..world.disk_faults(&follower, 0) });
+    };
     for round in 0..ROUNDS {
         if world.now() >= until {
             break;
@@ -44,12 +47,9 @@ pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
         }
         if round == returns_at {
             // The follower hears the leader long before it has caught up.
-            world.set_disk_faults(
-                &follower,
-                0,
-                DiskFaults { slow_factor: 400, ..world.disk_faults(&follower, 0) },
-            );
+            set_slowness(400);
             if restarts && world.is_up(&follower) {
+                cluster.record_injection();
                 world.kill_and_restart(&follower);
             }
             world.heal(&[&follower], &others);
@@ -64,6 +64,7 @@ pub(crate) async fn run(cluster: Cluster, until: Time, violations: Violations) {
         violations.add_err(NAME, check(&cluster, &reader, &mut names).await);
         world.sleep(Span::from_ms(rng.below(pause_ms + 1))).await;
     }
+    set_slowness(cluster.shape.disk_slow_factor);
     world.kill(reader.name());
 }
 

@@ -8,7 +8,8 @@ use cairn_core::rng::Rng;
 
 pub use self::weights::{Kind, Topic};
 use self::weights::{Weights, one_of};
-use super::call::{GROUPS, HELD_PREFIX, USERS};
+use super::attempt::{GROUPS, USERS};
+use super::call::HELD_PREFIX;
 use super::{Attempt, Call, Interface, MirrorSettings, Precondition, Query};
 use crate::generate::Step;
 use crate::operation::Operation;

@@ -11,6 +11,7 @@
 //! | [`environment`] | What the simulator and `cairn chaos` provide: clients, mounts and gateways |
 //! | [`requests`] | Names the generator of every request |
 
+mod attempt;
 mod call;
 pub mod environment;
 pub mod generate;
@@ -19,10 +20,8 @@ pub mod model;
 pub mod requests;
 mod session;
 
-pub use self::call::{
-    Attempt, Call, EditStep, EmptyNode, GROUPS, Interface, MirrorSettings, Precondition, Query, USERS,
-    identity,
-};
+pub use self::attempt::{Attempt, GROUPS, Interface, USERS, identity};
+pub use self::call::{Call, EditStep, EmptyNode, MirrorSettings, Precondition, Query};
 pub use self::session::{Released, Session, begin_lease, hold_files};
 
 /// The checker name for violations.

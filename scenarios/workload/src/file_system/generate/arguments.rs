@@ -6,9 +6,10 @@ use cairn_core::message::Xattr;
 use super::Generator;
 use super::weights::one_of;
 use crate::content::Content;
-use crate::file_system::call::{GROUPS, MISSING_PREFIX, PAST_PREFIX, USERS};
+use crate::file_system::call::{MISSING_PREFIX, PAST_PREFIX};
 use crate::file_system::model::rights::{Acl, SET_GROUP_ID, SET_ID, SET_USER_ID, STICKY};
 use crate::file_system::{Call, EditStep, EmptyNode, Precondition};
+use crate::file_system::{GROUPS, USERS};
 
 /// In a listing `d1-` follows `d1`, but as a path it sorts before `d1/f0`. The last name has a newline and a
 /// byte that is not UTF-8.

@@ -1,6 +1,6 @@
 //! Resolves paths and ids, with the permissions that this needs.
 
-use cairn_core::message::{FileKind, Identity};
+use cairn_core::message::{FileKind, Identity, MIRROR_SNAPSHOT_PREFIX};
 
 use super::rights::{READ, SEARCH, WRITE, is_root};
 use super::{Allowed, Entry, Kind, Node, NodeId, Refusal, State, require};
@@ -89,10 +89,28 @@ impl State {
             return self.entry(path).ok_or(Refusal::Missing);
         };
         let holder = self.look_up(user, directory)?;
-        let (name, below) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-        let snapshots = self.snapshots.get(&holder.id).ok_or(Refusal::Missing)?;
+        require(self.snapshots.contains_key(&holder.id), Refusal::Missing)?;
         require(holder.node.rights.grants(user, READ | SEARCH), Refusal::Denied)?;
-        let tree = snapshots.get(name).ok_or(Refusal::Missing)?;
+        self.look_up_in_snapshot(user, holder.id, rest)
+    }
+
+    /// Like `look_up`, for the id that root finds at a path in a snapshot. The files of a standby have their
+    /// ids in a mirror's snapshot, so those need no right to list the snapshots.
+    pub(in crate::file_system) fn look_up_snapshot_id(&self, user: &Identity, path: &str) -> Allowed<Entry> {
+        match path.split_once(SNAPSHOTS) {
+            Some((directory, rest))
+                if self.standby(directory).is_some() && rest.starts_with(MIRROR_SNAPSHOT_PREFIX) =>
+            {
+                self.look_up_in_snapshot(user, self.look_up(user, directory)?.id, rest)
+            }
+            _ => self.look_up(user, path),
+        }
+    }
+
+    /// `path` begins with the name of a snapshot of `holder`.
+    fn look_up_in_snapshot(&self, user: &Identity, holder: NodeId, path: &str) -> Allowed<Entry> {
+        let (name, below) = path.split_at(path.find('/').unwrap_or(path.len()));
+        let tree = self.snapshots.get(&holder).and_then(|all| all.get(name)).ok_or(Refusal::Missing)?;
         walk(user, below, |ancestor| Some(&*tree.get(ancestor)?.node))?;
         tree.get(below).cloned().ok_or(Refusal::Missing)
     }

@@ -245,7 +245,7 @@ impl State {
     }
 
     /// Records that a file with a class of its own is replaced. Whether its successor gets that class depends
-    /// on who replaces it.
+    /// on the user that replaces it.
     pub(super) fn pass_class_on(&mut self, replaced: NodeId) {
         self.classes = self.classes.take().filter(|classes| !classes.contains_key(&replaced));
     }

@@ -1,12 +1,10 @@
 //! Applies the rule of each call, and collects the states that each kind of result implies.
 
-use cairn_core::message::Xattr;
 use cairn_core::time::UnixNs;
 
 use super::data::{Existing, data_changes};
 use super::names::{Removal, Semantics};
 use super::quotas::QuotaVerdict;
-use super::rights::SET_ID;
 use super::{Allowed, File, Refusal, State, is_in_snapshot, lock_of, require};
 use crate::content::Content;
 use crate::file_system::{Attempt, Call, EditStep};
@@ -297,16 +295,6 @@ impl State {
             Call::Snapshot { directory, .. }
             | Call::DropSnapshot { directory, .. }
             | Call::RenameSnapshot { directory, .. } => attempt.user == "root" || !is_in_cycle(directory),
-            // A mount sends nothing for writes that are cut off again, and leaves their side effects to the
-            // kernel.
-            Call::Edit { file, steps }
-                if attempt.is_native()
-                    && steps.iter().skip(1).any(|step| matches!(step, EditStep::Cut { .. })) =>
-            {
-                self.node(file).is_none_or(|node| {
-                    node.rights.special & SET_ID == 0 && !node.xattrs.contains_key(Xattr::CAPABILITY)
-                })
-            }
             // The library would follow the link.
             Call::Append { file, .. } => !self.has_symlink(file),
             Call::Hold { file, .. } | Call::Lock { file, .. } => {

@@ -221,11 +221,6 @@ impl Session {
         }
     }
 
-    /// Returns the paths of all directories that the session has created.
-    pub fn directories(&self) -> Vec<String> {
-        (0..self.directories).map(|number| format!("{}-{number}", self.home)).collect()
-    }
-
     /// Returns the files that the master must free, because they were released after their last name was
     /// gone.
     pub fn released(&self) -> impl Iterator<Item = Released> {

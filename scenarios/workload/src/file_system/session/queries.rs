@@ -125,7 +125,7 @@ impl Workspace {
             return Ok(None);
         };
         let expected = if is_in_snapshot(path) {
-            self.state.look_up(user, path)
+            self.state.look_up_snapshot_id(user, path)
         } else {
             self.state.look_up_id(user, path)
         };
