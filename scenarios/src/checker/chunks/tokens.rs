@@ -103,13 +103,36 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     if cluster.shape.members.is_none() {
         return;
     }
-    let state = Arc::new(Mutex::new(State::default()));
-    let period = Span::from_ms(cluster.shape.master.token_key_ms);
-    let state_handle = state.clone();
-    let violations_handle = violations.clone();
-    let cluster_handle = cluster.clone();
+    let checker = Checker {
+        cluster: cluster.clone(),
+        violations: violations.clone(),
+        period: Span::from_ms(cluster.shape.master.token_key_ms),
+        renewal: Span::from_ms(cluster.shape.master.heartbeat_ms * RENEWAL_HEARTBEATS),
+        state: Arc::default(),
+    };
+    let senders = checker.clone();
     cluster.world.observe_sends(move |now, from, process, to, message| {
-        let mut state = lock(&state_handle);
+        senders.on_send(now, from, process, to, message)
+    });
+    let receivers = checker.clone();
+    cluster
+        .world
+        .observe_arrivals(move |to, process, peer, message| receivers.on_arrival(to, process, peer, message));
+    cluster.world.observe_chunkserver(move |_, name, _| checker.check_opens(name));
+}
+
+#[derive(Clone)]
+struct Checker {
+    cluster: Cluster,
+    violations: Violations,
+    period: Span,
+    renewal: Span,
+    state: Arc<Mutex<State>>,
+}
+
+impl Checker {
+    fn on_send(&self, now: Time, from: &str, process: ProcessId, to: &Peer, message: &Message) {
+        let state = &mut *lock(&self.state);
         match message {
             Message::ToServer(ToServer::Keys { keys, .. }) => {
                 state.keys.on_sent(
@@ -124,72 +147,70 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 if let (true, Err(ChunkError::Busy(reason))) = (state.valid_reads.remove(&read), result)
                     && reason.contains("was asked for with")
                 {
-                    violations_handle.add(NAME, format!("{from} rejects a valid token of {to}: {reason}"));
+                    self.violations.add(NAME, format!("{from} rejects a valid token of {to}: {reason}"));
                 }
                 if let Some(reason) = required_rejection
                     && result.is_ok()
                 {
-                    violations_handle.add(NAME, format!("{from} serves a read to {to} {reason}"));
+                    self.violations.add(NAME, format!("{from} serves a read to {to} {reason}"));
                 }
             }
             Message::Read(ReadMessage::Request { chunk, version, token: Some(token), .. }) => {
                 if let Peer::Dial(source) = to {
-                    violations_handle
+                    self.violations
                         .add_err(NAME, state.on_shard_read(from, source, *chunk, *version, *token));
                 }
             }
             Message::Append(AppendMessage::Failed { chunk, .. }) => {
                 state.unauthorized_opens.remove(&(from.to_owned(), to.clone(), *chunk));
             }
-            message => {
-                // Once the first token with a byte range has been issued, files of different users may share
-                // chunks.
-                if let Message::MasterReply {
-                    result: Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })),
-                    ..
-                } = message
-                {
-                    let mut locations = plan.extents.iter().flat_map(|extent| &extent.replicas);
-                    state.uses_ranges |= locations
-                        .any(|location| location.token.is_some_and(|token| token.window().is_some()));
-                }
-                if let Message::MasterReply { request, result } = message {
-                    let is_user = state.user_locates.remove(&(from.to_owned(), to.clone(), *request));
-                    if let Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })) =
-                        result
-                    {
-                        violations_handle.add_err(NAME, state.on_located(from, plan, is_user));
-                    }
-                }
-                for (token, access, address) in issued_tokens(message, state.uses_ranges) {
-                    // After a clock jump, whole key periods have elapsed at once.
-                    if let Err(reason) = state.keys.check(now, period, &token, &address)
-                        && !cluster_handle.clock_jumped(from, oldest_key_time(now, period))
-                    {
-                        violations_handle
-                            .add(NAME, format!("{from} signs for {address} with a key that {reason}"));
-                    }
-                    if let Access::Read(chunk, Some(_), bytes) = &access
-                        && token.window().is_none_or(|window| {
-                            u64::from(window.start) < bytes.start || bytes.end < u64::from(window.end)
-                        })
-                    {
-                        violations_handle
-                            .add(NAME, format!("{from} issues a token for more of {chunk} than {bytes:?}"));
-                    }
-                    state.issued.insert(token, (access, address, now));
-                }
+            _ => self.check_issued_tokens(state, now, from, to, message),
+        }
+    }
+
+    fn check_issued_tokens(&self, state: &mut State, now: Time, from: &str, to: &Peer, message: &Message) {
+        // Once the first token with a byte range has been issued, files of different users may share
+        // chunks.
+        if let Message::MasterReply {
+            result: Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })),
+            ..
+        } = message
+        {
+            let mut locations = plan.extents.iter().flat_map(|extent| &extent.replicas);
+            state.uses_ranges |=
+                locations.any(|location| location.token.is_some_and(|token| token.window().is_some()));
+        }
+        if let Message::MasterReply { request, result } = message {
+            let is_user = state.user_locates.remove(&(from.to_owned(), to.clone(), *request));
+            if let Ok(MasterReply::Located(plan) | MasterReply::SmallFiles(SmallFiles { plan, .. })) = result
+            {
+                self.violations.add_err(NAME, state.on_located(from, plan, is_user));
             }
         }
-    });
-    let state_handle = state.clone();
-    let world = cluster.world.clone();
-    let cluster_handle = cluster.clone();
-    let renewal = Span::from_ms(cluster.shape.master.heartbeat_ms * RENEWAL_HEARTBEATS);
-    cluster.world.observe_arrivals(move |to, process, peer, message| {
-        let mut state = lock(&state_handle);
+        for (token, access, address) in issued_tokens(message, state.uses_ranges) {
+            // After a clock jump, whole key periods have elapsed at once.
+            if let Err(reason) = state.keys.check(now, self.period, &token, &address)
+                && !self.cluster.clock_jumped(from, oldest_key_time(now, self.period))
+            {
+                self.violations.add(NAME, format!("{from} signs for {address} with a key that {reason}"));
+            }
+            if let Access::Read(chunk, Some(_), bytes) = &access
+                && token.window().is_none_or(|window| {
+                    u64::from(window.start) < bytes.start || bytes.end < u64::from(window.end)
+                })
+            {
+                self.violations
+                    .add(NAME, format!("{from} issues a token for more of {chunk} than {bytes:?}"));
+            }
+            state.issued.insert(token, (access, address, now));
+        }
+    }
+
+    fn on_arrival(&self, to: &str, process: ProcessId, peer: &Peer, message: &Message) {
+        let state = &mut *lock(&self.state);
+        let now = self.cluster.world.now();
         if matches!(message, Message::ToServer(_)) {
-            state.keys.on_message(world.now(), period, to);
+            state.keys.on_message(now, self.period, to);
         }
         if let Message::FromServer(FromServer::Register { address, server, .. }) = message {
             state.keys.servers.insert(address.0.to_string(), *server);
@@ -212,18 +233,31 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 state.user_locates.insert(request_key);
             }
         }
+        self.note_presented_token(state, to, process, peer, message);
+    }
+
+    /// Notes whether a chunkserver must accept or reject a request.
+    fn note_presented_token(
+        &self,
+        state: &mut State,
+        to: &str,
+        process: ProcessId,
+        peer: &Peer,
+        message: &Message,
+    ) {
         let Some(required) = required_access(message) else { return };
-        let validity = state.validate(world.now(), period, to, message.token(), &required);
+        let now = self.cluster.world.now();
+        let validity = state.validate(now, self.period, to, message.token(), &required);
         if let (Ok(age), Message::Read(ReadMessage::Request { read, token: Some(token), .. })) =
             (&validity, message)
-            && age.0 < period.0 / 2
+            && age.0 < self.period.0 / 2
             && token.key().is_some_and(|key| state.keys.received.contains(&(to.to_owned(), process, key)))
             && state.keys.servers.get(to) == Some(&token.server())
-            && state.keys.stall_ended.get(to).is_none_or(|at| world.now().since(*at) > renewal)
+            && state.keys.stall_ended.get(to).is_none_or(|at| now.since(*at) > self.renewal)
             && !token.is_private()
-            && !cluster_handle.clock_jumped(to, oldest_key_time(world.now(), period))
+            && !self.cluster.clock_jumped(to, oldest_key_time(now, self.period))
             // A jump of the master's clock shortens the lifetime with which it sends the token's key again.
-            && !cluster_handle.exempts(Exemption::ClockJump, cluster_handle.masters_jumped_at().is_some_and(|at| world.now().since(at).0 <= age.0))
+            && !self.cluster.exempts(Exemption::ClockJump, self.cluster.masters_jumped_at().is_some_and(|at| now.since(at).0 <= age.0))
         {
             state.valid_reads.insert((to.to_owned(), peer.clone(), *read));
         }
@@ -250,19 +284,19 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             }
             _ => {}
         }
-    });
-    let violations_handle = violations.clone();
-    cluster.world.observe_chunkserver(move |_, name, _| {
-        // A rejected open was answered while it was handled, so any that remains was accepted.
-        let mut state = lock(&state);
+    }
+
+    /// A rejected open was answered while it was handled, so any that remains was accepted.
+    fn check_opens(&self, name: &str) {
+        let mut state = lock(&self.state);
         if state.unauthorized_opens.is_empty() {
             return;
         }
         let served: Vec<_> = state.unauthorized_opens.extract_if(.., |(node, ..), _| node == name).collect();
         for ((_, peer, chunk), reason) in served {
-            violations_handle.add(NAME, format!("{name} opens {chunk} for {peer} {reason}"));
+            self.violations.add(NAME, format!("{name} opens {chunk} for {peer} {reason}"));
         }
-    });
+    }
 }
 
 /// Returns a time before the master sent any key that is still in use.
