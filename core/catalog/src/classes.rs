@@ -21,24 +21,25 @@ use self::floors::Floors;
 use super::apply::Plan;
 use super::files::ages::{Ages, ColdAge};
 use super::files::file::File;
-use super::names::node::{Kind, Node};
+use super::names::node::Kind;
 use super::names::path::Path;
-use super::names::permission;
-use super::snapshots::lookup::Located;
+
 use super::{Catalog, Event};
 use crate::tree::Tree;
 use crate::tree::number::key;
 use cairn_core_types::config::MAX_REPLICATION;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, Durability, FileId};
+use cairn_core_types::id::{Durability, FileId};
 use cairn_core_types::levels;
-use cairn_core_types::message::{ClassStatus, FileToDelete, Identity, Keeping, StorageClass, StorageOptions};
+use cairn_core_types::message::{
+    ClassSetting, ClassStatus, FileToDelete, Identity, StorageClass, StorageOptions,
+};
 use cairn_core_types::time::UnixMs;
 
 /// The storage classes that are set on directories and files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Classes {
-    pub(crate) assigned: BTreeMap<FileId, Keeping>,
+    pub(crate) assigned: BTreeMap<FileId, ClassSetting>,
     /// A class has been set at some time. Even if it was removed since, some data may still be stored
     /// according to it.
     is_used: bool,
@@ -103,25 +104,25 @@ const ERASURE_CODE_EQUIVALENT_REPLICAS: u8 = 3;
 
 /// Returns the target for a chunk that a snapshot may contain, when its files require `required`. The result
 /// is never less safe than the current target `current`.
-pub fn target_if_in_snapshot(required: Keeping, current: Keeping) -> Keeping {
+pub fn target_if_in_snapshot(required: ClassSetting, current: ClassSetting) -> ClassSetting {
     let target = max_keeping(required, current);
     let is_as_safe =
         target.class == StorageClass::Standard && target.replicas <= ERASURE_CODE_EQUIVALENT_REPLICAS;
     if required.class == StorageClass::Cold && is_as_safe {
-        Keeping { class: required.class, ..target }
+        ClassSetting { class: required.class, ..target }
     } else {
         target
     }
 }
 
 /// Returns the higher class and the higher replica count of the two.
-fn max_keeping(a: Keeping, b: Keeping) -> Keeping {
-    Keeping { class: a.class.max(b.class), replicas: a.replicas.max(b.replicas) }
+fn max_keeping(a: ClassSetting, b: ClassSetting) -> ClassSetting {
+    ClassSetting { class: a.class.max(b.class), replicas: a.replicas.max(b.replicas) }
 }
 
 /// Returns a file's storage options under the class `keeping`. A `scratch` file keeps its options, so that it
 /// gets the requested number of replicas if it leaves that class.
-fn options_under_class(options: StorageOptions, keeping: Keeping) -> StorageOptions {
+fn options_under_class(options: StorageOptions, keeping: ClassSetting) -> StorageOptions {
     if keeping.class == StorageClass::Scratch {
         return options;
     }
@@ -129,7 +130,7 @@ fn options_under_class(options: StorageOptions, keeping: Keeping) -> StorageOpti
 }
 
 /// Returns the class and grant options for a new chunk of a file whose class is `keeping`.
-fn grant_options(options: StorageOptions, keeping: Option<Keeping>) -> (StorageClass, StorageOptions) {
+fn grant_options(options: StorageOptions, keeping: Option<ClassSetting>) -> (StorageClass, StorageOptions) {
     let Some(keeping) = keeping else { return (StorageClass::Standard, options) };
     let options = match keeping.class {
         StorageClass::Scratch => {
@@ -140,7 +141,7 @@ fn grant_options(options: StorageOptions, keeping: Option<Keeping>) -> (StorageC
     (keeping.class, options)
 }
 
-fn with_replicas(options: StorageOptions, keeping: Keeping) -> StorageOptions {
+fn with_replicas(options: StorageOptions, keeping: ClassSetting) -> StorageOptions {
     let StorageOptions { replication, quorum, .. } = options;
     let quorum = if replication == keeping.replicas { quorum } else { keeping.replicas / 2 + 1 };
     StorageOptions { replication: keeping.replicas, quorum, ..options }
@@ -164,17 +165,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the nearest existing directory above `path`.
-    pub fn directory_for(&self, path: &str) -> Option<FileId> {
-        let path = Path::parse(path).ok()?;
-        let root = permission::as_root();
-        let parent_depth = path.parts().len().saturating_sub(1);
-        let (id, _) = self.namespace.deepest(&root, &Path::parse(path.prefix(parent_depth)).ok()?).ok()?;
-        Some(id)
-    }
-
     /// Returns the class of a new file at `path` whose writer requests `replicas`.
-    fn class_at(&self, path: &str, replicas: u8) -> Option<Keeping> {
+    fn class_at(&self, path: &str, replicas: u8) -> Option<ClassSetting> {
         if self.classes.is_empty() {
             return None;
         }
@@ -182,7 +174,7 @@ impl Catalog {
     }
 
     /// Returns the class of a new file at `path`, if one applies.
-    pub fn class_for_new_file(&self, path: &str) -> Option<Keeping> {
+    pub fn class_for_new_file(&self, path: &str) -> Option<ClassSetting> {
         let class = self.class_at(path, 0)?;
         if class.class != StorageClass::Scratch {
             return Some(class);
@@ -209,7 +201,7 @@ impl Catalog {
         self.keeping_for(id).map_or(StorageClass::Standard, |keeping| keeping.class)
     }
 
-    fn keeping_for(&self, id: FileId) -> Option<Keeping> {
+    fn keeping_for(&self, id: FileId) -> Option<ClassSetting> {
         if self.classes.is_empty() { None } else { self.resolve_class(id, 0).0.map(|(_, keeping)| keeping) }
     }
 
@@ -239,7 +231,7 @@ impl Catalog {
         self.prepare_set_class(
             identity,
             path,
-            Some(Keeping { class: StorageClass::Cold, replicas }),
+            Some(ClassSetting { class: StorageClass::Cold, replicas }),
             Some(age),
         )
     }
@@ -248,10 +240,10 @@ impl Catalog {
         &self,
         identity: &Identity,
         path: &str,
-        keeping: Option<Keeping>,
+        keeping: Option<ClassSetting>,
         age: Option<ColdAge>,
     ) -> Result<Plan<'a>, MasterError> {
-        if let Some(Keeping { replicas, .. }) = keeping
+        if let Some(ClassSetting { replicas, .. }) = keeping
             && (replicas == 0 || replicas > MAX_REPLICATION)
         {
             return Err(MasterError::InvalidArgument(format!(
@@ -270,7 +262,7 @@ impl Catalog {
     pub(super) fn commit_set_class(
         &mut self,
         id: FileId,
-        keeping: Option<Keeping>,
+        keeping: Option<ClassSetting>,
         age: Option<ColdAge>,
         events: &mut Vec<Event>,
     ) {
@@ -303,7 +295,7 @@ impl Catalog {
     pub fn class_status(&self, identity: &Identity, path: &str) -> Result<ClassStatus, MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         let own_replicas = node.file().map_or(0, |file| self.classes.original_options(id, file).replication);
-        let default_keeping = Keeping { class: StorageClass::Standard, replicas: own_replicas };
+        let default_keeping = ClassSetting { class: StorageClass::Standard, replicas: own_replicas };
         Ok(match self.resolve_class(id, own_replicas).0 {
             Some((from, keeping)) => {
                 self.class_status_from(from, keeping, self.path_of(from).unwrap_or_default())
@@ -312,7 +304,7 @@ impl Catalog {
         })
     }
 
-    fn class_status_from(&self, id: FileId, keeping: Keeping, from: String) -> ClassStatus {
+    fn class_status_from(&self, id: FileId, keeping: ClassSetting, from: String) -> ClassStatus {
         ClassStatus {
             from,
             keeping,
@@ -324,7 +316,7 @@ impl Catalog {
     pub fn all_classes(&self, identity: &Identity) -> Vec<ClassStatus> {
         let visible =
             self.classes.assigned.iter().filter(|(id, _)| self.check_ancestors(identity, **id) == Ok(false));
-        let status = |(id, keeping): (&FileId, &Keeping)| {
+        let status = |(id, keeping): (&FileId, &ClassSetting)| {
             Some(self.class_status_from(*id, *keeping, self.path_of(*id)?))
         };
         visible.filter_map(status).collect()
@@ -332,27 +324,11 @@ impl Catalog {
 
     /// Returns the class that a file should have; without one, its original replica count applies. Returns
     /// `None` for a deleted file, whose chunks stay as they are.
-    fn effective_class_of(&self, id: FileId, file: &File) -> Option<Keeping> {
+    fn effective_class_of(&self, id: FileId, file: &File) -> Option<ClassSetting> {
         let replicas = self.classes.original_options(id, file).replication;
         let (assigned, is_reachable) = self.resolve_class(id, replicas);
-        let default_keeping = Keeping { class: StorageClass::Standard, replicas };
+        let default_keeping = ClassSetting { class: StorageClass::Standard, replicas };
         is_reachable.then(|| assigned.map_or(default_keeping, |(_, keeping)| keeping))
-    }
-
-    /// Returns the entry after `at` in a pre-order traversal of the tree below `top`.
-    pub fn next_below(&self, top: FileId, mut current: FileId) -> Option<FileId> {
-        let mut next = self.entries_from(current, "").next();
-        while next.is_none() && current != top {
-            let node = self.namespace.node(current)?;
-            next = self.entries_from(node.parent, &format!("{}\0", node.name)).next();
-            current = node.parent;
-        }
-        next.map(|(_, id)| id)
-    }
-
-    /// Resolves `path` with the permissions of `identity`.
-    pub fn resolve_path(&self, identity: &Identity, path: &str) -> Result<FileId, MasterError> {
-        Ok(self.namespace.find(identity, &Path::parse(path)?)?.0)
     }
 
     /// Returns a conditional delete for a file of class `scratch`, which has no effect if the file is
@@ -362,40 +338,5 @@ impl Catalog {
             return None;
         }
         Some(FileToDelete { path: self.path_of(id)?, only: Some(self.namespace.content_of(id)) })
-    }
-
-    /// Whether any chunk of the file at `path`, which may be in a snapshot, satisfies `predicate`.
-    pub fn has_chunk_at(&self, path: &str, predicate: impl Fn(ChunkId) -> bool) -> bool {
-        let located = Path::parse(path).and_then(|path| self.locate(&permission::as_root(), &path));
-        let Ok(Located { namespace, id, node, .. }) = located else { return false };
-        node.file().is_some_and(|file| {
-            namespace.extents.from(id, file, 0).any(|(.., extent)| predicate(extent.chunk))
-        })
-    }
-
-    /// Whether any chunk of a file satisfies `predicate`.
-    pub fn has_chunk(&self, id: FileId, predicate: impl Fn(ChunkId) -> bool) -> bool {
-        let node = self.namespace.node(id);
-        let Some(file) = node.as_ref().and_then(Node::file) else { return false };
-        self.namespace.extents.from(id, file, 0).any(|(_, _, extent)| predicate(extent.chunk))
-    }
-
-    /// Returns the first file or directory with an id of at least `id`.
-    pub fn node_after(&self, id: FileId) -> Option<FileId> {
-        self.namespace.node_from(id).map(|(id, _)| id)
-    }
-
-    pub fn is_directory(&self, id: FileId) -> bool {
-        self.namespace.node(id).is_some_and(|node| node.directory().is_some())
-    }
-
-    /// Resolves a hard link to its file. Any other id is returned unchanged.
-    pub fn resolve_hard_link(&self, id: FileId) -> FileId {
-        self.namespace.link_target(id)
-    }
-
-    /// Iterates over a directory's entries, starting at the name `from`.
-    pub fn entries_from(&self, directory: FileId, from: &str) -> impl Iterator<Item = (String, FileId)> + '_ {
-        self.namespace.named_entries(directory, from)
     }
 }

@@ -17,7 +17,7 @@ use cairn_core_types::codec::{self, DecodeError};
 use cairn_core_types::consensus::MembershipChange;
 use cairn_core_types::id::{Address, ChunkId, ChunkVersion, ClientId, RequestId, ServerId, VolumeId};
 pub use cairn_core_types::message::MAX_WRITER_SEQUENCES;
-use cairn_core_types::message::{DropReason, Keeping};
+use cairn_core_types::message::{ClassSetting, DropReason};
 use cairn_core_types::time::{UnixMs, UnixNs};
 
 /// Maximum entries in one [`Change::DropReplicas`]. Keeps the record far below the log's size limit.
@@ -167,7 +167,7 @@ pub struct TargetChange {
     /// The change applies only if files still reference exactly this many bytes of the chunk.
     pub refs: u64,
     /// The chunk's new storage class and replication target.
-    pub keeping: Keeping,
+    pub keeping: ClassSetting,
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ mod names;
 mod posix_rules;
 mod principals;
 mod promises;
+mod queries;
 mod quotas;
 mod read;
 mod read_plan;

@@ -32,7 +32,7 @@ use cairn_core_types::id::{
 };
 use cairn_core_types::levels;
 use cairn_core_types::message::{
-    Edit, Edited, FileKind, FileStatus, Identity, Keeping, Member, Piece, Replaces, StorageClass,
+    ClassSetting, Edit, Edited, FileKind, FileStatus, Identity, Member, Piece, Replaces, StorageClass,
     StorageOptions,
 };
 use cairn_core_types::time::UnixMs;

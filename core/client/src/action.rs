@@ -1,18 +1,19 @@
 //! Actions that the client's components request. Only the top-level machine turns them into effects.
 
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::ClientResult;
-use super::edits::small_files::Draft;
+
 use cairn_core_types::config::ClientConfig;
-use cairn_core_types::error::ClientError;
+use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, HandleId, Peer};
 use cairn_core_types::invariant::Violation;
-use cairn_core_types::machine::{Effects, Level};
-use cairn_core_types::message::{FileStatus, Identity, MasterRequest, Message};
+use cairn_core_types::machine::Level;
+use cairn_core_types::message::{FileStatus, Identity, MasterReply, MasterRequest, Message};
 use cairn_core_types::rng::Rng;
 use cairn_core_types::time::{Span, Time};
 
@@ -46,6 +47,28 @@ impl<'a> Context<'a> {
         self.actions.push(Action::RequestMaster { identity: self.identity.clone(), body, origin, deadline });
     }
 
+    /// Sends a request under `identity`, with the usual deadline.
+    pub(super) fn request_as(&mut self, identity: Arc<Identity>, body: MasterRequest, origin: Origin) {
+        self.actions.push(Action::RequestMaster {
+            identity,
+            body,
+            origin,
+            deadline: self.now + self.timeout(),
+        });
+    }
+
+    /// Runs a step of a lower component under `identity`.
+    pub(super) fn with_identity<T>(
+        &mut self,
+        identity: Arc<Identity>,
+        step: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let own = core::mem::replace(&mut self.identity, identity);
+        let result = step(self);
+        self.identity = own;
+        result
+    }
+
     pub(super) fn reply(&mut self, call: CallId, result: ClientResult) {
         self.actions.push(Action::Reply { call, result });
     }
@@ -54,7 +77,7 @@ impl<'a> Context<'a> {
         self.actions.push(Action::Note { level, text });
     }
 
-    /// Like [`raise_alarm`].
+    /// Raises the alarm for a violated invariant, and returns the error with which the affected calls fail.
     pub(super) fn raise_alarm(&mut self, violation: Violation) -> ClientError {
         self.note(Level::Alarm, violation.0.clone());
         internal_error(violation)
@@ -73,10 +96,8 @@ pub(super) struct Requester {
     pub(super) identity: Arc<Identity>,
 }
 
-/// Raises the alarm for a violated invariant, and returns the error with which the affected calls fail.
-pub(super) fn raise_alarm(violation: Violation, effects: &mut Effects<ClientResult>) -> ClientError {
-    effects.note(Level::Alarm, violation.0.clone());
-    internal_error(violation)
+pub(super) fn unexpected(operation: &str, reply: &MasterReply) -> ClientError {
+    ClientError::Master(MasterError::Protocol(format!("unexpected response to {operation}: {reply:?}")))
 }
 
 /// The error for a call that was abandoned. Like a timeout, it leaves the outcome open, so a mount keeps its
@@ -128,7 +149,7 @@ pub(super) enum Origin {
     /// A follower is waiting for a file to grow.
     Follow { call: CallId },
     /// A small file is being created.
-    Draft { call: CallId, draft: Box<Draft> },
+    Draft(CallId),
     /// A buffered small file is being converted to an upload.
     DraftToUpload(HandleId),
     /// Small files need the pack key of the directory with this path.

@@ -4,6 +4,7 @@
 //! learns from the sealed tail that it was stored (chunk protocol, rules 10 to 12). Each record is therefore
 //! in the file exactly once, at a known offset.
 
+pub(super) mod table;
 mod tail;
 
 use alloc::collections::VecDeque;
@@ -83,7 +84,7 @@ impl Default for Phase {
 /// A file being appended to.
 #[derive(Debug, Default)]
 pub(super) struct Appender {
-    pub(super) identity: Arc<Identity>,
+    identity: Arc<Identity>,
     pub(super) target: Target,
     /// The open call that is waiting for exclusive access to the tail.
     open_call: Option<CallId>,
@@ -104,7 +105,7 @@ pub(super) struct Appender {
     /// The fatal error, which every later call also returns.
     fatal_error: Option<ClientError>,
     /// The appender has finished and its handle can be removed.
-    pub(super) is_finished: bool,
+    is_finished: bool,
     suspects: Suspects,
     /// When records were last committed, or the current batch was created.
     last_progress: Time,
@@ -143,11 +144,24 @@ impl Appender {
         bytes: Bytes,
         expected: Option<u64>,
     ) {
+        if let Err(error) = self.try_append(cx, call, bytes, expected) {
+            cx.reply(call, Err(error));
+        }
+    }
+
+    /// Accepts a record, and completes `call` later, or returns why it cannot.
+    pub(super) fn try_append(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: CallId,
+        bytes: Bytes,
+        expected: Option<u64>,
+    ) -> Result<(), ClientError> {
         if let Some(error) = &self.fatal_error {
-            return cx.reply(call, Err(error.clone()));
+            return Err(error.clone());
         }
         if self.close_call.is_some() {
-            return cx.reply(call, Err(ClientError::BadHandle));
+            return Err(ClientError::BadHandle);
         }
         let max = MAX_BATCH.min(self.target.chunk_bytes);
         if bytes.is_empty() || bytes.len() as u64 > max {
@@ -156,11 +170,12 @@ impl Appender {
                 self.target.path,
                 bytes.len()
             );
-            return cx.reply(call, Err(ClientError::Master(MasterError::InvalidArgument(text))));
+            return Err(ClientError::Master(MasterError::InvalidArgument(text)));
         }
         self.accepted_records += 1;
         self.waiting.push_back(Record { call, bytes, expected });
         self.pump(cx);
+        Ok(())
     }
 
     pub(super) fn on_flush(&mut self, cx: &mut Context<'_>, call: CallId) {

@@ -6,11 +6,11 @@
 //! reports as busy.
 
 mod choice;
-mod directory_keys;
+
 mod outcome;
 mod pack_end;
 mod parts;
-pub(super) mod small_files;
+mod small_files;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::ToString;
@@ -18,14 +18,15 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use self::directory_keys::DirectoryKeys;
 use self::outcome::outcome;
 use self::parts::{Part, parts_of};
 use self::small_files::became_secure;
-use super::action::{Origin, Requester, raise_alarm};
-use super::machine::{Client, ClientEffects, unexpected};
+use super::action::{Context, Origin, Requester, unexpected};
+use super::appender::Appender;
+use super::appender::table::Appenders;
+use super::handles::Handles;
 use super::retry::backoff_delay;
-use super::timers::TimerOwner;
+use super::timers::{TimerOwner, Timers};
 use super::{ClientResponse, ClientResult, FileEdit};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::{ClientError, MasterError};
@@ -63,6 +64,26 @@ const UNSUPPORTED_TTL: Span = Span::from_ms(60_000);
 /// supports byte ranges in tokens.
 const UNSHARED_TTL: Span = Span::from_ms(1_000);
 
+/// The context of [`Packs`], and the lower components that it uses.
+pub(super) struct PackEnv<'a> {
+    pub(super) cx: Context<'a>,
+    pub(super) appenders: &'a mut Appenders,
+    pub(super) handles: &'a mut Handles,
+    pub(super) timers: &'a mut Timers,
+}
+
+impl PackEnv<'_> {
+    fn with_appender<T>(
+        &mut self,
+        handle: HandleId,
+        step: impl FnOnce(&mut Appender, &mut Context<'_>) -> T,
+    ) -> Option<T> {
+        let result = self.appenders.run(&mut self.cx, handle, step).ok();
+        self.appenders.reschedule(handle, self.cx.config, self.timers);
+        result
+    }
+}
+
 /// All packs of a client.
 #[derive(Debug, Default)]
 pub(super) struct Packs {
@@ -78,7 +99,6 @@ pub(super) struct Packs {
     unpacked_files: u32,
     /// Until this time, assume that the masters do not support packs.
     unsupported_until: Time,
-    directory_keys: DirectoryKeys,
 }
 
 /// Identifies one piece of a job.
@@ -92,10 +112,26 @@ struct PieceOwner {
 /// The file that a call edits, and how the new data is stored.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EditTarget {
-    /// 0 if the call creates the file.
-    pub(super) file: FileId,
+    pub(super) file: TargetFile,
     pub(super) options: StorageOptions,
     pub(super) key: PackKey,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TargetFile {
+    /// The call creates the file.
+    New,
+    Existing(FileId),
+}
+
+impl TargetFile {
+    /// The id for the master's edits. Those that create a file do not use it.
+    fn id(self) -> FileId {
+        match self {
+            TargetFile::New => FileId::NONE,
+            TargetFile::Existing(file) => file,
+        }
+    }
 }
 
 /// What a pack is opened with. Only jobs with the same settings share a pack.
@@ -109,7 +145,7 @@ struct PackSettings {
 /// The data to which a pack is restricted. The default is a pack that all files share.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct PackScope {
-    only_file: Option<FileId>,
+    only_file: Option<TargetFile>,
     /// Large holes share a few blocks of zeros, which must not keep other data alive.
     only_zeros: bool,
 }
@@ -155,7 +191,7 @@ struct OpenPack {
 struct Job {
     number: u64,
     call: CallId,
-    file: FileId,
+    file: TargetFile,
     key: PackKey,
     changes: Vec<FileEdit>,
     parts: Vec<Part>,
@@ -198,20 +234,18 @@ impl Packs {
         self.last_number += 1;
         self.last_number
     }
-}
 
-impl Client {
     /// Handles [`super::ClientRequest::Edit`].
     pub(super) fn on_edit(
         &mut self,
+        env: &mut PackEnv<'_>,
         requester: Requester,
         target: EditTarget,
         changes: Vec<FileEdit>,
-        effects: &mut ClientEffects,
     ) {
         let Requester { call, identity } = requester;
         let EditTarget { file, options, key } = target;
-        let number = self.packs.next_number();
+        let number = self.next_number();
         let job = Job {
             number,
             call,
@@ -224,69 +258,76 @@ impl Client {
             busy_since: None,
             is_paused: false,
         };
-        self.enqueue(&PackSettings { identity, options }, job, effects);
+        self.enqueue(env, &PackSettings { identity, options }, job);
     }
 
     /// Handles the response to [`MasterRequest::BeginPack`].
     pub(super) fn on_pack_begun(
         &mut self,
+        env: &mut PackEnv<'_>,
         number: u64,
         result: Result<MasterReply, ClientError>,
-        effects: &mut ClientEffects,
     ) {
         if result.is_err() {
-            self.packs.unsupported_until = self.now + UNSUPPORTED_TTL;
+            self.unsupported_until = env.cx.now + UNSUPPORTED_TTL;
         }
         let begun = match result {
             Ok(MasterReply::Pack(begun)) => begun,
             Ok(reply) => {
-                return self.fail_pack(number, &unexpected("opening a pack", &reply), effects);
+                return self.fail_pack(env, number, &unexpected("opening a pack", &reply));
             }
-            Err(error) => return self.fail_pack(number, &error, effects),
+            Err(error) => return self.fail_pack(env, number, &error),
         };
-        let Some(mut pack) = self.packs.packs.remove(&number) else {
-            return invariant_violated!(effects, "pack {number} was removed while it was being opened");
+        let Some(mut pack) = self.packs.remove(&number) else {
+            return invariant_violated!(env.cx, "pack {number} was removed while it was being opened");
         };
-        let handle = self.add_pack_appender(begun, "edited data", pack.settings.identity.clone());
+        let handle = env.handles.allocate();
+        env.cx.with_identity(pack.settings.identity.clone(), |cx| {
+            env.appenders.add_for_pack(cx, handle, begun, "edited data")
+        });
         let record_bytes = MAX_BATCH.min(begun.chunk_bytes).max(1);
         pack.open = Some(OpenPack { file: begun.file, handle, record_bytes, appended: 0 });
         let mut displaced_jobs = VecDeque::new();
-        self.packs.separate_packs_until = if begun.alone { self.now + UNSHARED_TTL } else { self.now };
+        self.separate_packs_until = if begun.alone { env.cx.now + UNSHARED_TTL } else { env.cx.now };
         if begun.alone {
             // New files cannot share a pack, and have no id yet to which one could be restricted.
             let is_new = |job: &Job| job.changes.first().and_then(FileEdit::created_path).is_some();
             let (new_files, jobs): (VecDeque<Job>, VecDeque<Job>) =
                 core::mem::take(&mut pack.jobs).into_iter().partition(is_new);
-            new_files.iter().for_each(|job| effects.reply(job.call, Err(became_secure())));
+            new_files.iter().for_each(|job| env.cx.reply(job.call, Err(became_secure())));
             pack.scope.only_file = jobs.front().map(|job| job.file);
             (pack.jobs, displaced_jobs) =
                 jobs.into_iter().partition(|job| Some(job.file) == pack.scope.only_file);
         }
         let settings = pack.settings.clone();
-        self.packs.packs.insert(number, pack);
+        self.packs.insert(number, pack);
         // No shared pack may remain when `separate_packs_until` expires: neither this one nor one opened
         // before the cluster became secure.
-        for pack in self.packs.packs.values_mut().filter(|pack| begun.alone && pack.open.is_some()) {
+        for pack in self.packs.values_mut().filter(|pack| begun.alone && pack.open.is_some()) {
             pack.is_full |= pack.scope.only_file.is_none();
         }
         for job in displaced_jobs {
-            self.enqueue(&settings, job, effects);
+            self.enqueue(env, &settings, job);
         }
-        self.pump_pack(number, effects);
+        self.pump_pack(env, number);
     }
 
     /// Makes all progress that is currently possible on a pack.
-    fn pump_pack(&mut self, number: u64, effects: &mut ClientEffects) {
+    fn pump_pack(&mut self, env: &mut PackEnv<'_>, number: u64) {
         while let Some((handle, call, bytes)) = self.next_piece(number) {
-            self.with_appender(handle, effects, |appender, cx| appender.on_append(cx, call, bytes, None));
+            let accepted =
+                env.with_appender(handle, |appender, cx| appender.try_append(cx, call, bytes, None));
+            if let Some(Err(error)) = accepted {
+                self.on_internal_reply(env, call, Err(error));
+            }
         }
-        self.send_edits(number, effects);
-        self.maintain_pack(number, effects);
+        self.send_edits(env, number);
+        self.maintain_pack(env, number);
     }
 
     /// Returns the next bytes to append to a pack.
     fn next_piece(&mut self, number: u64) -> Option<(HandleId, CallId, Bytes)> {
-        let pack = self.packs.packs.get_mut(&number).filter(|pack| pack.timed_out.is_none())?;
+        let pack = self.packs.get_mut(&number).filter(|pack| pack.timed_out.is_none())?;
         let open = pack.open.as_mut()?;
         for job in &mut pack.jobs {
             if job.unstored_pieces.is_none() {
@@ -295,7 +336,7 @@ impl Client {
                     .iter()
                     .flat_map(|change| {
                         let shares = matches!(change, FileEdit::Move { shares: true, .. });
-                        let parts = parts_of(job.file, change, open.record_bytes);
+                        let parts = parts_of(job.file.id(), change, open.record_bytes);
                         let moved = &pack.moved;
                         parts
                             .into_iter()
@@ -312,31 +353,26 @@ impl Client {
             open.appended += bytes.len() as u64;
             let handle = open.handle;
             let job = job.number;
-            let call = CallId(FIRST_INTERNAL_CALL + self.packs.next_number());
-            self.packs.pieces.insert(call, PieceOwner { pack: number, job, part });
+            let call = CallId(FIRST_INTERNAL_CALL + self.next_number());
+            self.pieces.insert(call, PieceOwner { pack: number, job, part });
             return Some((handle, call, bytes));
         }
         None
     }
 
     /// Handles the result of an internal call.
-    pub(super) fn on_internal_reply(
-        &mut self,
-        call: CallId,
-        result: ClientResult,
-        effects: &mut ClientEffects,
-    ) {
-        let Some(PieceOwner { pack: number, job, part }) = self.packs.pieces.remove(&call) else { return };
+    pub(super) fn on_internal_reply(&mut self, env: &mut PackEnv<'_>, call: CallId, result: ClientResult) {
+        let Some(PieceOwner { pack: number, job, part }) = self.pieces.remove(&call) else { return };
         let offset = match result {
             Ok(ClientResponse::Appended { offset }) => offset,
             Ok(response) => {
                 let error =
-                    raise_alarm(violation!("an append to pack {number} returned {response:?}"), effects);
-                return self.on_append_failed(number, error, effects);
+                    env.cx.raise_alarm(violation!("an append to pack {number} returned {response:?}"));
+                return self.on_append_failed(env, number, error);
             }
-            Err(error) => return self.on_append_failed(number, error, effects),
+            Err(error) => return self.on_append_failed(env, number, error),
         };
-        let Some(pack) = self.packs.packs.get_mut(&number) else { return };
+        let Some(pack) = self.packs.get_mut(&number) else { return };
         if let Some(job) = pack.jobs.iter_mut().find(|other| other.number == job) {
             let edit = &mut job.parts[part].edit;
             if let Some(piece) = edit.piece_mut() {
@@ -349,13 +385,13 @@ impl Client {
             }
             job.unstored_pieces = job.unstored_pieces.map(|unstored_pieces| unstored_pieces - 1);
         }
-        self.send_edits(number, effects);
+        self.send_edits(env, number);
     }
 
     /// Handles a failed append. The pack accepts no more jobs. Jobs with missing data fail, and the others
     /// continue.
-    fn on_append_failed(&mut self, number: u64, error: ClientError, effects: &mut ClientEffects) {
-        let Some(pack) = self.packs.packs.get_mut(&number) else { return };
+    fn on_append_failed(&mut self, env: &mut PackEnv<'_>, number: u64, error: ClientError) {
+        let Some(pack) = self.packs.get_mut(&number) else { return };
         // The pack has expired. The caller would take `NotFound` to mean its own file.
         let error = match (error, pack.open) {
             (ClientError::Master(MasterError::NotFound(_)), Some(open)) => {
@@ -369,33 +405,33 @@ impl Client {
         pack.jobs = complete;
         let settings = pack.settings.clone();
         let is_incomplete = |owner: &PieceOwner| incomplete.iter().any(|job| job.number == owner.job);
-        self.packs.pieces.retain(|_, owner| !is_incomplete(owner));
-        self.fail_or_retry_jobs(&settings, incomplete, &error, effects);
+        self.pieces.retain(|_, owner| !is_incomplete(owner));
+        self.fail_or_retry_jobs(env, &settings, incomplete, &error);
         // Other jobs may have been waiting behind the failed ones.
-        self.pump_pack(number, effects);
+        self.pump_pack(env, number);
     }
 
     /// Sends the master the leading jobs whose data is completely stored in the pack, except those of paused
     /// files.
-    fn send_edits(&mut self, number: u64, effects: &mut ClientEffects) {
-        let Some(pack) = self.packs.packs.get(&number) else { return };
+    fn send_edits(&mut self, env: &mut PackEnv<'_>, number: u64) {
+        let Some(pack) = self.packs.get(&number) else { return };
         let Some(open) = pack.open else { return };
         if pack.jobs_in_flight > 0 {
             return;
         }
         // An older edit of the same file that is pending in another pack goes first.
-        let others = self.packs.packs.iter().filter(|(other, _)| **other != number);
-        let oldest_job_by_file: BTreeMap<FileId, u64> = others
+        let others = self.packs.iter().filter(|(other, _)| **other != number);
+        let oldest_job_by_file: BTreeMap<TargetFile, u64> = others
             .flat_map(|(_, pack)| pack.jobs.iter().rev().map(|job| (job.file, job.number)))
-            .filter(|(file, _)| file.0 != 0)
+            .filter(|(file, _)| *file != TargetFile::New)
             .collect();
         let must_wait =
             |job: &Job| oldest_job_by_file.get(&job.file).is_some_and(|oldest| *oldest < job.number);
-        let Some(pack) = self.packs.packs.get_mut(&number) else { return };
+        let Some(pack) = self.packs.get_mut(&number) else { return };
         let mut edits = Vec::new();
         let mut count = 0;
         let mut name_bytes = 0;
-        pack.retry_at = pack.retry_at.filter(|at| *at > self.now);
+        pack.retry_at = pack.retry_at.filter(|at| *at > env.cx.now);
         let mut paused_files = BTreeSet::new();
         for index in 0..pack.jobs.len() {
             let job = &mut pack.jobs[index];
@@ -421,30 +457,30 @@ impl Client {
             return;
         }
         pack.jobs_in_flight = count;
-        pack.last_request_at = self.now;
+        pack.last_request_at = env.cx.now;
         pack.jobs_to_send_singly = pack.jobs_to_send_singly.saturating_sub(1);
         let identity = pack.settings.identity.clone();
         let body = MasterRequest::Edit { pack: open.file, edits };
         let is_buffered = pack.jobs.iter().take(count).any(Job::is_buffered);
         let origin = if is_buffered {
-            Origin::Flushed { pack: number, sent: self.now }
+            Origin::Flushed { pack: number, sent: env.cx.now }
         } else {
             Origin::Edited(number)
         };
-        self.request_master(identity, body, origin, effects);
+        env.cx.request_as(identity, body, origin);
     }
 
     /// Handles the response to [`MasterRequest::Edit`].
     pub(super) fn on_edited(
         &mut self,
+        env: &mut PackEnv<'_>,
         number: u64,
         result: Result<MasterReply, ClientError>,
-        effects: &mut ClientEffects,
     ) {
-        let Some(pack) = self.packs.packs.get_mut(&number) else {
-            return invariant_violated!(effects, "pack {number} was removed while its edits were in flight");
+        let Some(pack) = self.packs.get_mut(&number) else {
+            return invariant_violated!(env.cx, "pack {number} was removed while its edits were in flight");
         };
-        pack.last_used = self.now;
+        pack.last_used = env.cx.now;
         let rest = pack.jobs.split_off(core::mem::take(&mut pack.jobs_in_flight));
         let jobs = core::mem::replace(&mut pack.jobs, rest);
         let result = match result {
@@ -461,34 +497,35 @@ impl Client {
                     // One job caused the whole batch to be rejected, so retry them one by one.
                     pack.jobs_to_send_singly = jobs.len();
                     pack.requeue(jobs);
-                    return self.pump_pack(number, effects);
+                    return self.pump_pack(env, number);
                 }
                 if matches!(error, ClientError::Timeout(_)) {
-                    return self.end_timed_out_pack(number, jobs, error, effects);
+                    return self.end_timed_out_pack(env, number, jobs, error);
                 }
                 pack.is_full |= is_pack_gone;
                 let rest = if is_pack_gone { core::mem::take(&mut pack.jobs) } else { VecDeque::new() };
-                self.fail_or_retry_jobs(&settings, jobs, &error, effects);
-                self.fail_or_retry_jobs(&settings, rest, &error, effects);
-                return self.pump_all(effects);
+                self.fail_or_retry_jobs(env, &settings, jobs, &error);
+                self.fail_or_retry_jobs(env, &settings, rest, &error);
+                return self.pump_all(env);
             }
         };
         // Once a log record rejects one edit of a file, it rejects that file's later edits too. Those may be
         // valid, so retry them.
         let mut retries = VecDeque::new();
         let mut rejected_files = BTreeSet::new();
-        let timeout = ms(self.config.operation_deadline_ms);
+        let timeout = ms(env.cx.config.operation_deadline_ms);
         for mut job in jobs {
             // Consume all results of this job, including those after a rejection: the following ones belong
             // to another call.
             let results: Vec<Edited> = edits.by_ref().take(job.parts.len()).collect();
             let result = outcome(&job, results);
-            let follows_rejection = job.file.0 != 0 && result.is_err() && !rejected_files.insert(job.file);
+            let follows_rejection =
+                job.file != TargetFile::New && result.is_err() && !rejected_files.insert(job.file);
             match result {
                 Err(error @ MasterError::Busy(_))
-                    if self.now >= *job.busy_since.get_or_insert(self.now) + timeout =>
+                    if env.cx.now >= *job.busy_since.get_or_insert(env.cx.now) + timeout =>
                 {
-                    effects.reply(job.call, Err(ClientError::Timeout(error.to_string())));
+                    env.cx.reply(job.call, Err(ClientError::Timeout(error.to_string())));
                 }
                 Err(error) if follows_rejection || matches!(error, MasterError::Busy(_)) => {
                     retries.push_back(Job { is_paused: true, ..job })
@@ -496,7 +533,7 @@ impl Client {
                 result => {
                     // The master makes progress, so the remaining edits need no longer pause.
                     pack.attempt = 0;
-                    effects.reply(job.call, result.map_err(ClientError::Master));
+                    env.cx.reply(job.call, result.map_err(ClientError::Master));
                 }
             }
         }
@@ -504,19 +541,19 @@ impl Client {
             pack.attempt = 0;
         } else {
             reached!("client.edit_waits");
-            let pause = backoff_delay(pack.attempt, self.config.retry_ms, &mut self.rng);
-            pack.retry_at = pack.retry_at.filter(|at| *at > self.now).or(Some(self.now + pause));
+            let pause = backoff_delay(pack.attempt, env.cx.config.retry_ms, env.cx.rng);
+            pack.retry_at = pack.retry_at.filter(|at| *at > env.cx.now).or(Some(env.cx.now + pause));
             pack.attempt += 1;
             pack.requeue(retries);
         }
-        self.pump_all(effects);
+        self.pump_all(env);
     }
 
     /// Pumps all packs, because an edit that blocked a later one in another pack may have completed.
-    fn pump_all(&mut self, effects: &mut ClientEffects) {
-        let numbers: Vec<u64> = self.packs.packs.keys().copied().collect();
+    fn pump_all(&mut self, env: &mut PackEnv<'_>) {
+        let numbers: Vec<u64> = self.packs.keys().copied().collect();
         for number in numbers {
-            self.pump_pack(number, effects);
+            self.pump_pack(env, number);
         }
     }
 
@@ -524,10 +561,10 @@ impl Client {
     /// them in another pack.
     fn fail_or_retry_jobs(
         &mut self,
+        env: &mut PackEnv<'_>,
         settings: &PackSettings,
         jobs: VecDeque<Job>,
         error: &ClientError,
-        effects: &mut ClientEffects,
     ) {
         for mut job in jobs {
             if is_pack_gone(error) && job.retries_left > 0 {
@@ -535,38 +572,38 @@ impl Client {
                 job.parts = Vec::new();
                 job.unstored_pieces = None;
                 job.retries_left -= 1;
-                self.enqueue(settings, job, effects);
+                self.enqueue(env, settings, job);
             } else {
-                effects.reply(job.call, Err(error.clone()));
+                env.cx.reply(job.call, Err(error.clone()));
             }
         }
     }
 
     /// Removes a pack that is no longer usable, and fails or retries its jobs.
-    fn fail_pack(&mut self, number: u64, error: &ClientError, effects: &mut ClientEffects) {
-        let Some(pack) = self.packs.packs.remove(&number) else { return };
-        self.packs.pieces.retain(|_, owner| owner.pack != number);
-        self.timers.set(TimerOwner::Pack(number), None);
-        self.fail_or_retry_jobs(&pack.settings, pack.jobs, error, effects);
-        self.close_pack(pack.open, pack.settings.identity, effects);
+    fn fail_pack(&mut self, env: &mut PackEnv<'_>, number: u64, error: &ClientError) {
+        let Some(pack) = self.packs.remove(&number) else { return };
+        self.pieces.retain(|_, owner| owner.pack != number);
+        env.timers.set(TimerOwner::Pack(number), None);
+        self.fail_or_retry_jobs(env, &pack.settings, pack.jobs, error);
+        self.close_pack(env, pack.open, pack.settings.identity);
     }
 
-    fn close_pack(&mut self, open: Option<OpenPack>, identity: Arc<Identity>, effects: &mut ClientEffects) {
+    fn close_pack(&mut self, env: &mut PackEnv<'_>, open: Option<OpenPack>, identity: Arc<Identity>) {
         let Some(open) = open else { return };
-        let call = CallId(FIRST_INTERNAL_CALL + self.packs.next_number());
-        self.with_appender(open.handle, effects, |appender, cx| appender.on_close(cx, call));
-        self.request_master(identity, MasterRequest::EndPack { pack: open.file }, Origin::Ignored, effects);
+        let call = CallId(FIRST_INTERNAL_CALL + self.next_number());
+        env.with_appender(open.handle, |appender, cx| appender.on_close(cx, call));
+        env.cx.request_as(identity, MasterRequest::EndPack { pack: open.file }, Origin::Ignored);
     }
 
     /// Ends the pack if it is no longer needed, and otherwise sets its timer.
-    fn maintain_pack(&mut self, number: u64, effects: &mut ClientEffects) {
-        let Some(pack) = self.packs.packs.get_mut(&number) else { return };
+    fn maintain_pack(&mut self, env: &mut PackEnv<'_>, number: u64) {
+        let Some(pack) = self.packs.get_mut(&number) else { return };
         pack.is_full |= pack.open.is_some_and(|open| open.appended >= MAX_PACK_BYTES.get());
         let is_idle = pack.jobs.is_empty() && pack.jobs_in_flight == 0 && pack.open.is_some();
-        if is_idle && (pack.is_full || self.now >= pack.last_used + IDLE_TIMEOUT) {
-            let Some(pack) = self.packs.packs.remove(&number) else { return };
-            self.timers.set(TimerOwner::Pack(number), None);
-            return self.close_pack(pack.open, pack.settings.identity, effects);
+        if is_idle && (pack.is_full || env.cx.now >= pack.last_used + IDLE_TIMEOUT) {
+            let Some(pack) = self.packs.remove(&number) else { return };
+            env.timers.set(TimerOwner::Pack(number), None);
+            return self.close_pack(env, pack.open, pack.settings.identity);
         }
         let wake = pack.retry_at.unwrap_or(if is_idle {
             pack.last_used + IDLE_TIMEOUT
@@ -575,23 +612,23 @@ impl Client {
         });
         // While the pack is being opened or ended, only the master's response can make progress.
         let awaits_master = pack.open.is_none() || pack.timed_out.is_some();
-        self.timers.set(TimerOwner::Pack(number), if awaits_master { None } else { Some(wake) });
+        env.timers.set(TimerOwner::Pack(number), if awaits_master { None } else { Some(wake) });
     }
 
     /// Handles a pack's timer.
-    pub(super) fn on_pack_due(&mut self, number: u64, effects: &mut ClientEffects) {
-        let Some(pack) = self.packs.packs.get_mut(&number) else { return };
-        pack.retry_at = pack.retry_at.filter(|at| *at > self.now);
+    pub(super) fn on_pack_due(&mut self, env: &mut PackEnv<'_>, number: u64) {
+        let Some(pack) = self.packs.get_mut(&number) else { return };
+        pack.retry_at = pack.retry_at.filter(|at| *at > env.cx.now);
         if let Some(open) = pack.open
             && !pack.jobs.is_empty()
-            && self.now >= pack.last_request_at + KEEPALIVE_INTERVAL
+            && env.cx.now >= pack.last_request_at + KEEPALIVE_INTERVAL
         {
-            pack.last_request_at = self.now;
+            pack.last_request_at = env.cx.now;
             let identity = pack.settings.identity.clone();
             let upload = UploadId(open.file.0);
-            self.request_master(identity, MasterRequest::KeepUpload { upload }, Origin::Ignored, effects);
+            env.cx.request_as(identity, MasterRequest::KeepUpload { upload }, Origin::Ignored);
         }
-        self.pump_pack(number, effects);
+        self.pump_pack(env, number);
     }
 }
 

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use super::ClientResponse;
 use super::action::{Context, Origin, Requester};
-use super::machine::Reader;
+
 use super::reader::sources::Sources;
 use super::reader::{ByteRange, LOCATE_BYTES, ReadCall};
 use super::retry::backoff_delay;
@@ -24,6 +24,19 @@ const POLL_INTERVAL: Span = Span::from_ms(1_000);
 /// How long a tail's location, and the master's permission to read it, stay valid. The follower then asks the
 /// master again, in case the primary has changed.
 const TAIL_TTL: Span = Span::from_ms(30_000);
+
+/// A file open for reading. Its content id is fixed, so all reads see the same contents.
+#[derive(Debug)]
+pub(super) struct Reader {
+    pub(super) identity: Arc<Identity>,
+    pub(super) path: Arc<str>,
+    pub(super) file: FileId,
+    pub(super) length: u64,
+    /// Whether `length` is only an upper bound.
+    pub(super) is_length_unknown: bool,
+    /// The last known tail, for followers.
+    pub(super) tail: Option<Tail>,
+}
 
 /// The location of a file's tail, as last reported by the master.
 #[derive(Clone, Debug)]

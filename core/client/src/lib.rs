@@ -9,13 +9,13 @@ extern crate std;
 
 mod action;
 mod appender;
-mod appends;
 pub mod compaction;
 pub mod delegation;
-mod delegation_routing;
+mod drafts;
 mod edits;
 pub mod extents;
 mod follower;
+mod handles;
 mod join;
 mod machine;
 pub mod mirror;

@@ -1,19 +1,22 @@
 //! The client's top-level state machine. It routes each input to its component and turns the components'
 //! actions into effects.
 
+mod appends;
 mod calls;
+mod delegations;
 
 use alloc::collections::BTreeMap;
 use alloc::collections::VecDeque;
-use alloc::format;
+
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::action::{Action, Context, Origin, Requester};
-use super::appender::Appender;
-use super::edits::Packs;
-use super::edits::small_files::Draft;
-use super::follower::{Follower, Tail};
+use super::appender::table::Appenders;
+use super::drafts::Drafts;
+use super::edits::{PackEnv, Packs};
+use super::follower::{Follower, Reader};
+use super::handles::{BadHandle, Handles};
 use super::reader::sources::Sources;
 use super::reader::{ReadCall, ReadReply};
 use super::requests::Requests;
@@ -21,8 +24,8 @@ use super::timers::{TimerOwner, Timers};
 use super::writer::Writer;
 use super::{ClientRequest, ClientResponse, ClientResult, ClientSetup};
 use cairn_core_types::config::{ClientConfig, ms};
-use cairn_core_types::error::{ClientError, MasterError};
-use cairn_core_types::id::{CallId, ClientId, FileId, HandleId, Peer};
+use cairn_core_types::error::ClientError;
+use cairn_core_types::id::{CallId, ClientId, HandleId, Peer};
 use cairn_core_types::machine::Effect;
 use cairn_core_types::machine::{Effects, Input, Machine, WakeReason};
 use cairn_core_types::message::{
@@ -32,44 +35,31 @@ use cairn_core_types::rng::Rng;
 use cairn_core_types::stats::{MetricKind, Metrics, put};
 use cairn_core_types::time::Time;
 
-pub(super) type ClientEffects = Effects<ClientResult>;
+type ClientEffects = Effects<ClientResult>;
 
 /// The client state machine.
 #[derive(Debug)]
 pub struct Client {
-    pub(super) config: ClientConfig,
-    pub(super) rng: Rng,
+    config: ClientConfig,
+    rng: Rng,
     /// The time of the input that is being handled.
-    pub(super) now: Time,
+    now: Time,
     /// The identity for calls that do not specify one.
-    pub(super) identity: Arc<Identity>,
+    identity: Arc<Identity>,
     /// Present in a mount that uses directory delegations.
-    pub(super) delegated: Option<alloc::boxed::Box<crate::delegation::Delegated>>,
+    delegated: Option<alloc::boxed::Box<crate::delegation::Delegated>>,
     requests: Requests,
-    pub(super) writers: BTreeMap<HandleId, Writer>,
-    pub(super) drafts: BTreeMap<HandleId, Draft>,
-    pub(super) appenders: BTreeMap<HandleId, Appender>,
-    pub(super) readers: BTreeMap<HandleId, Reader>,
-    pub(super) reads: BTreeMap<CallId, ReadCall>,
-    pub(super) followers: BTreeMap<CallId, Follower>,
-    pub(super) sources: Sources,
-    pub(super) packs: Packs,
-    pub(super) timers: Timers,
-    last_handle: HandleId,
+    writers: BTreeMap<HandleId, Writer>,
+    drafts: Drafts,
+    appenders: Appenders,
+    readers: BTreeMap<HandleId, Reader>,
+    reads: BTreeMap<CallId, ReadCall>,
+    followers: BTreeMap<CallId, Follower>,
+    sources: Sources,
+    packs: Packs,
+    timers: Timers,
+    handles: Handles,
     early_seals: u64,
-}
-
-/// A file open for reading. Its content id is fixed, so all reads see the same contents.
-#[derive(Debug)]
-pub(super) struct Reader {
-    pub(super) identity: Arc<Identity>,
-    pub(super) path: Arc<str>,
-    pub(super) file: FileId,
-    length: u64,
-    /// Whether `length` is only an upper bound.
-    is_length_unknown: bool,
-    /// The last known tail, for followers.
-    pub(super) tail: Option<Tail>,
 }
 
 impl Client {
@@ -85,14 +75,14 @@ impl Client {
             rng,
             now: Time::ZERO,
             writers: BTreeMap::new(),
-            drafts: BTreeMap::new(),
-            appenders: BTreeMap::new(),
+            drafts: Drafts::default(),
+            appenders: Appenders::default(),
             readers: BTreeMap::new(),
             reads: BTreeMap::new(),
             followers: BTreeMap::new(),
             packs: Packs::default(),
             timers: Timers::default(),
-            last_handle: HandleId(0),
+            handles: Handles::default(),
             early_seals: 0,
         }
     }
@@ -166,7 +156,7 @@ impl Client {
 
     /// Performs the components' actions. Starting a request produces further actions, which are performed
     /// too.
-    pub(super) fn perform(&mut self, actions: Vec<Action>, effects: &mut ClientEffects) {
+    fn perform(&mut self, actions: Vec<Action>, effects: &mut ClientEffects) {
         let mut queue = VecDeque::from(actions);
         while let Some(action) = queue.pop_front() {
             match action {
@@ -176,7 +166,7 @@ impl Client {
                     self.on_peer_lost(&peer, effects);
                 }
                 Action::Reply { call, result } if Packs::is_internal_call(call) => {
-                    self.on_internal_reply(call, result, effects);
+                    self.with_packs(effects, |packs, env| packs.on_internal_reply(env, call, result));
                 }
                 Action::Reply { call, result } => effects.reply(call, result),
                 Action::Note { level, text } => effects.note(level, text),
@@ -189,13 +179,41 @@ impl Client {
         }
     }
 
-    pub(super) fn with_writer(
+    fn with_packs<T>(
+        &mut self,
+        effects: &mut ClientEffects,
+        run: impl FnOnce(&mut Packs, &mut PackEnv<'_>) -> T,
+    ) -> T {
+        self.with_drafts(effects, |_, packs, env| run(packs, env))
+    }
+
+    fn with_drafts<T>(
+        &mut self,
+        effects: &mut ClientEffects,
+        run: impl FnOnce(&mut Drafts, &mut Packs, &mut PackEnv<'_>) -> T,
+    ) -> T {
+        let mut env = PackEnv {
+            cx: Context::new(self.now, &self.config, &mut self.rng, &self.identity),
+            appenders: &mut self.appenders,
+            handles: &mut self.handles,
+            timers: &mut self.timers,
+        };
+        let result = run(&mut self.drafts, &mut self.packs, &mut env);
+        // One at a time, so that a request is sent before the actions that follow it.
+        for action in env.cx.actions {
+            self.perform(Vec::from([action]), effects);
+        }
+        result
+    }
+
+    /// Only a call needs the error. A response or a timer may arrive after the writer has finished.
+    fn with_writer(
         &mut self,
         handle: HandleId,
         effects: &mut ClientEffects,
         run: impl FnOnce(&mut Writer, &mut Context<'_>),
-    ) -> bool {
-        let Some(writer) = self.writers.get_mut(&handle) else { return false };
+    ) -> Result<(), BadHandle> {
+        let writer = self.writers.get_mut(&handle).ok_or(BadHandle)?;
         let mut cx = Context::new(self.now, &self.config, &mut self.rng, &writer.identity);
         run(writer, &mut cx);
         let actions = cx.actions;
@@ -209,10 +227,10 @@ impl Client {
                 self.timers.set(TimerOwner::Writer(handle), writer.next_wake(&self.config));
             }
         }
-        true
+        Ok(())
     }
 
-    pub(super) fn with_read(
+    fn with_read(
         &mut self,
         call: CallId,
         effects: &mut ClientEffects,
@@ -233,7 +251,7 @@ impl Client {
         }
     }
 
-    pub(super) fn request_master(
+    fn request_master(
         &mut self,
         identity: Arc<Identity>,
         body: MasterRequest,
@@ -292,7 +310,8 @@ impl Client {
         self.on_tail_message(from, version, &message, effects);
         let has_chunk = |writer: &Writer| writer.find_stream(chunk, version).is_some();
         let Some((&handle, _)) = self.writers.iter().find(|(_, writer)| has_chunk(writer)) else { return };
-        self.with_writer(handle, effects, |writer, cx| writer.on_chunk_message(cx, from, version, &message));
+        _ = self
+            .with_writer(handle, effects, |writer, cx| writer.on_chunk_message(cx, from, version, &message));
     }
 
     fn on_outcome(
@@ -305,13 +324,14 @@ impl Client {
             Origin::Call(call) => effects.reply(call, result.map(ClientResponse::Master)),
             Origin::BeginUpload(requester) => self.on_upload_begun(requester, result, effects),
             Origin::Chunk { handle, ordinal } => {
-                self.with_writer(handle, effects, |writer, cx| writer.on_chunk_reply(cx, ordinal, result));
+                _ = self
+                    .with_writer(handle, effects, |writer, cx| writer.on_chunk_reply(cx, ordinal, result));
             }
             Origin::KeepUpload(handle) => {
-                self.with_writer(handle, effects, |writer, cx| writer.on_keep_upload_reply(cx, result));
+                _ = self.with_writer(handle, effects, |writer, cx| writer.on_keep_upload_reply(cx, result));
             }
             Origin::Complete(handle) => {
-                self.with_writer(handle, effects, |writer, cx| writer.on_complete_reply(cx, result));
+                _ = self.with_writer(handle, effects, |writer, cx| writer.on_complete_reply(cx, result));
             }
             Origin::Open { requester, path } => self.on_opened(requester, path, result, effects),
             Origin::Locate { call } => {
@@ -324,25 +344,33 @@ impl Client {
                 self.on_tail_taken(requester, &status, result, effects);
             }
             Origin::Tail(handle) => {
-                self.with_appender(handle, effects, |appender, cx| appender.on_tail_reply(cx, result));
+                _ = self.with_appender(handle, effects, |appender, cx| appender.on_tail_reply(cx, result));
             }
             Origin::Released(handle) => {
-                self.with_appender(handle, effects, |appender, cx| appender.on_released(cx, result));
+                _ = self.with_appender(handle, effects, |appender, cx| appender.on_released(cx, result));
             }
             Origin::Follow { call } => self.on_follow_located(call, result, effects),
-            Origin::Draft { call, draft } => self.on_draft_checked(call, *draft, result, effects),
+            Origin::Draft(call) => self.with_drafts(effects, |drafts, _, env| {
+                drafts.on_checked(&mut env.cx, env.handles, call, result)
+            }),
             Origin::DraftToUpload(handle) => self.on_draft_upload_begun(handle, result, effects),
-            Origin::DirectoryKey(path) => self.on_directory_key(path, &result, effects),
-            Origin::BeginPack(number) => self.on_pack_begun(number, result, effects),
+            Origin::DirectoryKey(path) => self.with_drafts(effects, |drafts, packs, env| {
+                drafts.on_directory_key(env, packs, path, &result)
+            }),
+            Origin::BeginPack(number) => {
+                self.with_packs(effects, |packs, env| packs.on_pack_begun(env, number, result))
+            }
             Origin::Flushed { pack, sent } => {
                 self.remember_edited_contents(&result);
-                self.on_flushed(pack, sent, result, effects);
+                self.with_packs(effects, |packs, env| packs.on_flushed(env, pack, sent, result));
             }
             Origin::Edited(number) => {
                 self.remember_edited_contents(&result);
-                self.on_edited(number, result, effects);
+                self.with_packs(effects, |packs, env| packs.on_edited(env, number, result));
             }
-            Origin::PackEnded(number) => self.on_pack_ended(number, result, effects),
+            Origin::PackEnded(number) => {
+                self.with_packs(effects, |packs, env| packs.on_pack_ended(env, number, result))
+            }
             Origin::Masters => self.requests.on_masters(self.now, result),
             Origin::Ignored => {}
         }
@@ -355,11 +383,6 @@ impl Client {
                 self.sources.cache.on_edited(*content);
             }
         }
-    }
-
-    pub(super) fn next_handle(&mut self) -> HandleId {
-        self.last_handle.0 += 1;
-        self.last_handle
     }
 
     fn on_wake(&mut self, effects: &mut ClientEffects) {
@@ -375,18 +398,20 @@ impl Client {
         for owner in due {
             match owner {
                 TimerOwner::Writer(handle) => {
-                    self.with_writer(handle, effects, |writer, cx| writer.on_wake(cx));
+                    _ = self.with_writer(handle, effects, |writer, cx| writer.on_wake(cx));
                 }
                 TimerOwner::Read(call) => {
                     self.with_read(call, effects, |read, cx, sources| read.on_wake(cx, sources));
                 }
                 TimerOwner::Appender(handle) => {
-                    self.with_appender(handle, effects, |appender, cx| appender.on_wake(cx));
+                    _ = self.with_appender(handle, effects, |appender, cx| appender.on_wake(cx));
                 }
                 TimerOwner::Follower(call) => {
                     self.with_follower(call, effects, |follower, cx, sources| follower.on_wake(cx, sources));
                 }
-                TimerOwner::Pack(number) => self.on_pack_due(number, effects),
+                TimerOwner::Pack(number) => {
+                    self.with_packs(effects, |packs, env| packs.on_pack_due(env, number))
+                }
             }
         }
     }
@@ -395,11 +420,10 @@ impl Client {
         self.with_requests(effects, |requests, cx| requests.on_peer_lost(cx, peer));
         let handles: Vec<HandleId> = self.writers.keys().copied().collect();
         for handle in handles {
-            self.with_writer(handle, effects, |writer, cx| writer.on_peer_lost(cx, peer));
+            _ = self.with_writer(handle, effects, |writer, cx| writer.on_peer_lost(cx, peer));
         }
-        let handles: Vec<HandleId> = self.appenders.keys().copied().collect();
-        for handle in handles {
-            self.with_appender(handle, effects, |appender, cx| appender.on_peer_lost(cx, peer));
+        for handle in self.appenders.handles_where(|_| true) {
+            _ = self.with_appender(handle, effects, |appender, cx| appender.on_peer_lost(cx, peer));
         }
         let calls: Vec<CallId> = self.followers.keys().copied().collect();
         for call in calls {
@@ -412,14 +436,8 @@ impl Client {
             self.with_read(call, effects, |read, cx, sources| read.on_peer_lost(cx, sources, peer));
         }
     }
-}
 
-pub(super) fn unexpected(operation: &str, reply: &MasterReply) -> ClientError {
-    ClientError::Master(MasterError::Protocol(format!("unexpected response to {operation}: {reply:?}")))
-}
-
-impl Client {
-    pub(super) fn serve(&mut self, input: Input<ClientRequest>, effects: &mut ClientEffects) {
+    fn serve(&mut self, input: Input<ClientRequest>, effects: &mut ClientEffects) {
         match input {
             Input::Wake => self.on_wake(effects),
             Input::Message { from, message } => self.on_message(&from, message, effects),

@@ -29,9 +29,9 @@ pub(crate) struct Caller {
 
 /// A request that waits for a seal or for the length of a tail, and is executed afterwards.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Parked {
+pub(crate) struct Parked<Request = MasterRequest> {
     pub(crate) caller: Caller,
-    pub(crate) body: MasterRequest,
+    pub(crate) body: Request,
 }
 
 /// Why a request waits for an open chunk.

@@ -15,7 +15,7 @@ use cairn_core_catalog::command::{Change, MAX_DELETED, MAX_TARGET_CHANGES, Targe
 use cairn_core_catalog::{Catalog, Holders, SharedDemand, as_root, target_if_in_snapshot};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::limits::Limit;
-use cairn_core_types::message::{FileToDelete, Keeping, StorageClass};
+use cairn_core_types::message::{ClassSetting, FileToDelete, StorageClass};
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
@@ -68,7 +68,7 @@ pub(crate) enum Conflict {
 #[derive(Clone, Debug, Default, Hash)]
 struct RoundEnd {
     /// The downgrade candidates of the previous round that have not been evaluated yet.
-    previous_candidates: BTreeMap<ChunkId, (Keeping, u64)>,
+    previous_candidates: BTreeMap<ChunkId, (ClassSetting, u64)>,
     /// The conflicts found so far. They replace those of the previous round at the end.
     conflicts: BTreeMap<ChunkId, Conflict>,
     /// Whether the next round may find more, although this one has found nothing.
@@ -88,7 +88,7 @@ pub(crate) struct ClassScan {
     conflicts: BTreeMap<ChunkId, Conflict>,
     /// Shared chunks that were stored better than any file required in the last round, each with the lower
     /// requirement and its referenced bytes.
-    downgrade_candidates: BTreeMap<ChunkId, (Keeping, u64)>,
+    downgrade_candidates: BTreeMap<ChunkId, (ClassSetting, u64)>,
     round_end: Option<RoundEnd>,
     predating: PredatingSnapshots,
     /// Files whose in-memory data is lost, with the time at which that was detected.
@@ -283,8 +283,9 @@ impl ClassScan {
             } else if users.wants_cold && demand.class != StorageClass::Cold {
                 end.conflicts.insert(id, Conflict::Replicated);
             }
-            let Keeping { class, replicas } = chunk.keeping();
-            let lower = Keeping { class: class.min(demand.class), replicas: replicas.min(demand.replicas) };
+            let ClassSetting { class, replicas } = chunk.keeping();
+            let lower =
+                ClassSetting { class: class.min(demand.class), replicas: replicas.min(demand.replicas) };
             if lower == chunk.keeping() {
                 continue;
             }

@@ -24,8 +24,9 @@ use crate::context::outbox::Outbox;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, Peer, ServerId};
+use cairn_core_types::message::routed::ReadRequest;
 use cairn_core_types::message::{
-    ExtentPlan, FilePlan, FileStatus, MasterReply, MasterRequest, SealedChunk, ToServer, Usage,
+    ExtentPlan, FilePlan, FileStatus, MasterReply, SealedChunk, ToServer, Usage,
 };
 use cairn_core_types::time::{Span, Time, UnixMs};
 use cairn_core_types::{invariant, invariant_violated, reached};
@@ -48,7 +49,7 @@ struct ReportedLength {
 /// A client request that is waiting for primaries to report lengths.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct LengthQuery {
-    request: Parked,
+    request: Parked<ReadRequest>,
     arrived_at: Time,
     pending_tails: BTreeSet<ChunkId>,
     explained: Option<Explained>,
@@ -399,7 +400,7 @@ fn query_length(cx: &Context, cluster: &Cluster, chunk: ChunkId, query_id: u64, 
 }
 
 /// Returns the open tails whose lengths `reply` contains.
-pub(super) fn tails_in(cx: &Context, body: &MasterRequest, reply: &MasterReply) -> BTreeSet<ChunkId> {
+pub(super) fn tails_in(cx: &Context, body: &ReadRequest, reply: &MasterReply) -> BTreeSet<ChunkId> {
     let tail = |file: FileId| cx.catalog.tail(file).map(|(chunk, ..)| chunk);
     match reply {
         // The reader already knows the file's length and has not reached the tail.
@@ -407,17 +408,18 @@ pub(super) fn tails_in(cx: &Context, body: &MasterRequest, reply: &MasterReply) 
         MasterReply::Status(status) => tail(status.id).into_iter().collect(),
         MasterReply::Entries { entries, .. } => entries.iter().filter_map(|entry| tail(entry.id)).collect(),
         MasterReply::Located(plan) => tail(plan.file).into_iter().collect(),
-        MasterReply::Usage(_) => {
-            body.paths().into_iter().flat_map(|path| cx.catalog.tails_at(path)).collect()
-        }
+        MasterReply::Usage(_) => match body {
+            ReadRequest::Usage { path } => cx.catalog.tails_at(path).into_iter().collect(),
+            _ => BTreeSet::new(),
+        },
         _ => BTreeSet::new(),
     }
 }
 
 /// Returns whether `body` requests bytes of an already opened file that lie before its tail.
-fn is_sealed_at(cx: &Context, body: &MasterRequest, file: FileId) -> bool {
+fn is_sealed_at(cx: &Context, body: &ReadRequest, file: FileId) -> bool {
     let start = cx.catalog.tail(file).map(|(.., start)| start);
-    matches!(body, MasterRequest::LocateFile { offset, .. } | MasterRequest::ListExtents { offset, .. }
+    matches!(body, ReadRequest::LocateFile { offset, .. } | ReadRequest::ListExtents { offset, .. }
         if start.is_some_and(|start| *offset < start))
 }
 

@@ -2,7 +2,7 @@
 
 use core::future::Future;
 
-use crate::machine::{Effects, Input, Machine};
+use crate::machine::{Effects, Halt, Input, Machine};
 use crate::time::Time;
 
 /// What a runtime provides to the event loop: a mailbox, a clock, and a way to execute effects.
@@ -32,11 +32,8 @@ pub enum Next<Q> {
     Stop,
 }
 
-/// Runs `machine` until it halts or the environment stops. Returns the reason and whether it is a failure.
-pub async fn drive<M: Machine, E: Environment<M>>(
-    machine: &mut M,
-    env: &mut E,
-) -> Option<(alloc::string::String, bool)> {
+/// Runs `machine` until it halts or the environment stops.
+pub async fn drive<M: Machine, E: Environment<M>>(machine: &mut M, env: &mut E) -> Option<Halt> {
     let mut effects = Effects::default();
     let mut first = true;
     loop {

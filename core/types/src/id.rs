@@ -10,6 +10,13 @@ macro_rules! ids {
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub struct $name(pub $inner);
 
+        #[doc(hidden)]
+        impl $name {
+            /// The bounds of a range of keys that covers every id.
+            pub const MIN: $name = $name(0);
+            pub const MAX: $name = $name(<$inner>::MAX);
+        }
+
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(f, concat!($prefix, "{}"), self.0)
@@ -61,6 +68,24 @@ ids! {
     /// An open file handle inside a client machine.
     HandleId(u64) "handle-";
 }
+
+/// Messages and stored data have a zero where such an id is absent.
+macro_rules! optional_ids {
+    ($($name:ident),*) => {$(
+        #[doc(hidden)]
+        impl $name {
+            /// The serialized form of an absent id.
+            pub const NONE: $name = $name(0);
+
+            /// Converts from the serialized form.
+            pub fn non_zero(self) -> Option<$name> {
+                (self != $name::NONE).then_some(self)
+            }
+        }
+    )*};
+}
+
+optional_ids!(ChunkId, ChunkVersion, ClientId, ClusterId, FileId, ServerId, TrashId, UploadId, VolumeId);
 
 impl WriterId {
     /// Stands for all writers of a file's tail, whose batches the primary merges into one stream.

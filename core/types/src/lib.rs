@@ -32,6 +32,7 @@ pub mod machine;
 pub mod masters;
 pub mod message;
 pub mod name;
+pub mod page;
 pub mod path;
 pub mod payload;
 pub mod requests;

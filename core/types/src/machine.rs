@@ -187,13 +187,13 @@ impl<R> Effects<R> {
         }
     }
 
-    /// Removes all `Halt` effects, and returns the last one's reason and whether it is a failure.
-    pub(crate) fn take_halt(&mut self) -> Option<(String, bool)> {
+    /// Removes all `Halt` effects, and returns the last one.
+    pub(crate) fn take_halt(&mut self) -> Option<Halt> {
         let mut halt = None;
         if self.queue.iter().any(|effect| matches!(effect, Effect::Halt { .. })) {
             for effect in core::mem::take(&mut self.queue) {
                 match effect {
-                    Effect::Halt { reason, failed } => halt = Some((reason, failed)),
+                    Effect::Halt { reason, failed } => halt = Some(Halt { reason, failed }),
                     effect => self.queue.push(effect),
                 }
             }
@@ -214,3 +214,10 @@ impl<R> Effects<R> {
 
 /// The reason for a timer, shown in traces.
 pub type WakeReason = &'static str;
+
+/// The fields of [`Effect::Halt`].
+#[derive(Debug)]
+pub struct Halt {
+    pub reason: String,
+    pub failed: bool,
+}

@@ -9,7 +9,7 @@ use std::time::Instant;
 use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
 use cairn_core_types::driver::{Environment, Next, drive};
 use cairn_core_types::id::{Address, CallId, ConnId, OpId, Peer};
-use cairn_core_types::machine::{Effect, Effects, Input, Level, Machine};
+use cairn_core_types::machine::{Effect, Effects, Halt, Input, Level, Machine};
 use cairn_core_types::message::{FromServer, Message};
 use cairn_core_types::time::{Time, UnixMs, WallClock};
 use tokio::sync::{mpsc, oneshot};
@@ -447,7 +447,7 @@ where
     }
     match end {
         None => End::Stopped,
-        Some((reason, failed)) => End::Halted { reason, failed },
+        Some(Halt { reason, failed }) => End::Halted { reason, failed },
     }
 }
 

@@ -13,7 +13,7 @@ use cairn_core::client::{Client, ClientSetup};
 use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
 use cairn_core::driver::drive;
 use cairn_core::id::{Address, BootId, ProcessId};
-use cairn_core::machine::Machine;
+use cairn_core::machine::{Halt, Machine};
 use cairn_core::master::{Master, MasterSetup};
 use cairn_core::message::Identity;
 use cairn_core::rng::Rng;
@@ -448,7 +448,7 @@ where
     M::Request: Hash + Send + 'static,
     M::Response: Send + 'static,
 {
-    if let Some((reason, failed)) = drive(&mut machine, &mut env).await {
+    if let Some(Halt { reason, failed }) = drive(&mut machine, &mut env).await {
         env.world.on_halt(env.node, env.incarnation, reason, failed);
     }
 }

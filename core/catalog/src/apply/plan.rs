@@ -26,7 +26,7 @@ use crate::{MasterEntry, Rules, ServerLocation, Upload, changes};
 use cairn_core_types::access::Sha256Digest;
 use cairn_core_types::id::{ChunkId, ClusterId, FileId, ServerId, TrashId, UploadId};
 use cairn_core_types::message::{
-    Hold, Identity, Keeping, Lock, MasterReply, Period, QuotaLimits, Schedule, StorageOptions,
+    ClassSetting, Hold, Identity, Lock, MasterReply, Period, QuotaLimits, Schedule, StorageOptions,
 };
 
 /// A validated change, with the results of the lookups that validation made.
@@ -92,7 +92,7 @@ pub(crate) enum Plan<'a> {
     SetXattr(SetXattr<'a>),
     Link(Link<'a>),
     SetAttributes(&'a Identity, NewAttributes<'a>),
-    SetClass(FileId, Option<Keeping>, Option<ColdAge>),
+    SetClass(FileId, Option<ClassSetting>, Option<ColdAge>),
     BeginStripe(Stripe),
     SealStripe(ChunkId, &'a [u32]),
     EndStripe(ChunkId),

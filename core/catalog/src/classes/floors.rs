@@ -16,7 +16,7 @@ use crate::tree::Tree;
 use crate::tree::number::key;
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
-use cairn_core_types::message::{Keeping, StorageClass};
+use cairn_core_types::message::{ClassSetting, StorageClass};
 
 /// A row stores a class as its index in this list.
 const CLASSES: [StorageClass; 4] =
@@ -26,7 +26,7 @@ const CLASSES: [StorageClass; 4] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Floor {
     /// The class of the former location.
-    pub(super) class: Option<Keeping>,
+    pub(super) class: Option<ClassSetting>,
     /// The former location had the cluster-wide class: that of the root directory, or else the default. It is
     /// resolved on each use, so that root can still change it for all files.
     pub(super) includes_default: bool,
@@ -69,7 +69,7 @@ impl Floors {
         }
         let (includes_default, rest) = self.0.get(&key(id.0))?.split_first()?;
         let class = match *rest {
-            [class, replicas] => Some(Keeping { class: *CLASSES.get(usize::from(class))?, replicas }),
+            [class, replicas] => Some(ClassSetting { class: *CLASSES.get(usize::from(class))?, replicas }),
             _ => None,
         };
         Some(Floor { class, includes_default: *includes_default != 0 })
@@ -78,7 +78,7 @@ impl Floors {
     fn set(&mut self, id: FileId, floor: Floor) {
         let includes_default = u8::from(floor.includes_default);
         match floor.class {
-            Some(Keeping { class, replicas }) => {
+            Some(ClassSetting { class, replicas }) => {
                 let index = CLASSES.iter().take_while(|other| **other != class).count() as u8;
                 self.0.insert(&key(id.0), &[includes_default, index, replicas])
             }
@@ -190,7 +190,13 @@ impl Catalog {
 
     /// Whether the file `to`, which has replaced another, takes over that file's class. A class that lowers
     /// its redundancy is taken over only if its owner or root both chose the class and did the replacing.
-    pub(super) fn may_inherit(&self, from: FileId, keeping: Keeping, to: FileId, is_by_owner: bool) -> bool {
+    pub(super) fn may_inherit(
+        &self,
+        from: FileId,
+        keeping: ClassSetting,
+        to: FileId,
+        is_by_owner: bool,
+    ) -> bool {
         let is_own_choice = self.owner_name(from).is_some_and(|owner| self.may_set_class(owner, to));
         if self.rules.level < levels::CLASS_INHERITANCE || is_by_owner && is_own_choice {
             return true;

@@ -5,11 +5,11 @@ use crate::Catalog;
 use crate::tree::number::key;
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
-use cairn_core_types::message::{Keeping, StorageOptions};
+use cairn_core_types::message::{ClassSetting, StorageOptions};
 
 impl Catalog {
     /// Returns the class that is set on the file at `path`, which a new file there may take over.
-    pub(super) fn class_of_replaced(&self, path: &str) -> Option<Keeping> {
+    pub(super) fn class_of_replaced(&self, path: &str) -> Option<ClassSetting> {
         if self.rules.level < levels::CLASS_INHERITANCE {
             return None;
         }

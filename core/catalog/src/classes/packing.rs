@@ -7,14 +7,14 @@ use super::{max_keeping, target_if_in_snapshot};
 use crate::Catalog;
 use crate::names::node::Node;
 use cairn_core_types::id::{ChunkId, FileId};
-use cairn_core_types::message::{Edit, Keeping, MasterReply, PackKey, StorageClass};
+use cairn_core_types::message::{ClassSetting, Edit, MasterReply, PackKey, StorageClass};
 use cairn_core_types::time::UnixMs;
 
 /// What one file requires of a chunk that it shares with others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Requirement {
     /// How the chunk is to be stored now. Cold data that is still young requires replicas.
-    pub keeping: Keeping,
+    pub keeping: ClassSetting,
     /// Identifies the file's storage class.
     pub key: PackKey,
 }
@@ -23,7 +23,7 @@ impl Requirement {
     /// Files with equal values lose nothing by sharing a chunk. Encoded data has one replica, whatever number
     /// its class names.
     pub fn storage(self) -> (StorageClass, u8) {
-        let Keeping { class, replicas } = self.keeping;
+        let ClassSetting { class, replicas } = self.keeping;
         (class, if class == StorageClass::Cold { 0 } else { replicas })
     }
 }
@@ -32,9 +32,9 @@ impl Requirement {
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub struct SharedDemand {
     /// The first file that was seen, and the highest requirement of all.
-    files: Option<(Requirement, Keeping)>,
+    files: Option<(Requirement, ClassSetting)>,
     /// How the chunk was stored when a deleted file or a pack was seen to refer to it.
-    held: Option<Keeping>,
+    held: Option<ClassSetting>,
     has_other_storage: bool,
     has_other_key: bool,
     /// Some file is due for erasure coding.
@@ -53,13 +53,13 @@ impl SharedDemand {
         self.wants_cold |= requirement.keeping.class == StorageClass::Cold;
     }
 
-    pub(super) fn hold(&mut self, keeping: Keeping) {
+    pub(super) fn hold(&mut self, keeping: ClassSetting) {
         self.held = Some(self.held.map_or(keeping, |held| max_keeping(held, keeping)));
     }
 
     /// The least that satisfies all users. Deleted files and packs count like snapshots: they allow erasure
     /// coding, which is as safe, and nothing lower.
-    pub fn keeping(&self) -> Option<Keeping> {
+    pub fn keeping(&self) -> Option<ClassSetting> {
         match (self.files, self.held) {
             (Some((_, required)), Some(held)) => Some(target_if_in_snapshot(required, held)),
             (files, held) => files.map(|(_, required)| required).or(held),
@@ -80,7 +80,7 @@ impl Catalog {
     }
 
     /// The key of a file that is to be stored as `keeping` says.
-    pub(super) fn class_key(&self, id: FileId, keeping: Keeping) -> PackKey {
+    pub(super) fn class_key(&self, id: FileId, keeping: ClassSetting) -> PackKey {
         let age = || Some(self.classes.ages.assigned.get(&self.resolve_class(id, 0).0?.0)?.after_ms);
         let age = if keeping.class == StorageClass::Cold { age() } else { None };
         PackKey::of_class(keeping, age.unwrap_or(0))

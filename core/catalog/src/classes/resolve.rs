@@ -10,10 +10,10 @@ use crate::names::namespace::{NOWHERE, ROOT};
 use crate::names::node::Node;
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
-use cairn_core_types::message::{Keeping, StorageClass};
+use cairn_core_types::message::{ClassSetting, StorageClass};
 
 /// A class, and the file or directory that it comes from.
-pub(crate) type Source = (FileId, Keeping);
+pub(crate) type Source = (FileId, ClassSetting);
 
 /// What the path of one name contributes.
 #[derive(Clone, Copy)]
@@ -29,8 +29,8 @@ pub(super) struct NameClass {
 }
 
 /// The default class of a file that was stored with this number of replicas.
-pub(super) fn default_class(replicas: u8) -> Keeping {
-    Keeping { class: StorageClass::Standard, replicas }
+pub(super) fn default_class(replicas: u8) -> ClassSetting {
+    ClassSetting { class: StorageClass::Standard, replicas }
 }
 
 impl Catalog {
@@ -45,7 +45,7 @@ impl Catalog {
         let names = self.name_classes(id);
         let is_reachable = names.iter().any(|name| name.is_reachable);
         let classes = names.iter().map(|name| self.with_floor(*name, default));
-        let rank = |keeping: Keeping| (keeping.class, keeping.replicas);
+        let rank = |keeping: ClassSetting| (keeping.class, keeping.replicas);
         if self.rules.level < levels::CLASS_INHERITANCE {
             // Records of earlier levels chose one name, and ranked the default class as if it had no
             // replicas.
@@ -127,7 +127,7 @@ impl Catalog {
     }
 
     /// The class of one name, raised to its floor.
-    fn with_floor(&self, name: NameClass, default: Keeping) -> Option<Source> {
+    fn with_floor(&self, name: NameClass, default: ClassSetting) -> Option<Source> {
         let root_class = || self.classes.assigned.get(&ROOT).copied().unwrap_or(default);
         let floors = name.floor.class.into_iter().chain(name.floor.includes_default.then(root_class));
         let Some(minimum) = floors.reduce(max_keeping) else { return name.nearest };

@@ -13,7 +13,7 @@ use crate::tree::number::key;
 use crate::{Catalog, Event};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::levels;
-use cairn_core_types::message::{Keeping, StorageClass, StorageOptions};
+use cairn_core_types::message::{ClassSetting, StorageClass, StorageOptions};
 use cairn_core_types::time::UnixMs;
 
 /// A cache of each file's requirements. `None` means that the id is not a file, and `Some(None)` that the
@@ -23,7 +23,7 @@ type Demands = BTreeMap<FileId, Option<Option<Demand>>>;
 /// What a file requires of its chunks.
 #[derive(Clone, Copy)]
 pub(super) struct Demand {
-    keeping: Keeping,
+    keeping: ClassSetting,
     /// Chunks from this id on are too young for erasure coding.
     pub(super) first_young_chunk: ChunkId,
 }
@@ -31,11 +31,11 @@ pub(super) struct Demand {
 impl Demand {
     /// Returns the requirement for one chunk. A chunk that has become cold stays cold, even if the clock is
     /// set back.
-    pub(super) fn of(self, id: ChunkId, chunk: &Chunk) -> Keeping {
+    pub(super) fn of(self, id: ChunkId, chunk: &Chunk) -> ClassSetting {
         let is_old =
             chunk.class == StorageClass::Cold || id < self.first_young_chunk && chunk.open().is_none();
         let class = if is_old { self.keeping.class } else { self.keeping.class.before_encoding() };
-        chunk.clamp_keeping(Keeping { class, ..self.keeping })
+        chunk.clamp_keeping(ClassSetting { class, ..self.keeping })
     }
 }
 
@@ -44,14 +44,14 @@ pub struct ChunkTarget {
     pub id: ChunkId,
     pub chunk: Chunk,
     /// What the chunk's files require. For a partially referenced chunk, what this file alone requires.
-    pub required: Keeping,
+    pub required: ClassSetting,
     /// The target that can be set without scanning all files or snapshots, which may need the current one.
-    pub goal: Keeping,
+    pub goal: ClassSetting,
 }
 
 impl Catalog {
     /// Returns what a file of class `keeping` requires of its chunks at time `now`.
-    pub(super) fn demand_of(&self, id: FileId, keeping: Keeping, now: UnixMs) -> Demand {
+    pub(super) fn demand_of(&self, id: FileId, keeping: ClassSetting, now: UnixMs) -> Demand {
         let first_too_young = || {
             let modified = self.namespace.node(id)?.modified.to_ms();
             let sources = self.cold_sources(id).into_iter();
@@ -70,7 +70,7 @@ impl Catalog {
         chunk: &Chunk,
         now: UnixMs,
         demands: &mut Demands,
-    ) -> Keeping {
+    ) -> ClassSetting {
         let Owner::File(owner) = chunk.owner else { return chunk.keeping() };
         let mut class = StorageClass::Scratch;
         let mut replicas = 0;
@@ -87,7 +87,7 @@ impl Catalog {
             class = class.max(keeping.class);
             replicas = replicas.max(keeping.replicas);
         }
-        if replicas == 0 { chunk.keeping() } else { Keeping { class, replicas } }
+        if replicas == 0 { chunk.keeping() } else { ClassSetting { class, replicas } }
     }
 
     /// Whether a snapshot may contain `chunk`. If so, only
@@ -97,7 +97,7 @@ impl Catalog {
     }
 
     /// Returns the chunks of a file of class `wanted`, each with its target.
-    fn chunk_targets(&self, id: FileId, file: &File, wanted: Keeping, now: UnixMs) -> Vec<ChunkTarget> {
+    fn chunk_targets(&self, id: FileId, file: &File, wanted: ClassSetting, now: UnixMs) -> Vec<ChunkTarget> {
         let wanted = self.demand_of(id, wanted, now);
         let chunks: BTreeSet<ChunkId> =
             self.namespace.extents.from(id, file, 0).map(|(_, _, extent)| extent.chunk).collect();
@@ -129,14 +129,14 @@ impl Catalog {
 
     /// Returns a file's open tail with a raised target, if it has fewer replicas than the class `wanted`. The
     /// master then seals it, like any tail that could have more replicas.
-    fn raised_tail(&self, id: FileId, wanted: Keeping) -> Option<(ChunkId, Keeping)> {
+    fn raised_tail(&self, id: FileId, wanted: ClassSetting) -> Option<(ChunkId, ClassSetting)> {
         if self.rules.level < levels::CLASS_INHERITANCE {
             return None;
         }
         let tail = self.tails.chunk(id)?;
         let current = self.chunk(tail)?.keeping();
         (current.replicas < wanted.replicas)
-            .then_some((tail, Keeping { replicas: wanted.replicas, ..current }))
+            .then_some((tail, ClassSetting { replicas: wanted.replicas, ..current }))
     }
 
     /// Whether the class scan has yet to raise the target of a file's open tail.
@@ -146,7 +146,7 @@ impl Catalog {
     }
 
     /// Returns the storage options that a file should have under the class `wanted`.
-    fn options_for(&self, id: FileId, file: &File, wanted: Keeping) -> StorageOptions {
+    fn options_for(&self, id: FileId, file: &File, wanted: ClassSetting) -> StorageOptions {
         let stored = self.classes.original_options(id, file);
         if stored.replication == wanted.replicas && wanted.class != StorageClass::Scratch {
             stored
@@ -214,7 +214,7 @@ impl Catalog {
     }
 
     /// Raises a chunk's target to at least `min`. Returns whether it changed.
-    pub(crate) fn raise_target(&mut self, id: ChunkId, min: Keeping) -> bool {
+    pub(crate) fn raise_target(&mut self, id: ChunkId, min: ClassSetting) -> bool {
         let min = Demand { keeping: min, first_young_chunk: ChunkId(0) };
         self.chunk(id).is_some_and(|chunk| {
             self.chunks.set_class_and_target(id, max_keeping(chunk.keeping(), min.of(id, &chunk)))

@@ -40,7 +40,7 @@ use cairn_core_types::id::{
 use cairn_core_types::levels;
 use cairn_core_types::log::MAX_RECORD;
 use cairn_core_types::message::{
-    DelegatedChange, Edit, FileKind, FileToDelete, Identity, Keeping, Lock, Member, NodeAcls, Period,
+    ClassSetting, DelegatedChange, Edit, FileKind, FileToDelete, Identity, Lock, Member, NodeAcls, Period,
     QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageOptions, WriterMark,
 };
 use cairn_core_types::time::{UnixMs, UnixNs};
@@ -656,7 +656,7 @@ changes! {
         /// A directory or file.
         path: String,
         /// The storage class, with defaults resolved; `None` to inherit it from the parent.
-        keeping: Option<Keeping>,
+        keeping: Option<ClassSetting>,
     } => {
         level: MOUNTS,
         user: Some(identity),

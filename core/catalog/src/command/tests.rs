@@ -36,7 +36,7 @@ fn examples() -> Vec<Change> {
         volume: VolumeId(4),
         reason: DropReason::Excess,
     };
-    let keeping = Keeping { class: StorageClass::Scratch, replicas: 2 };
+    let keeping = ClassSetting { class: StorageClass::Scratch, replicas: 2 };
     let goal = TargetChange { chunk: ChunkId(9), refs: 10, keeping };
     vec![
         Change::Format { cluster: ClusterId(7) },
@@ -221,7 +221,7 @@ fn examples() -> Vec<Change> {
         Change::SetClass {
             identity: user(),
             path: "/d".into(),
-            keeping: Some(Keeping { class: StorageClass::Hot, replicas: 4 }),
+            keeping: Some(ClassSetting { class: StorageClass::Hot, replicas: 4 }),
         },
         Change::SetTargets { files: vec![FileId(8)], chunks: vec![goal] },
         Change::BeginStripe { data: vec![ChunkId(7), ChunkId(8)], parity: 2 },

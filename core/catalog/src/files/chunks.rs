@@ -24,7 +24,7 @@ use crate::tree::Tree;
 use crate::tree::number::{key, put, put_each, take, take_key};
 use cairn_core_types::id::{ChunkId, ChunkVersion, FileId, UploadId};
 use cairn_core_types::invariant;
-use cairn_core_types::message::{Keeping, SealedChunk, StorageClass};
+use cairn_core_types::message::{ClassSetting, SealedChunk, StorageClass};
 use cairn_core_types::reached;
 
 // Flags at the start of a row.
@@ -272,7 +272,7 @@ impl ChunkTable {
     pub(crate) fn grant(
         &mut self,
         open: OpenChunk,
-        Keeping { class, replicas: goal }: Keeping,
+        ClassSetting { class, replicas: goal }: ClassSetting,
         owner: Owner,
         is_partially_referenced: bool,
     ) -> ChunkId {
@@ -323,7 +323,7 @@ impl ChunkTable {
     }
 
     /// Sets a chunk's class and replication target. Returns whether they changed.
-    pub(crate) fn set_class_and_target(&mut self, id: ChunkId, target: Keeping) -> bool {
+    pub(crate) fn set_class_and_target(&mut self, id: ChunkId, target: ClassSetting) -> bool {
         let Some(mut chunk) = self.chunk(id).filter(Chunk::is_live_data) else { return false };
         let target = chunk.clamp_keeping(target);
         if chunk.keeping() == target {

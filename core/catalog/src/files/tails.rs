@@ -27,7 +27,7 @@ use cairn_core_types::id::{ChunkId, ChunkVersion, ExclusiveWriter, FileId, Write
 use cairn_core_types::invariant;
 use cairn_core_types::levels;
 use cairn_core_types::message::{
-    Identity, Keeping, MasterReply, Member, SealedChunk, StorageOptions, WriterMark,
+    ClassSetting, Identity, MasterReply, Member, SealedChunk, StorageOptions, WriterMark,
 };
 use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
@@ -115,7 +115,7 @@ impl Tails {
 pub(crate) struct GrantTail {
     pub(crate) file: FileId,
     open: OpenChunk,
-    goal: Keeping,
+    goal: ClassSetting,
 }
 
 pub(crate) struct SealTail<'a> {
@@ -298,7 +298,7 @@ impl Catalog {
         let open = OpenChunk { members, quorum, durability, capacity: chunk_bytes, term };
         // The replicas may have been chosen before the file's class changed.
         self.check_grant(&open, replication.max(open.members.len() as u8))?;
-        Ok(Plan::GrantTail(GrantTail { file, open, goal: Keeping { class, replicas: replication } }))
+        Ok(Plan::GrantTail(GrantTail { file, open, goal: ClassSetting { class, replicas: replication } }))
     }
 
     fn tail_reply(&self, file: FileId, chunk: ChunkId) -> Result<MasterReply, MasterError> {

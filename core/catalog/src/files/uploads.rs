@@ -23,7 +23,7 @@ use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::{ChunkId, ChunkVersion, UploadId};
 use cairn_core_types::invariant;
 use cairn_core_types::levels;
-use cairn_core_types::message::{Identity, Keeping, MasterReply, StorageClass, StorageOptions};
+use cairn_core_types::message::{ClassSetting, Identity, MasterReply, StorageClass, StorageOptions};
 use cairn_core_types::payload;
 use cairn_core_types::time::UnixMs;
 
@@ -208,7 +208,7 @@ impl Catalog {
     ) -> MasterReply {
         let keeping = self.upload(upload).and_then(|upload| self.class_for_new_file(&upload.path));
         let class = keeping.map_or(StorageClass::Standard, |keeping| keeping.class);
-        let goal = Keeping { class, replicas: goal };
+        let goal = ClassSetting { class, replicas: goal };
         let chunk = self.chunks.grant(open, goal, Owner::Upload(upload), false);
         if let Some(upload) = self.uploads.uploads.get_mut(&upload) {
             upload.chunks.push(chunk);

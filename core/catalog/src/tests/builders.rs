@@ -77,7 +77,7 @@ pub(super) fn raise(level: u32) -> Change {
     Change::Raise { level, clients: 10 }
 }
 
-pub(super) fn set_class(user: &str, path: &str, keeping: impl Into<Option<Keeping>>) -> Change {
+pub(super) fn set_class(user: &str, path: &str, keeping: impl Into<Option<ClassSetting>>) -> Change {
     Change::SetClass { identity: caller(user), path: path.into(), keeping: keeping.into() }
 }
 
@@ -85,11 +85,11 @@ pub(super) fn set_cold(path: &str, after_ms: u64, at_once: bool) -> Change {
     Change::SetCold { identity: caller("ann"), path: path.into(), replicas: 3, after_ms, at_once }
 }
 
-pub(super) fn standard(replicas: u8) -> Keeping {
-    Keeping { class: StorageClass::Standard, replicas }
+pub(super) fn standard(replicas: u8) -> ClassSetting {
+    ClassSetting { class: StorageClass::Standard, replicas }
 }
 
-pub(super) const SCRATCH: Keeping = Keeping { class: StorageClass::Scratch, replicas: 1 };
+pub(super) const SCRATCH: ClassSetting = ClassSetting { class: StorageClass::Scratch, replicas: 1 };
 
 pub(super) fn reclaim(entry: TrashId) -> Change {
     Change::ReclaimTrash { entry, budget: 100 }

@@ -169,7 +169,7 @@ impl Fixture {
         self.events(Change::SetTargets { files, chunks: Vec::new() })
     }
 
-    pub(super) fn target_of(&self, chunk: ChunkId) -> Keeping {
+    pub(super) fn target_of(&self, chunk: ChunkId) -> ClassSetting {
         self.catalog.chunk(chunk).unwrap().keeping()
     }
 

@@ -3,11 +3,9 @@
 //! master applies no edits from an ended pack.
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
-use super::{Job, MAX_PACK_RETRIES, Pack};
-use crate::action::{Action, Origin, raise_alarm};
-use crate::machine::{Client, ClientEffects};
+use super::{Job, MAX_PACK_RETRIES, Pack, PackEnv, Packs};
+use crate::action::{Action, Origin};
 use crate::timers::TimerOwner;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::{ClientError, MasterError};
@@ -19,39 +17,39 @@ use cairn_core_types::{invariant_violated, violation};
 /// Allows for the difference between the master's and the client's measurement of the silence.
 const PACK_TIMEOUT_MARGIN: Span = Span::from_ms(2_000);
 
-impl Client {
+impl Packs {
     /// Handles the response to edits that include buffered data, and therefore never time out.
     pub(crate) fn on_flushed(
         &mut self,
+        env: &mut PackEnv<'_>,
         number: u64,
         sent: Time,
         result: Result<MasterReply, ClientError>,
-        effects: &mut ClientEffects,
     ) {
         // The callers of the other jobs have given up, so those must not move to a new pack if this one has
         // expired.
-        if self.now > sent + ms(self.config.operation_deadline_ms)
-            && let Some(pack) = self.packs.packs.get_mut(&number)
+        if env.cx.now > sent + ms(env.cx.config.operation_deadline_ms)
+            && let Some(pack) = self.packs.get_mut(&number)
         {
             for job in &mut pack.jobs {
                 job.retries_left = if job.is_buffered() { MAX_PACK_RETRIES } else { 0 };
             }
         }
-        self.on_edited(number, result, effects);
+        self.on_edited(env, number, result);
     }
 
     /// Ends a pack after the request for `jobs` timed out.
     pub(super) fn end_timed_out_pack(
         &mut self,
+        env: &mut PackEnv<'_>,
         number: u64,
         mut jobs: VecDeque<Job>,
         error: ClientError,
-        effects: &mut ClientEffects,
     ) {
-        let Some(pack @ &mut Pack { open: Some(open), .. }) = self.packs.packs.get_mut(&number) else {
+        let Some(pack @ &mut Pack { open: Some(open), .. }) = self.packs.get_mut(&number) else {
             let error =
-                raise_alarm(violation!("edits were sent for pack {number}, which is not open"), effects);
-            return jobs.iter().for_each(|job| effects.reply(job.call, Err(error.clone())));
+                env.cx.raise_alarm(violation!("edits were sent for pack {number}, which is not open"));
+            return jobs.iter().for_each(|job| env.cx.reply(job.call, Err(error.clone())));
         };
         // Later edits of the same files wait for these jobs, whichever pack they are in.
         pack.jobs_in_flight = jobs.len();
@@ -61,31 +59,31 @@ impl Client {
         pack.timed_out = Some(error);
         let identity = pack.settings.identity.clone();
         let body = MasterRequest::EndPack { pack: open.file };
-        self.timers.set(TimerOwner::Pack(number), None);
+        env.timers.set(TimerOwner::Pack(number), None);
         // An unreachable master ends the pack itself after `PACK_TIMEOUT`, so wait at least that long.
-        let timeout = ms(self.config.operation_deadline_ms).max(PACK_TIMEOUT + PACK_TIMEOUT_MARGIN);
+        let timeout = ms(env.cx.config.operation_deadline_ms).max(PACK_TIMEOUT + PACK_TIMEOUT_MARGIN);
         let origin = Origin::PackEnded(number);
-        let deadline = self.now + timeout;
-        self.perform(Vec::from([Action::RequestMaster { identity, body, origin, deadline }]), effects);
+        let deadline = env.cx.now + timeout;
+        env.cx.actions.push(Action::RequestMaster { identity, body, origin, deadline });
     }
 
     /// Fails the timed-out jobs. The pack has now ended, whatever the master's response was.
     pub(crate) fn on_pack_ended(
         &mut self,
+        env: &mut PackEnv<'_>,
         number: u64,
         result: Result<MasterReply, ClientError>,
-        effects: &mut ClientEffects,
     ) {
-        let Some(pack) = self.packs.packs.get_mut(&number) else {
-            return invariant_violated!(effects, "pack {number} was removed while it was being ended");
+        let Some(pack) = self.packs.get_mut(&number) else {
+            return invariant_violated!(env.cx, "pack {number} was removed while it was being ended");
         };
         let error = pack
             .timed_out
             .take()
-            .unwrap_or_else(|| raise_alarm(violation!("pack {number} was ended without a timeout"), effects));
+            .unwrap_or_else(|| env.cx.raise_alarm(violation!("pack {number} was ended without a timeout")));
         let rest = pack.jobs.split_off(core::mem::take(&mut pack.jobs_in_flight));
         for job in core::mem::replace(&mut pack.jobs, rest) {
-            effects.reply(job.call, Err(error.clone()));
+            env.cx.reply(job.call, Err(error.clone()));
         }
         // The remaining jobs were never sent. They move to another pack if a master is reachable.
         pack.jobs.iter_mut().for_each(|job| job.retries_left = job.retries_left.max(1));
@@ -93,7 +91,7 @@ impl Client {
             Err(error @ ClientError::Timeout(_)) => error,
             _ => ClientError::Master(MasterError::UploadGone(UploadId(number))),
         };
-        self.fail_pack(number, &cause, effects);
-        self.pump_all(effects);
+        self.fail_pack(env, number, &cause);
+        self.pump_all(env);
     }
 }

@@ -7,6 +7,7 @@ mod compaction;
 mod edits;
 mod fixture;
 mod follower;
+mod layers;
 mod reader;
 mod requests;
 mod writer;

@@ -13,7 +13,7 @@ use cairn_core_catalog::{Requirement, target_if_in_snapshot};
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant;
-use cairn_core_types::message::{Keeping, LivePart, PackKey, StorageClass};
+use cairn_core_types::message::{ClassSetting, LivePart, PackKey, StorageClass};
 
 /// If other classes take less than this fraction of a mixed chunk, only they move. Otherwise the chunk is
 /// emptied, since too much of it would be dead.
@@ -29,7 +29,7 @@ const FREE_ONE_IN: u64 = 12;
 #[derive(Clone, Debug)]
 pub(super) struct Source {
     pub(super) length: u64,
-    pub(super) keeping: Keeping,
+    pub(super) keeping: ClassSetting,
     /// It is to be emptied because of its dead bytes. Otherwise it was chosen only because it is mixed.
     pub(super) is_sparse: bool,
     /// Its stripe, if it is erasure-coded.

@@ -18,7 +18,7 @@ use cairn_core_catalog::Chunk;
 use cairn_core_catalog::command::{Change, MAX_TARGET_CHANGES, TargetChange};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::invariant;
-use cairn_core_types::message::{Edit, Keeping, StorageClass};
+use cairn_core_types::message::{ClassSetting, Edit, StorageClass};
 use cairn_core_types::time::{Span, Time};
 
 /// Compaction stops waiting for a chunk this long after its last write.
@@ -190,7 +190,7 @@ impl Compaction {
                 );
                 *proposals += 1;
                 *next = cx.now + PROPOSAL_INTERVAL;
-                let keeping = Keeping { class: StorageClass::Cold, replicas: chunk.goal };
+                let keeping = ClassSetting { class: StorageClass::Cold, replicas: chunk.goal };
                 goals.push(TargetChange { chunk: *id, refs: chunk.refs, keeping });
             }
             true

@@ -12,6 +12,7 @@ use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId, Peer, RequestId};
 use cairn_core_types::machine::Level;
+use cairn_core_types::message::routed::ReadRequest;
 use cairn_core_types::message::{MasterReply, Message};
 
 /// A component's request to the master, or an event for another component.
@@ -35,7 +36,7 @@ pub(crate) enum ComponentEvent {
     /// Submit the completion of an upload directly behind the seal of its last chunk.
     CompleteUpload(Parked),
     /// Answer a read that has waited for the lengths of tails. The error says why a length is unknown.
-    RespondToRead(Parked, Option<MasterError>),
+    RespondToRead(Parked<ReadRequest>, Option<MasterError>),
     /// Seal an open chunk.
     Seal(ChunkId),
     /// Seal an open chunk, then execute the request.

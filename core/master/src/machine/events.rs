@@ -19,6 +19,7 @@ use cairn_core_catalog::dedup;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{FileId, Peer, RequestId};
 use cairn_core_types::machine::{Effect, Level};
+use cairn_core_types::message::routed::Routed;
 use cairn_core_types::message::{MasterReply, Message};
 use cairn_core_types::{invariant_violated, reached};
 
@@ -277,10 +278,14 @@ impl Master {
                 self.execute_request(caller, body, first_ignored_tail, effects)
             }
             ComponentEvent::CompleteUpload(Parked { caller, body }) => {
-                match to_change(&self.cx.catalog, &self.cx.config, &caller.identity, body) {
-                    Ok(change) => self.submit_change(caller, change, effects),
-                    Err(body) => invariant_violated!(effects, "{body} does not complete an upload"),
-                }
+                let Routed::Change(request) = Routed::from(body) else {
+                    return invariant_violated!(
+                        effects,
+                        "a request that is not a change is completing an upload"
+                    );
+                };
+                let change = to_change(&self.cx.catalog, &self.cx.config, &caller.identity, request);
+                self.submit_change(caller, change, effects);
             }
             ComponentEvent::RespondToRead(read, length_error) => {
                 self.respond_to_parked_read(read, length_error, effects)

@@ -17,8 +17,9 @@ use cairn_core_catalog::ROOT_USER;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
+use cairn_core_types::message::routed::{ReadRequest, Routed};
 use cairn_core_types::message::{
-    ClassStatus, FilePlan, FileStatus, Identity, Keeping, Lock, LockKind, MasterReply, MasterRequest,
+    ClassSetting, ClassStatus, FilePlan, FileStatus, Identity, Lock, LockKind, MasterReply, MasterRequest,
     SmallFiles, StorageClass, UNBOUNDED_STALENESS,
 };
 
@@ -30,25 +31,23 @@ fn status_reply(identity: &Identity, mut status: FileStatus) -> MasterReply {
 }
 
 impl Master {
-    fn read_catalog(&mut self, identity: &Identity, body: MasterRequest) -> Result<MasterReply, MasterError> {
+    fn read_catalog(&mut self, identity: &Identity, body: ReadRequest) -> Result<MasterReply, MasterError> {
         let now = self.cx.now;
         match body {
-            MasterRequest::List { path, after, limit } => {
+            ReadRequest::List { path, after, limit } => {
                 let limit = limit.clamp(1, MAX_PAGE.get());
                 let (entries, more) = self.cx.catalog.list(identity, &path, after.as_deref(), limit)?;
                 Ok(MasterReply::Entries { entries, more })
             }
-            MasterRequest::OpenDirectory { path, directory, limit } => {
+            ReadRequest::OpenDirectory { path, directory, limit } => {
                 let status = self.cx.catalog.stat(identity, &path)?;
                 if !status.directory || status.node != directory {
                     return Err(MasterError::NotFound(path));
                 }
-                self.read_catalog(identity, MasterRequest::List { path, after: None, limit })
+                self.read_catalog(identity, ReadRequest::List { path, after: None, limit })
             }
-            MasterRequest::Stat { path } => {
-                Ok(status_reply(identity, self.cx.catalog.stat(identity, &path)?))
-            }
-            MasterRequest::ListTrash { after, limit } => {
+            ReadRequest::Stat { path } => Ok(status_reply(identity, self.cx.catalog.stat(identity, &path)?)),
+            ReadRequest::ListTrash { after, limit } => {
                 let (entries, more) = self.cx.catalog.list_trash(
                     identity,
                     after,
@@ -57,11 +56,11 @@ impl Master {
                 );
                 Ok(MasterReply::Trash { entries, more })
             }
-            MasterRequest::AskCleaning => {
+            ReadRequest::AskCleaning => {
                 self.leader.gc.request_compaction();
                 Ok(MasterReply::Done)
             }
-            MasterRequest::ListScattered { from, rest_ms } => {
+            ReadRequest::ListScattered { from, rest_ms } => {
                 self.cx.catalog.require_root(identity)?;
                 // Defragmentation takes space before it frees any, and must not cost restorable data.
                 if self.leader.space.is_cluster_full() || self.cluster.is_space_needed() {
@@ -75,37 +74,37 @@ impl Master {
                 );
                 Ok(MasterReply::Parts { parts, next })
             }
-            MasterRequest::KeepUpload { upload } => {
+            ReadRequest::KeepUpload { upload } => {
                 self.cx.catalog.writable_upload(identity, upload).map(|_| MasterReply::Done)
             }
-            MasterRequest::Locate { path, offset, length } => {
+            ReadRequest::Locate { path, offset, length } => {
                 let plan = self.cx.catalog.plan(identity, &path, offset, length, MAX_EXTENTS.get())?;
                 self.add_locations(identity, plan, offset).map(MasterReply::Located)
             }
-            MasterRequest::LocateFile { file, offset, length } => {
+            ReadRequest::LocateFile { file, offset, length } => {
                 let plan =
                     self.cx.catalog.plan_by_content_id(identity, file, offset, length, MAX_EXTENTS.get())?;
                 self.add_locations(identity, plan, offset).map(MasterReply::Located)
             }
-            MasterRequest::ListExtents { file, offset } => {
+            ReadRequest::ListExtents { file, offset } => {
                 let plan = self.cx.catalog.list_extents(identity, file, offset, MAX_EXTENTS.get())?;
                 let plan = reads::add_replicas(self.locate_env(&plan), identity, plan, offset)?;
                 Ok(MasterReply::Located(reads::unsigned(&self.cx, plan)))
             }
-            MasterRequest::LocateChunks { mut chunks } => {
+            ReadRequest::LocateChunks { mut chunks } => {
                 self.cx.catalog.require_root(identity)?;
 
                 chunks.retain(|chunk| !self.cluster.is_lost_scratch(&self.cx, *chunk));
                 let plan = self.cx.catalog.plan_of_chunks(&chunks);
                 self.add_locations(identity, plan, 0).map(MasterReply::Located)
             }
-            MasterRequest::LocateSmallFiles { path, after } => {
+            ReadRequest::LocateSmallFiles { path, after } => {
                 let found = reads::small_files::find(&self.cx.catalog, identity, &path, after.as_deref())?;
 
                 let plan = self.add_locations(identity, found.plan, 0)?;
                 Ok(MasterReply::SmallFiles(SmallFiles { files: found.files, plan }))
             }
-            MasterRequest::CheckCreate { path, replace, mode } => {
+            ReadRequest::CheckCreate { path, replace, mode } => {
                 self.cx.catalog.check_create(identity, &path, replace, mode)?;
                 // Packs are on disks and have the default number of replicas, so files of other classes must
                 // be stored apart.
@@ -113,28 +112,28 @@ impl Master {
                     keeping.class == StorageClass::Scratch || keeping.replicas > self.cx.config.replication
                 });
                 let Some(keeping) = unpackable_class else { return Ok(MasterReply::Done) };
-                let keeping = Keeping { class: keeping.class.before_encoding(), ..keeping };
+                let keeping = ClassSetting { class: keeping.class.before_encoding(), ..keeping };
                 Ok(MasterReply::Classes {
                     classes: Vec::from([ClassStatus { from: path, keeping, cold_after_ms: None }]),
                 })
             }
-            MasterRequest::ListClasses { path } => {
+            ReadRequest::ListClasses { path } => {
                 let classes = match path {
                     Some(path) => Vec::from([self.cx.catalog.class_status(identity, &path)?]),
                     None => self.cx.catalog.all_classes(identity),
                 };
                 Ok(MasterReply::Classes { classes })
             }
-            MasterRequest::ListSnapshots { path } => {
+            ReadRequest::ListSnapshots { path } => {
                 let reclaimable_by_snapshot = self.leader.gc.reclaimable_by_snapshot();
                 let (snapshots, schedules) =
                     self.cx.catalog.list_snapshots(identity, path.as_deref(), reclaimable_by_snapshot)?;
                 Ok(MasterReply::Snapshots { snapshots, schedules })
             }
-            MasterRequest::DiffSnapshots { path, from, to, after } => {
+            ReadRequest::DiffSnapshots { path, from, to, after } => {
                 self.leader.diffs.diff_page(&self.cx, identity, DiffArgs { path, from, to, after })
             }
-            MasterRequest::CheckClass { path, after } => {
+            ReadRequest::CheckClass { path, after } => {
                 let mut check = ProgressCheck {
                     cx: &self.cx,
                     cluster: &self.cluster,
@@ -147,55 +146,53 @@ impl Master {
                 };
                 check.class_progress(identity, &path, after)
             }
-            MasterRequest::Usage { path } => self
+            ReadRequest::Usage { path } => self
                 .cx
                 .catalog
                 .usage(identity, &path, |tail| self.leader.tails.committed(tail))
                 .map(MasterReply::Usage),
-            MasterRequest::ListQuotas { path, after } => {
+            ReadRequest::ListQuotas { path, after } => {
                 let (quotas, next) = match path {
                     Some(path) => (self.cx.catalog.quotas_at(identity, &path)?, None),
                     None => self.cx.catalog.list_quotas(identity, after),
                 };
                 Ok(MasterReply::Quotas { quotas, next })
             }
-            MasterRequest::StatFileSystem { file } => {
+            ReadRequest::StatFileSystem { file } => {
                 self.report().file_system_status(identity, file).map(MasterReply::FileSystem)
             }
-            MasterRequest::ListFeeds => {
-                Ok(MasterReply::Feeds { feeds: self.cx.catalog.list_feeds(identity) })
-            }
-            MasterRequest::ReadFeed { path, start, limit } => {
+            ReadRequest::ListFeeds => Ok(MasterReply::Feeds { feeds: self.cx.catalog.list_feeds(identity) }),
+            ReadRequest::ReadFeed { path, start, limit } => {
                 self.cx.catalog.read_feed(identity, &path, start, limit).map(MasterReply::FeedPage)
             }
-            MasterRequest::ListStandbys => {
+            ReadRequest::ListStandbys => {
                 self.cx.catalog.require_root(identity)?;
                 let standbys = self.cx.catalog.list_standbys(self.cx.wall.at(now));
                 Ok(MasterReply::Standbys { cluster: self.cx.catalog.cluster(), standbys })
             }
-            MasterRequest::ListChangedNodes { path, from, to, position } => {
+            ReadRequest::ListChangedNodes { path, from, to, position } => {
                 self.cx.catalog.list_changed_nodes(identity, &path, [&from, &to], &position)
             }
-            MasterRequest::ListHardLinks { file, after } => {
+            ReadRequest::ListHardLinks { file, after } => {
                 self.cx.catalog.list_hard_links(identity, file, after)
             }
-            MasterRequest::ListLostFiles { path, after } => {
+            ReadRequest::ListLostFiles { path, after } => {
                 self.cx.catalog.require_root(identity)?;
                 let (paths, next) = self.report().lost_files(identity, &path, after)?;
                 Ok(MasterReply::LostFiles { paths, next })
             }
-            MasterRequest::ListSettings { path } => self.cx.catalog.settings_below(identity, &path),
-            MasterRequest::Xattrs { file } => {
+            ReadRequest::ListSettings { path } => self.cx.catalog.settings_below(identity, &path),
+            ReadRequest::Xattrs { file } => {
                 Ok(MasterReply::Xattrs { attributes: self.cx.catalog.xattrs(identity, file)? })
             }
-            MasterRequest::TestLock { holder, file, lock } => {
+            ReadRequest::TestLock { holder, file, lock } => {
                 let conflict = self.cx.catalog.lock_conflict(identity, holder, file, &lock)?;
                 Ok(MasterReply::Lock(conflict.unwrap_or(Lock { kind: LockKind::Free, ..lock })))
             }
-            MasterRequest::StatFile { file } => {
+            ReadRequest::StatFile { file } => {
                 Ok(status_reply(identity, self.cx.catalog.stat_file(identity, file)?))
             }
-            MasterRequest::ClusterStatus => {
+            ReadRequest::ClusterStatus => {
                 let mut status = self.report().cluster_status();
                 status.usage = Some(self.cx.catalog.usage_summary(identity).into());
                 status.stuck_tails = self.leader.seals.stuck_tails(&self.cx, &self.cluster, identity);
@@ -206,18 +203,17 @@ impl Master {
                 }
                 Ok(MasterReply::Cluster(status))
             }
-            MasterRequest::ListMembers { after, limit } => {
+            ReadRequest::ListMembers { after, limit } => {
                 let at = self.cx.wall.at(now);
                 let limit = limit.clamp(1, MAX_PAGE.get()) as usize;
                 Ok(list_members(&self.cx.catalog, at, identity, after.as_deref(), limit))
             }
-            MasterRequest::FeatureLevel => {
+            ReadRequest::FeatureLevel => {
                 Ok(MasterReply::FeatureLevel { level: self.cx.catalog.rules().level })
             }
-            MasterRequest::Masters => Ok(MasterReply::Masters { masters: self.cx.master_addresses() }),
-            MasterRequest::Fsck { after, limit } => Ok(self.report().fsck(after, limit)),
-            MasterRequest::ListStrays { after, limit } => Ok(self.report().strays(after, limit)),
-            other => Err(MasterError::Protocol(format!("{other:?} is not a read"))),
+            ReadRequest::Masters => Ok(MasterReply::Masters { masters: self.cx.master_addresses() }),
+            ReadRequest::Fsck { after, limit } => Ok(self.report().fsck(after, limit)),
+            ReadRequest::ListStrays { after, limit } => Ok(self.report().strays(after, limit)),
         }
     }
 
@@ -247,6 +243,10 @@ impl Master {
         identity: &Identity,
         body: MasterRequest,
     ) -> Result<MasterReply, MasterError> {
+        let name = body.name();
+        let Routed::Read(body) = Routed::from(body) else {
+            return Err(MasterError::Protocol(format!("{name} is not a read")));
+        };
         let now = self.cx.now;
         let age_ms = self.raft.age(now).map(|age| age.as_ms());
         // If this master has not heard from a leader since it started, report the age of its last record.
@@ -260,17 +260,17 @@ impl Master {
         let extents =
             (MAX_PLACES / shards / self.cx.catalog.places().count().max(1)).clamp(1, MAX_EXTENTS.get());
         let reply = match &body {
-            MasterRequest::Locate { path, offset, length } => stale::list_all_servers(
+            ReadRequest::Locate { path, offset, length } => stale::list_all_servers(
                 &self.cx,
                 &self.raft,
                 self.cx.catalog.plan(identity, path, *offset, *length, extents)?,
             )?,
-            MasterRequest::LocateFile { file, offset, length } => stale::list_all_servers(
+            ReadRequest::LocateFile { file, offset, length } => stale::list_all_servers(
                 &self.cx,
                 &self.raft,
                 self.cx.catalog.plan_by_content_id(identity, *file, *offset, *length, extents)?,
             )?,
-            MasterRequest::ListExtents { file, offset } => {
+            ReadRequest::ListExtents { file, offset } => {
                 let plan = self.cx.catalog.list_extents(identity, *file, *offset, MAX_EXTENTS.get())?;
                 MasterReply::Located(reads::unsigned(&self.cx, plan))
             }
@@ -294,7 +294,7 @@ impl Master {
 
     /// Responds to a read, after querying the primaries of all open tails whose lengths the response
     /// contains.
-    pub(super) fn serve_read(&mut self, caller: Caller, body: MasterRequest, effects: &mut MasterEffects) {
+    pub(super) fn serve_read(&mut self, caller: Caller, body: ReadRequest, effects: &mut MasterEffects) {
         let has_open_tails = self.cx.catalog.tails_after(FileId(0)).next().is_some();
         if !has_open_tails {
             let result = self.read_catalog(&caller.identity, body);
@@ -316,7 +316,7 @@ impl Master {
     /// Answers a read that has waited for lengths. With `length_error`, only a partial reply is possible.
     pub(super) fn respond_to_parked_read(
         &mut self,
-        read: Parked,
+        read: Parked<ReadRequest>,
         length_error: Option<MasterError>,
         effects: &mut MasterEffects,
     ) {

@@ -15,7 +15,7 @@ use crate::gc::pages::ListPartsArgs;
 use crate::grants::{OpenChunkArgs, OpenTailArgs};
 use crate::lock_queues::LockRequest;
 use crate::reads::stale;
-use crate::requests::changes::to_change;
+use crate::requests::changes::{to_change, to_verbatim_change};
 use crate::requests::deletes::DeleteEnv;
 use crate::requests::{check_log_capacity, deletes, pending, sources};
 use crate::seal::backup::finish_restore;
@@ -26,6 +26,7 @@ use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{Address, ChunkId, ClientId, TrashId};
+use cairn_core_types::message::routed::{ChangeRequest, ComponentRequest, Routed, VerbatimRequest};
 use cairn_core_types::message::{
     CompactionReport, CompactionTask, MasterReply, MasterRequest, StandbyAction,
 };
@@ -194,14 +195,19 @@ impl Master {
         if let Err(error) = self.report().check_replicas(&body) {
             return self.reject(caller, error, effects);
         }
-        self.route_request(caller, body, effects);
+        match Routed::from(body) {
+            Routed::Read(request) => self.serve_read(caller, request, effects),
+            Routed::Verbatim(request) => self.execute_verbatim(caller, request, effects),
+            Routed::Change(request) => self.route_change(caller, request, effects),
+            Routed::Component(request) => self.route_to_component(caller, request, effects),
+        }
     }
 
     /// Passes a request to the component that handles it.
-    fn route_request(&mut self, caller: Caller, body: MasterRequest, effects: &mut MasterEffects) {
+    fn route_to_component(&mut self, caller: Caller, request: ComponentRequest, effects: &mut MasterEffects) {
         let identity = &caller.identity;
-        match body {
-            MasterRequest::ListParts { after, limit, dead_percent } => self.run(effects, |master, out| {
+        match request {
+            ComponentRequest::ListParts { after, limit, dead_percent } => self.run(effects, |master, out| {
                 let mut env = GcEnv { cx: &master.cx, compaction: &mut master.leader.compaction, out };
                 master.leader.gc.on_list_parts(
                     &mut env,
@@ -210,12 +216,12 @@ impl Master {
                     ListPartsArgs { after, limit, dead_percent },
                 );
             }),
-            MasterRequest::NextCompaction { master, report } => {
+            ComponentRequest::NextCompaction { master, report } => {
                 let permission = self.cx.catalog.require_root(identity);
                 let task = permission.map(|()| self.next_compaction(caller.key.client, &master, report));
                 self.respond(&caller, task.map(MasterReply::Compaction), effects);
             }
-            MasterRequest::ReportLifecycle { path, due_in_ms, pause_ms, has_progressed } => {
+            ComponentRequest::ReportLifecycle { path, due_in_ms, pause_ms, has_progressed } => {
                 let report = LifecycleReport { path, due_in_ms, pause_ms, has_progressed };
                 let result = self.cx.catalog.require_root(identity).and_then(|()| {
                     self.run(effects, |master, out| {
@@ -224,7 +230,7 @@ impl Master {
                 });
                 self.respond(&caller, result.map(|()| MasterReply::Done), effects);
             }
-            MasterRequest::FreeRetained => {
+            ComponentRequest::FreeRetained => {
                 let freed = self.cx.catalog.require_root(identity).and_then(|()| {
                     self.run(effects, |master, out| {
                         master.with_storage(|space, storage| {
@@ -234,16 +240,16 @@ impl Master {
                 });
                 self.respond(&caller, freed.map(|()| MasterReply::Done), effects);
             }
-            MasterRequest::FindUsers { chunk } => {
+            ComponentRequest::FindUsers { chunk } => {
                 self.queue_scan_query(caller, ScanQuery::Users(chunk), effects)
             }
-            MasterRequest::WeighSnapshots { path, names } => {
+            ComponentRequest::WeighSnapshots { path, names } => {
                 match self.cx.catalog.snapshot_numbers(identity, &path, &names) {
                     Ok(numbers) => self.queue_scan_query(caller, ScanQuery::Snapshots(numbers), effects),
                     Err(error) => self.respond(&caller, Err(error), effects),
                 }
             }
-            MasterRequest::OpenTail { file, term, avoid } => {
+            ComponentRequest::OpenTail { file, term, avoid } => {
                 let args = OpenTailArgs { file: self.cx.catalog.file_of(file), term, avoid };
                 if caller.repeats_open_tail && grants::may_clear_set_id(&self.cx, &self.raft, identity, &args)
                 {
@@ -255,19 +261,19 @@ impl Master {
                 }
                 self.with_grants(effects, |env| grants::on_open_tail(env, caller, args));
             }
-            MasterRequest::SealTail { file, chunk, version, writer } => {
+            ComponentRequest::SealTail { file, chunk, version, writer } => {
                 let args = SealTailArgs { file: self.cx.catalog.file_of(file), chunk, version, writer };
                 self.with_seals(effects, |seals, env| seals.on_seal_tail(env, caller, args));
             }
-            MasterRequest::OpenChunk { upload, ordinal, avoid } => {
+            ComponentRequest::OpenChunk { upload, ordinal, avoid } => {
                 let args = OpenChunkArgs { upload, ordinal, avoid };
                 self.with_grants(effects, |env| grants::on_open_chunk(env, caller, args));
             }
-            MasterRequest::SealChunk { upload, chunk, version, length } => {
+            ComponentRequest::SealChunk { upload, chunk, version, length } => {
                 let args = SealChunkArgs { upload, chunk, version, length };
                 self.with_seals(effects, |seals, env| seals.on_seal_chunk(env, caller, args));
             }
-            MasterRequest::ReportBadReplica { chunk, version, server } => {
+            ComponentRequest::ReportBadReplica { chunk, version, server } => {
                 if self.cx.access.may_verify(self.cx.now, chunk, server) {
                     self.run(effects, |master, out| {
                         master.cluster.verify_replica(chunk, version, server, out)
@@ -275,79 +281,84 @@ impl Master {
                 }
                 self.respond(&caller, Ok(MasterReply::Done), effects);
             }
-            MasterRequest::RecoverLog { path, chunk, accept } => {
+            ComponentRequest::RecoverLog { path, chunk, accept } => {
                 let args = RecoverLogArgs { path: &path, chunk, accepted_length: accept };
                 let result = self.with_seals(effects, |seals, env| seals.recover_log(env, identity, args));
                 self.respond(&caller, result.map(MasterReply::LogRecovery), effects);
             }
-            MasterRequest::FinishRestore => {
+            ComponentRequest::FinishRestore => {
                 let result = self.run(effects, |master, out| {
                     finish_restore(&master.cx, &mut master.cluster, identity, out)
                 });
                 self.respond(&caller, result, effects);
             }
-            MasterRequest::Join { .. } | MasterRequest::Invite { .. } | MasterRequest::Revoke { .. }
-                if !self.cx.access.has_members() =>
-            {
-                let text = "this cluster has no members and no authentication: run `cairn-master secure` first \
-                            to create its certificate authority";
-                self.respond(&caller, Err(MasterError::NotAdmitted(text.into())), effects);
+            ComponentRequest::Join { .. } if !self.cx.access.has_members() => {
+                self.respond(&caller, Err(has_no_members()), effects);
             }
-            MasterRequest::Join { secret, key, server, public_key } => {
+            ComponentRequest::Join { secret, key, server, public_key } => {
                 let args = JoinArgs { secret: &secret, key_hash: key, public_key: &public_key, server };
                 let joined = self.cx.access.join(&self.cx.catalog, self.cx.wall.at(self.cx.now), args);
                 let result = joined.map_continue(|change| self.propose_for(change, Some(caller.key), None));
                 self.respond_or_wait(caller, result.break_value(), effects);
             }
-            MasterRequest::AddMaster { address, votes } => {
+            ComponentRequest::AddMaster { address, votes } => {
                 let result = self.with_raft(|raft, view| raft.add_master(view, &caller, address, votes));
                 self.respond_or_wait(caller, result, effects);
             }
-            MasterRequest::RemoveMaster { address } => {
+            ComponentRequest::RemoveMaster { address } => {
                 let result = self.with_raft(|raft, view| raft.remove_master(view, &caller, &address));
                 self.respond_or_wait(caller, result, effects);
             }
-            MasterRequest::Changes { holder, pack, first, steps, options } => {
+            ComponentRequest::Changes { holder, pack, first, steps, options } => {
                 let args = ChangesArgs { holder, pack, first, steps, options };
                 self.with_delegations(effects, |delegations, env| delegations.on_changes(env, caller, args));
             }
-            MasterRequest::Renew { holder } => {
+            ComponentRequest::Renew { holder } => {
                 let result = self
                     .with_delegations(effects, |delegations, env| delegations.renew(env, &caller, holder));
                 self.respond(&caller, result, effects);
             }
-            MasterRequest::AcquireLock { holder, file, lock, waiter, waited_ms } => {
+            ComponentRequest::AcquireLock { holder, file, lock, waiter, waited_ms } => {
                 let request = LockRequest { holder, file, lock: lock.clone(), waiter, waited_ms };
                 match self.leader.lock_queues.admit(&self.cx, identity, &request) {
-                    Ok(()) => self.execute_on_catalog(
+                    Ok(()) => self.execute_verbatim(
                         caller,
-                        MasterRequest::SetLock { holder, file, lock },
+                        VerbatimRequest::SetLock { holder, file, lock },
                         effects,
                     ),
                     Err(error) => self.reject(caller, error, effects),
                 }
             }
-            MasterRequest::AwaitLock { holder, file, lock, waiter, waited_ms } => {
+            ComponentRequest::AwaitLock { holder, file, lock, waiter, waited_ms } => {
                 let request = LockRequest { holder, file, lock, waiter, waited_ms };
                 self.run(effects, |master, out| {
                     master.leader.lock_queues.on_await(&master.cx, caller, &request, out)
                 });
             }
-            MasterRequest::DeleteFiles { files } => self.run(effects, |master, out| {
+            ComponentRequest::DeleteFiles { files } => self.run(effects, |master, out| {
                 let mut env =
                     DeleteEnv { cx: &master.cx, raft: &mut master.raft, clients: &mut master.clients, out };
                 deletes::on_delete_files(&mut env, caller, files);
             }),
-            MasterRequest::Standby {
+        }
+    }
+
+    /// Applies the preconditions that only some changes have.
+    fn route_change(&mut self, caller: Caller, request: ChangeRequest, effects: &mut MasterEffects) {
+        match request {
+            ChangeRequest::Invite { .. } | ChangeRequest::Revoke { .. } if !self.cx.access.has_members() => {
+                self.respond(&caller, Err(has_no_members()), effects);
+            }
+            ChangeRequest::Standby {
                 action: StandbyAction::PromoteIfComplete | StandbyAction::SetOrigin { .. },
                 ..
             } if self.cx.catalog.rules().level < levels::STANDBY_REPAIR => {
                 self.respond(&caller, Err(self.raft.level_too_low(&self.cx.catalog)), effects);
             }
-            MasterRequest::Standby { path, action: StandbyAction::PromoteIfComplete } => {
+            ChangeRequest::Standby { path, action: StandbyAction::PromoteIfComplete } => {
                 self.promote_if_complete(caller, path, effects);
             }
-            body => self.execute_on_catalog(caller, body, effects),
+            request => self.execute_change(caller, request, effects),
         }
     }
 
@@ -357,8 +368,8 @@ impl Master {
         self.leader.promotions = promotions;
         match checked {
             Ok(()) => {
-                let body = MasterRequest::Standby { path, action: StandbyAction::Promote };
-                self.execute_on_catalog(caller, body, effects);
+                let request = ChangeRequest::Standby { path, action: StandbyAction::Promote };
+                self.execute_change(caller, request, effects);
             }
             Err(error @ (MasterError::Busy(_) | MasterError::Unavailable(_))) => {
                 self.respond(&caller, Err(error), effects);
@@ -371,42 +382,48 @@ impl Master {
         self.run(effects, |master, out| master.leader.gc.on_scan_query(&master.cx, caller, query, out));
     }
 
-    /// Executes a request that is either a read or a single change.
-    fn execute_on_catalog(&mut self, caller: Caller, body: MasterRequest, effects: &mut MasterEffects) {
-        let is_dry_run = !body.rules().changes;
+    fn execute_verbatim(&mut self, caller: Caller, request: VerbatimRequest, effects: &mut MasterEffects) {
+        let change = to_verbatim_change(caller.identity.clone(), request);
+        match self.check_available(&change) {
+            Ok(()) => self.submit_change(caller, change, effects),
+            Err(error) => self.respond(&caller, Err(error), effects),
+        }
+    }
+
+    fn execute_change(&mut self, caller: Caller, request: ChangeRequest, effects: &mut MasterEffects) {
+        let is_dry_run = matches!(request, ChangeRequest::DeleteWithSnapshots { dry_run: true, .. });
         // These may have to wait for seals, and are then executed again.
-        let snapshot_request = match body {
-            MasterRequest::CreateSnapshot { .. }
-            | MasterRequest::BorrowSnapshot { .. }
-            | MasterRequest::Standby { action: StandbyAction::Demote, .. }
-            | MasterRequest::RestoreSnapshot { .. } => Some(body.clone()),
+        let snapshot_request = match request {
+            ChangeRequest::CreateSnapshot { .. }
+            | ChangeRequest::BorrowSnapshot { .. }
+            | ChangeRequest::Standby { action: StandbyAction::Demote, .. }
+            | ChangeRequest::RestoreSnapshot { .. } => Some(MasterRequest::from(request.clone())),
             _ => None,
         };
-        match to_change(&self.cx.catalog, &self.cx.config, &caller.identity, body) {
-            Ok(change) if Change::level_of(change.op()) > Some(self.cx.catalog.rules().level) => {
-                let error = self.raft.level_too_low(&self.cx.catalog);
-                self.respond(&caller, Err(error), effects);
-            }
-            Ok(Change::SetQuota { .. }) if self.cx.catalog.recount_cursor().is_some() => {
-                let reason = "quotas are unavailable until the master has counted the existing files";
-                self.respond(&caller, Err(MasterError::Busy(reason.into())), effects);
-            }
-            Ok(change @ Change::DeleteWithSnapshots { .. }) if is_dry_run => {
-                let checked =
-                    self.cx.catalog.check(&change).map(|()| MasterReply::Trashed(TrashId::default()));
-                self.respond(&caller, checked, effects);
-            }
-            Ok(change) => match snapshot_request {
-                Some(body) => {
-                    let request = Parked { caller, body };
-                    self.with_snapshots(effects, |snapshots, env| {
-                        snapshots.on_snapshot(env, request, change)
-                    });
-                }
-                None => self.submit_change(caller, change, effects),
-            },
-            Err(read) => self.serve_read(caller, read, effects),
+        let change = to_change(&self.cx.catalog, &self.cx.config, &caller.identity, request);
+        if let Err(error) = self.check_available(&change) {
+            self.respond(&caller, Err(error), effects);
+        } else if is_dry_run {
+            let checked = self.cx.catalog.check(&change).map(|()| MasterReply::Trashed(TrashId::NONE));
+            self.respond(&caller, checked, effects);
+        } else if let Some(body) = snapshot_request {
+            let request = Parked { caller, body };
+            self.with_snapshots(effects, |snapshots, env| snapshots.on_snapshot(env, request, change));
+        } else {
+            self.submit_change(caller, change, effects);
         }
+    }
+
+    /// Fails if the cluster cannot log this kind of change yet.
+    fn check_available(&self, change: &Change) -> Result<(), MasterError> {
+        if Change::level_of(change.op()) > Some(self.cx.catalog.rules().level) {
+            return Err(self.raft.level_too_low(&self.cx.catalog));
+        }
+        if matches!(change, Change::SetQuota { .. }) && self.cx.catalog.recount_cursor().is_some() {
+            let reason = "quotas are unavailable until the master has counted the existing files";
+            return Err(MasterError::Busy(reason.into()));
+        }
+        Ok(())
     }
 
     /// Sends `result`, or if there is none, registers the caller as waiting for the proposed change.
@@ -450,4 +467,10 @@ impl Master {
         }
         self.propose_once(caller, change);
     }
+}
+
+fn has_no_members() -> MasterError {
+    let text = "this cluster has no members and no authentication: run `cairn-master secure` first to create \
+                its certificate authority";
+    MasterError::NotAdmitted(text.into())
 }

@@ -13,7 +13,7 @@ use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{
-    Finding, GroupProblem, Identity, Keeping, MasterReply, Problem, ReplicaReport, Stray,
+    ClassSetting, Finding, GroupProblem, Identity, MasterReply, Problem, ReplicaReport, Stray,
 };
 
 /// The maximum number of chunks examined for one page of findings. Each may need a path lookup, and other
@@ -46,7 +46,7 @@ impl Report<'_> {
             });
         findings.extend(files.into_iter().filter_map(|(file, chunk)| {
             let path = self.cx.catalog.path_of(file);
-            let Keeping { replicas: goal, class } = self.cx.catalog.chunk(chunk)?.keeping();
+            let ClassSetting { replicas: goal, class } = self.cx.catalog.chunk(chunk)?.keeping();
             Some(Finding {
                 chunk,
                 path,

@@ -10,7 +10,7 @@ use crate::context::outbox::{ComponentEvent, Outbox};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::ChunkId;
-use cairn_core_types::message::MasterRequest;
+use cairn_core_types::message::routed::ReadRequest;
 use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 
@@ -29,12 +29,16 @@ impl Explained {
 }
 
 impl LengthQuery {
-    pub(crate) fn new(request: Parked, arrived_at: Time, pending_tails: BTreeSet<ChunkId>) -> LengthQuery {
+    pub(crate) fn new(
+        request: Parked<ReadRequest>,
+        arrived_at: Time,
+        pending_tails: BTreeSet<ChunkId>,
+    ) -> LengthQuery {
         LengthQuery { request, arrived_at, pending_tails, explained: None }
     }
 
     pub(super) fn is_listing(&self) -> bool {
-        matches!(self.request.body, MasterRequest::List { .. } | MasterRequest::OpenDirectory { .. })
+        matches!(self.request.body, ReadRequest::List { .. } | ReadRequest::OpenDirectory { .. })
     }
 
     fn retry_deadline(&self) -> Option<Time> {

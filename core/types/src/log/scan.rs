@@ -58,6 +58,12 @@ pub struct Scan {
     end: ScanEnd,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Input {
+    MayContinue,
+    Complete,
+}
+
 impl Scan {
     /// Starts a scan of a file whose header has this `first_index`.
     pub fn new(first_index: u64) -> Scan {
@@ -82,7 +88,7 @@ impl Scan {
     /// Takes the next bytes of the file.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
-        self.advance(false);
+        self.advance(Input::MayContinue);
     }
 
     /// The next valid record: `(index, op, payload)`.
@@ -93,14 +99,15 @@ impl Scan {
     /// Ends the scan after the whole file was fed, and classifies its tail. Remaining records can still be
     /// taken.
     pub fn finish(&mut self) -> Result<ScanEnd, LogDamage> {
-        self.advance(true);
+        self.advance(Input::Complete);
         match self.damage {
             Some(damage) => Err(damage),
             None => Ok(self.end),
         }
     }
 
-    fn advance(&mut self, at_end: bool) {
+    fn advance(&mut self, input: Input) {
+        let at_end = input == Input::Complete;
         let mut position = 0;
         while position < self.buffer.len() && self.damage.is_none() {
             let offset = self.base + position as u64;

@@ -10,7 +10,7 @@ use crate::id::ChunkId;
 use crate::limits::REPLICAS_PER_REPORT_PAGE;
 
 /// The end of the last range of a block report.
-pub const END_OF_REPORT: ChunkId = ChunkId(u64::MAX);
+pub const END_OF_REPORT: ChunkId = ChunkId::MAX;
 
 /// A range of chunk ids that begins directly after the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 //!
 //! Each entry has the variant of [`MasterRequest`], followed by:
 //!
+//! - `route`: where the master handles it; see [`routed::Routed`].
 //! - `rpc`: its RPC and messages in `cairn.proto`, the module generated for the reply, and the replies that
 //!   it can get.
 //! - `line`: its text in traces and in the audit log, as arguments of `write!`. Operators keep the audit log,
@@ -19,11 +20,12 @@ use alloc::vec::Vec;
 use core::fmt::{self, Debug, Display, Formatter};
 use serde::{Deserialize, Serialize};
 
-use self::expand::requests;
+use self::expand::{requests, route_enum, routes};
 use super::display::ChunkAtVersion;
 use super::{
-    CreationMode, DiffPlace, Edit, FileKind, FileToDelete, Lock, NodeAcls, PartPlace, QuotaLimits, Replaces,
-    Schedule, StorageClass, StorageOptions,
+    CompactionReport, CreationMode, DiffPlace, Edit, FeedSettings, FeedStart, FileKind, FileToDelete, Hold,
+    Lock, NodeAcls, PartPlace, QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageClass,
+    StorageOptions,
 };
 use crate::access::acl::Acl;
 use crate::access::{Role, Secret};
@@ -45,6 +47,7 @@ requests! { $
         /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
     } => {
+        route: Verbatim,
         rpc: Mkdir(MkdirRequest) -> MkdirReply, mkdir_reply { Done },
         line: ("Mkdir path={path:?} parents={parents} mode={:o}", CreationMode::masked(*mode)),
         rules: CHANGE,
@@ -60,6 +63,7 @@ requests! { $
         /// The maximum number of results, capped at 1,000.
         limit: u32,
     } => {
+        route: Read,
         rpc: List(ListRequest) -> ListReply, list_reply { Entries },
         line: ("List path={path:?} after={after:?} limit={limit}"),
         rules: Rules { stale: Stale::Yes, read_subject: Subject::Path(path), ..READ },
@@ -70,6 +74,7 @@ requests! { $
         /// The path of the file or directory.
         path: String,
     } => {
+        route: Read,
         rpc: Stat(StatRequest) -> StatReply, stat_reply { Status },
         line: ("Stat path={path:?}"),
         rules: Rules { stale: Stale::Yes, read_subject: Subject::Path(path), ..READ },
@@ -82,6 +87,7 @@ requests! { $
         /// The new bits.
         mode: u16,
     } => {
+        route: Verbatim,
         rpc: Chmod(ChmodRequest) -> ChmodReply, chmod_reply { Done },
         line: ("Chmod path={path:?} mode={mode:o}"),
         rules: CHANGE,
@@ -97,6 +103,7 @@ requests! { $
         /// The new group.
         group: Option<String>,
     } => {
+        route: Verbatim,
         rpc: Chown(ChownRequest) -> ChownReply, chown_reply { Done },
         line: ("Chown path={path:?} owner={owner:?} group={group:?}"),
         rules: CHANGE,
@@ -109,6 +116,7 @@ requests! { $
         /// The new modification time.
         modified: UnixMs,
     } => {
+        route: Verbatim,
         rpc: SetModified(SetModifiedRequest) -> SetModifiedReply, set_modified_reply { Done },
         line: ("SetModified path={path:?} modified={}", modified.0),
         rules: CHANGE,
@@ -123,6 +131,7 @@ requests! { $
         /// Replace an existing file (never a directory).
         replace: bool,
     } => {
+        route: Change,
         rpc: Rename(RenameRequest) -> RenameReply, rename_reply { Done },
         line: ("Rename from={from:?} to={to:?} replace={replace}"),
         rules: CHANGE,
@@ -139,6 +148,7 @@ requests! { $
         /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
     } => {
+        route: Change,
         rpc: Concat(ConcatRequest) -> ConcatReply, concat_reply { Status },
         line: ("Concat sources={sources:?} to={to:?} replace={replace}"),
         rules: Rules { source: Source::Files(sources), ..CHANGE },
@@ -151,6 +161,7 @@ requests! { $
         /// Also delete a directory that is not empty.
         recursive: bool,
     } => {
+        route: Change,
         rpc: Delete(DeleteRequest) -> DeleteReply, delete_reply { Trashed },
         line: ("Delete path={path:?} recursive={recursive}"),
         rules: CHANGE,
@@ -162,6 +173,7 @@ requests! { $
         /// At most 1,000 files.
         files: Vec<FileToDelete>,
     } => {
+        route: Component,
         rpc: DeleteFiles(DeleteFilesRequest) -> DeleteFilesReply, delete_files_reply { Deleted },
         line: ("DeleteFiles count={}{}", files.len(), FirstItem(files.first().map(|file| &file.path))),
         rules: CHANGE,
@@ -174,6 +186,7 @@ requests! { $
         /// The maximum number of results, capped at 1,000.
         limit: u32,
     } => {
+        route: Read,
         rpc: ListTrash(ListTrashRequest) -> ListTrashReply, list_trash_reply { Trash },
         line: ("ListTrash limit={limit}"),
         rules: Rules { stale: Stale::Yes, ..READ },
@@ -185,6 +198,7 @@ requests! { $
         /// At most 1,000 entries.
         entries: Vec<TrashId>,
     } => {
+        route: Verbatim,
         rpc: PurgeTrash(PurgeTrashRequest) -> PurgeTrashReply, purge_trash_reply { Done },
         line: ("PurgeTrash entries={}", entries.len()),
         rules: CHANGE,
@@ -199,6 +213,7 @@ requests! { $
         /// The destination, or `None` for the original path.
         to: Option<String>,
     } => {
+        route: Verbatim,
         rpc: Restore(RestoreRequest) -> RestoreReply, restore_reply { Restored },
         line: ("Restore entry={} path={path:?} to={to:?}", entry.map_or(0, |entry| entry.0)),
         rules: CHANGE,
@@ -215,6 +230,7 @@ requests! { $
         /// The storage options for the data.
         options: StorageOptions,
     } => {
+        route: Change,
         rpc: BeginUpload(BeginUploadRequest) -> BeginUploadReply, begin_upload_reply { Upload },
         line: ("BeginUpload path={path:?} replace={replace}"),
         rules: CHANGE,
@@ -230,6 +246,7 @@ requests! { $
         /// Servers the client had trouble with; avoided while others can serve.
         avoid: Vec<ServerId>,
     } => {
+        route: Component,
         rpc: AssignChunk(AssignChunkRequest) -> AssignChunkReply, assign_chunk_reply { Grant, Sealed },
         line: ("OpenChunk upload={} ordinal={ordinal} avoid={}", upload.0, avoid.len()),
         rules: Rules { upload: Some(*upload), ..REPEATABLE },
@@ -246,6 +263,7 @@ requests! { $
         /// The chunk's length, if everything written to it is committed.
         length: Option<u64>,
     } => {
+        route: Component,
         rpc: SealChunk(SealChunkRequest) -> SealChunkReply, seal_chunk_reply { Sealed },
         line: ("SealChunk {} upload={} len={}", ChunkAtVersion(*chunk, *version), upload.0, length.unwrap_or(0)),
         rules: Rules { upload: Some(*upload), ..REPEATABLE },
@@ -256,6 +274,7 @@ requests! { $
         /// The id of the upload.
         upload: UploadId,
     } => {
+        route: Read,
         rpc: KeepUpload(KeepUploadRequest) -> KeepUploadReply, keep_upload_reply { Done },
         line: ("KeepUpload upload={}", upload.0),
         // The writer of a pack also uses this request to renew the pack during a slow write.
@@ -269,6 +288,7 @@ requests! { $
         /// The file's length in bytes, which must be the sum of its chunks'.
         length: u64,
     } => {
+        route: Change,
         rpc: CompleteUpload(CompleteUploadRequest) -> CompleteUploadReply, complete_upload_reply { Status },
         line: ("CompleteUpload upload={} len={length}", upload.0),
         rules: Rules { upload: Some(*upload), source: Source::Upload(*upload), ..CHANGE },
@@ -279,6 +299,7 @@ requests! { $
         /// The id of the upload.
         upload: UploadId,
     } => {
+        route: Verbatim,
         rpc: AbortUpload(AbortUploadRequest) -> AbortUploadReply, abort_upload_reply { Done },
         line: ("AbortUpload upload={}", upload.0),
         rules: CHANGE,
@@ -293,6 +314,7 @@ requests! { $
         /// The length of the range. The response may cover less, because it has at most 1,000 extents.
         length: u64,
     } => {
+        route: Read,
         rpc: GetChunkLocation(GetChunkLocationRequest) -> GetChunkLocationReply, get_chunk_location_reply { Located },
         line: ("Locate path={path:?} at={offset} len={length}"),
         rules: Rules { stale: Stale::WithoutLeader, read_subject: Subject::Target(path), ..READ },
@@ -308,6 +330,7 @@ requests! { $
         /// The length of the range, as in `Locate`.
         length: u64,
     } => {
+        route: Read,
         rpc: LocateFile(LocateFileRequest) -> LocateFileReply, locate_file_reply { Located },
         line: ("LocateFile id={} at={offset} len={length}", file.0),
         rules: Rules { stale: Stale::WithoutLeader, read_subject: Subject::File(*file), ..READ },
@@ -322,6 +345,7 @@ requests! { $
         /// The storage options for the data.
         options: StorageOptions,
     } => {
+        route: Change,
         rpc: CreateFile(CreateFileRequest) -> CreateFileReply, create_file_reply { Status },
         line: ("CreateFile path={path:?} mode={:o}", CreationMode::masked(*mode)),
         rules: CHANGE,
@@ -337,6 +361,7 @@ requests! { $
         /// Servers the client had trouble with; avoided while others can serve.
         avoid: Vec<ServerId>,
     } => {
+        route: Component,
         rpc: OpenTail(OpenTailRequest) -> OpenTailReply, open_tail_reply { Tail },
         line: ("OpenTail id={} term={} avoid={}", file.0, term.0, avoid.len()),
         rules: Rules { pack: Some(*file), ..REPEATABLE },
@@ -353,6 +378,7 @@ requests! { $
         /// The writer whose last batch the response should report.
         writer: WriterId,
     } => {
+        route: Component,
         rpc: SealTail(SealTailRequest) -> SealTailReply, seal_tail_reply { TailEnd },
         line: ("SealTail {} id={} {writer}", ChunkAtVersion(*chunk, *version), file.0),
         rules: Rules { pack: Some(*file), ..REPEATABLE },
@@ -364,6 +390,7 @@ requests! { $
         /// The id of the file.
         file: FileId,
     } => {
+        route: Change,
         rpc: TakeTail(TakeTailRequest) -> TakeTailReply, take_tail_reply { Taken },
         line: ("TakeTail id={}", file.0),
         rules: CHANGE,
@@ -377,6 +404,7 @@ requests! { $
         /// The number that the writer was given.
         term: ExclusiveWriter,
     } => {
+        route: Change,
         rpc: ReleaseTail(ReleaseTailRequest) -> ReleaseTailReply, release_tail_reply { Done },
         line: ("ReleaseTail id={} term={}", file.0, term.0),
         rules: CHANGE,
@@ -392,6 +420,7 @@ requests! { $
         /// The chunkserver that holds the replica.
         server: ServerId,
     } => {
+        route: Component,
         rpc: ReportBadReplica(ReportBadReplicaRequest) -> ReportBadReplicaReply, report_bad_replica_reply { Done },
         line: ("ReportBadReplica {} on={server}", ChunkAtVersion(*chunk, *version)),
         rules: READ,
@@ -405,6 +434,7 @@ requests! { $
         /// True to start draining, false to cancel.
         draining: bool,
     } => {
+        route: Verbatim,
         rpc: Drain(DrainRequest) -> DrainReply, drain_reply { Done },
         line: ("Drain {server} {draining}"),
         rules: CHANGE,
@@ -412,6 +442,7 @@ requests! { $
     }
     /// Returns the state of the cluster. → [`MasterReply::Cluster`]
     ClusterStatus => {
+        route: Read,
         rpc: GetClusterStatus(GetClusterStatusRequest) -> GetClusterStatusReply, get_cluster_status_reply { Cluster },
         line: ("ClusterStatus"),
         rules: Rules { early: BeforeLogConfirmed::Yes, ..READ },
@@ -425,6 +456,7 @@ requests! { $
         /// The number of chunks to examine, capped at 500.
         limit: u32,
     } => {
+        route: Read,
         rpc: Fsck(FsckRequest) -> FsckReply, fsck_reply { Findings },
         line: ("Fsck after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
         rules: Rules { caller: AllowedCallers::Root, early: BeforeLogConfirmed::Yes, ..READ },
@@ -438,6 +470,7 @@ requests! { $
         /// The number of chunks to examine, capped at 500.
         limit: u32,
     } => {
+        route: Read,
         rpc: ListStrays(ListStraysRequest) -> ListStraysReply, list_strays_reply { Strays },
         line: ("ListStrays after={} limit={limit}", after.map_or(0, |chunk| chunk.0)),
         rules: Rules { caller: AllowedCallers::Root, early: BeforeLogConfirmed::Yes, ..READ },
@@ -455,6 +488,7 @@ requests! { $
         /// The object metadata, at most 8 KiB.
         notes: String,
     } => {
+        route: Change,
         rpc: Publish(PublishRequest) -> PublishReply, publish_reply { Status },
         line: ("Publish {from} -> {to} replaces={replaces:?}"),
         rules: CHANGE,
@@ -468,6 +502,7 @@ requests! { $
         /// Whether it becomes a voter once it has caught up. Otherwise it stays a learner.
         votes: bool,
     } => {
+        route: Component,
         rpc: AddMaster(AddMasterRequest) -> AddMasterReply, add_master_reply { Done },
         line: ("AddMaster {address} votes={votes}"),
         rules: Rules { early: BeforeLogConfirmed::WithoutServers, ..REPEATABLE },
@@ -478,6 +513,7 @@ requests! { $
         /// Its address, as the cluster's status shows it.
         address: Address,
     } => {
+        route: Component,
         rpc: RemoveMaster(RemoveMasterRequest) -> RemoveMasterReply, remove_master_reply { Done },
         line: ("RemoveMaster {address}"),
         rules: Rules { early: BeforeLogConfirmed::WithoutServers, ..REPEATABLE },
@@ -497,6 +533,7 @@ requests! { $
         /// How long the invitation is valid, at most 30 days.
         valid_ms: u64,
     } => {
+        route: Change,
         rpc: Invite(InviteRequest) -> InviteReply, invite_reply { Done },
         line: ("Invite {role} {name:?}"),
         rules: Rules { caller: AllowedCallers::Members, early: BeforeLogConfirmed::UnlessOutdated, ..CHANGE },
@@ -515,6 +552,7 @@ requests! { $
         /// bytes).
         public_key: Vec<u8>,
     } => {
+        route: Component,
         rpc: Join(JoinRequest) -> JoinReply, join_reply { Joined },
         line: ("Join server={}", server.map_or(0, |server| server.0)),
         rules: Rules { early: BeforeLogConfirmed::UnlessOutdated, ..REPEATABLE },
@@ -526,6 +564,7 @@ requests! { $
         /// The principal's name, as listed by [`MasterRequest::ListMembers`].
         name: String,
     } => {
+        route: Change,
         rpc: Revoke(RevokeRequest) -> RevokeReply, revoke_reply { Done },
         line: ("Revoke {name:?}"),
         rules: Rules { caller: AllowedCallers::Members, ..CHANGE },
@@ -539,6 +578,7 @@ requests! { $
         /// The maximum number of results, capped at 1,000.
         limit: u32,
     } => {
+        route: Read,
         rpc: ListMembers(ListMembersRequest) -> ListMembersReply, list_members_reply { Members },
         line: ("ListMembers after={after:?} limit={limit}"),
         rules: Rules { early: BeforeLogConfirmed::UnlessOutdated, stale: Stale::Yes, ..READ },
@@ -546,6 +586,7 @@ requests! { $
     }
     /// Returns the addresses of the masters. → [`MasterReply::Masters`]
     Masters => {
+        route: Read,
         rpc: GetMasters(GetMastersRequest) -> GetMastersReply, get_masters_reply { Masters },
         line: ("Masters"),
         rules: Rules { stale: Stale::Yes, ..READ },
@@ -557,6 +598,7 @@ requests! { $
         /// pack has.
         options: StorageOptions,
     } => {
+        route: Change,
         rpc: BeginPack(BeginPackRequest) -> BeginPackReply, begin_pack_reply { Pack },
         line: ("BeginPack n={}", options.replication),
         rules: CHANGE,
@@ -569,6 +611,7 @@ requests! { $
         /// At most 1,000 edits.
         edits: Vec<Edit>,
     } => {
+        route: Change,
         rpc: Edit(EditRequest) -> EditReply, edit_reply { Edited },
         line: ("Edit pack={} count={}{}", pack.0, edits.len(), FirstItem(edits.first().map(Edit::redacted))),
         rules: Rules { pack: Some(*pack), source: Source::Edits(edits), ..CHANGE },
@@ -579,6 +622,7 @@ requests! { $
         /// The id of the pack.
         pack: FileId,
     } => {
+        route: Verbatim,
         rpc: EndPack(EndPackRequest) -> EndPackReply, end_pack_reply { Done },
         line: ("EndPack pack={}", pack.0),
         rules: CHANGE,
@@ -593,6 +637,7 @@ requests! { $
         /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
     } => {
+        route: Read,
         rpc: CheckCreate(CheckCreateRequest) -> CheckCreateReply, check_create_reply { Done, Classes },
         line: ("CheckCreate path={path:?} replace={replace}"),
         rules: Rules { read_subject: Subject::Path(path), ..READ },
@@ -608,6 +653,7 @@ requests! { $
         /// Only chunks of which at least this percentage is dead.
         dead_percent: u8,
     } => {
+        route: Component,
         rpc: ListParts(ListPartsRequest) -> ListPartsReply, list_parts_reply { Parts },
         line: ("ListParts after={}", after.map_or(0, |place| place.file.0)),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -615,6 +661,7 @@ requests! { $
     }
     /// Requests that compaction run soon, for callers that may not run it themselves. → [`MasterReply::Done`]
     AskCleaning => {
+        route: Read,
         rpc: AskCleaning(AskCleaningRequest) -> EndPackReply, end_pack_reply { Done },
         line: ("AskCleaning"),
         rules: READ,
@@ -628,6 +675,7 @@ requests! { $
         /// For files modified more recently than this, list only the most fragmented ranges.
         rest_ms: u64,
     } => {
+        route: Read,
         rpc: ListScattered(ListScatteredRequest) -> ListPartsReply, list_parts_reply { Parts },
         line: ("ListScattered from={}", from.map_or(0, |place| place.file.0)),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -639,6 +687,7 @@ requests! { $
         /// id.
         file: FileId,
     } => {
+        route: Read,
         rpc: StatFile(StatFileRequest) -> StatFileReply, stat_file_reply { Status },
         line: ("StatFile id={}", file.0),
         rules: Rules { stale: Stale::Yes, read_subject: Subject::File(*file), ..READ },
@@ -657,6 +706,7 @@ requests! { $
         /// The storage options for the data.
         options: StorageOptions,
     } => {
+        route: Change,
         rpc: MakeNode(MakeNodeRequest) -> MakeNodeReply, make_node_reply { Status },
         line: ("MakeNode path={path:?} mode={:o} kind={kind:?}", CreationMode::masked(*mode)),
         rules: CHANGE,
@@ -672,6 +722,7 @@ requests! { $
         /// can use it for this long.
         keep_ms: Option<u64>,
     } => {
+        route: Change,
         rpc: Unlink(UnlinkRequest) -> UnlinkReply, unlink_reply { Trashed },
         line: ("Unlink path={path:?} directory={directory}"),
         rules: CHANGE,
@@ -689,6 +740,7 @@ requests! { $
         /// Applies to the replaced file: see [`MasterRequest::Unlink`].
         keep_ms: Option<u64>,
     } => {
+        route: Change,
         rpc: Move(MoveRequest) -> MoveReply, move_reply { Trashed },
         line: ("Move from={from:?} to={to:?} replace={replace}"),
         rules: CHANGE,
@@ -707,6 +759,7 @@ requests! { $
         /// The new modification time.
         modified: Option<UnixMs>,
     } => {
+        route: Verbatim,
         rpc: SetAttributes(SetAttributesRequest) -> SetAttributesReply, set_attributes_reply { Status },
         line: (
             "SetAttributes id={} mode={:?} owner={owner:?} group={group:?} modified={:?}",
@@ -722,6 +775,7 @@ requests! { $
         /// The path of the new link.
         to: String,
     } => {
+        route: Verbatim,
         rpc: Link(LinkRequest) -> LinkReply, link_reply { Status },
         line: ("Link id={} to={to:?}", file.0),
         rules: CHANGE,
@@ -738,6 +792,7 @@ requests! { $
         /// If set, requires the attribute to exist (`true`) or not to exist (`false`).
         exists: Option<bool>,
     } => {
+        route: Verbatim,
         rpc: SetXattr(SetXattrRequest) -> SetXattrReply, set_xattr_reply { Done },
         line: ("SetXattr id={} name={name:?}", file.0),
         rules: CHANGE,
@@ -748,6 +803,7 @@ requests! { $
         /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
     } => {
+        route: Read,
         rpc: Xattrs(XattrsRequest) -> XattrsReply, xattrs_reply { Xattrs },
         line: ("Xattrs id={}", file.0),
         rules: Rules { stale: Stale::Yes, read_subject: Subject::File(*file), ..READ },
@@ -762,6 +818,7 @@ requests! { $
         /// The number of replicas, or 0 for the default of the class.
         replicas: u8,
     } => {
+        route: Change,
         rpc: SetClass(SetClassRequest) -> SetClassReply, set_class_reply { Done },
         line: ("SetClass path={path:?} class={class:?} replicas={replicas}"),
         rules: CHANGE,
@@ -772,6 +829,7 @@ requests! { $
         /// Return only the setting that applies to this path. `None` returns all settings.
         path: Option<String>,
     } => {
+        route: Read,
         rpc: ListClasses(ListClassesRequest) -> ListClassesReply, list_classes_reply { Classes },
         line: ("ListClasses path={path:?}"),
         rules: Rules { stale: Stale::Yes, ..READ },
@@ -785,6 +843,7 @@ requests! { $
         /// The name of the snapshot.
         name: String,
     } => {
+        route: Change,
         rpc: CreateSnapshot(CreateSnapshotRequest) -> CreateSnapshotReply, create_snapshot_reply { Done },
         line: ("CreateSnapshot path={path:?} name={name:?}"),
         rules: CHANGE,
@@ -797,6 +856,7 @@ requests! { $
         /// The name of the snapshot.
         name: String,
     } => {
+        route: Change,
         rpc: DeleteSnapshot(DeleteSnapshotRequest) -> DeleteSnapshotReply, delete_snapshot_reply { Done },
         line: ("DeleteSnapshot path={path:?} name={name:?}"),
         rules: CHANGE,
@@ -807,6 +867,7 @@ requests! { $
         /// The directory, or `None` for all directories that the caller can see.
         path: Option<String>,
     } => {
+        route: Read,
         rpc: ListSnapshots(ListSnapshotsRequest) -> ListSnapshotsReply, list_snapshots_reply { Snapshots },
         line: ("ListSnapshots path={path:?}"),
         rules: READ,
@@ -820,6 +881,7 @@ requests! { $
         /// How many snapshots to retain. All zeros stop the schedule and leave the existing snapshots.
         schedule: Schedule,
     } => {
+        route: Verbatim,
         rpc: KeepSnapshots(KeepSnapshotsRequest) -> KeepSnapshotsReply, keep_snapshots_reply { Done },
         line: ("KeepSnapshots path={path:?} {schedule:?}"),
         rules: CHANGE,
@@ -836,6 +898,7 @@ requests! { $
         /// if another owner's lock conflicts.
         lock: Lock,
     } => {
+        route: Verbatim,
         rpc: SetLock(SetLockRequest) -> SetLockReply, set_lock_reply { Lock },
         line: ("SetLock id={} holder={} {lock:?}", file.0, holder.0),
         rules: Rules { pack: Some(*holder), ..CHANGE },
@@ -851,6 +914,7 @@ requests! { $
         /// The lock to test.
         lock: Lock,
     } => {
+        route: Read,
         rpc: TestLock(TestLockRequest) -> TestLockReply, test_lock_reply { Lock },
         line: ("TestLock id={} holder={} {lock:?}", file.0, holder.0),
         rules: Rules { pack: Some(*holder), ..READ },
@@ -861,6 +925,7 @@ requests! { $
         /// The id of the chunk.
         chunk: ChunkId,
     } => {
+        route: Component,
         rpc: FindUsers(FindUsersRequest) -> FindUsersReply, find_users_reply { Users },
         line: ("FindUsers {chunk}"),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -874,6 +939,7 @@ requests! { $
         /// The names of the snapshots.
         names: Vec<String>,
     } => {
+        route: Component,
         rpc: WeighSnapshots(WeighSnapshotsRequest) -> WeighSnapshotsReply, weigh_snapshots_reply { Weight },
         line: ("WeighSnapshots path={path:?} names={names:?}"),
         rules: READ,
@@ -889,6 +955,7 @@ requests! { $
         /// The name of a new snapshot that preserves the directory's current state.
         keep_as: String,
     } => {
+        route: Change,
         rpc: RestoreSnapshot(RestoreSnapshotRequest) -> RestoreSnapshotReply, restore_snapshot_reply { Done },
         line: ("RestoreSnapshot path={path:?} name={name:?} keep_as={keep_as:?}"),
         rules: CHANGE,
@@ -903,6 +970,7 @@ requests! { $
         /// The new name.
         to: String,
     } => {
+        route: Verbatim,
         rpc: RenameSnapshot(RenameSnapshotRequest) -> RenameSnapshotReply, rename_snapshot_reply { Done },
         line: ("RenameSnapshot path={path:?} from={from:?} to={to:?}"),
         rules: CHANGE,
@@ -921,6 +989,7 @@ requests! { $
         /// diff.
         after: Option<DiffPlace>,
     } => {
+        route: Read,
         rpc: DiffSnapshots(DiffSnapshotsRequest) -> DiffSnapshotsReply, diff_snapshots_reply { Differences },
         line: (
             "DiffSnapshots path={path:?} from={from:?} to={to:?} after={}",
@@ -939,6 +1008,7 @@ requests! { $
         /// Only check whether the request would succeed.
         dry_run: bool,
     } => {
+        route: Change,
         rpc: DeleteWithSnapshots(DeleteWithSnapshotsRequest) -> DeleteWithSnapshotsReply, delete_with_snapshots_reply { Trashed },
         line: ("DeleteWithSnapshots path={path:?} recursive={recursive} dry_run={dry_run}"),
         rules: Rules { changes: !dry_run, ..READ },
@@ -957,6 +1027,7 @@ requests! { $
         /// snapshot.
         copy: String,
     } => {
+        route: Change,
         rpc: BorrowSnapshot(BorrowSnapshotRequest) -> BorrowSnapshotReply, borrow_snapshot_reply { Done },
         line: ("BorrowSnapshot path={path:?} name={name:?} pack={} copy={copy:?}", pack.0),
         rules: Rules { pack: Some(*pack), ..CHANGE },
@@ -970,6 +1041,7 @@ requests! { $
         /// Where the last page ended.
         after: Option<FileId>,
     } => {
+        route: Read,
         rpc: CheckClass(CheckClassRequest) -> CheckClassReply, check_class_reply { ClassProgress },
         line: ("CheckClass path={path:?} after={}", after.map_or(0, |file| file.0)),
         rules: Rules { read_subject: Subject::Tree(path), ..READ },
@@ -985,6 +1057,7 @@ requests! { $
         /// The age at which chunks are erasure-coded.
         after_ms: u64,
     } => {
+        route: Change,
         rpc: SetColdAfter(SetColdAfterRequest) -> SetClassReply, set_class_reply { Done },
         line: ("SetColdAfter path={path:?} replicas={replicas} after={after_ms}ms"),
         rules: CHANGE,
@@ -1001,10 +1074,11 @@ requests! { $
         /// The number of the holder's steps that precede these. Steps that were already applied are skipped.
         first: u64,
         /// At most 1,000 steps.
-        steps: Vec<super::Step>,
+        steps: Vec<Step>,
         /// The storage options for the data.
         options: StorageOptions,
     } => {
+        route: Component,
         rpc: Changes(ChangesRequest) -> ChangesReply, changes_reply { Changed, Status },
         line: (
             "Changes holder={} pack={} after={first} count={}{}",
@@ -1018,6 +1092,7 @@ requests! { $
         /// The holder's pack, as in `Changes`.
         holder: FileId,
     } => {
+        route: Component,
         rpc: Renew(RenewRequest) -> RenewReply, renew_reply { Renewed },
         line: ("Renew holder={}", holder.0),
         rules: READ,
@@ -1031,6 +1106,7 @@ requests! { $
         /// The path of the file or directory.
         path: String,
     } => {
+        route: Read,
         rpc: GetUsage(GetUsageRequest) -> GetUsageReply, get_usage_reply { Usage },
         line: ("Usage path={path:?}"),
         rules: Rules { read_subject: Subject::Tree(path), ..READ },
@@ -1045,6 +1121,7 @@ requests! { $
         /// Whether a limit that is `None` keeps its value. Otherwise it is removed.
         merge: bool,
     } => {
+        route: Verbatim,
         rpc: SetQuota(SetQuotaRequest) -> SetQuotaReply, set_quota_reply { Done },
         line: (
             "SetQuota path={path:?} bytes={:?} inodes={:?} snapshots={:?} merge={merge}",
@@ -1061,6 +1138,7 @@ requests! { $
         /// Where the last page ended.
         after: Option<FileId>,
     } => {
+        route: Read,
         rpc: ListQuotas(ListQuotasRequest) -> ListQuotasReply, list_quotas_reply { Quotas },
         line: ("ListQuotas path={path:?} after={}", after.map_or(0, |directory| directory.0)),
         rules: Rules { stale: Stale::Yes, ..READ },
@@ -1072,6 +1150,7 @@ requests! { $
         /// The file's or directory's [`FileStatus::node`](super::FileStatus::node).
         file: FileId,
     } => {
+        route: Read,
         rpc: StatFileSystem(StatFileSystemRequest) -> StatFileSystemReply, stat_file_system_reply { FileSystem },
         line: ("StatFileSystem id={}", file.0),
         rules: READ,
@@ -1091,6 +1170,7 @@ requests! { $
         /// the node still has these ACLs.
         expected: Option<NodeAcls>,
     } => {
+        route: Verbatim,
         rpc: SetAcl(SetAclRequest) -> SetAclReply, set_acl_reply { Status },
         line: ("SetAcl id={} access={access:?} default={default:?} remove_default={remove_default}", file.0),
         rules: CHANGE,
@@ -1110,6 +1190,7 @@ requests! { $
         /// The POSIX permission bits, or a [`CreationMode`].
         mode: u16,
     } => {
+        route: Change,
         rpc: PublishNew(PublishNewRequest) -> PublishReply, publish_reply { Status },
         line: ("PublishNew {from} -> {to} replaces={replaces:?} mode={:o}", CreationMode::masked(*mode)),
         rules: CHANGE,
@@ -1117,6 +1198,7 @@ requests! { $
     }
     /// Returns the feature level of the log. → [`MasterReply::FeatureLevel`]
     FeatureLevel => {
+        route: Read,
         rpc: FeatureLevel(FeatureLevelRequest) -> FeatureLevelReply, feature_level_reply { FeatureLevel },
         line: ("FeatureLevel"),
         rules: Rules { stale: Stale::Yes, ..READ },
@@ -1135,6 +1217,7 @@ requests! { $
         /// The new modification time.
         modified: UnixNs,
     } => {
+        route: Change,
         rpc: SetAttributesNs(SetAttributesNsRequest) -> SetAttributesReply, set_attributes_reply { Status },
         line: (
             "SetAttributesNs id={} mode={:?} owner={owner:?} group={group:?} modified={}",
@@ -1150,6 +1233,7 @@ requests! { $
         /// The path of the other.
         second: String,
     } => {
+        route: Verbatim,
         rpc: Exchange(ExchangeRequest) -> EndPackReply, end_pack_reply { Done },
         line: ("Exchange first={first:?} second={second:?}"),
         rules: CHANGE,
@@ -1165,6 +1249,7 @@ requests! { $
         /// The storage options for the data.
         options: StorageOptions,
     } => {
+        route: Change,
         rpc: MakeUnnamed(MakeUnnamedRequest) -> MakeNodeReply, make_node_reply { Status },
         line: ("MakeUnnamed directory={directory:?} mode={mode:o}"),
         rules: CHANGE,
@@ -1177,10 +1262,11 @@ requests! { $
         /// A pack of the caller, as in `SetLock`. The holds end with it.
         holder: FileId,
         /// At most 1,000 files to hold.
-        hold: Vec<super::Hold>,
+        hold: Vec<Hold>,
         /// At most 1,000 files to release.
         release: Vec<FileId>,
     } => {
+        route: Verbatim,
         rpc: HoldFiles(HoldFilesRequest) -> HoldFilesReply, hold_files_reply { Held },
         line: ("HoldFiles holder={} hold={} release={}{}", holder.0, hold.len(), release.len(), FirstItem(hold.first())),
         rules: Rules { pack: Some(*holder), ..CHANGE },
@@ -1195,6 +1281,7 @@ requests! { $
         /// Only names after this one.
         after: Option<String>,
     } => {
+        route: Read,
         rpc: LocateSmallFiles(LocateSmallFilesRequest) -> LocateSmallFilesReply, locate_small_files_reply { SmallFiles },
         line: ("LocateSmallFiles path={path:?} after={after:?}"),
         rules: READ,
@@ -1204,6 +1291,7 @@ requests! { $
     /// lost (root only). The leader may then seal the tails of append logs for which it finds no replica. A
     /// later leader does not inherit the confirmation. → [`MasterReply::Done`]
     FinishRestore => {
+        route: Component,
         rpc: FinishRestore(FinishRestoreRequest) -> DrainReply, drain_reply { Done },
         line: ("FinishRestore"),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -1219,6 +1307,7 @@ requests! { $
         /// Gives up all bytes beyond this length, provided that it is still [`super::LogRecovery::longest`].
         accept: Option<u64>,
     } => {
+        route: Component,
         rpc: RecoverLog(RecoverLogRequest) -> RecoverLogReply, recover_log_reply { LogRecovery },
         line: ("RecoverLog path={path:?} chunk={chunk:?} accept={accept:?}"),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -1230,6 +1319,7 @@ requests! { $
         /// At most 1,000 chunks.
         chunks: Vec<ChunkId>,
     } => {
+        route: Read,
         rpc: LocateChunks(LocateChunksRequest) -> LocateFileReply, locate_file_reply { Located },
         line: ("LocateChunks count={}", chunks.len()),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -1238,6 +1328,7 @@ requests! { $
     /// Frees the old extents that compaction has retained for backups (root only). The leader responds with
     /// `Busy` until it has finished. → [`MasterReply::Done`]
     FreeRetained => {
+        route: Component,
         rpc: FreeRetained(FreeRetainedRequest) -> EndPackReply, end_pack_reply { Done },
         line: ("FreeRetained"),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -1248,8 +1339,9 @@ requests! { $
         /// The master in whose process the compactor runs. Only the leader's compactor gets work.
         master: Address,
         /// The result of the previous task, unless it failed.
-        report: Option<super::CompactionReport>,
+        report: Option<CompactionReport>,
     } => {
+        route: Component,
         rpc: NextCompaction(NextCompactionRequest) -> NextCompactionReply, next_compaction_reply { Compaction },
         line: ("NextCompaction report={report:?}"),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -1267,6 +1359,7 @@ requests! { $
         /// Applies to the replaced file: see [`MasterRequest::Unlink`].
         keep_ms: Option<u64>,
     } => {
+        route: Change,
         rpc: MoveWithWhiteout(MoveWithWhiteoutRequest) -> MoveReply, move_reply { Trashed },
         line: ("MoveWithWhiteout from={from:?} to={to:?} replace={replace}"),
         rules: CHANGE,
@@ -1277,8 +1370,9 @@ requests! { $
         /// The path of the directory.
         path: String,
         /// `None` disables the feed, and drops its events.
-        settings: Option<super::FeedSettings>,
+        settings: Option<FeedSettings>,
     } => {
+        route: Verbatim,
         rpc: SetFeed(SetFeedRequest) -> DrainReply, drain_reply { Done },
         line: ("SetFeed path={path:?} settings={settings:?}"),
         rules: CHANGE,
@@ -1286,6 +1380,7 @@ requests! { $
     }
     /// Lists the feeds that the caller may read. → [`MasterReply::Feeds`]
     ListFeeds => {
+        route: Read,
         rpc: ListFeeds(ListFeedsRequest) -> ListFeedsReply, list_feeds_reply { Feeds },
         line: ("ListFeeds"),
         rules: READ,
@@ -1298,10 +1393,11 @@ requests! { $
         /// The path of the directory.
         path: String,
         /// Where to begin.
-        start: super::FeedStart,
+        start: FeedStart,
         /// At most 1,000 events. With 0, the response only states the position of `start`.
         limit: u32,
     } => {
+        route: Read,
         rpc: ReadFeed(ReadFeedRequest) -> ReadFeedReply, read_feed_reply { FeedPage },
         line: ("ReadFeed path={path:?} start={start:?} limit={limit}"),
         rules: READ,
@@ -1313,8 +1409,9 @@ requests! { $
         /// The path of the directory.
         path: String,
         /// What to do.
-        action: super::StandbyAction,
+        action: StandbyAction,
     } => {
+        route: Change,
         rpc: Standby(StandbyRequest) -> StandbyReply, standby_reply { Standbys },
         line: ("Standby path={path:?} action={action:?}"),
         rules: CHANGE,
@@ -1322,6 +1419,7 @@ requests! { $
     }
     /// Lists all standbys (root only). → [`MasterReply::Standbys`]
     ListStandbys => {
+        route: Read,
         rpc: ListStandbys(ListStandbysRequest) -> StandbyReply, standby_reply { Standbys },
         line: ("ListStandbys"),
         rules: READ,
@@ -1339,6 +1437,7 @@ requests! { $
         /// The `next` of the previous page, or nothing.
         position: Vec<u8>,
     } => {
+        route: Read,
         rpc: ListChangedNodes(ListChangedNodesRequest) -> ListChangedNodesReply, list_changed_nodes_reply { ChangedNodes },
         line: ("ListChangedNodes path={path:?} from={from:?} to={to:?}"),
         rules: READ,
@@ -1352,6 +1451,7 @@ requests! { $
         /// The `next` of the previous page.
         after: Option<FileId>,
     } => {
+        route: Read,
         rpc: ListHardLinks(ListHardLinksRequest) -> ListHardLinksReply, list_hard_links_reply { HardLinks },
         line: ("ListHardLinks id={}", file.0),
         rules: READ,
@@ -1367,6 +1467,7 @@ requests! { $
         /// The maximum number of results, capped at 1,000.
         limit: u32,
     } => {
+        route: Read,
         rpc: OpenDirectory(OpenDirectoryRequest) -> ListReply, list_reply { Entries },
         line: ("OpenDirectory path={path:?} id={} limit={limit}", directory.0),
         rules: Rules { stale: Stale::Yes, read_subject: Subject::Path(path), ..READ },
@@ -1387,6 +1488,7 @@ requests! { $
         /// How long the call has waited, from which a new leader restores the order.
         waited_ms: u64,
     } => {
+        route: Component,
         rpc: AcquireLock(AcquireLockRequest) -> SetLockReply, set_lock_reply { Lock },
         line: ("AcquireLock id={} holder={} {lock:?}", file.0, holder.0),
         rules: Rules { pack: Some(*holder), ..CHANGE },
@@ -1406,6 +1508,7 @@ requests! { $
         /// As in `AcquireLock`.
         waited_ms: u64,
     } => {
+        route: Component,
         rpc: AwaitLock(AwaitLockRequest) -> TestLockReply, test_lock_reply { Lock },
         line: ("AwaitLock id={} holder={} {lock:?}", file.0, holder.0),
         rules: Rules { pack: Some(*holder), ..READ },
@@ -1420,6 +1523,7 @@ requests! { $
         /// First byte of interest.
         offset: u64,
     } => {
+        route: Read,
         rpc: ListExtents(ListExtentsRequest) -> LocateFileReply, locate_file_reply { Located },
         line: ("ListExtents id={} at={offset}", file.0),
         rules: Rules { stale: Stale::WithoutLeader, read_subject: Subject::File(*file), ..READ },
@@ -1440,6 +1544,7 @@ requests! { $
         /// The number of zeros.
         length: u32,
     } => {
+        route: Verbatim,
         rpc: MergeHoles(MergeHolesRequest) -> EndPackReply, end_pack_reply { Done },
         line: ("MergeHoles id={} at={offset} chunk={}", file.0, chunk.0),
         rules: Rules { caller: AllowedCallers::Root, ..CHANGE },
@@ -1457,6 +1562,7 @@ requests! { $
         /// Whether a pass has just advanced.
         has_progressed: bool,
     } => {
+        route: Component,
         rpc: ReportLifecycle(ReportLifecycleRequest) -> DrainReply, drain_reply { Done },
         line: ("ReportLifecycle path={path:?} due_in_ms={due_in_ms:?}"),
         rules: Rules { caller: AllowedCallers::Root, ..READ },
@@ -1470,6 +1576,7 @@ requests! { $
         /// The `next` of the previous page.
         after: Option<FileId>,
     } => {
+        route: Read,
         rpc: ListLostFiles(ListLostFilesRequest) -> ListLostFilesReply, list_lost_files_reply { LostFiles },
         line: ("ListLostFiles path={path:?}"),
         rules: READ,
@@ -1481,6 +1588,7 @@ requests! { $
         /// The path of the directory.
         path: String,
     } => {
+        route: Read,
         rpc: ListSettings(ListSettingsRequest) -> ListSettingsReply, list_settings_reply { SettingPaths },
         line: ("ListSettings path={path:?}"),
         rules: READ,

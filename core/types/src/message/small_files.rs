@@ -36,7 +36,7 @@ impl SmallFiles {
     /// Combines files, each of which is one extent.
     #[doc(hidden)]
     pub fn from_extents(located: impl IntoIterator<Item = (FileId, ExtentPlan)>) -> SmallFiles {
-        let mut plan = FilePlan { file: FileId(0), length: 0, extents: Vec::new(), tail: None };
+        let mut plan = FilePlan { file: FileId::NONE, length: 0, extents: Vec::new(), tail: None };
         let mut files = Vec::new();
         for (content, extent) in located {
             let length = extent.length;

@@ -76,6 +76,10 @@ pub struct Keeping {
     pub replicas: u8,
 }
 
+/// The internal name of [`Keeping`]. That name is released, and traces and JSON contain it.
+#[doc(hidden)]
+pub type ClassSetting = Keeping;
+
 /// The storage class setting that applies to a file or directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::stripes::ShardRole;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Durability, ExclusiveWriter, FileId, UploadId};
-use cairn_core_types::message::{Keeping, Member, SealedChunk, StorageClass};
+use cairn_core_types::message::{ClassSetting, Member, SealedChunk, StorageClass};
 
 /// An entry of the chunk table.
 #[derive(Clone, Debug, PartialEq, Hash)]
@@ -73,8 +73,8 @@ pub enum Owner {
 
 impl Chunk {
     /// Returns the chunk's class and replication target.
-    pub fn keeping(&self) -> Keeping {
-        Keeping { class: self.class, replicas: self.goal }
+    pub fn keeping(&self) -> ClassSetting {
+        ClassSetting { class: self.class, replicas: self.goal }
     }
 
     /// Whether this is an open chunk that was granted to fewer servers than its replication target.
@@ -94,9 +94,9 @@ impl Chunk {
 
     /// Limits `keeping` to what this chunk allows. A shard must stay on disk, because the other shards depend
     /// on it.
-    pub(crate) fn clamp_keeping(&self, keeping: Keeping) -> Keeping {
+    pub(crate) fn clamp_keeping(&self, keeping: ClassSetting) -> ClassSetting {
         let must_stay_on_disk = self.group.is_some() && keeping.class == StorageClass::Scratch;
-        if must_stay_on_disk { Keeping { class: StorageClass::Standard, ..keeping } } else { keeping }
+        if must_stay_on_disk { ClassSetting { class: StorageClass::Standard, ..keeping } } else { keeping }
     }
 
     /// Returns the number of replicas that the chunk should have now.

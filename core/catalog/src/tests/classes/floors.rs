@@ -3,8 +3,8 @@
 use super::*;
 use alloc::collections::BTreeMap;
 
-const fn class(class: StorageClass, replicas: u8) -> Keeping {
-    Keeping { class, replicas }
+const fn class(class: StorageClass, replicas: u8) -> ClassSetting {
+    ClassSetting { class, replicas }
 }
 
 /// Ann's world-writable `/ann` with her file `/ann/f` of three replicas, and Bob's `/bob` with one replica.
@@ -39,7 +39,7 @@ impl TwoUsers {
     /// Applies a change, restarts from a checkpoint, and returns the replication target that the class scan
     /// then gives the file's chunk.
     #[track_caller]
-    fn target_after(&mut self, change: Change) -> Keeping {
+    fn target_after(&mut self, change: Change) -> ClassSetting {
         self.fixture.ok(change);
         self.fixture.catalog = self.fixture.checkpointed();
         let files =
@@ -56,7 +56,7 @@ impl TwoUsers {
     }
 
     /// Deletes the file at `path`, restores the snapshot `then` of `top`, and returns the file's class.
-    fn class_after_restore(&mut self, top: &str, path: &str) -> Keeping {
+    fn class_after_restore(&mut self, top: &str, path: &str) -> ClassSetting {
         self.fixture.ok(delete("root", path, false));
         self.fixture.ok(restore_snapshot("root", top, "then", "undo"));
         self.fixture.checkpointed().class_status(&caller("root"), path).unwrap().keeping

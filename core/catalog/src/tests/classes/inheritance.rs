@@ -58,7 +58,7 @@ fn a_replacement_takes_over_the_class_and_its_age_unless_it_has_its_own() {
         fixture.ok(set_class("ann", "/new", own));
         fixture.ok(rename("ann", "/new", "/old", true));
         let status = fixture.catalog.class_status(&caller("ann"), "/old").unwrap();
-        let cold = Keeping { class: StorageClass::Cold, replicas: 3 };
+        let cold = ClassSetting { class: StorageClass::Cold, replicas: 3 };
         assert_eq!((status.keeping, status.cold_after_ms), (own.unwrap_or(cold), age));
     }
 }
@@ -130,7 +130,7 @@ fn an_overwrite_needs_level_8_and_keeps_the_attributes() {
 }
 
 impl Fixture {
-    fn class_at(&self, path: &str) -> Keeping {
+    fn class_at(&self, path: &str) -> ClassSetting {
         self.catalog.class_status(&caller("root"), path).unwrap().keeping
     }
 }

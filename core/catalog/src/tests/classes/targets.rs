@@ -6,13 +6,13 @@ use super::*;
 use crate::command::TargetChange;
 use cairn_core_types::message::FileToDelete;
 
-const fn cold(replicas: u8) -> Keeping {
-    Keeping { class: StorageClass::Cold, replicas }
+const fn cold(replicas: u8) -> ClassSetting {
+    ClassSetting { class: StorageClass::Cold, replicas }
 }
 
 /// Returns whether a file matches its class, the entries examined, and the targets that await a snapshot
 /// search.
-fn examine(fixture: &Fixture, file: FileId) -> (bool, usize, Vec<Keeping>) {
+fn examine(fixture: &Fixture, file: FileId) -> (bool, usize, Vec<ClassSetting>) {
     let now = UnixMs(fixture.now);
     let mut lowerable = Vec::new();
     let (matches, cost) =
@@ -81,7 +81,7 @@ fn a_class_overrides_the_options_of_new_files_and_grants() {
 
 #[test]
 fn a_snapshot_allows_erasure_coding_but_no_lower_target() {
-    let hot = Keeping { class: StorageClass::Hot, replicas: 2 };
+    let hot = ClassSetting { class: StorageClass::Hot, replicas: 2 };
     for (requested, current, expected) in [
         (standard(2), standard(3), standard(3)),
         (standard(4), standard(3), standard(4)),

@@ -77,7 +77,7 @@ fn directory_id_bypasses_no_permission_and_reveals_no_path() {
 fn classes_snapshots_and_path_limits_apply_to_relative_paths() {
     let mut fixture = Fixture::at_latest_level();
     let top = fixture.directory_in(FileId(1), "top");
-    let keeping = Some(Keeping { class: StorageClass::Standard, replicas: 5 });
+    let keeping = Some(ClassSetting { class: StorageClass::Standard, replicas: 5 });
     fixture.ok(Change::SetClass { identity: caller("root"), path: "/top".into(), keeping });
     fixture.ok(make("ann", &at(top, "f")));
     assert_eq!(fixture.catalog.stat(&caller("ann"), "/top/f").unwrap().replication, 5);

@@ -195,7 +195,7 @@ fn failed_check_fails_the_creation() {
     assert_eq!(fixture.reject(denied()), [error(2, denied())]);
     fixture.call(3, create(PATH));
     assert_protocol_error(&fixture.respond(applied(0)), 3);
-    assert!(fixture.client.drafts.is_empty());
+    assert_eq!(fixture.table_size("drafts"), 0);
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn upload_takes_over_the_buffered_data_and_the_waiting_calls_in_order() {
     assert_eq!(fixture.call(5, write(slice(10..12))), []);
     assert_eq!(fixture.call(6, CLOSE), []);
     assert_eq!(fixture.respond(upload()), [done(4), done(5), open_chunk(0, &[])]);
-    assert!(fixture.client.drafts.is_empty());
+    assert_eq!(fixture.table_size("drafts"), 0);
     assert_eq!(fixture.respond(granted(1, 100)), [Open(1), first_record(1, 0..12)]);
     assert_eq!(commit(&mut fixture, 1, 12), [complete(12)]);
 }
@@ -254,7 +254,7 @@ fn waiting_calls_fail_if_the_conversion_is_rejected_or_aborted() {
     let mut fixture = converting();
     fixture.call(4, CLOSE);
     assert_eq!(fixture.reject(denied()), [error(3, denied()), error(4, denied())]);
-    assert!(fixture.client.drafts.is_empty());
+    assert_eq!(fixture.table_size("drafts"), 0);
 
     let mut fixture = converting();
     assert_eq!(
@@ -262,7 +262,7 @@ fn waiting_calls_fail_if_the_conversion_is_rejected_or_aborted() {
         [error(3, ClientError::BadHandle), done(4)]
     );
     fixture.respond(upload());
-    assert!(fixture.client.drafts.is_empty() && fixture.client.writers.is_empty());
+    assert!(fixture.table_size("drafts") == 0 && fixture.table_size("writers") == 0);
 }
 
 #[test]

@@ -5,9 +5,9 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::message::PartPlace;
 
 const CHUNK: u64 = 1_000_000;
-const COLD: Keeping = Keeping { class: StorageClass::Cold, replicas: 3 };
-const STANDARD: Keeping = Keeping { class: StorageClass::Standard, replicas: 3 };
-const HOT: Keeping = Keeping { class: StorageClass::Hot, replicas: 3 };
+const COLD: ClassSetting = ClassSetting { class: StorageClass::Cold, replicas: 3 };
+const STANDARD: ClassSetting = ClassSetting { class: StorageClass::Standard, replicas: 3 };
+const HOT: ClassSetting = ClassSetting { class: StorageClass::Hot, replicas: 3 };
 const LIMITS: Limits = Limits {
     code: Some(Code { data: 4, parity: 2 }),
     cold_least_bytes: 64_000,
@@ -18,8 +18,8 @@ const LIMITS: Limits = Limits {
 };
 
 /// A chunk with files at these offsets, of these lengths and classes.
-fn source(chunk: u64, is_sparse: bool, files: &[(u32, u32, Keeping)]) -> Source {
-    let extent = |(n, &(at, length, keeping)): (u64, &(u32, u32, Keeping))| {
+fn source(chunk: u64, is_sparse: bool, files: &[(u32, u32, ClassSetting)]) -> Source {
+    let extent = |(n, &(at, length, keeping)): (u64, &(u32, u32, ClassSetting))| {
         let file = FileId(chunk * 1_000 + n);
         let place = PartPlace { file, offset: 0 };
         let pack_key = PackKey::default();

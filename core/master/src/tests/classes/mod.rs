@@ -101,7 +101,7 @@ fn storage_class_sets_the_replication_target() {
             Ok(MasterReply::Classes { classes }) => (classes[0].from.clone(), classes[0].keeping),
             other => panic!("{other:?}"),
         };
-    let two = Keeping { class: StorageClass::Standard, replicas: 2 };
+    let two = ClassSetting { class: StorageClass::Standard, replicas: 2 };
     assert_eq!(class_of(&mut rig, "/d/f"), ("/d".into(), two));
     let (_, grant) = rig.open_chunk("/d/new", 2);
     assert_eq!((grant.replication, grant.members.len()), (2, 2));
@@ -109,7 +109,7 @@ fn storage_class_sets_the_replication_target() {
     rig.register(1, 1);
     assert_eq!(class_of(&mut rig, "/d/f"), ("/d".into(), two));
     rig.set_class("/d", None, 0);
-    assert_eq!(class_of(&mut rig, "/d/f"), (String::new(), Keeping { replicas: 3, ..two }));
+    assert_eq!(class_of(&mut rig, "/d/f"), (String::new(), ClassSetting { replicas: 3, ..two }));
     rig.advance(4_000, &[1]);
     assert_eq!(
         (rig.stat("/d/f").replication, rig.master.catalog().chunk(sealed.chunk).unwrap().goal),
@@ -317,10 +317,10 @@ fn file_moved_out_of_scratch_is_durable_once_a_majority_of_replicas_is_on_disk()
 fn data_leaving_scratch_gets_a_durable_class_immediately() {
     let (mut rig, servers, sealed, _) = scratch_file();
     let keeping = |rig: &Rig| rig.master.catalog().chunk(sealed.chunk).map(|chunk| chunk.keeping());
-    assert_eq!(keeping(&rig), Some(Keeping { class: StorageClass::Scratch, replicas: 2 }));
+    assert_eq!(keeping(&rig), Some(ClassSetting { class: StorageClass::Scratch, replicas: 2 }));
     let sources = Vec::from([String::from("/scratch/f")]);
     rig.call(MasterRequest::Concat { sources, to: "/copy".into(), replace: false, mode: 0o644 }).unwrap();
-    assert_eq!(keeping(&rig), Some(Keeping { class: StorageClass::Standard, replicas: 3 }));
+    assert_eq!(keeping(&rig), Some(ClassSetting { class: StorageClass::Standard, replicas: 3 }));
 
     // The same holds for data appended to a log: moving the file seals its tail.
     let log = rig.create("/scratch/log", StorageOptions::default());

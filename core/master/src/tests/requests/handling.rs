@@ -6,6 +6,7 @@ use crate::requests::Clients;
 use crate::requests::changes::to_change;
 use cairn_core_catalog::as_root;
 use cairn_core_catalog::command::Change;
+use cairn_core_types::message::routed::ChangeRequest;
 use cairn_core_types::time::UnixNs;
 
 #[test]
@@ -175,8 +176,8 @@ fn pack_has_at_least_the_default_replicas_once_there_are_classes() {
             rig.set_class("/", Some(StorageClass::Hot), 0);
         }
         let options = StorageOptions { replication, quorum, ..StorageOptions::default() };
-        match to_change(rig.master.catalog(), &config(), &as_root(), MasterRequest::BeginPack { options }) {
-            Ok(Change::BeginPack { options, .. }) => (options.replication, options.quorum),
+        match to_change(rig.master.catalog(), &config(), &as_root(), ChangeRequest::BeginPack { options }) {
+            Change::BeginPack { options, .. } => (options.replication, options.quorum),
             other => panic!("a pack, not {other:?}"),
         }
     });

@@ -67,8 +67,8 @@ fn chunks_in_a_snapshot_keep_their_storage_class() {
         assert!(!rig.status().classes_pending);
         chunks.map(|chunk| rig.master.catalog().chunk(chunk).unwrap().keeping())
     };
-    let original = Keeping { class: StorageClass::Standard, replicas: 3 };
-    let lowered = Keeping { class: StorageClass::Scratch, replicas: 1 };
+    let original = ClassSetting { class: StorageClass::Standard, replicas: 3 };
+    let lowered = ClassSetting { class: StorageClass::Scratch, replicas: 1 };
     assert_eq!(settled_classes(&mut rig), [original, original, lowered]);
     let progress = rig.call(MasterRequest::CheckClass { path: "/less".into(), after: None });
     assert!(

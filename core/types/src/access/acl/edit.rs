@@ -50,6 +50,7 @@ impl Edit {
 #[derive(Default)]
 struct AclBuilder {
     entries: BTreeMap<Tag, u8>,
+    is_directory: bool,
     is_edited: bool,
     is_mask_given: bool,
 }
@@ -59,16 +60,21 @@ impl AclBuilder {
         AclBuilder { entries: acl.into_iter().flat_map(Acl::entries).collect(), ..AclBuilder::default() }
     }
 
-    fn change(&mut self, entry: &Entry, is_removal: bool, is_directory: bool) {
+    fn set(&mut self, entry: &Entry) {
+        self.record_edit(entry);
+        let grants_execute = entry.conditional_execute
+            && (self.is_directory || self.entries.values().any(|bits| bits & 1 != 0));
+        self.entries.insert(entry.tag.clone(), entry.bits | u8::from(grants_execute));
+    }
+
+    fn remove(&mut self, entry: &Entry) {
+        self.record_edit(entry);
+        self.entries.remove(&entry.tag);
+    }
+
+    fn record_edit(&mut self, entry: &Entry) {
         self.is_edited = true;
         self.is_mask_given |= entry.tag == Tag::Mask;
-        if is_removal {
-            self.entries.remove(&entry.tag);
-            return;
-        }
-        let grants_execute =
-            entry.conditional_execute && (is_directory || self.entries.values().any(|bits| bits & 1 != 0));
-        self.entries.insert(entry.tag.clone(), entry.bits | u8::from(grants_execute));
     }
 
     /// Reduces the ACL to a mode, without giving the owning group more than it had.
@@ -122,8 +128,8 @@ pub fn apply(
     default: Option<&Acl>,
     is_directory: bool,
 ) -> Result<(Acl, Option<Acl>), AclError> {
-    let mut access = AclBuilder::from_acl(Some(access));
-    let mut default = AclBuilder::from_acl(default);
+    let mut access = AclBuilder { is_directory, ..AclBuilder::from_acl(Some(access)) };
+    let mut default = AclBuilder { is_directory, ..AclBuilder::from_acl(default) };
     for edit in edits {
         match edit {
             Edit::Modify(entries) | Edit::Remove(entries) | Edit::Set(entries) => {
@@ -133,8 +139,9 @@ pub fn apply(
                     if matches!(edit, Edit::Set(_)) && selected.peek().is_some() {
                         builder.entries.clear();
                     }
-                    selected.for_each(|entry| {
-                        builder.change(entry, matches!(edit, Edit::Remove(_)), is_directory)
+                    selected.for_each(|entry| match edit {
+                        Edit::Remove(_) => builder.remove(entry),
+                        _ => builder.set(entry),
                     });
                 }
             }
@@ -183,7 +190,7 @@ impl FromStr for Acl {
             if entry.is_default {
                 return Err(ParseError::DefaultEntry);
             }
-            builder.change(&entry, false, false);
+            builder.set(&entry);
         }
         Ok(builder.finish(Recalculate::UnlessGiven)?)
     }

@@ -72,25 +72,37 @@ pub enum SyntaxProblem {
 
 /// Parses entries with permissions, such as `u:ann:rw,d:g:staff:rX`.
 pub fn parse_entries(text: &str) -> Result<Vec<Entry>, SyntaxError> {
-    parse(text, true)
+    parse(text, EntryForm::WithPermissions)
 }
 
 /// Parses entries without permissions, such as `u:ann,d:g:staff`.
 pub fn parse_removals(text: &str) -> Result<Vec<Entry>, SyntaxError> {
-    parse(text, false)
+    parse(text, EntryForm::TagOnly)
 }
 
-fn parse(text: &str, has_permissions: bool) -> Result<Vec<Entry>, SyntaxError> {
+#[derive(Clone, Copy)]
+enum EntryForm {
+    WithPermissions,
+    TagOnly,
+}
+
+#[derive(Default)]
+struct Permissions {
+    bits: u8,
+    conditional_execute: bool,
+}
+
+fn parse(text: &str, form: EntryForm) -> Result<Vec<Entry>, SyntaxError> {
     let lines = text.lines().map(|line| line.split_once('#').map_or(line, |(before, _)| before));
     let entries = lines.flat_map(|line| line.split(',')).map(str::trim_ascii);
     let parse_one = |entry: &str| {
-        parse_entry(entry, has_permissions)
+        parse_entry(entry, form)
             .map_err(|problem| SyntaxError { entry: entry.chars().take(MAX_QUOTED).collect(), problem })
     };
     entries.filter(|entry| !entry.is_empty()).map(parse_one).collect()
 }
 
-fn parse_entry(text: &str, has_permissions: bool) -> Result<Entry, SyntaxProblem> {
+fn parse_entry(text: &str, form: EntryForm) -> Result<Entry, SyntaxProblem> {
     let fields: Vec<&str> = text.splitn(5, ':').map(str::trim_ascii).collect();
     let (is_default, fields) = match &fields[..] {
         ["d" | "default", rest @ ..] if !rest.is_empty() => (true, rest),
@@ -107,20 +119,26 @@ fn parse_entry(text: &str, has_permissions: bool) -> Result<Entry, SyntaxProblem
         [name, rest @ ..] if !name.is_empty() => (Tag::User(unquote(name)?), rest),
         _ => return Err(SyntaxProblem::Form),
     };
-    let (bits, conditional_execute) = match (rest, has_permissions) {
-        ([] | [""], false) => (0, false),
-        ([] | [""], true) => return Err(SyntaxProblem::Permissions),
-        ([_], false) => return Err(SyntaxProblem::UnexpectedPermissions),
-        ([permissions], true) => parse_permissions(permissions).ok_or(SyntaxProblem::Permissions)?,
+    let Permissions { bits, conditional_execute } = match (rest, form) {
+        ([] | [""], EntryForm::TagOnly) => Permissions::default(),
+        ([] | [""], EntryForm::WithPermissions) => return Err(SyntaxProblem::Permissions),
+        ([_], EntryForm::TagOnly) => return Err(SyntaxProblem::UnexpectedPermissions),
+        ([permissions], EntryForm::WithPermissions) => {
+            parse_permissions(permissions).ok_or(SyntaxProblem::Permissions)?
+        }
         _ => return Err(SyntaxProblem::Form),
     };
     Ok(Entry { is_default, tag, bits, conditional_execute })
 }
 
-fn parse_permissions(text: &str) -> Option<(u8, bool)> {
+fn parse_permissions(text: &str) -> Option<Permissions> {
     const CONDITIONAL: u8 = 8;
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return text.parse().ok().filter(|bits| *bits <= 7).map(|bits| (bits, false));
+        return text
+            .parse()
+            .ok()
+            .filter(|bits| *bits <= 7)
+            .map(|bits| Permissions { bits, conditional_execute: false });
     }
     let mut bits = 0;
     for symbol in text.chars() {
@@ -137,7 +155,7 @@ fn parse_permissions(text: &str) -> Option<(u8, bool)> {
         }
         bits |= bit;
     }
-    Some((bits & 7, bits & CONDITIONAL != 0))
+    Some(Permissions { bits: bits & 7, conditional_execute: bits & CONDITIONAL != 0 })
 }
 
 fn unquote(name: &str) -> Result<String, SyntaxProblem> {

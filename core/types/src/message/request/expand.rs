@@ -4,6 +4,7 @@
 macro_rules! requests {
     ($d:tt $(
         $(#[$doc:meta])* $name:ident $({ $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })? => {
+            route: $route:ident,
             rpc: $rpc:ident($request:ident) -> $reply:ident, $module:ident { $($reply_variant:ident),* },
             line: ($($line:tt)*),
             rules: $rules:expr,
@@ -53,6 +54,23 @@ macro_rules! requests {
             }
         }
 
+        /// The requests, divided by the way that the master handles them. Each handler matches on the enum of
+        /// one route without a wildcard, so a request without a handler does not compile.
+        #[doc(hidden)]
+        pub mod routed {
+            use super::*;
+
+            routes! { $d $($route [$name $({ $($field: $type,)* })?];)* }
+
+            impl From<MasterRequest> for Routed {
+                fn from(request: MasterRequest) -> Routed {
+                    match request {
+                        $(MasterRequest::$name { $($($field),*)? } => Routed::$route(by_route::$route::$name { $($($field),*)? }),)*
+                    }
+                }
+            }
+        }
+
         /// Passes the RPC of every request to the macro `then`, so that the Protobuf conversions stay in
         /// `wire`.
         macro_rules! with_rpcs {
@@ -67,4 +85,69 @@ macro_rules! requests {
     };
 }
 
-pub(super) use requests;
+/// Sorts the table's variants into one enum per route.
+macro_rules! routes {
+    ($d:tt $(
+        $(Read $read:tt)?
+        $(Verbatim [$verbatim:ident { $($field:ident: $type:ty,)* }])?
+        $(Change $change:tt)?
+        $(Component $component:tt)?;
+    )*) => {
+        #[derive(Debug)]
+        pub enum Routed {
+            /// `read_catalog` computes the reply.
+            Read(ReadRequest),
+            /// The master logs the `Change` that has the request's name and fields, and the caller's identity.
+            /// It needs no code for this request.
+            Verbatim(VerbatimRequest),
+            /// `to_change` converts the request into a `Change`.
+            Change(ChangeRequest),
+            /// `route_to_component` passes the request on, because it needs more than the catalog.
+            Component(ComponentRequest),
+        }
+
+        route_enum! { #[derive(Clone, Debug, Hash)] ReadRequest $($($read)?)* }
+        route_enum! { #[derive(Debug)] VerbatimRequest $($([$verbatim { $($field: $type,)* }])?)* }
+        route_enum! { #[derive(Clone, Debug)] ChangeRequest $($($change)?)* }
+        route_enum! { #[derive(Debug)] ComponentRequest $($($component)?)* }
+
+        mod by_route {
+            pub(super) use super::{
+                ChangeRequest as Change, ComponentRequest as Component, ReadRequest as Read,
+                VerbatimRequest as Verbatim,
+            };
+        }
+
+        /// Converts a `VerbatimRequest` into the variant of the enum `change`, which this crate cannot name.
+        #[doc(hidden)]
+        #[macro_export]
+        macro_rules! verbatim_change {
+            ($d request:expr, $d change:ident, $d identity:expr) => {
+                match $d request {
+                    $($(VerbatimRequest::$verbatim { $($field),* } => {
+                        $d change::$verbatim { identity: $d identity, $($field),* }
+                    })?)*
+                }
+            };
+        }
+    };
+}
+
+macro_rules! route_enum {
+    (#[$derive:meta] $enum:ident $([$name:ident $({ $($field:ident: $type:ty,)* })?])*) => {
+        #[$derive]
+        pub enum $enum {
+            $($name $({ $($field: $type,)* })?,)*
+        }
+
+        impl From<$enum> for MasterRequest {
+            fn from(request: $enum) -> MasterRequest {
+                match request {
+                    $($enum::$name { $($($field),*)? } => MasterRequest::$name { $($($field),*)? },)*
+                }
+            }
+        }
+    };
+}
+
+pub(super) use {requests, route_enum, routes};

@@ -4,22 +4,21 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::action::{Context, Origin, Requester};
-use super::appender::{Appender, Target};
-use super::follower::{Follower, Tail};
-use super::machine::{Client, ClientEffects, unexpected};
-use super::reader::sources::Sources;
-use super::reader::{ByteRange, ReadCall};
-use super::timers::TimerOwner;
-use super::{AppendMode, ClientResponse};
+use super::{Client, ClientEffects};
+use crate::action::{Context, Origin, Requester, unexpected};
+use crate::appender::{Appender, Target};
+use crate::follower::{Follower, Tail};
+use crate::handles::BadHandle;
+use crate::reader::sources::Sources;
+use crate::reader::{ByteRange, ReadCall};
+use crate::timers::TimerOwner;
+use crate::{AppendMode, ClientResponse};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, ChunkVersion, ExclusiveWriter, HandleId, Peer, WriterId};
-use cairn_core_types::message::{
-    AppendMessage, FileKind, FileStatus, Identity, MasterReply, MasterRequest, Pack,
-};
+use cairn_core_types::message::{AppendMessage, FileKind, FileStatus, MasterReply, MasterRequest};
 
 impl Client {
-    /// Handles [`super::ClientRequest::OpenAppend`].
+    /// Handles [`crate::ClientRequest::OpenAppend`].
     pub(super) fn on_open_append(
         &mut self,
         requester: Requester,
@@ -61,7 +60,7 @@ impl Client {
         };
         match status {
             Ok(status) if exclusive => {
-                let file = if status.node.0 == 0 { status.id } else { status.node };
+                let file = status.node.non_zero().unwrap_or(status.id);
                 let body = MasterRequest::TakeTail { file };
                 self.request_master(
                     requester.identity.clone(),
@@ -99,10 +98,10 @@ impl Client {
         effects: &mut ClientEffects,
     ) {
         let Requester { call, identity } = requester;
-        let handle = self.next_handle();
+        let handle = self.handles.allocate();
         let FileStatus { id: file, length, .. } = *status;
         // Use the node id, because an edit by another client changes the content id.
-        let node = if status.node.0 == 0 { file } else { status.node };
+        let node = status.node.non_zero().unwrap_or(file);
         let target = Target {
             handle,
             path: Arc::from(status.path.as_str()),
@@ -113,26 +112,11 @@ impl Client {
         };
         let is_exclusive = term != ExclusiveWriter::NONE;
         let appender = Appender::new(target, identity, is_exclusive.then_some(call), self.now);
-        self.appenders.insert(handle, appender);
+        self.appenders.add(appender);
         if !is_exclusive {
             effects.reply(call, Ok(ClientResponse::Appending { handle, file, length, term: term.0 }));
         }
-        self.with_appender(handle, effects, |appender, cx| appender.pump(cx));
-    }
-
-    /// Creates the appender that fills a pack. Log messages and errors call its data `label`.
-    pub(super) fn add_pack_appender(&mut self, pack: Pack, label: &str, identity: Arc<Identity>) -> HandleId {
-        let handle = self.next_handle();
-        let target = Target {
-            handle,
-            path: label.into(),
-            file: pack.file,
-            term: ExclusiveWriter::NONE,
-            writer: WriterId(self.rng.u64() | 1),
-            chunk_bytes: pack.chunk_bytes,
-        };
-        self.appenders.insert(handle, Appender::new(target, identity, None, self.now));
-        handle
+        _ = self.with_appender(handle, effects, |appender, cx| appender.pump(cx));
     }
 
     pub(super) fn with_appender(
@@ -140,20 +124,13 @@ impl Client {
         handle: HandleId,
         effects: &mut ClientEffects,
         run: impl FnOnce(&mut Appender, &mut Context<'_>),
-    ) -> bool {
-        let Some(appender) = self.appenders.get_mut(&handle) else { return false };
-        let mut cx = Context::new(self.now, &self.config, &mut self.rng, &appender.identity);
-        run(appender, &mut cx);
+    ) -> Result<(), BadHandle> {
+        let mut cx = Context::new(self.now, &self.config, &mut self.rng, &self.identity);
+        self.appenders.run(&mut cx, handle, run)?;
         let actions = cx.actions;
         self.perform(actions, effects);
-        let Some(appender) = self.appenders.get(&handle) else { return true };
-        if appender.is_finished {
-            self.appenders.remove(&handle);
-            self.timers.set(TimerOwner::Appender(handle), None);
-        } else {
-            self.timers.set(TimerOwner::Appender(handle), appender.next_wake(&self.config));
-        }
-        true
+        self.appenders.reschedule(handle, &self.config, &mut self.timers);
+        Ok(())
     }
 
     /// Routes a chunkserver's message about a tail to the appenders that it concerns.
@@ -173,14 +150,8 @@ impl Client {
             appender.is_from_primary_of(message.chunk(), version, from)
                 && recipient.is_none_or(|writer| writer == appender.target.writer)
         };
-        let handles: Vec<HandleId> = self
-            .appenders
-            .iter()
-            .filter(|(_, appender)| is_concerned(appender))
-            .map(|(handle, _)| *handle)
-            .collect();
-        for handle in handles {
-            self.with_appender(handle, effects, |appender, cx| match message {
+        for handle in self.appenders.handles_where(is_concerned) {
+            _ = self.with_appender(handle, effects, |appender, cx| match message {
                 AppendMessage::Placed { mark, .. } => appender.on_placed(cx, *mark),
                 AppendMessage::Declined { number, error, .. } => appender.on_declined(cx, *number, error),
                 AppendMessage::Failed { server, error, .. } => appender.on_failed(cx, *server, error),
@@ -189,19 +160,19 @@ impl Client {
         }
     }
 
-    /// Handles [`super::ClientRequest::Follow`].
+    /// Handles [`crate::ClientRequest::Follow`].
     pub(super) fn on_follow(
         &mut self,
         call: CallId,
         handle: HandleId,
         range: ByteRange,
         effects: &mut ClientEffects,
-    ) -> bool {
-        let Some(reader) = self.readers.get(&handle) else { return false };
+    ) -> Result<(), BadHandle> {
+        let reader = self.readers.get(&handle).ok_or(BadHandle)?;
         let follower = Follower::new(call, handle, reader, range, self.now);
         self.followers.insert(call, follower);
         self.with_follower(call, effects, |follower, cx, sources| follower.pump(cx, sources));
-        true
+        Ok(())
     }
 
     /// Handles the locations of a followed file. If data is already available, the follower becomes an

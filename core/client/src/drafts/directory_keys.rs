@@ -6,9 +6,9 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::small_files::Draft;
-use crate::action::Origin;
-use crate::machine::{Client, ClientEffects};
+use super::Draft;
+use crate::action::{Context, Origin};
+use crate::edits::{PackEnv, Packs};
 use cairn_core_types::error::ClientError;
 use cairn_core_types::id::CallId;
 use cairn_core_types::message::{MasterReply, MasterRequest, PackKey};
@@ -40,57 +40,58 @@ fn directory_of(path: &str) -> &str {
         .unwrap_or("/")
 }
 
-impl Client {
+impl DirectoryKeys {
     /// Requests the key of a file's directory, unless it is known or requested already.
-    pub(super) fn request_directory_key(&mut self, draft: &Draft, effects: &mut ClientEffects) {
-        let keys = &mut self.packs.directory_keys;
+    pub(super) fn request(&mut self, cx: &mut Context<'_>, draft: &Draft) {
         let path = directory_of(&draft.file.path);
-        let is_current = |entry: &Entry| !matches!(entry, Entry::Known { until, .. } if self.now >= *until);
-        if self.now >= keys.next_sweep {
-            keys.next_sweep = self.now + KEY_TTL;
-            keys.entries.retain(|_, entry| is_current(entry));
+        let is_current = |entry: &Entry| !matches!(entry, Entry::Known { until, .. } if cx.now >= *until);
+        if cx.now >= self.next_sweep {
+            self.next_sweep = cx.now + KEY_TTL;
+            self.entries.retain(|_, entry| is_current(entry));
         }
-        if !keys.entries.get(path).is_some_and(is_current) {
-            keys.entries.insert(path.into(), Entry::Requested(Vec::new()));
+        if !self.entries.get(path).is_some_and(is_current) {
+            self.entries.insert(path.into(), Entry::Requested(Vec::new()));
             let body = MasterRequest::Stat { path: path.into() };
-            self.request_master(draft.identity.clone(), body, Origin::DirectoryKey(path.into()), effects);
+            cx.request_as(draft.identity.clone(), body, Origin::DirectoryKey(path.into()));
         }
     }
 
     /// Stores a closed file as soon as the key of its directory is known.
-    pub(super) fn store_with_directory_key(
+    pub(super) fn store_when_known(
         &mut self,
+        env: &mut PackEnv<'_>,
+        packs: &mut Packs,
         call: CallId,
         draft: Draft,
-        effects: &mut ClientEffects,
     ) {
-        if !self.packs.directory_keys.entries.contains_key(directory_of(&draft.file.path)) {
-            self.request_directory_key(&draft, effects);
+        if !self.entries.contains_key(directory_of(&draft.file.path)) {
+            self.request(&mut env.cx, &draft);
         }
-        match self.packs.directory_keys.entries.get_mut(directory_of(&draft.file.path)) {
+        match self.entries.get_mut(directory_of(&draft.file.path)) {
             Some(Entry::Requested(waiting)) => waiting.push((call, draft)),
-            Some(&mut Entry::Known { key, .. }) => self.store_draft(call, draft, key, effects),
-            None => self.store_draft(call, draft, PackKey::default(), effects),
+            Some(&mut Entry::Known { key, .. }) => draft.store(env, packs, call, key),
+            None => draft.store(env, packs, call, PackKey::default()),
         }
     }
 
     /// Handles the response to the `Stat` of a directory.
-    pub(crate) fn on_directory_key(
+    pub(super) fn on_response(
         &mut self,
+        env: &mut PackEnv<'_>,
+        packs: &mut Packs,
         path: String,
         result: &Result<MasterReply, ClientError>,
-        effects: &mut ClientEffects,
     ) {
         // After an error the files are stored anyway, which reports the error that applies to each. The next
         // file asks again.
         let (key, until) = match result {
-            Ok(MasterReply::Status(status)) => (status.pack_key, self.now + KEY_TTL),
-            _ => (PackKey::default(), self.now),
+            Ok(MasterReply::Status(status)) => (status.pack_key, env.cx.now + KEY_TTL),
+            _ => (PackKey::default(), env.cx.now),
         };
-        let previous = self.packs.directory_keys.entries.insert(path, Entry::Known { key, until });
+        let previous = self.entries.insert(path, Entry::Known { key, until });
         if let Some(Entry::Requested(waiting)) = previous {
             for (call, draft) in waiting {
-                self.store_draft(call, draft, key, effects);
+                draft.store(env, packs, call, key);
             }
         }
     }

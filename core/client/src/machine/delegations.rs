@@ -2,10 +2,10 @@
 
 use alloc::boxed::Box;
 
-use super::action::Requester;
-use super::machine::{Client, ClientEffects};
-use super::{ClientRequest, ClientResponse};
+use super::{Client, ClientEffects};
+use crate::action::{Context, Requester};
 use crate::delegation::{Delegated, DelegationCall, Out, QueueReport};
+use crate::{ClientRequest, ClientResponse};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::CallId;
 use cairn_core_types::machine::{Effect, Effects, Input, Level};
@@ -91,7 +91,9 @@ impl Client {
                 }
                 Some(Out::Reply(call, result)) => effects.reply(call, result),
                 Some(Out::Open(call, identity, pack)) => {
-                    let handle = self.add_pack_appender(pack, "written data", identity);
+                    let handle = self.handles.allocate();
+                    let mut cx = Context::new(self.now, &self.config, &mut self.rng, &identity);
+                    self.appenders.add_for_pack(&mut cx, handle, pack, "written data");
                     client_effects.reply(
                         call,
                         Ok(ClientResponse::Appending { handle, file: pack.file, length: 0, term: 0 }),
