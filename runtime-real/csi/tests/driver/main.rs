@@ -6,6 +6,9 @@ mod interruptions;
 mod node;
 #[path = "../../../tests/rig/mod.rs"]
 mod rig;
+#[path = "../../../../bins/tools/src/skip.rs"]
+#[expect(unreachable_pub, reason = "`cairn-tools` exports the function")]
+mod skip;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};

@@ -25,7 +25,7 @@ pub(super) async fn fixture_if_privileged() -> Option<Fixture> {
     let is_admin =
         rustix::thread::capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_ADMIN));
     if !is_admin || fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
-        let _ = writeln!(std::io::stderr(), "skipped: this user is not permitted to mount on this machine");
+        skip::skip_test("this user is not permitted to mount on this machine");
         return None;
     }
     let fixture = Fixture::start().await;
