@@ -7,15 +7,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exit, usage};
 use cairn_core::id::Address;
-use clap::{Args, Command, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, LogFormat, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, StartError};
 use rustix::fs::Mode;
 
 use crate::authority::read_invitation;
 use crate::compactor;
-use crate::gateway::GatewayArgs;
-use crate::inspect::MasterTool;
 use crate::log::Log;
 use crate::process::{exit_with_parent, shutdown_signal, write_ports};
 use crate::settings::Settings;
@@ -193,28 +191,6 @@ pub enum ChunkserverTool {
         #[arg(required = true, value_name = "LINE")]
         invitation: Vec<String>,
     },
-}
-
-/// Returns the daemons' command-line definitions, for their manual pages.
-pub fn commands() -> [Command; 3] {
-    let about =
-        |name, about: &'static str| Command::new(name).version(env!("CARGO_PKG_VERSION")).about(about);
-    [
-        MasterTool::augment_subcommands(MasterArgs::augment_args(about(
-            "cairn-master",
-            "The Cairn master: stores the namespace and tracks the location of every chunk",
-        )))
-        .subcommand_required(false),
-        ChunkserverTool::augment_subcommands(ChunkserverArgs::augment_args(about(
-            "cairn-chunkserver",
-            "The Cairn chunkserver: stores chunk replicas on this machine's disks",
-        )))
-        .subcommand_required(false),
-        GatewayArgs::augment_args(about(
-            "cairn-gateway",
-            "The Cairn S3 gateway: serves a cluster's files through the S3 API",
-        )),
-    ]
 }
 
 /// Starts a master and its background compactor in this process.

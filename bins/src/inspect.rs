@@ -1,10 +1,9 @@
-//! Offline tools for a master's directory: print and verify its checkpoint and log, and dispatch the other
-//! subcommands of `cairn-master`. Only `secure` modifies the directory.
+//! Reads, prints and verifies the checkpoint and the log in a master's directory.
 
 mod image;
 
 use std::fs::File;
-use std::io::{BufWriter, ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -16,52 +15,11 @@ use cairn_core::master::checkpoint::{self, CheckpointReader};
 use cairn_core::master::command::{Change, Command};
 use cairn_core::master::{check_segment, identity, segment_index};
 use cairn_core::message::CreationMode;
-use clap::Subcommand;
 use serde_json::{Value, json};
-
-use crate::authority::SecureArgs;
-use crate::daemon::MasterArgs;
-use crate::{audit, authority, backup};
 
 const READ_BYTES: usize = 1024 * 1024;
 /// The file that holds the cluster ID.
 pub(crate) const IDENTITY_FILE: &str = "cairn-master";
-
-/// Tools for a master's directory. They are safe while the master runs, and only `secure` modifies the
-/// directory.
-#[derive(Debug, Subcommand)]
-pub enum MasterTool {
-    /// Print the files and directories of the newest checkpoint, and verify it.
-    Image(InspectArgs),
-    /// Print the operation log, and verify it.
-    Log(InspectArgs),
-    /// Print the audit trail: changes by user, and admitted and rejected peers.
-    Audit {
-        /// The master's directory [default: the one from --data or --config].
-        dir: Option<PathBuf>,
-        /// Print one JSON object per line.
-        #[arg(long)]
-        json: bool,
-    },
-    /// Enable authentication: create the certificate authority and print root's invitation. Run again for a
-    /// new invitation.
-    Secure(SecureArgs),
-    /// Back up a master's directory and verify the copy. The master may keep running. The backup of a secure
-    /// cluster contains the certificate authority's key, which grants full access.
-    Backup {
-        /// The master's directory.
-        dir: PathBuf,
-        /// A new directory for the copy.
-        backup: PathBuf,
-    },
-    /// Restore a master's directory from a backup, and verify it. Never overwrites anything.
-    Restore {
-        /// A directory created by `backup`.
-        backup: PathBuf,
-        /// The master's new directory.
-        dir: PathBuf,
-    },
-}
 
 /// Arguments of `image` and `log`.
 #[derive(Debug, clap::Args)]
@@ -71,39 +29,6 @@ pub struct InspectArgs {
     /// Print one JSON object per line, with more detail.
     #[arg(long)]
     json: bool,
-}
-
-/// Runs one of the tools.
-pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
-    let uses_settings = matches!(tool, MasterTool::Audit { dir: None, .. } | MasterTool::Secure(_));
-    if !uses_settings && args != MasterArgs::default() {
-        return Err(usage("this tool takes only a directory; remove the options before its name"));
-    }
-    let options = args.options()?;
-    let mut out = BufWriter::new(std::io::stdout().lock());
-    let result = match tool {
-        MasterTool::Image(inspect_args) => print_checkpoint(&mut out, inspect_args),
-        MasterTool::Log(inspect_args) => print_log(&mut out, inspect_args),
-        MasterTool::Audit { dir, json } => {
-            audit::audit(&mut out, dir.as_deref().unwrap_or(&options.data), *json)
-        }
-        MasterTool::Secure(args) => authority::secure(&mut out, &options, args),
-        MasterTool::Backup { dir, backup } => backup::copy(dir, backup)
-            .and_then(|copy| Ok(writeln!(out, "{}: {}", backup.display(), copy.description)?)),
-        MasterTool::Restore { backup, dir } => backup::copy(backup, dir).and_then(|copy| {
-            Ok(writeln!(out, "{}: {}\n{}", dir.display(), copy.description, copy.next_steps(dir))?)
-        }),
-    };
-    let result = result.and_then(|()| Ok(out.flush()?));
-    match result {
-        // The reader closed the pipe, which is not an error.
-        Err(error)
-            if error.downcast_ref::<std::io::Error>().is_some_and(|e| e.kind() == ErrorKind::BrokenPipe) =>
-        {
-            Ok(())
-        }
-        result => result,
-    }
 }
 
 /// Prints a notice to standard error.
@@ -154,7 +79,7 @@ pub(crate) fn load_checkpoint(
     }
 }
 
-fn print_checkpoint(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
+pub(crate) fn print_checkpoint(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
     let cluster = read_cluster_id(&args.dir)?;
     let Some((index, path)) = numbered_files(&args.dir, checkpoint::index)?.pop() else {
         bail!("{} has no checkpoint yet; `cairn-master log` prints everything", args.dir.display());
@@ -205,7 +130,7 @@ pub(crate) fn change_json(change: &Change) -> Result<Value> {
     Ok(value)
 }
 
-fn print_log(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
+pub(crate) fn print_log(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
     let cluster = read_cluster_id(&args.dir)?;
     let mut records = 0;
     let segments = read_log(&args.dir, cluster, |index, Command { origin, at, change, .. }| {

@@ -8,13 +8,16 @@ mod daemon;
 mod gateway;
 mod inspect;
 mod log;
+mod manual;
+mod master_tool;
 mod process;
 mod settings;
 
 pub use authority::read_invitation;
 pub use daemon::{
-    ChunkserverArgs, ChunkserverTool, MasterArgs, check_chunkserver, commands, join_volumes, run_chunkserver,
+    ChunkserverArgs, ChunkserverTool, MasterArgs, check_chunkserver, join_volumes, run_chunkserver,
     run_master, start_master,
 };
 pub use gateway::{GatewayArgs, run_gateway};
-pub use inspect::{MasterTool, run_tool};
+pub use manual::commands;
+pub use master_tool::{MasterTool, run_tool};

@@ -3,6 +3,7 @@
 mod cluster;
 mod commands;
 mod compatibility;
+mod layers;
 mod local;
 mod mount;
 mod operations;

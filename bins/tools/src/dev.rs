@@ -12,6 +12,7 @@ use cairn_core::config::{ChunkserverConfig, MasterConfig};
 use cairn_gateway::{AccessKey, Gateway, GatewayOptions};
 use cairn_mount::{MountOptions, Mounted};
 use cairn_trust::Identity;
+use clap::Args;
 use futures_util::future::{LocalBoxFuture, select_all};
 use runtime_real::client::Cluster;
 use runtime_real::config::{ChunkserverOptions, ClientOptions, MasterOptions};
@@ -20,7 +21,6 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::args::DevArgs;
 use crate::secure::{self, ClusterAccess, SecureBootstrap};
 
 /// The file that lists the master addresses, if there are several masters.
@@ -29,6 +29,35 @@ const MASTERS_FILE: &str = "masters";
 const IDENTITY_FILE: &str = "identity";
 /// How long to wait for a locked data directory.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Args)]
+#[expect(missing_docs, reason = "clap would print a doc comment on the struct in the help")]
+pub struct DevArgs {
+    /// Data directory of the cluster [default: $XDG_DATA_HOME/cairn/dev].
+    #[arg(long, value_name = "DIR", conflicts_with = "ephemeral")]
+    dir: Option<PathBuf>,
+    /// Number of chunkservers.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32))]
+    chunkservers: u16,
+    /// Number of masters. Three tolerate one failure, and five tolerate two.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
+    masters: u16,
+    /// Address of the first master. Other daemons use free ports.
+    #[arg(long, default_value = "127.0.0.1:7400", value_name = "ADDR")]
+    listen: String,
+    /// Use a temporary directory, and remove it on exit.
+    #[arg(long)]
+    ephemeral: bool,
+    /// Run a secure cluster (mutual TLS), and join it as root.
+    #[arg(long = "secure", visible_alias = "closed")]
+    secure: bool,
+    /// Also run an S3 gateway, at ADDR or on a free port of 127.0.0.1.
+    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:0")]
+    s3: Option<String>,
+    /// Also mount the cluster at DIR, which must exist.
+    #[arg(long, value_name = "DIR")]
+    mount: Option<PathBuf>,
+}
 
 /// Starts a master and its compactor in this process. The caller supplies it, so that this crate compiles in
 /// parallel with the daemons' library.

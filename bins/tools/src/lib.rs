@@ -3,13 +3,13 @@
 //! The entry points return boxed futures. The compiler generates the code of an `async fn` in the crate that
 //! awaits it, so without the box all of this crate would be compiled as a part of the `cairn` binary.
 
-mod args;
 mod bench;
 mod chaos;
 mod daemon;
 mod dev;
 mod poll;
 mod process_stats;
+mod s3;
 mod secure;
 mod skip;
 
@@ -17,9 +17,10 @@ use anyhow::Result;
 use cairn_common::output::Output;
 use futures_util::future::LocalBoxFuture;
 
-pub use args::{BenchArgs, ChaosArgs, DevArgs};
+pub use bench::BenchArgs;
+pub use chaos::ChaosArgs;
 pub use daemon::{Daemon, KillOnDrop, ReservedPort};
-pub use dev::Launcher;
+pub use dev::{DevArgs, Launcher};
 pub use poll::poll_blocking;
 pub use skip::skip_test;
 

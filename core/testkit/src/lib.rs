@@ -3,8 +3,10 @@
 #![forbid(unsafe_code)]
 
 extern crate alloc;
+extern crate std;
 
 mod disk;
+pub mod layers;
 
 use alloc::vec::Vec;
 

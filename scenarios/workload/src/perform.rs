@@ -9,7 +9,8 @@ use cairn_core::client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::master::levels;
 use cairn_core::message::{
-    Deletion, FileStatus, FileToDelete, Identity, MasterReply, MasterRequest, Replaces, TrashEntry,
+    Deletion, FileStatus, FileToDelete, Identity, MasterReply, MasterRequest, Replaces, StandbyAction,
+    TrashEntry,
 };
 
 pub(crate) use self::reads::{open, read};
@@ -190,6 +191,18 @@ pub async fn master(client: &impl Caller, request: MasterRequest) -> RequestResu
         ClientResponse::Master(reply) => Ok(reply),
         other => Err(unexpected("a master request", &other)),
     }
+}
+
+/// Promotes every standby, so that its directory can be deleted. Tries all, and returns the first error.
+pub async fn promote_standbys(client: &impl Caller) -> RequestResult<()> {
+    let mut result = Ok(());
+    if let MasterReply::Standbys { standbys, .. } = master(client, MasterRequest::ListStandbys).await? {
+        for standby in standbys {
+            let request = MasterRequest::Standby { path: standby.path, action: StandbyAction::Promote };
+            result = result.and(master(client, request).await.map(drop));
+        }
+    }
+    result
 }
 
 /// Like `master`, for a request that returns attributes. `what` names it in errors.

@@ -9,8 +9,10 @@ use cairn_common::storage::StorageArgs;
 use cairn_core::id::Durability;
 use runtime_real::client::{Cluster, FileAppender};
 
+use super::log_baseline;
+use super::measurement::{Measurement, median};
 use super::run::{Limit, Run};
-use super::{Measurement, blocking, log_baseline, median};
+use super::work::blocking;
 
 const LOG: &str = "/log";
 /// Record size in bytes.

@@ -15,9 +15,8 @@ use cairn_core::rng::Rng;
 use cairn_node::buffer::Pool;
 use rustix::fs::OFlags;
 
-use super::SMALL_BYTES;
 use super::run::Limit;
-use super::work::{PATTERN, pieces};
+use super::work::{PATTERN, SMALL_BYTES, pieces};
 
 const BUFFER_BYTES: usize = 1024 * 1024;
 /// The size of one direct write.

@@ -16,8 +16,9 @@ use runtime_real::client::Cluster;
 use runtime_real::status::usable;
 use serde_json::json;
 
-use super::work::store;
-use super::{Measurement, READ_ROUNDS, blocking, connect, median, read_all, report, stop_cluster};
+use super::cluster::{connect, stop_cluster};
+use super::measurement::{Measurement, median, report};
+use super::work::{READ_ROUNDS, blocking, read_all, store};
 use crate::daemon::Daemon;
 use crate::poll::poll;
 use crate::secure::ClusterAccess;

@@ -13,9 +13,10 @@ use runtime_real::client::{Cluster, FileReader};
 use runtime_real::status::usable;
 use serde_json::json;
 
+use super::cluster::stop_cluster;
 use super::cold::wait_for_status;
-use super::work::{PATTERN, store};
-use super::{Measurement, READ_ROUNDS, median, report, stop_cluster};
+use super::measurement::{Measurement, median, report};
+use super::work::{PATTERN, READ_ROUNDS, store};
 use crate::daemon::Daemon;
 use crate::secure::{self, ClusterAccess, SecureBootstrap};
 

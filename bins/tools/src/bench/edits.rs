@@ -10,12 +10,11 @@ use cairn_core::rng::Rng;
 use runtime_real::client::{Cluster, File};
 
 use super::appends::percentile;
+use super::args::BenchArgs;
+use super::measurement::{Measurement, median};
 use super::run::{Limit, Run};
-use super::work::{store, store_within, warm};
-use super::{
-    Measurement, SMALL_BYTES, baseline, blocking, log_baseline, median, needs_another_read, read_all,
-};
-use crate::args::BenchArgs;
+use super::work::{SMALL_BYTES, blocking, needs_another_read, read_all, store, store_within, warm};
+use super::{baseline, log_baseline};
 
 /// Maximum file length. The number of extents matters here, not the size.
 const MAX_FILE_BYTES: u64 = 64 << 20;

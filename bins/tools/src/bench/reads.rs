@@ -11,11 +11,13 @@ use cairn_mount::CommitMode;
 use runtime_real::client::Cluster;
 use tokio::process::Command;
 
+use super::args::BenchArgs;
+use super::baseline;
+use super::cluster::connect;
+use super::measurement::Measurement;
 use super::mount::{Mount, run_program};
 use super::run::{Limit, Run};
-use super::work::{PATTERN, get, store, store_within, warm};
-use super::{CONCURRENCY, Measurement, SMALL_BYTES, baseline, blocking, connect, parallel};
-use crate::args::BenchArgs;
+use super::work::{CONCURRENCY, PATTERN, SMALL_BYTES, blocking, get, parallel, store, store_within, warm};
 use crate::secure::ClusterAccess;
 
 const DATA_SET: &str = "/data-set";

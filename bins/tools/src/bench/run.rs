@@ -7,7 +7,7 @@ use anyhow::Result;
 use cairn_common::output::Output;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-use super::Measurement;
+use super::measurement::Measurement;
 
 /// Rows are printed before the later ones are known, so the columns have fixed widths.
 const NAME_WIDTH: usize = 76;

@@ -1,7 +1,6 @@
 //! Compares the S3 gateway with the native client by alternating the same transfers between them.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -9,19 +8,16 @@ use cairn_gateway::{AccessKey, Keys};
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, StatusCode};
 use runtime_real::client::Cluster;
-use rusty_s3::actions::S3Action;
-use rusty_s3::{Bucket, Credentials, UrlStyle};
-use tokio::net::TcpStream;
+use rusty_s3::Credentials;
 
+use super::args::BenchArgs;
+use super::measurement::Measurement;
 use super::run::Progress;
-use super::work::{Times, get, pieces, store};
-use super::{Measurement, SMALL_BYTES};
-use crate::args::BenchArgs;
+use super::work::{SMALL_BYTES, Times, get, pieces, store};
 use crate::daemon::Daemon;
+use crate::s3::S3Connection;
 use crate::secure::ClusterAccess;
 
 /// Number of rounds with the large file. Odd, because medians are reported.
@@ -31,37 +27,23 @@ type Body = StreamBody<stream::BoxStream<'static, Result<Frame<Bytes>, std::conv
 
 /// An S3 client with one connection.
 struct Client {
-    connection: SendRequest<Body>,
-    bucket: Bucket,
+    connection: S3Connection<Body>,
     credentials: Credentials,
 }
 
 impl Client {
     async fn connect(address: &str, key: &AccessKey) -> Result<Client> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let (connection, driver) = handshake(TokioIo::new(stream)).await?;
-        // The task ends when the client is dropped.
-        tokio::spawn(driver);
-        let endpoint = format!("http://{address}").parse()?;
-        let bucket = Bucket::new(endpoint, UrlStyle::Path, "bench", "us-east-1")?;
-        Ok(Client { connection, bucket, credentials: Credentials::new(&key.id, &key.secret) })
+        let connection = S3Connection::open(address, "bench").await?;
+        Ok(Client { connection, credentials: Credentials::new(&key.id, &key.secret) })
     }
 
     /// Sends a request with a body of `length` bytes, and returns the length of the response body.
     async fn request(&mut self, method: Method, key: &str, length: u64) -> Result<u64> {
-        let validity = Duration::from_secs(600);
-        let url = match method {
-            Method::PUT => self.bucket.put_object(Some(&self.credentials), key).sign(validity),
-            _ => self.bucket.get_object(Some(&self.credentials), key).sign(validity),
-        };
-        let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
-        let host = url.host_str().map(|host| format!("{host}:{}", url.port().unwrap_or(80)));
         let frames = stream::iter(pieces(length)).map(|buffer| Ok(Frame::data(buffer))).boxed();
-        let request = Request::builder().method(method).uri(target).header("host", host.unwrap_or_default());
+        let request = self.connection.sign(Some(&self.credentials), method, key);
         let request = request.header("content-length", length).body(StreamBody::new(frames))?;
-        self.connection.ready().await?;
-        let response = self.connection.send_request(request).await?;
+        self.connection.sender.ready().await?;
+        let response = self.connection.sender.send_request(request).await?;
         let status = response.status();
         let mut body = response.into_body();
         let mut read = 0;

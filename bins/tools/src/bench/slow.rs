@@ -14,9 +14,10 @@ use runtime_real::client::{Cluster, FileAppender};
 use rustix::process::Signal;
 
 use super::appends::{RECORD, percentile, record};
+use super::cluster::{SERVERS, connect, start, stop_cluster};
+use super::measurement::Measurement;
 use super::run::{Limit, Run};
-use super::work::get;
-use super::{Measurement, SERVERS, SMALL_BYTES, connect, start, stop_cluster};
+use super::work::{SMALL_BYTES, get};
 use crate::daemon::Daemon;
 use crate::poll::poll;
 

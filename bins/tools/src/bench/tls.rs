@@ -5,11 +5,14 @@ use std::path::Path;
 use anyhow::Result;
 use runtime_real::client::Cluster;
 
+use super::args::BenchArgs;
+use super::cluster::{connect, start};
+use super::files::small_files;
+use super::measurement::{Measurement, compare};
 use super::mount::{Mount, Tree};
 use super::run::{Progress, Run};
-use super::work::{Times, get, store};
-use super::{Measurement, SMALL_BYTES, appends, compare, connect, edits, small_files, start};
-use crate::args::BenchArgs;
+use super::work::{SMALL_BYTES, Times, get, store};
+use super::{appends, edits};
 use crate::daemon::Daemon;
 use crate::secure::ClusterAccess;
 

@@ -8,8 +8,15 @@ use anyhow::Result;
 use bytes::Bytes;
 use runtime_real::client::{Cluster, CreateFile, FileReader};
 
-use super::median;
-use super::run::Limit;
+use super::measurement::median;
+use super::run::{Limit, Timer};
+
+/// Size of a small file in bytes.
+pub(super) const SMALL_BYTES: usize = 4096;
+/// Number of small files or directories that are created concurrently.
+pub(super) const CONCURRENCY: u32 = 16;
+/// Number of hot reads of the large file. Odd, because the median is reported.
+pub(super) const READ_ROUNDS: usize = 5;
 
 /// The repeating content of large files.
 pub(super) static PATTERN: LazyLock<Bytes> =
@@ -93,4 +100,39 @@ impl Times {
     pub(super) fn median(&self, name: &str) -> Option<f64> {
         self.0.get(name).cloned().map(median)
     }
+}
+
+/// Whether a hot read gets another round. It gets at least two, because one may still come from the disk.
+pub(super) fn needs_another_read(timer: Timer, rounds: usize) -> bool {
+    rounds < READ_ROUNDS && timer.allows_more(rounds.saturating_sub(1) as u64)
+}
+
+/// Runs `work` for the numbers below `count`, `concurrency` at a time, while the timer allows. Returns how
+/// many ran.
+pub(super) async fn parallel<F, T>(count: u32, concurrency: u32, timer: Timer, mut work: F) -> Result<u32>
+where
+    F: FnMut(u32) -> T,
+    T: Future<Output = Result<()>> + Send + 'static,
+{
+    let mut tasks = tokio::task::JoinSet::new();
+    let mut started = 0;
+    while started < count && timer.allows_more(started.into()) {
+        if started >= concurrency
+            && let Some(result) = tasks.join_next().await
+        {
+            result??;
+        }
+        tasks.spawn(work(started));
+        started += 1;
+    }
+    while let Some(result) = tasks.join_next().await {
+        result??;
+    }
+    Ok(started)
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    tokio::task::spawn_blocking(work).await?
 }

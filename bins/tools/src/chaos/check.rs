@@ -10,9 +10,8 @@ use bytes::Bytes;
 use cairn_core::id::{ChunkUuid, ClusterId};
 use cairn_core::message::{ExtentPlan, GroupPlan};
 use runtime_real::client::Cluster;
-use workload::checker::{health, namespace};
+use workload::checker::health;
 use workload::content::Content;
-use workload::generate::home;
 use workload::operation::{Operation, Outcome};
 use workload::perform::{PARTS, perform};
 use workload::violation::Violations;
@@ -20,7 +19,6 @@ use workload::violation::Violations;
 use super::cluster::ChaosCluster;
 use super::damage::files_below;
 use super::stripes;
-use super::workloads::users::User;
 
 /// Time allowed for the cluster to converge: to expire uploads, detect dead servers, repair, and scrub all
 /// data.
@@ -78,29 +76,6 @@ impl ExpectedContent for Bytes {
     }
 }
 
-/// Waits until the master reports every chunk at its replication target, compares each user's files with the
-/// model, and verifies every replica on disk. The timeout counts from `start`.
-pub(super) async fn verify_cluster(
-    cluster: &ChaosCluster,
-    start: Instant,
-    users: &mut [User],
-    violations: &Violations,
-) -> CheckStats {
-    let client = cluster.client();
-    let operator = cluster.root_client();
-    let servers = cluster.volumes().len();
-    if let Err(text) = retry_until_converged(start, || check_health(&operator, servers)).await {
-        violations.add("convergence", text);
-        return CheckStats::default();
-    }
-    for user in &mut *users {
-        namespace::check(&client, user.number, &mut user.model, violations).await;
-        user.model.discard_pending();
-    }
-    let files: Vec<(String, Content)> = users.iter().flat_map(|user| user.model.certain_files()).collect();
-    verify_replicas(cluster, start, &files, violations).await
-}
-
 /// Verifies every replica of `files` on disk.
 pub(super) async fn verify_replicas<W: ExpectedContent>(
     cluster: &ChaosCluster,
@@ -138,7 +113,7 @@ pub(super) async fn retry_until_converged<T, F: Future<Output = Result<T, String
 }
 
 /// Checks what an operator sees: `status` and `fsck`.
-async fn check_health(client: &Cluster, servers: usize) -> Result<(), String> {
+pub(super) async fn check_health(client: &Cluster, servers: usize) -> Result<(), String> {
     health::check_healthy(&health::status(client).await?, servers)?;
     let mut scan = client.fsck();
     while let Some(findings) = scan.next_page().await.map_err(|error| error.to_string())? {
@@ -213,18 +188,6 @@ fn verify_chunk(
         ));
     }
     Ok(holders.len())
-}
-
-/// Deletes a user's home directory.
-pub(super) async fn delete_home(client: &Cluster, user: &mut User, violations: &Violations) {
-    let operation = Operation::Delete { path: home(user.number), recursive: true };
-    let outcome = perform(client, &operation).await;
-    if let Outcome::Failed(error) | Outcome::Unknown(error) = &outcome {
-        violations.add("progress", format!("{operation:?} failed with no fault active: {error}"));
-    }
-    if let Err(text) = user.model.record_outcome(&operation, &outcome) {
-        violations.add("namespace", text);
-    }
 }
 
 /// Deletes the temporary files that users were assembling when their clients were killed.

@@ -10,12 +10,13 @@ use runtime_real::client::Cluster;
 use rustix::process::Signal;
 use workload::checker::health;
 
+use super::args::ChaosArgs;
+use super::directories::{clear, copy};
 use super::network::Network;
 use super::participant::Participant;
-use super::run_dir::{RunDir, clear, copy};
+use super::run_dir::RunDir;
 use super::transport::Transport;
 use super::volume::Volume;
-use crate::args::ChaosArgs;
 use crate::daemon::Daemon;
 use crate::poll::poll;
 use crate::secure::{self, ClusterAccess, SecureBootstrap};

@@ -9,7 +9,7 @@ use anyhow::Result;
 
 use super::cluster::ChaosCluster;
 use super::damage::master_id;
-use super::run_dir::{clear, copy};
+use super::directories::{clear, copy};
 
 /// Interval between copies of each disk.
 const COPY_INTERVAL: Duration = Duration::from_secs(4);

@@ -17,11 +17,11 @@ use tokio::task::JoinSet;
 use super::cluster::ChaosCluster;
 use super::copies::Copies;
 use super::damage;
+use super::directories::clear;
 use super::log::Log;
 use super::network::NetworkFault;
 use super::participant::Participant;
 use super::plan::{Fault, Injection};
-use super::run_dir::clear;
 
 /// Interval between checks for daemons that have exited unexpectedly.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

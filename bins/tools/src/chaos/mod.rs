@@ -5,11 +5,13 @@
 //! A run is a series of rounds. In each, the workloads run while faults are injected. All faults are then
 //! healed, and the cluster must converge.
 
+mod args;
 mod check;
 mod cluster;
 mod copies;
 mod damage;
 mod deadline;
+mod directories;
 mod histories;
 mod injection;
 mod log;
@@ -17,6 +19,7 @@ mod namespaces;
 mod network;
 mod participant;
 mod plan;
+mod programs;
 mod report;
 mod run_dir;
 mod sockets;
@@ -43,7 +46,7 @@ use self::injection::Injector;
 use self::log::Log;
 use self::namespaces::Isolation;
 use self::participant::Participant;
-use self::plan::RoundConfig;
+use self::plan::{Kind, RoundConfig};
 use self::report::Report;
 use self::run_dir::RunDir;
 use self::switch::Switch;
@@ -55,12 +58,10 @@ use self::workloads::fill_up::FillWorkload;
 use self::workloads::mounts::{MountHistory, MountWorkload};
 use self::workloads::shared_dir::{SharedDirHistory, SharedDirWorkload};
 use self::workloads::team::Round;
-use self::workloads::users::{FileWorkload, USERS, User};
+use self::workloads::users::{self, FileWorkload, USERS, User};
 use self::workloads::writers::{Logs, WRITERS, Writers};
-use crate::args::ChaosArgs;
 
-pub(crate) use self::namespaces::{NetworkArg, Reentry};
-pub(crate) use self::plan::Kind;
+pub use self::args::ChaosArgs;
 
 /// Duration of fault injection in one round.
 const ROUND: Duration = Duration::from_secs(25);
@@ -389,7 +390,7 @@ impl ChaosRun<'_> {
             return Ok(());
         }
         let start = Instant::now();
-        let mut checked = check::verify_cluster(cluster, start, &mut self.users, &self.violations).await;
+        let mut checked = users::verify_cluster(cluster, start, &mut self.users, &self.violations).await;
         for logs in &self.logs {
             let (stats, records) = logs.check(cluster, start, &self.violations).await;
             checked.add(stats);
@@ -441,7 +442,7 @@ impl ChaosRun<'_> {
     async fn delete(&mut self, cluster: &ChaosCluster, count: usize) {
         let client = cluster.client();
         for mut user in self.users.drain(..count) {
-            check::delete_home(&client, &mut user, &self.violations).await;
+            users::delete_home(&client, &mut user, &self.violations).await;
         }
         for logs in self.logs.drain(..count / USERS) {
             logs.delete(&client, &self.violations).await;

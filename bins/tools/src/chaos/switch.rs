@@ -23,8 +23,8 @@ use anyhow::{Context, Result};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
-use super::namespaces::{check_output, run, tool};
 use super::participant::Participant;
+use super::programs::{check_output, run, tool};
 use super::sockets::Sockets;
 
 /// The name of the central namespace.

@@ -59,7 +59,7 @@ impl Volume {
     pub(super) fn reattach(&mut self) -> Result<Vec<PathBuf>> {
         let stray_files = std::fs::read_dir(&self.mount_point)?.map(|entry| entry.map(|entry| entry.path()));
         let stray_files = stray_files.collect::<Result<Vec<PathBuf>>>()?;
-        super::run_dir::clear(&self.mount_point)?;
+        super::directories::clear(&self.mount_point)?;
         if self.is_mounted {
             mount_bind(&self.disk, &self.mount_point)?;
         } else {

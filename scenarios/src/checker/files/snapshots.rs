@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use cairn_core::message::{MasterReply, MasterRequest, SnapshotStatus, StandbyAction};
+use cairn_core::message::{MasterRequest, SnapshotStatus};
 use cairn_core::time::Span;
 use runtime_sim::ClientHandle;
 
@@ -16,7 +16,7 @@ use crate::plan::Plan;
 use crate::violation::Violations;
 use crate::workload::linearizability::history::Recorder;
 use crate::workload::operation::{Operation, Outcome};
-use crate::workload::perform::{master, perform};
+use crate::workload::perform::{master, perform, promote_standbys};
 use crate::workload::shared::final_reads;
 
 const NAME: &str = "snapshots";
@@ -125,7 +125,8 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, owns_all: bool) ->
         if status.snapshots > 0 {
             until = until.max(cluster.world.now() + WITHIN + gc_time(cluster, status.snapshots));
             if owns_all {
-                promote_standbys(client).await;
+                // A failed promotion is retried in the next round.
+                let _ = promote_standbys(client).await;
             }
             let existing = schedules::list(client).await?;
             for SnapshotStatus { path, name, .. } in
@@ -145,17 +146,6 @@ async fn delete_all(client: &ClientHandle, cluster: &Cluster, owns_all: bool) ->
             ));
         }
         cluster.world.sleep(STEP).await;
-    }
-}
-
-/// A standby needs its snapshots. A request that fails is retried in the next round.
-async fn promote_standbys(client: &ClientHandle) {
-    if let Ok(MasterReply::Standbys { standbys, .. }) = master(client, MasterRequest::ListStandbys).await {
-        for standby in standbys {
-            let _ =
-                master(client, MasterRequest::Standby { path: standby.path, action: StandbyAction::Promote })
-                    .await;
-        }
     }
 }
 

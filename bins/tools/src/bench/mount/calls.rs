@@ -9,23 +9,13 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 use rustix::fs::{Advice, fadvise};
 
-use crate::bench::work::PATTERN;
-use crate::bench::{CONCURRENCY, Measurement, SMALL_BYTES};
+use crate::bench::args::Call;
+use crate::bench::measurement::Measurement;
+use crate::bench::work::{CONCURRENCY, PATTERN, SMALL_BYTES};
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// Number of `stat` calls per file.
 const STATS_PER_FILE: u64 = 10;
-
-/// The operation to time. Reads need the files that an earlier write or create has made.
-#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
-pub(crate) enum Call {
-    Write,
-    Read,
-    Create,
-    CreateSynced,
-    Stat,
-    Mkdir,
-}
 
 impl Call {
     pub(super) fn argument(self) -> String {

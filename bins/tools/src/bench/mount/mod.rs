@@ -7,7 +7,6 @@
 mod calls;
 mod programs;
 
-pub(crate) use calls::Call;
 pub(super) use programs::{Tree, run as run_program};
 
 use std::path::{Path, PathBuf};
@@ -20,10 +19,11 @@ use runtime_real::client::Cluster;
 use rustix::mount::UnmountFlags;
 use tokio::process::Command;
 
+use super::args::{BenchArgs, Call};
+use super::files::{listing, small_files};
+use super::measurement::{Measurement, compare};
 use super::run::{Progress, Run};
-use super::work::store;
-use super::{Measurement, compare, listing, read_all, small_files};
-use crate::args::BenchArgs;
+use super::work::{read_all, store};
 use crate::secure::ClusterAccess;
 
 /// Number of rounds. Odd, because medians are reported.

@@ -14,7 +14,7 @@ use cairn_core::rng::Rng;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use crate::bench::Measurement;
+use crate::bench::measurement::Measurement;
 
 /// Files per directory of the tree: one source file and the headers that it includes.
 const FILES_PER_DIR: u32 = 20;

@@ -1,16 +1,23 @@
 //! The file and namespace workload: the simulator's steps, performed by real clients and checked against the
 //! simulator's model.
 
+use std::time::Instant;
+
 use cairn_core::error::ClientError;
 use cairn_core::rng::Rng;
-use workload::generate::{Step, WorkloadParams, steps};
+use runtime_real::client::Cluster;
+use workload::checker::namespace;
+use workload::content::Content;
+use workload::generate::{Step, WorkloadParams, home, steps};
 use workload::mix::Mix;
 use workload::model::Model;
 use workload::operation::{Operation, Outcome, Storage};
+use workload::perform::perform;
 use workload::violation::Violations;
 
 use super::team::{Round, Team, Worker};
-use crate::chaos::cluster::client;
+use crate::chaos::check::{CheckStats, check_health, retry_until_converged, verify_replicas};
+use crate::chaos::cluster::{ChaosCluster, client};
 
 /// Number of concurrent users.
 pub(in crate::chaos) const USERS: usize = 4;
@@ -146,5 +153,40 @@ fn interrupted_outcome(operation: &Operation) -> Outcome {
         Outcome::Unknown(ClientError::Closed)
     } else {
         Outcome::Failed(ClientError::Closed)
+    }
+}
+
+/// Waits until the master reports every chunk at its replication target, compares each user's files with the
+/// model, and verifies every replica on disk. The timeout counts from `start`.
+pub(in crate::chaos) async fn verify_cluster(
+    cluster: &ChaosCluster,
+    start: Instant,
+    users: &mut [User],
+    violations: &Violations,
+) -> CheckStats {
+    let client = cluster.client();
+    let operator = cluster.root_client();
+    let servers = cluster.volumes().len();
+    if let Err(text) = retry_until_converged(start, || check_health(&operator, servers)).await {
+        violations.add("convergence", text);
+        return CheckStats::default();
+    }
+    for user in &mut *users {
+        namespace::check(&client, user.number, &mut user.model, violations).await;
+        user.model.discard_pending();
+    }
+    let files: Vec<(String, Content)> = users.iter().flat_map(|user| user.model.certain_files()).collect();
+    verify_replicas(cluster, start, &files, violations).await
+}
+
+/// Deletes a user's home directory.
+pub(in crate::chaos) async fn delete_home(client: &Cluster, user: &mut User, violations: &Violations) {
+    let operation = Operation::Delete { path: home(user.number), recursive: true };
+    let outcome = perform(client, &operation).await;
+    if let Outcome::Failed(error) | Outcome::Unknown(error) = &outcome {
+        violations.add("progress", format!("{operation:?} failed with no fault active: {error}"));
+    }
+    if let Err(text) = user.model.record_outcome(&operation, &outcome) {
+        violations.add("namespace", text);
     }
 }

@@ -1,24 +1,20 @@
 //! Makes the model's calls through an S3 gateway, with a key for each user.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use cairn_core::error::{ClientError, Denial, MasterError};
 use cairn_gateway::{Gateway, GatewayOptions};
 use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1::handshake;
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, StatusCode};
 use runtime_real::client::Cluster;
-use rusty_s3::actions::S3Action;
-use rusty_s3::{Bucket, Credentials, UrlStyle};
-use tokio::net::{TcpListener, TcpStream};
+use rusty_s3::Credentials;
+use tokio::net::TcpListener;
 use workload::file_system::USERS;
 use workload::file_system::environment::{Failure, NativeCall, NativeReply};
 
-const SIGNATURE_VALIDITY: Duration = Duration::from_secs(600);
+use crate::s3::S3Connection;
 
 pub(super) struct S3Clients {
     gateway: Gateway,
@@ -79,29 +75,13 @@ impl S3Clients {
             other => anyhow::bail!("S3 cannot express {other:?}"),
         };
         let (bucket, key) = path[self.root.len() + 1..].split_once('/').context("the path has no key")?;
-        let address = self.gateway.address();
-        let bucket = Bucket::new(
-            format!("http://{address}").parse()?,
-            UrlStyle::Path,
-            bucket.to_owned(),
-            "us-east-1",
-        )?;
-        let credentials = self.keys.get(user);
-        let url = match method {
-            Method::PUT => bucket.put_object(credentials, key).sign(SIGNATURE_VALIDITY),
-            Method::GET => bucket.get_object(credentials, key).sign(SIGNATURE_VALIDITY),
-            _ => bucket.delete_object(credentials, key).sign(SIGNATURE_VALIDITY),
-        };
-        let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
-        let mut request = Request::builder().method(method).uri(target).header("host", address.to_string());
+        let mut connection = S3Connection::open(&self.gateway.address().to_string(), bucket).await?;
+        let mut request = connection.sign(self.keys.get(user), method, key);
         if matches!(call, NativeCall::Put { replace: false, .. }) {
             request = request.header("if-none-match", "*");
         }
         let request = request.header("content-length", body.len()).body(Full::new(body))?;
-        let (mut connection, driver) = handshake(TokioIo::new(TcpStream::connect(address).await?)).await?;
-        // The task ends with the connection.
-        tokio::spawn(driver);
-        let (head, body) = connection.send_request(request).await?.into_parts();
+        let (head, body) = connection.sender.send_request(request).await?.into_parts();
         // The gateway closes the connection if it cannot read the rest of an object.
         let incomplete = (StatusCode::SERVICE_UNAVAILABLE, Bytes::new());
         Ok(body.collect().await.map_or(incomplete, |body| (head.status, body.to_bytes())))

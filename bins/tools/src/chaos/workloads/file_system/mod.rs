@@ -15,14 +15,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use anyhow::Result;
 use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::error::ClientError;
-use cairn_core::message::{Keeping, MasterReply, MasterRequest, StandbyAction, StorageClass};
+use cairn_core::message::{Keeping, MasterRequest, StorageClass};
 use cairn_core::time::Time;
 use runtime_real::client::Cluster;
 use workload::file_system::environment::{Environment, Failure, NativeCall, NativeReply, Pending, Skip};
 use workload::file_system::generate::{Settings, Topic, steps};
 use workload::file_system::{Attempt, Interface, NAME, Session};
 use workload::operation::Outcome;
-use workload::perform::master;
+use workload::perform::{master, promote_standbys};
 use workload::violation::Violations;
 
 use self::gateway::S3Clients;
@@ -223,12 +223,7 @@ impl FileSystemWorkload {
 
     async fn delete(&self) -> Result<(), ClientError> {
         let root = &self.environment.libraries[0];
-        if let MasterReply::Standbys { standbys, .. } = master(root, MasterRequest::ListStandbys).await? {
-            for standby in standbys {
-                master(root, MasterRequest::Standby { path: standby.path, action: StandbyAction::Promote })
-                    .await?;
-            }
-        }
+        promote_standbys(root).await?;
         let request =
             MasterRequest::DeleteWithSnapshots { path: self.root.clone(), recursive: true, dry_run: false };
         master(root, request).await.map(drop)

@@ -174,6 +174,6 @@ async fn run_in_child(request: &Request) -> Result<Response> {
     let mut child = command.kill_on_drop(true).spawn()?;
     child.stdin.take().context("it has no input")?.write_all(&serde_json::to_vec(request)?).await?;
     let output = child.wait_with_output().await?;
-    crate::chaos::namespaces::check_output("a program in a mount", &output)?;
+    crate::chaos::programs::check_output("a program in a mount", &output)?;
     Ok(serde_json::from_slice(&output.stdout)?)
 }

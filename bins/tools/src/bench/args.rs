@@ -1,42 +1,11 @@
-//! Arguments of the commands that run their own cluster: `dev`, `bench`, `chaos`.
-#![expect(missing_docs, reason = "clap would print doc comments on these structs in the help")]
+//! The arguments of `cairn bench`.
+#![expect(missing_docs, reason = "clap would print a doc comment on the struct in the help")]
 
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use cairn_common::storage::StorageArgs;
-use clap::{Args, Subcommand};
-
-use crate::bench::Call;
-use crate::chaos::{Kind, NetworkArg, Reentry};
-
-#[derive(Debug, Args)]
-pub struct DevArgs {
-    /// Data directory of the cluster [default: $XDG_DATA_HOME/cairn/dev].
-    #[arg(long, value_name = "DIR", conflicts_with = "ephemeral")]
-    pub(crate) dir: Option<PathBuf>,
-    /// Number of chunkservers.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32))]
-    pub(crate) chunkservers: u16,
-    /// Number of masters. Three tolerate one failure, and five tolerate two.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
-    pub(crate) masters: u16,
-    /// Address of the first master. Other daemons use free ports.
-    #[arg(long, default_value = "127.0.0.1:7400", value_name = "ADDR")]
-    pub(crate) listen: String,
-    /// Use a temporary directory, and remove it on exit.
-    #[arg(long)]
-    pub(crate) ephemeral: bool,
-    /// Run a secure cluster (mutual TLS), and join it as root.
-    #[arg(long = "secure", visible_alias = "closed")]
-    pub(crate) secure: bool,
-    /// Also run an S3 gateway, at ADDR or on a free port of 127.0.0.1.
-    #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:0")]
-    pub(crate) s3: Option<String>,
-    /// Also mount the cluster at DIR, which must exist.
-    #[arg(long, value_name = "DIR")]
-    pub(crate) mount: Option<PathBuf>,
-}
+use clap::{Args, Subcommand, ValueEnum};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
@@ -131,42 +100,13 @@ fn milliseconds(seconds: &str) -> Result<u64, &'static str> {
     seconds.map(|seconds| (seconds * 1e3).ceil() as u64).ok_or("use a number of seconds between 0 and 86400")
 }
 
-#[derive(Debug, Args)]
-pub struct ChaosArgs {
-    /// How long to inject faults. Final verification adds a minute or two.
-    #[arg(long, default_value_t = 3.0)]
-    pub(crate) minutes: f64,
-    /// Random seed for faults, files and workloads.
-    #[arg(long, default_value_t = 1)]
-    pub(crate) seed: u64,
-    /// Number of masters: 1, 3 or 5.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=5))]
-    pub(crate) masters: u16,
-    /// Run a secure cluster (mutual TLS).
-    #[arg(long = "secure", visible_alias = "closed")]
-    pub(crate) secure: bool,
-    /// Number of chunkservers.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=16))]
-    pub(crate) chunkservers: u16,
-    /// Use small disks, and repeatedly fill and empty the cluster. Requires permission to mount file systems.
-    #[arg(long, conflicts_with = "mount")]
-    pub(crate) fill_up: bool,
-    /// Also run workloads in two mounts. Requires root and /dev/fuse.
-    #[arg(long)]
-    pub(crate) mount: bool,
-    /// Kinds of fault to inject [default: all].
-    #[arg(long, value_name = "KIND[,KIND…]", value_delimiter = ',')]
-    pub(crate) faults: Vec<Kind>,
-    /// How to partition the network.
-    #[arg(long, default_value = "auto", value_name = "HOW")]
-    pub(crate) network: NetworkArg,
-    /// An empty directory for the cluster; kept after a failure, emptied otherwise [default: a temporary
-    /// one].
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: Option<PathBuf>,
-    /// Keep data directories and logs, even after a successful run.
-    #[arg(long)]
-    pub(crate) keep: bool,
-    #[command(flatten)]
-    pub(crate) reentry: Reentry,
+/// The operation to time. Reads need the files that an earlier write or create has made.
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub(crate) enum Call {
+    Write,
+    Read,
+    Create,
+    CreateSynced,
+    Stat,
+    Mkdir,
 }

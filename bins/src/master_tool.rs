@@ -1,0 +1,82 @@
+//! The subcommands of `cairn-master`.
+
+use std::io::{BufWriter, ErrorKind, Write};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use cairn_common::exit::usage;
+use clap::Subcommand;
+
+use crate::authority::SecureArgs;
+use crate::daemon::MasterArgs;
+use crate::inspect::{InspectArgs, print_checkpoint, print_log};
+use crate::{audit, authority, backup};
+
+/// Tools for a master's directory. They are safe while the master runs, and only `secure` modifies the
+/// directory.
+#[derive(Debug, Subcommand)]
+pub enum MasterTool {
+    /// Print the files and directories of the newest checkpoint, and verify it.
+    Image(InspectArgs),
+    /// Print the operation log, and verify it.
+    Log(InspectArgs),
+    /// Print the audit trail: changes by user, and admitted and rejected peers.
+    Audit {
+        /// The master's directory [default: the one from --data or --config].
+        dir: Option<PathBuf>,
+        /// Print one JSON object per line.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Enable authentication: create the certificate authority and print root's invitation. Run again for a
+    /// new invitation.
+    Secure(SecureArgs),
+    /// Back up a master's directory and verify the copy. The master may keep running. The backup of a secure
+    /// cluster contains the certificate authority's key, which grants full access.
+    Backup {
+        /// The master's directory.
+        dir: PathBuf,
+        /// A new directory for the copy.
+        backup: PathBuf,
+    },
+    /// Restore a master's directory from a backup, and verify it. Never overwrites anything.
+    Restore {
+        /// A directory created by `backup`.
+        backup: PathBuf,
+        /// The master's new directory.
+        dir: PathBuf,
+    },
+}
+
+/// Runs one of the tools.
+pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
+    let uses_settings = matches!(tool, MasterTool::Audit { dir: None, .. } | MasterTool::Secure(_));
+    if !uses_settings && args != MasterArgs::default() {
+        return Err(usage("this tool takes only a directory; remove the options before its name"));
+    }
+    let options = args.options()?;
+    let mut out = BufWriter::new(std::io::stdout().lock());
+    let result = match tool {
+        MasterTool::Image(inspect_args) => print_checkpoint(&mut out, inspect_args),
+        MasterTool::Log(inspect_args) => print_log(&mut out, inspect_args),
+        MasterTool::Audit { dir, json } => {
+            audit::audit(&mut out, dir.as_deref().unwrap_or(&options.data), *json)
+        }
+        MasterTool::Secure(args) => authority::secure(&mut out, &options, args),
+        MasterTool::Backup { dir, backup } => backup::copy(dir, backup)
+            .and_then(|copy| Ok(writeln!(out, "{}: {}", backup.display(), copy.description)?)),
+        MasterTool::Restore { backup, dir } => backup::copy(backup, dir).and_then(|copy| {
+            Ok(writeln!(out, "{}: {}\n{}", dir.display(), copy.description, copy.next_steps(dir))?)
+        }),
+    };
+    let result = result.and_then(|()| Ok(out.flush()?));
+    match result {
+        // The reader closed the pipe, which is not an error.
+        Err(error)
+            if error.downcast_ref::<std::io::Error>().is_some_and(|e| e.kind() == ErrorKind::BrokenPipe) =>
+        {
+            Ok(())
+        }
+        result => result,
+    }
+}
