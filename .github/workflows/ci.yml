@@ -16,9 +16,16 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  every-change:
+  lint:
     uses: ./.github/workflows/stages.yml
     with:
+      stages: all-lints
+      minutes: 30
+
+  tests:
+    uses: ./.github/workflows/stages.yml
+    with:
+      stages: all-tests
       minutes: 90
 
   scheduled:

@@ -1,0 +1,1 @@
+"""The test suites that have several files. Each has a command in `.ci/`."""

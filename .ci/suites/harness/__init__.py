@@ -1,0 +1,1 @@
+"""What all suites share: processes, namespaces and the cluster under test."""
