@@ -3,25 +3,37 @@
 
 const TABLE: &str = include_str!("../../../docs/internals/testing/invariants.md");
 
-/// A row of the table of invariants.
+/// A row of the tables of invariants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invariant {
     pub number: u32,
-    /// What must hold.
+    /// What must hold, including the details below its table.
     pub statement: String,
     /// When it must hold.
     pub when: String,
     checked_by: &'static str,
 }
 
-/// Returns all invariants, in the table's order.
+/// Returns all invariants, in the order of their numbers.
 pub fn invariants() -> impl Iterator<Item = Invariant> {
-    TABLE.lines().filter_map(|line| {
+    let rows = TABLE.lines().filter_map(|line| {
         let cells: Vec<&'static str> = line.split('|').map(str::trim).collect();
         let [_, number, statement, when, checked_by, ..] = cells[..] else { return None };
         let number = number.parse().ok()?;
-        let statement = statement.replace('`', "");
+        let details = details().filter(|(about, _)| *about == number).map(|(_, text)| text);
+        let statement = Vec::from_iter([statement].into_iter().chain(details)).join(" ").replace('`', "");
         Some(Invariant { number, statement, when: when.to_owned(), checked_by })
+    });
+    let mut rows = Vec::from_iter(rows);
+    rows.sort_by_key(|invariant| invariant.number);
+    rows.into_iter()
+}
+
+/// Returns the number and the text of each line such as `- 14: Only one process commits.`
+fn details() -> impl Iterator<Item = (u32, &'static str)> {
+    TABLE.lines().filter_map(|line| {
+        let (number, text) = line.strip_prefix("- ")?.split_once(": ")?;
+        Some((number.parse().ok()?, text))
     })
 }
 
@@ -59,9 +71,18 @@ mod tests {
     }
 
     #[test]
-    fn invariant_numbers_are_sorted_and_unique() {
+    fn invariant_numbers_are_unique() {
         let numbers: Vec<u32> = invariants().map(|invariant| invariant.number).collect();
         assert!(numbers.len() > 20 && numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
+    }
+
+    #[test]
+    fn every_detail_extends_its_invariant() {
+        assert_ne!(details().count(), 0);
+        for (number, text) in details() {
+            let invariant = invariants().find(|invariant| invariant.number == number);
+            assert!(invariant.is_some_and(|row| row.statement.ends_with(&text.replace('`', ""))), "{number}");
+        }
     }
 
     #[test]

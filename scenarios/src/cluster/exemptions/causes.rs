@@ -44,7 +44,7 @@ exemptions! {
     DamagedReplica, "damaged replica", "The master replaces corrupt replicas from intact ones";
     ErasedMemoryVolume, "erased memory volume",
         "file survives as long as one machine with a replica stays up.";
-    EvictedClient, "evicted client", "It can take effect twice in that case while a master still runs 0.2.0";
+    EvictedClient, "evicted client", "Older masters [weaken some guarantees]";
     ExcessDamage, "excess damage", "Losses count together until the cluster has repaired them.";
     ExpiredHold, "expired hold",
         "A hold ends with its reader, or 30 seconds after the master last heard from the client.";
