@@ -1,9 +1,10 @@
 # Common development commands.
 
-# Check formatting and lints, and that the core builds without std.
+# Check formatting, lints and doc comments, and that the core builds without std.
 check:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- -D warnings
+    cargo doc --workspace --no-deps
     cargo check -p cairn-core --target x86_64-unknown-none
 
 # Run the default tests. `.ci/run slow-tests` runs the others.
