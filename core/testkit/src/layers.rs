@@ -5,7 +5,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The root module and the routing code, which may import everything.
 const ROUTING: [&str; 2] = ["lib", "machine"];
@@ -26,7 +26,7 @@ pub struct Structure {
 impl Structure {
     /// Panics if the crate's source code has another structure.
     pub fn check(&self) {
-        let sources = sources(self.crate_dir);
+        let sources = sources(Path::new(self.crate_dir).join("src"));
         let modules: BTreeSet<&str> =
             sources.iter().map(Source::module).filter(|module| *module != "lib").collect();
         assert_eq!(modules, self.layers.concat().into_iter().collect(), "list every module in LAYERS");
@@ -58,6 +58,27 @@ impl Structure {
             );
         }
     }
+}
+
+/// Returns the modules of `folder` that fit in no layer, because they lead to an import cycle. An import from
+/// the folder's own root is such a cycle. `path` is the folder's module path, such as `crate::bench::`.
+pub fn unlayered_modules(folder: PathBuf, path: &str) -> BTreeSet<String> {
+    let mut sources = sources(folder);
+    sources.retain(|source| !["lib", "main", "mod", "bin"].contains(&source.module()));
+    for source in &mut sources {
+        let parts = source.code.split(path).map(|part| part.replace("crate::", "outside::"));
+        source.code = Vec::from_iter(parts).join("crate::");
+    }
+    let mut unplaced: BTreeSet<&str> = sources.iter().map(Source::module).collect();
+    let mut placed = BTreeSet::new();
+    while let Some(module) = unplaced.iter().copied().find(|module| {
+        let files = sources.iter().filter(|source| source.module() == *module);
+        files.flat_map(Source::imports).all(|import| import == *module || placed.contains(import))
+    }) {
+        unplaced.remove(module);
+        placed.insert(module);
+    }
+    unplaced.into_iter().map(String::from).collect()
 }
 
 /// A source file without its comments and tests.
@@ -120,8 +141,7 @@ fn first_segments(list: &str) -> Vec<&str> {
     starts.into_iter().map(|at| word(list[at..].trim_start())).filter(|name| !name.is_empty()).collect()
 }
 
-fn sources(crate_dir: &str) -> Vec<Source> {
-    let root = Path::new(crate_dir).join("src");
+fn sources(root: PathBuf) -> Vec<Source> {
     let mut pending = Vec::from([root.clone()]);
     let mut found = Vec::new();
     while let Some(path) = pending.pop() {
