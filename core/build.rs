@@ -1,5 +1,5 @@
 //! Collects the names of all coverage marks (`src/coverage.rs`) and limits from the source, so that each name
-//! is written only where it is used.
+//! is written only where it is used. Also hashes the source, to name the build in recordings.
 
 #![allow(
     clippy::disallowed_methods,
@@ -9,7 +9,9 @@
 )]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs, io};
 
 #[derive(Default)]
@@ -17,6 +19,8 @@ struct Declarations {
     marks: BTreeSet<String>,
     /// The minimum of each limit.
     limits: BTreeMap<String, u64>,
+    /// The text of each source file.
+    sources: BTreeMap<PathBuf, String>,
 }
 
 fn main() -> io::Result<()> {
@@ -24,9 +28,22 @@ fn main() -> io::Result<()> {
     for part in ["types", "catalog", "consensus", "master", "chunkserver", "client", "mount"] {
         find(&Path::new(part).join("src"), &mut found)?;
     }
+    find(Path::new("src/recording"), &mut found)?;
+    println!("cargo::rustc-env=CAIRN_BUILD={}", describe_build(&found)?);
     let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
     fs::write(out.join("marks.rs"), format!("{:?}", Vec::from_iter(found.marks)))?;
     fs::write(out.join("limits.rs"), format!("{:?}", Vec::from_iter(found.limits)))
+}
+
+/// The compiler and the architecture count too, because they determine what `Hash` writes.
+fn describe_build(found: &Declarations) -> io::Result<String> {
+    let mut hasher = DefaultHasher::new();
+    found.sources.hash(&mut hasher);
+    let version = Command::new(env::var_os("RUSTC").unwrap_or_default()).arg("--version").output()?.stdout;
+    let version = String::from_utf8_lossy(&version);
+    let compiler = version.split_whitespace().nth(1).unwrap_or_default();
+    let architecture = env::var("CARGO_CFG_TARGET_ARCH").unwrap_or_default();
+    Ok(format!("sources {:016x}, Rust {compiler}, {architecture}", hasher.finish()))
 }
 
 fn find(path: &Path, found: &mut Declarations) -> io::Result<()> {
@@ -49,6 +66,7 @@ fn find(path: &Path, found: &mut Declarations) -> io::Result<()> {
                 return Err(error(&format!("a second limit is named {name}")));
             }
         }
+        found.sources.insert(path.to_owned(), source);
     }
     Ok(())
 }

@@ -5,10 +5,13 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use bytesize::ByteSize;
 use cairn_common::exit::{Exit, usage};
 use cairn_core::id::Address;
 use clap::{Args, Command, Subcommand, ValueEnum};
-use runtime_real::config::{ChunkserverOptions, CommonOptions, ConfigError, LogFormat, MasterOptions};
+use runtime_real::config::{
+    ChunkserverOptions, CommonOptions, ConfigError, LogFormat, MasterOptions, RecordOptions,
+};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, StartError};
 use rustix::fs::Mode;
 
@@ -123,6 +126,13 @@ pub struct MasterArgs {
     /// master normally.
     #[arg(long)]
     accept_backup: bool,
+    /// Record every input to FILE, for `cairn-master replay`. Later starts write FILE.1, FILE.2 and so on.
+    /// Recordings contain names and secrets.
+    #[arg(long, value_name = "FILE")]
+    record: Option<PathBuf>,
+    /// Stop recording when these files together reach SIZE [default: 4GiB].
+    #[arg(long, value_name = "SIZE", requires = "record")]
+    record_limit: Option<ByteSize>,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -139,6 +149,8 @@ impl MasterArgs {
         options.new_cluster = self.new_cluster;
         options.closed |= self.secure;
         options.accept_backup = self.accept_backup;
+        let limit_bytes = self.record_limit.unwrap_or(ByteSize::gib(4)).as_u64();
+        options.record = self.record.clone().map(|file| RecordOptions { file, limit_bytes });
         // Accepting a backup must never create a new cluster.
         options.require_formatted |= self.accept_backup;
         Ok(options)

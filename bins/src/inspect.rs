@@ -61,6 +61,9 @@ pub enum MasterTool {
         /// The master's new directory.
         dir: PathBuf,
     },
+    /// Replay a recording without a network or a data directory, print its trace, and name the first step
+    /// whose effects differ.
+    Replay(crate::replay::ReplayArgs),
 }
 
 /// Arguments of `image` and `log`.
@@ -87,6 +90,7 @@ pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
         MasterTool::Audit { dir, json } => {
             audit::audit(&mut out, dir.as_deref().unwrap_or(&options.data), *json)
         }
+        MasterTool::Replay(args) => crate::replay::replay(&mut out, args),
         MasterTool::Secure(args) => authority::secure(&mut out, &options, args),
         MasterTool::Backup { dir, backup } => backup::copy(dir, backup)
             .and_then(|copy| Ok(writeln!(out, "{}: {}", backup.display(), copy.description)?)),

@@ -9,6 +9,7 @@ mod gateway;
 mod inspect;
 mod log;
 mod process;
+mod replay;
 mod settings;
 
 pub use authority::read_invitation;

@@ -16,7 +16,7 @@ use crate::wire::{control, frame};
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every decoder of bytes that come from a network or a disk.
-pub const TARGETS: [Target; 15] = [
+pub const TARGETS: [Target; 16] = [
     ("frame", frame),
     ("control", control),
     ("log_scan", log_scan),
@@ -32,11 +32,13 @@ pub const TARGETS: [Target; 15] = [
     ("acl_xattr", acl_xattr),
     ("name", crate::name::fuzz),
     ("saved_mount", crate::mount::fuzz_saved_mount),
+    ("recording", recording),
 ];
 
 pub use crate::access::acl::fuzz::{acl_text, acl_xattr};
 pub use crate::chunkserver::fuzz::{journal, volume_files};
 pub use crate::master::peer_messages::fuzz as master_message;
+pub use crate::recording::fuzz::recording;
 pub use crate::tree::fuzz::checkpoint;
 
 /// Fuzzes the decoder of data-plane frames.

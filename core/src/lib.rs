@@ -5,7 +5,7 @@
 //! enforces this. Start reading at [`machine`].
 //!
 //! This crate re-exports the `cairn-core-*` crates. Code that needs only some of them depends on those
-//! directly.
+//! directly. It adds the format of a master's [`recording`].
 #![no_std]
 #![forbid(unsafe_code)]
 
@@ -16,6 +16,7 @@ extern crate std;
 pub mod coverage;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod recording;
 
 pub use cairn_core_catalog::tree;
 pub use cairn_core_chunkserver as chunkserver;

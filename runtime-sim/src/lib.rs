@@ -24,7 +24,6 @@ mod node;
 mod options;
 mod outcome;
 mod packet;
-pub mod peer_messages;
 mod pump;
 pub mod record;
 mod run;

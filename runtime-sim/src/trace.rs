@@ -12,9 +12,9 @@ use cairn_core::disk::{DiskOk, DiskRequest, DiskResult};
 use cairn_core::id::{CallId, OpId};
 use cairn_core::machine::Input;
 use cairn_core::time::Time;
+use cairn_trace::describe_message;
 
 use crate::options::TraceMode;
-use crate::peer_messages::describe_message;
 use crate::record::{EventDetails, NodeNumber, Record, Recorder, TraceEventId};
 
 /// Collects the trace of a run.

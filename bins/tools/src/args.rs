@@ -154,6 +154,9 @@ pub struct ChaosArgs {
     /// Also run workloads in two mounts. Requires root and /dev/fuse.
     #[arg(long)]
     pub(crate) mount: bool,
+    /// Record the masters' inputs, and require that the recordings replay without a difference.
+    #[arg(long)]
+    pub(crate) record: bool,
     /// Kinds of fault to inject [default: all].
     #[arg(long, value_name = "KIND[,KIND…]", value_delimiter = ',')]
     pub(crate) faults: Vec<Kind>,

@@ -11,6 +11,16 @@ use alloc::format;
 use alloc::string::String;
 use core::fmt::Arguments;
 use core::panic::Location;
+use core::sync::atomic::{AtomicUsize, Ordering};
+
+static VIOLATIONS: AtomicUsize = AtomicUsize::new(0);
+
+/// Returns the number of violations in this process so far, so that a runtime notices one whichever way its
+/// text reaches the log. No state machine may read it.
+#[inline]
+pub fn violation_count() -> usize {
+    VIOLATIONS.load(Ordering::Relaxed)
+}
 
 /// An assertion that only tests and the simulator check. Use it where the check is too slow for a daemon, or
 /// where no operation can be abandoned: every master must apply a committed record in the same way.
@@ -52,6 +62,7 @@ impl Violation {
     #[track_caller]
     pub fn new(is_fatal: bool, message: Arguments<'_>) -> Violation {
         assert!(!is_fatal, "invariant violated: {message}");
+        VIOLATIONS.fetch_add(1, Ordering::Relaxed);
         let location = Location::caller();
         Violation(format!(
             "invariant violated at {location}: {message}; the operation was abandoned, please report this bug"

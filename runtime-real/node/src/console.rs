@@ -13,6 +13,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use self::queue::Queue;
+pub use self::queue::ignore_file_size_limit;
 
 /// The memory for the text that waits for one stream.
 const MAX_QUEUED_BYTES: usize = 4 << 20;

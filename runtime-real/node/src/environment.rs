@@ -22,6 +22,7 @@ use super::mailbox::{Event, Mailbox, Sink, mailbox};
 use super::membership::Membership;
 use super::outgoing::{Inbox, Outgoing};
 use super::silence::Silence;
+use super::step_observer::StepObserver;
 
 /// After this many consecutive inputs, a due timer and the runtime's other tasks get to run.
 const MAX_CONSECUTIVE_INPUTS: u32 = 64;
@@ -96,6 +97,7 @@ pub struct Node<M: Machine> {
     listener: Option<Listener>,
     /// Receives audit messages.
     auditor: Option<Listener>,
+    observers: Vec<Box<dyn StepObserver<M>>>,
 }
 
 impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
@@ -126,6 +128,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
             recent_warnings: RecentLines::default(),
             listener: None,
             auditor: None,
+            observers: Vec::new(),
         }
     }
 
@@ -150,6 +153,11 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Node<M> {
     pub fn audited(mut self, auditor: impl Fn(&str) + Send + 'static) -> Node<M> {
         self.auditor = Some(Box::new(auditor));
         self
+    }
+
+    /// Adds an observer of the state machine's steps.
+    pub fn add_observer(&mut self, observer: impl StepObserver<M> + 'static) {
+        self.observers.push(Box::new(observer));
     }
 
     /// Reports wall-clock adjustments to the state machine, whose current setting is `reported`.
@@ -395,6 +403,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
     }
 
     fn observe(&mut self, now: Time, input: &Input<M::Request>) {
+        self.observers.iter_mut().for_each(|observer| observer.on_input(now, input));
         self.remote_addr = match input {
             Input::Message { from: Peer::Conn(conn), .. } => self.conns.get(conn).and_then(|(from, _)| *from),
             _ => None,
@@ -416,6 +425,7 @@ impl<M: Machine<Request: Send, Response: Send> + 'static> Environment<M> for Nod
     }
 
     fn perform(&mut self, effects: &mut Effects<M::Response>, machine: &M) {
+        self.observers.iter_mut().for_each(|observer| observer.on_effects(effects.as_slice()));
         effects.drain().for_each(|effect| self.perform_effect(effect));
         if let Some(disk) = &mut self.disk {
             disk(&mut self.batch, machine);
@@ -438,12 +448,16 @@ where
     M: Machine<Request: Send, Response: Send> + 'static,
 {
     let end = drive(&mut machine, &mut node).await;
+    let mut observers = std::mem::take(&mut node.observers);
+    if end.is_some() {
+        observers.iter_mut().for_each(|observer| observer.on_halt());
+    }
     // Close the connections and stop the disk threads before the end is reported. The connections need this
     // thread, so it must not wait for a slow disk.
     let disk = node.disk.take();
     drop(node);
-    if let Some(disk) = disk {
-        let _ = tokio::task::spawn_blocking(move || drop(disk)).await;
+    if disk.is_some() || !observers.is_empty() {
+        let _ = tokio::task::spawn_blocking(move || drop((observers, disk))).await;
     }
     match end {
         None => End::Stopped,

@@ -21,4 +21,5 @@ pub mod panics;
 pub mod raft_stream;
 pub mod silence;
 pub mod socket;
+pub mod step_observer;
 pub mod thread;

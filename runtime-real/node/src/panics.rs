@@ -33,6 +33,11 @@ pub fn before_exit(rescue: impl FnOnce() + Send + 'static) {
     rescues().push(Box::new(rescue));
 }
 
+/// Whether this thread is unwinding, or the process is about to exit after a panic in any thread.
+pub fn is_panicking() -> bool {
+    std::thread::panicking() || HAS_PANICKED.load(Ordering::SeqCst)
+}
+
 fn rescues() -> MutexGuard<'static, Vec<Rescue>> {
     RESCUES.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -50,6 +50,15 @@ pub enum DataPlane {
     Plain,
 }
 
+/// Where a master records its inputs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecordOptions {
+    /// The first recording. Later starts add `.1`, `.2` and so on to its name.
+    pub file: PathBuf,
+    /// The maximum size of all these files together.
+    pub limit_bytes: u64,
+}
+
 /// A master's settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -95,6 +104,9 @@ pub struct MasterOptions {
     /// file: it applies to one start.
     #[serde(skip)]
     pub new_cluster: bool,
+    /// Where to record the master's inputs. Not read from the file, so that no master records unnoticed.
+    #[serde(skip)]
+    pub record: Option<RecordOptions>,
     /// Tuning parameters of the master's state machine.
     pub tuning: MasterConfig,
 }
@@ -118,6 +130,7 @@ impl Default for MasterOptions {
             disk_threads: 2,
             accept_backup: false,
             new_cluster: false,
+            record: None,
             tuning: MasterConfig::default(),
         }
     }

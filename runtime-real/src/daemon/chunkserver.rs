@@ -20,6 +20,7 @@ use super::{
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
+use crate::flight_recorder::Summaries;
 use crate::held::Watcher;
 use crate::http::{Readiness, Subject};
 use crate::page_cache::PageCache;
@@ -158,7 +159,8 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         hint: |server: &Chunkserver, op, _| server.disk_hint(op),
         is_hung: Chunkserver::is_volume_hung,
     };
-    let environment = with_disks(environment, directories, disk_use)?;
+    let mut environment = with_disks(environment, directories, disk_use)?;
+    environment.add_observer(Summaries::new(&locked));
     let mailbox = environment.mailbox.clone();
     let thread = start_thread("chunkserver")?;
     let machine = Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest());

@@ -8,6 +8,7 @@ use cairn_consensus::Member;
 use cairn_core::disk::{DiskHint, DiskRequest};
 use cairn_core::id::Address;
 use cairn_core::master::{Master, MasterCall, MasterCallReply, MasterSetup};
+use cairn_core::recording::Setup;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -21,6 +22,7 @@ use super::{
 };
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
+use crate::flight_recorder::{self, Recorder, Summaries};
 use crate::grpc::{Port, Registrar};
 use crate::held::Watcher;
 use crate::http::{Readiness, Subject};
@@ -81,7 +83,7 @@ impl MasterDaemon {
     pub fn check(options: &MasterOptions) -> impl Future<Output = Result<(), StartError>> + Send + use<> {
         let options = options.clone();
         Box::pin(async move {
-            options.validate()?;
+            validate(&options)?;
             let any_interface = options.insecure_any_interface;
             check_listen("listen", &options.listen, any_interface || options.closed).await?;
             check_optional("http_listen", &options.http_listen, options.may_expose_http()).await
@@ -89,8 +91,13 @@ impl MasterDaemon {
     }
 }
 
-async fn start(options: MasterOptions) -> Result<Handle, StartError> {
+fn validate(options: &MasterOptions) -> Result<(), ConfigError> {
     options.validate()?;
+    options.record.iter().try_for_each(|record| flight_recorder::check_options(record, &options.data))
+}
+
+async fn start(options: MasterOptions) -> Result<Handle, StartError> {
+    validate(&options)?;
     let directory = directory::lock(&options.data, Kind::Master)?;
     if options.require_formatted {
         directory.require_formatted()?;
@@ -131,7 +138,11 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     let auditor = audit::open_log(directory.path())
         .map_err(|error| StartError::System { what: "starting the audit log", error })?;
     let thread = start_thread("master")?;
-    let node = node.with_wall_clock(wall, MasterCall::Clock).audited(auditor);
+    let mut node = node.with_wall_clock(wall, MasterCall::Clock).audited(auditor);
+    node.add_observer(Summaries::new(std::slice::from_ref(&directory)));
+    if let Some(recorder) = start_recorder(&options, &setup)? {
+        node.add_observer(recorder);
+    }
     let machine = thread.spawn(environment::run(Master::new(setup), node));
     let machine_handle = WatchedMachine::handle(mailbox.clone(), &watchers);
     let observer = Arc::new(Observer::new(membership.clone()));
@@ -181,6 +192,14 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         Arc::default(),
     )
     .watched_by(&watchers))
+}
+
+fn start_recorder(options: &MasterOptions, setup: &MasterSetup) -> Result<Option<Recorder>, ConfigError> {
+    let Some(record) = &options.record else { return Ok(None) };
+    Recorder::start(record, &Setup::of(setup)).map_err(|error| ConfigError::Value {
+        key: "--record",
+        what: format!("{} can't be created ({error}); choose another directory", record.file.display()),
+    })
 }
 
 /// Refuses to start a master of a secure cluster on a replaced disk. It lacks the certificate authority,

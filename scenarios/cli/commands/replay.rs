@@ -7,6 +7,7 @@ use crate::explain::filter::Filter;
 use anyhow::Context as _;
 use cairn_core::coverage::{COVERAGE_MARKS, Mark};
 use cairn_core::id::ChunkId;
+use cairn_trace::TraceFilters;
 use runtime_sim::TraceMode;
 use scenarios::plan::FINAL_PLAN_WORLDS;
 use scenarios::run::run;
@@ -29,34 +30,11 @@ pub(crate) struct Arguments {
     filter: TraceFilters,
 }
 
-/// Filters for the trace. Injected faults are always printed.
-#[derive(clap::Args)]
-struct TraceFilters {
-    /// Print only the events of this node and the messages to or from it.
-    #[arg(long, value_name = "NAME")]
-    node: Option<String>,
-    /// Print only the lines about this chunk.
-    #[arg(long, value_name = "NUMBER")]
-    chunk: Option<u64>,
-    /// Print only the lines about this file or directory.
-    #[arg(long, value_name = "PATH")]
-    file: Option<String>,
-    /// Print only the events of this client and the messages to or from it.
-    #[arg(long, value_name = "NUMBER")]
-    client: Option<usize>,
-    /// Print only the lines from this simulated second on.
-    #[arg(long, value_name = "SECOND")]
-    from: Option<f64>,
-    /// Print only the lines up to this simulated second.
-    #[arg(long, value_name = "SECOND")]
-    to: Option<f64>,
-}
-
 /// Returns whether all invariants held.
 pub(crate) fn execute(args: Arguments) -> anyhow::Result<bool> {
     let file = args.selection.load()?;
+    args.filter.validate()?;
     let TraceFilters { node, chunk, file: path, client, from, to } = args.filter;
-    anyhow::ensure!(from.zip(to).is_none_or(|(from, to)| from <= to), "--from is later than --to: swap them");
     let filter = Filter { node, chunk: chunk.map(ChunkId), file: path, client, from, until: to };
     let defect = shared::ensure_mutant_build(file.defect())?;
     let (report, text) = if args.full && filter.is_empty() {

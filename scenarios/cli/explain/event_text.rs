@@ -3,7 +3,7 @@
 use cairn_core::client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core::id::{ChunkUuid, ServerId};
 use cairn_core::mount::QueueReport;
-use runtime_sim::peer_messages::describe_message;
+use cairn_trace::describe_message;
 use runtime_sim::record::{EventDetails, Record, TraceEvent};
 
 use super::subject::Subjects;

@@ -92,8 +92,7 @@ impl Filter {
     }
 
     fn in_time(&self, trace_event: &TraceEvent) -> bool {
-        let at = trace_event.at.0 as f64 / 1e9;
-        self.from.is_none_or(|from| at >= from) && self.until.is_none_or(|until| at <= until)
+        cairn_trace::is_between(trace_event.at, self.from, self.until)
     }
 }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use cairn_core::id::ChunkId;
 use cairn_core::message::{AppendMessage, FromServer, Message, ReadMessage, ToServer};
+use cairn_trace::subject::chunks_in;
 use runtime_sim::record::{EventDetails, Record, TraceEventId};
 
-use super::subject::{FileNumber, Subjects, chunks_in};
+use super::subject::{FileNumber, Subjects};
 use super::timeline::ChunkTimeline;
 
 /// Checkers whose violations concern the whole cluster.

@@ -13,6 +13,7 @@ mod logs_and_panics;
 mod masters;
 mod mirrors;
 mod packages;
+mod recordings;
 mod secure;
 mod startup;
 mod stats;

@@ -99,7 +99,11 @@ impl ChaosCluster {
                 .on_volume(&data_dir)?
                 .with_option("--advertise", address)
                 .with_option("--masters", &master_address);
-            let daemon = if is_secure { daemon.with_flag("--closed") } else { daemon };
+            let mut daemon = if is_secure { daemon.with_flag("--closed") } else { daemon };
+            if args.record {
+                let file = super::recordings::first_file(run_dir.dir(), participant);
+                daemon.set_option("--record", &file.to_string_lossy());
+            }
             let daemon = network.transport().place_in_namespace(participant, daemon)?;
             raft_group.push(Master { daemon, address: address.clone(), data_dir });
         }

@@ -17,6 +17,7 @@ mod namespaces;
 mod network;
 mod participant;
 mod plan;
+mod recordings;
 mod report;
 mod run_dir;
 mod sockets;
@@ -125,9 +126,12 @@ fn command_line(args: &ChaosArgs, network: &str) -> String {
     if args.masters > 1 {
         text.push_str(&format!(" --masters {}", args.masters));
     }
-    for (is_given, flag) in
-        [(args.secure, " --secure"), (args.fill_up, " --fill-up"), (args.mount, " --mount")]
-    {
+    for (is_given, flag) in [
+        (args.secure, " --secure"),
+        (args.fill_up, " --fill-up"),
+        (args.mount, " --mount"),
+        (args.record, " --record"),
+    ] {
         text.extend(is_given.then_some(flag));
     }
     if !args.faults.is_empty() {
@@ -477,6 +481,12 @@ impl ChaosRun<'_> {
             self.violations.add("shutdown", text);
         }
         [self.report.failovers, self.report.vanished] = self.injector.failovers().await;
+        if self.args.record {
+            cluster.kill_all();
+            self.log.announce("replaying the masters' recordings")?;
+            let replay = || recordings::replay_all(self.run_dir, cluster.masters(), &self.violations);
+            self.report.replayed = Some(tokio::task::block_in_place(replay)?);
+        }
         self.report.cold = self.cold_workload.as_ref().map(|cold_workload| cold_workload.stats);
         self.report.violations = self.violations.take();
         for violation in &self.report.violations {

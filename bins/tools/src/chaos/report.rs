@@ -8,6 +8,7 @@ use workload::violation::Violation;
 
 use super::check::CheckStats;
 use super::log::Log;
+use super::recordings::ReplayStats;
 use super::workloads::cold_files::ColdStats;
 use super::workloads::editors::EditStats;
 use super::workloads::file_system::Counts;
@@ -28,6 +29,8 @@ pub(super) struct Report {
     pub(super) edits: EditStats,
     pub(super) model: Counts,
     pub(super) cold: Option<ColdStats>,
+    /// With `--record`.
+    pub(super) replayed: Option<ReplayStats>,
     /// Totals over all checks, and the longest convergence time.
     pub(super) checked: CheckStats,
     /// Number of calls on shared names that were checked for linearizability.
@@ -89,6 +92,11 @@ impl Report {
                 "\n  {degraded_reads} degraded reads of cold files; at least {derived} shards reconstructed"
             ));
         }
+        if let Some(ReplayStats { recordings, steps }) = self.replayed {
+            text.push_str(&format!(
+                "\n  {recordings} recordings of masters replayed without a difference: {steps} steps"
+            ));
+        }
         for (outages, description) in
             [(&self.failovers, "leader kills"), (&self.vanished, "times the leader's machine vanished")]
         {
@@ -139,7 +147,7 @@ impl Report {
             "checked_groups": self.checked.stripe_count, "checked_coded_bytes": self.checked.coded_bytes,
             "read_around": self.cold.map(|cold| cold.degraded_reads), "derived": self.cold.map(|cold| cold.derived),
             "failover_ms": milliseconds(&self.failovers), "vanished_ms": milliseconds(&self.vanished),
-            "model": self.model, "violations": violations, "clean": self.is_clean(),
+            "model": self.model, "replayed": self.replayed, "violations": violations, "clean": self.is_clean(),
         })
     }
 }

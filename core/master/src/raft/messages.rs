@@ -98,6 +98,11 @@ impl Envelope {
         self.from
     }
 
+    /// Returns the address of the master that sent the envelope.
+    pub fn sender_address(&self) -> &Address {
+        &self.address
+    }
+
     /// Returns the Raft message in the envelope, if it holds one.
     pub fn raft_message(&self) -> Option<&Bytes> {
         match &self.peer_message {

@@ -148,7 +148,7 @@ fn write_all(
 }
 
 /// Makes a write of this thread beyond `ulimit -f` fail, instead of killing the process.
-fn ignore_file_size_limit() {
+pub fn ignore_file_size_limit() {
     // SAFETY: the set is initialized before it is used, and only this thread's mask changes.
     unsafe {
         let mut signals = std::mem::zeroed();
