@@ -49,11 +49,13 @@ fn chaos_run_finds_no_violation_and_leaves_no_files() {
 
 #[test]
 #[ignore = "slow"]
-fn chaos_run_with_three_masters_finds_no_violation() {
+fn secure_chaos_run_with_three_masters_finds_no_violation_and_replays() {
     let home = tempdir().unwrap();
     let arguments =
         ["--json", "--minutes", "0.2", "--masters", "3", "--faults", "kill-leader,wipe-master,kill"];
-    let report = assert_clean(chaos(home.path(), &arguments).run_to_end());
+    let report = assert_clean(chaos(home.path(), &arguments).args(["--secure", "--record"]).run_to_end());
+    // Each master starts at least twice.
+    assert!(report["replayed"]["recordings"].as_u64() >= Some(6), "{report}");
     // The failover times may be empty on a slow machine.
     assert!(
         report["failover_ms"].is_array() && report["faults"]["kill-leader"].as_u64() > Some(0),
