@@ -20,7 +20,7 @@ fn random_bytes(rng: &mut Rng, limit: u64) -> Vec<u8> {
 
 fn master_setup(seed: u64) -> MasterSetup {
     MasterSetup {
-        config: MasterConfig { max_level: 3, heartbeat_ms: seed, ..MasterConfig::default() },
+        config: MasterConfig { heartbeat_ms: seed, ..MasterConfig::default() },
         seed,
         wall: WallClock { at_zero: UnixMs(seed) },
         adopt: false,
@@ -111,10 +111,11 @@ fn recording_round_trips_in_pieces_of_any_size() {
 
 #[test]
 fn setup_keeps_the_settings_that_serde_skips() {
-    let setup: Setup =
-        crate::codec::decode::<_, 4096>(&crate::codec::encode(&Setup::of(&master_setup(5)))).unwrap();
-    let restored = setup.with_consensus(Box::new(SingleMaster::default()));
-    assert_eq!(format!("{restored:?}"), format!("{:?}", master_setup(5)));
+    let mut original = master_setup(5);
+    original.config.max_level = 3;
+    let decoded = crate::codec::decode::<Setup, 4096>(&crate::codec::encode(&Setup::of(&original))).unwrap();
+    let restored = decoded.with_consensus(Box::new(SingleMaster::default()));
+    assert_eq!(format!("{restored:?}"), format!("{original:?}"));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Writes dumps into a data directory, and removes old ones. Their names begin with that of the identity file,
-//! because every release accepts such names even in a directory that is not formatted yet.
+//! Writes dumps into a data directory, and removes old ones. Their names begin with that of the identity
+//! file, because every release accepts such names even in a directory that is not formatted yet.
 
 use std::fs::File;
 use std::io::{self, Write};

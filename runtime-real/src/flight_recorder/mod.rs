@@ -1,8 +1,8 @@
 //! Preserves what led to a bug in a real daemon.
 //!
-//! On request, a master writes a *recording* of all its inputs, which [`Replay`] feeds to a new state machine.
-//! Every master and chunkserver also keeps summaries of its latest inputs, and writes them to a *dump* when an
-//! invariant is violated or the process panics.
+//! On request, a master writes a *recording* of all its inputs, which [`Replay`] feeds to a new state
+//! machine. Every master and chunkserver also keeps summaries of its latest inputs, and writes them to a
+//! *dump* when an invariant is violated or the process panics.
 
 mod dump;
 mod effects_hash;

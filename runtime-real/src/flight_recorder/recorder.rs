@@ -25,7 +25,8 @@ pub(super) const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
 const RETAINED_BYTES: usize = 1024 * 1024;
 /// How long a stopping daemon waits for the last records to be written.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The master's log may share the file system, so a recording leaves this much free, or a tenth if that is less.
+/// The master's log may share the file system, so a recording leaves this much free, or a tenth if that is
+/// less.
 const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
 /// Covers the overhead of one frame, and the last frame.
 const CLOSING_BYTES: u64 = 32;
@@ -77,7 +78,8 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Starts a new recording. Lack of room is only a warning, because it must not keep a master from starting.
+    /// Starts a new recording. Lack of room is only a warning, because it must not keep a master from
+    /// starting.
     pub(crate) fn start(options: &RecordOptions, setup: &Setup) -> io::Result<Option<Recorder>> {
         let name = options.file.display();
         let file = match files::create(options) {

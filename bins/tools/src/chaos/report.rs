@@ -147,7 +147,8 @@ impl Report {
             "checked_groups": self.checked.stripe_count, "checked_coded_bytes": self.checked.coded_bytes,
             "read_around": self.cold.map(|cold| cold.degraded_reads), "derived": self.cold.map(|cold| cold.derived),
             "failover_ms": milliseconds(&self.failovers), "vanished_ms": milliseconds(&self.vanished),
-            "model": self.model, "replayed": self.replayed, "violations": violations, "clean": self.is_clean(),
+            "model": self.model, "replayed": self.replayed,
+            "violations": violations, "clean": self.is_clean(),
         })
     }
 }
