@@ -11,6 +11,7 @@ mod log;
 mod manual;
 mod master_tool;
 mod process;
+mod replay;
 mod settings;
 
 pub use authority::read_invitation;

@@ -7,6 +7,7 @@ use anyhow::Result;
 use cairn_common::exit::usage;
 use clap::Subcommand;
 
+use crate::replay::{ReplayArgs, replay};
 use crate::authority::SecureArgs;
 use crate::daemon::MasterArgs;
 use crate::inspect::{InspectArgs, print_checkpoint, print_log};
@@ -46,6 +47,9 @@ pub enum MasterTool {
         /// The master's new directory.
         dir: PathBuf,
     },
+    /// Replay a recording without a network or a data directory, print its trace, and name the first step
+    /// whose effects differ.
+    Replay(ReplayArgs),
 }
 
 /// Runs one of the tools.
@@ -62,6 +66,7 @@ pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
         MasterTool::Audit { dir, json } => {
             audit::audit(&mut out, dir.as_deref().unwrap_or(&options.data), *json)
         }
+        MasterTool::Replay(args) => replay(&mut out, args),
         MasterTool::Secure(args) => authority::secure(&mut out, &options, args),
         MasterTool::Backup { dir, backup } => backup::copy(dir, backup)
             .and_then(|copy| Ok(writeln!(out, "{}: {}", backup.display(), copy.description)?)),
