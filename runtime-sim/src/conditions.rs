@@ -89,7 +89,7 @@ fn join_phrases(phrases: &[String]) -> Option<String> {
     if phrases.is_empty() { None } else { Some(phrases.join("; ")) }
 }
 
-fn describe_link(link: &Link, normal: &Link) -> String {
+pub(crate) fn describe_link(link: &Link, normal: &Link) -> String {
     let mut phrases = Vec::new();
     if (link.latency_us, link.jitter_us) != (normal.latency_us, normal.jitter_us) {
         phrases.push(format!("{} ms", link.latency_us as f64 / 1_000.0));
@@ -109,7 +109,7 @@ fn describe_link(link: &Link, normal: &Link) -> String {
     if phrases.is_empty() { format!("{link:?}") } else { phrases.join(", ") }
 }
 
-fn describe_disk_faults(faults: &DiskFaults, normal: &DiskFaults) -> Option<String> {
+pub(crate) fn describe_disk_faults(faults: &DiskFaults, normal: &DiskFaults) -> Option<String> {
     if faults == normal || *faults == normal.without_errors() {
         return None;
     }

@@ -165,6 +165,7 @@ where
             let line = trace::input(&mut state.trace, now, name, other.map(|name| &**name), input);
             if let Some(recorder) = &mut state.trace.recorder {
                 if recorder.has_stale_conditions() {
+                    recorder.cuts(state.network.cut.iter().copied().collect());
                     recorder.conditions(conditions(&state.nodes, &state.network, &state.options));
                 }
                 let reason = || wake_reason::<M>(&state.nodes[usize::from(self.node)]);

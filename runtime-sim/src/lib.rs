@@ -19,6 +19,7 @@ mod conditions;
 pub mod disk;
 mod environment;
 mod event;
+mod fault_text;
 pub mod network;
 mod node;
 mod options;

@@ -26,6 +26,8 @@ pub struct Record {
     pub trace_events: Vec<TraceEvent>,
     /// Fault conditions of nodes, ordered by start time.
     pub conditions: Vec<Condition>,
+    /// From each time on, the pairs of sender and receiver that a partition separates.
+    pub cuts: Vec<(Time, Vec<(NodeNumber, NodeNumber)>)>,
 }
 
 /// One recorded event.
@@ -229,6 +231,18 @@ impl Recorder {
     /// Returns whether the world may have changed since the conditions were last sampled.
     pub(crate) fn has_stale_conditions(&self) -> bool {
         !self.unsampled.is_empty()
+    }
+
+    /// Notes that the latest event changed a condition, although it is not a world event.
+    pub(crate) fn mark_conditions_stale(&mut self) {
+        self.unsampled.push(self.len().saturating_sub(1) as TraceEventId);
+    }
+
+    /// Updates the separated pairs. Call it before [`Recorder::conditions`], which forgets the world events.
+    pub(crate) fn cuts(&mut self, pairs: Vec<(NodeNumber, NodeNumber)>) {
+        if self.record.cuts.last().map_or(&[][..], |(_, last)| last) != pairs {
+            self.record.cuts.push((self.time_of(self.unsampled.last().copied()), pairs));
+        }
     }
 
     /// Updates the active conditions, attributing changes to the latest world events.

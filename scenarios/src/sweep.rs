@@ -55,6 +55,9 @@ pub struct Failing {
     pub violations: Vec<Violation>,
     /// The command that replays the run.
     pub replay: String,
+    /// The command that writes the run's page.
+    #[serde(skip)]
+    pub explain: String,
 }
 
 /// The results of a sweep.
@@ -161,6 +164,11 @@ pub fn replay_command(seed: u64, profile: Profile) -> String {
     format!("cargo run --release -p scenarios --bin cairn-sim -- replay --seed {seed} --profile {profile}")
 }
 
+/// The command that writes a page on which to watch a run. `selection` is the run's arguments.
+pub fn explain_command(selection: &str) -> String {
+    format!("cargo run --release -p scenarios --bin cairn-sim -- explain {selection}")
+}
+
 /// Returns the commit of the sources that this program was built from, as they are now, or "unknown" outside
 /// a repository.
 pub fn commit() -> String {
@@ -247,6 +255,7 @@ impl Totals {
                 seed: report.seed,
                 violations: report.violations,
                 replay: replay_command(report.seed, profile),
+                explain: explain_command(&format!("--seed {} --profile {profile}", report.seed)),
             });
         }
     }

@@ -20,7 +20,7 @@ fn count_kills(target: Target) -> (u64, String) {
 #[test]
 fn file_based_targets_are_resolved_at_injection_time() {
     let (baseline, trace) = count_kills(Target::Holder { path: "/user0/none".into(), chunk: None, place: 0 });
-    assert!(trace.contains("skipped: there is no Holder"), "{trace}");
+    assert!(trace.contains("skipped: there is no server with a replica of /user0/none"), "{trace}");
     for target in [
         Target::PrimaryOf("/user0/f".into()),
         Target::Holder { path: "/user0/f".into(), chunk: None, place: 0 },

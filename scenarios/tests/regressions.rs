@@ -3,6 +3,7 @@
 
 use cairn_core::coverage::Mark;
 use scenarios::run::Report;
+use scenarios::sweep::explain_command;
 
 use super::*;
 
@@ -43,7 +44,8 @@ fn find_problem(path: &Path) -> Option<String> {
         Err(error) => return Some(error.to_string()),
     };
     if let Some(violation) = violations(&file.plan, 0, None).first() {
-        return Some(format!("the plan fails without a mutant: {violation}"));
+        let explain = explain_command(&format!("--plan {} --defect none", path.display()));
+        return Some(format!("the plan fails without a mutant: {violation}\n  {explain}"));
     }
     let Some(defect) = file.defect() else { return find_problem_with_mark(&file) };
     let Some(checker) = file.checker.as_deref() else {

@@ -3,7 +3,7 @@
 
 use std::io::Write as _;
 
-use scenarios::sweep::{Summary, replay_command};
+use scenarios::sweep::{Summary, explain_command, replay_command};
 use scenarios::workload::file_system::requests::{Generator, REQUESTS};
 
 use super::*;
@@ -29,11 +29,12 @@ fn run_profile(profile: Profile, seeds: u64) -> Option<Summary> {
         let lines: Vec<&str> = report.trace.lines().collect();
         assert!(
             violations.is_empty(),
-            "{}\nseed {seed}, commit {}:\n{}\n{} --full",
+            "{}\nseed {seed}, commit {}:\n{}\n{} --full\n{}",
             lines[lines.len().saturating_sub(TRACE_LINES)..].join("\n"),
             commit(),
             violations.join("\n"),
-            replay_command(seed, profile)
+            replay_command(seed, profile),
+            explain_command(&format!("--seed {seed} --profile {profile}"))
         );
         return None;
     }
@@ -64,11 +65,12 @@ fn run_profile(profile: Profile, seeds: u64) -> Option<Summary> {
         .map(|f| {
             let violations: Vec<String> = f.violations.iter().map(ToString::to_string).collect();
             format!(
-                "seed {}, commit {}:\n  {}\n  {}",
+                "seed {}, commit {}:\n  {}\n  {}\n  {}",
                 f.seed,
                 summary.commit,
                 violations.join("\n  "),
-                f.replay
+                f.replay,
+                f.explain
             )
         })
         .collect();

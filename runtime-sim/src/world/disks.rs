@@ -11,6 +11,7 @@ use cairn_core::time::Time;
 use super::{State, World};
 use crate::disk::{Damage, DamageKind, IoError, Volume};
 use crate::event::Event;
+use crate::fault_text;
 use crate::node::NodeIndex;
 use crate::options::DiskFaults;
 
@@ -56,7 +57,7 @@ impl State {
     fn record_damage(&mut self, now: Time, location: Location<'_>, kind: DamageKind) -> Damage {
         let Location { node, volume, path, offset } = location;
         let damage = Damage { at: now, node: node.into(), volume, path: path.into(), offset, kind };
-        self.trace.line(now, "world", format_args!("! {kind:?} on {node} {volume}:{path} at byte {offset}"));
+        self.trace.line(now, "world", format_args!("! {}", fault_text::damage(&damage)));
         Arc::make_mut(&mut self.damage).push(damage.clone());
         damage
     }
@@ -81,7 +82,8 @@ impl World {
 
     /// Sets the faults of a volume.
     pub fn set_disk_faults(&self, name: &str, volume: u16, faults: DiskFaults) {
-        let mut state = self.lock_and_trace(format_args!("disk {name} {volume}: {faults:?}"));
+        let text = fault_text::disk(name, volume, &faults, &self.lock().options.disk);
+        let mut state = self.lock_and_trace(text);
         state.volume(name, volume).faults = faults;
         let index = state.index_of(name);
         state.complete_stuck_operations(self.now(), index);

@@ -434,6 +434,9 @@ impl World {
         let name = state.nodes[usize::from(index)].name.clone();
         let verb = if failed { "fails" } else { "ends" };
         state.trace.line(now, &name, format_args!("! {verb}: {reason}"));
+        if let Some(recorder) = &mut state.trace.recorder {
+            recorder.mark_conditions_stale();
+        }
         if failed {
             state.failures.push((name.to_string(), state.nodes[usize::from(index)].process, reason.clone()));
         }

@@ -4,6 +4,7 @@ use cairn_core::id::ChunkId;
 use cairn_core::time::Span;
 
 use super::{State, World};
+use crate::fault_text;
 use crate::node::NodeIndex;
 use crate::options::Link;
 
@@ -180,7 +181,8 @@ impl World {
 
     /// Sets one direction's properties.
     pub fn set_link(&self, from: &str, to: &str, link: Link) {
-        let mut state = self.lock_and_trace(format_args!("link {from} -> {to}: {link:?}"));
+        let text = fault_text::link(from, to, &link, &self.lock().options.link);
+        let mut state = self.lock_and_trace(text);
         let pair = (state.index_of(from), state.index_of(to));
         state.network.links.insert(pair, link);
     }

@@ -242,6 +242,7 @@ fn print_summary(summary: &Summary, profile: Profile, marks: usize) -> anyhow::R
             writeln!(out, "  {violation}")?;
         }
         writeln!(out, "  replay: {}", failing.replay)?;
+        writeln!(out, "  watch:  {}", failing.explain)?;
     }
     if !summary.failing.is_empty() {
         writeln!(out, "\n{} of {} seeds violated an invariant", summary.failing.len(), summary.runs)?;

@@ -13,6 +13,7 @@ use super::Run;
 use super::event_text::describe_event;
 use super::invariant::invariant_of;
 use super::narrative::{Step, count, narrate};
+use super::playback::Playback;
 use scenarios::plan::Plan;
 
 /// The number of events before the focus that a page includes in full.
@@ -45,6 +46,7 @@ pub(crate) struct Data {
     /// The narrative of what happened to the focus.
     #[serde(rename = "story")]
     pub(crate) narrative: Vec<Step>,
+    pub(crate) playback: Playback,
 }
 
 /// Identifies the run.
@@ -133,12 +135,15 @@ fn renumber(run: &Run) -> (Vec<bool>, Vec<u32>) {
         }
     }
     // If the run is too long for one page, keep only the events that are close to the focus in time or
-    // concern it.
+    // concern it. Also keep the messages about chunks, because the player offers every chunk as a filter.
     let first_near = (run.focus.event as usize).saturating_sub(EVENTS_MAX);
     for (at, trace_event) in trace_events.iter().enumerate().take(first_near) {
         let about = run.subjects.about[at];
+        let is_message =
+            matches!(trace_event.details, EventDetails::Sent { .. } | EventDetails::Received { .. });
         is_included[at] &=
             matches!(trace_event.details, EventDetails::World { .. } | EventDetails::Violation { .. })
+                || is_message && about.chunk.is_some()
                 || run.focus.chunk.is_some() && about.chunk == run.focus.chunk
                 || run.focus.file.is_some() && about.files.contains(&run.focus.file);
     }
@@ -188,6 +193,7 @@ impl Data {
                 run.focus.file.map_or(-1, i64::from),
             ),
             narrative,
+            playback: Playback::of(run, plan),
         }
     }
 }

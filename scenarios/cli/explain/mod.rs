@@ -2,7 +2,8 @@
 //!
 //! [`Run::of`] executes a plan and records all its events ([`runtime_sim::record`]). `subject` determines
 //! what each event is about, `timeline` tracks each chunk's state, `focus` chooses what to show first, and
-//! the narrative describes what happened there. `data` encodes all this, and `page` assembles the HTML.
+//! the narrative describes what happened there. `data` encodes all this, `playback` adds what the player
+//! shows, and `page` assembles the HTML.
 
 pub(crate) mod calls;
 pub(crate) mod data;
@@ -13,6 +14,8 @@ pub(crate) mod focus;
 pub(crate) mod invariant;
 pub(crate) mod narrative;
 pub(crate) mod page;
+pub(crate) mod playback;
+pub(crate) mod roles;
 pub(crate) mod subject;
 pub(crate) mod timeline;
 
@@ -23,6 +26,7 @@ use runtime_sim::TraceMode;
 use runtime_sim::record::{EventDetails, Record, TraceEvent, TraceEventId};
 
 use focus::Focus;
+use roles::Roles;
 use scenarios::cluster::lock;
 use scenarios::defects::Defect;
 use scenarios::plan::Plan;
@@ -40,6 +44,7 @@ pub(crate) struct Run {
     pub(crate) subjects: Subjects,
     /// States of chunks.
     pub(crate) timeline: ChunkTimeline,
+    pub(crate) roles: Roles,
     /// Where to look first.
     pub(crate) focus: Focus,
 }
@@ -48,8 +53,11 @@ impl Run {
     pub(crate) fn of(plan: &Plan, defect: Option<Defect>) -> Run {
         let timeline: Arc<Mutex<Option<Arc<Mutex<ChunkTimeline>>>>> = Arc::default();
         let timeline_handle = timeline.clone();
+        let roles: Arc<Mutex<Roles>> = Arc::default();
+        let roles_handle = roles.clone();
         let mut report = run_watched(plan, defect, TraceMode::Events, move |cluster| {
             *lock(&timeline_handle) = Some(ChunkTimeline::watch(&cluster.world));
+            roles::watch(&cluster.world, &roles_handle);
         });
         let mut record = report.record.take().unwrap_or_default();
         record_panic(&report, &mut record);
@@ -58,7 +66,8 @@ impl Run {
         let timeline = std::mem::take(&mut *lock(&timeline));
         let subjects = Subjects::of(&record);
         let focus = Focus::of(&record, &subjects, &timeline);
-        Run { report, record, subjects, timeline, focus }
+        let roles = std::mem::take(&mut *lock(&roles));
+        Run { report, record, subjects, timeline, roles, focus }
     }
 }
 

@@ -20,6 +20,7 @@ use super::subject::Subjects;
 use super::timeline::ChunkTimeline;
 use scenarios::cluster::SIDECAR;
 use scenarios::masters::is_master;
+use scenarios::nemesis::{FAULT_PREFIX, PLANNED_PREFIX};
 
 /// The number of steps to keep from the start and from the end of a long narrative.
 const STEPS_SHOWN: (usize, usize) = (40, 120);
@@ -287,16 +288,18 @@ impl<'a> Narrator<'a> {
                 text.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == name)
             })
             .collect();
-        let flipped = text.starts_with("BitFlip") && !text.contains(SIDECAR);
+        let flipped = text.starts_with("a bit flips") && !text.contains(SIDECAR);
         if let Some(byte) = text.rsplit(' ').next().and_then(|byte| byte.parse().ok())
             && affects_chunk
             && flipped
         {
             self.corrupted.extend(affected.iter().map(|node| (*node, byte)));
         }
-        // Skip the line for the planned fault, which names roles. A later line describes the effect on each
-        // node.
-        if (affects_chunk || !affected.is_empty()) && !text.contains('{') {
+        // Skip the line for the planned fault, because a later line describes the effect on each node. Also
+        // skip the lines for single links and disks, which are too many.
+        let is_skipped =
+            [FAULT_PREFIX, PLANNED_PREFIX, "link ", "disk "].iter().any(|start| text.starts_with(start));
+        if (affects_chunk || !affected.is_empty()) && !is_skipped && !text.contains('{') {
             let text = shorten(text, |_| None);
             let (text, tone) = match text.split_once(" starts under ") {
                 Some((name, _)) => (format!("{name} restarts."), Tone::Plain),

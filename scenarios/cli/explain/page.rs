@@ -3,13 +3,18 @@
 use super::data::Data;
 
 const FRAME: &str = include_str!("page/frame.html");
-const STYLE: &str = include_str!("page/style.css");
-const SCRIPTS: [&str; 6] = [
+const STYLE: &str = concat!(include_str!("page/style.css"), include_str!("page/player/style.css"));
+const SCRIPTS: [&str; 11] = [
     include_str!("page/model.js"),
     include_str!("page/head.js"),
     include_str!("page/timeline.js"),
     include_str!("page/chunk.js"),
     include_str!("page/table.js"),
+    include_str!("page/player/run.js"),
+    include_str!("page/player/sentence.js"),
+    include_str!("page/player/cluster.js"),
+    include_str!("page/player/grid.js"),
+    include_str!("page/player/controls.js"),
     include_str!("page/main.js"),
 ];
 

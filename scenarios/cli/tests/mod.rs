@@ -2,3 +2,4 @@
 
 mod explain;
 mod explore;
+mod playback;

@@ -2,6 +2,7 @@
 
 pub(crate) mod compactor;
 mod cue;
+mod describe;
 mod disk;
 mod fault;
 mod hostile;
@@ -16,6 +17,7 @@ pub(crate) mod split_brain;
 mod target;
 
 pub use cue::{Cue, CueWatcher};
+pub use describe::{FAULT_PREFIX, PLANNED_PREFIX};
 pub(crate) use disk::{hang_lists, hide_volume, is_hidden, restore as restore_disks};
 pub use fault::Fault;
 pub(crate) use injected::Injected;
@@ -33,7 +35,7 @@ impl Fault {
     /// Injects the fault, and returns the action that ends it.
     fn inject(&self, cluster: &Cluster) -> Undo {
         if let Some(missing) = self.targets().into_iter().find(|target| cluster.find(target).is_none()) {
-            cluster.world.note(format_args!("skipped: there is no {missing:?} now"));
+            cluster.world.note(format_args!("skipped: there is no {missing} now"));
             return None;
         }
         cluster.record_injection();

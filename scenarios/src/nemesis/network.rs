@@ -10,11 +10,7 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     let normal = cluster.link;
     let link = match *fault {
         Fault::Split { mask, one_way } => {
-            let mut a = Vec::new();
-            let mut b = Vec::new();
-            for (i, node) in cluster.node_names().into_iter().enumerate() {
-                if mask >> (i % 64) & 1 == 1 { a.push(node) } else { b.push(node) }
-            }
+            let [a, b] = sides(mask, cluster.node_names());
             return partition(cluster, a, b, one_way);
         }
         Fault::Isolate { .. } => {
@@ -45,6 +41,16 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
     };
     set_links(cluster, &node, link);
     on_end(move |cluster| set_links(cluster, &node, normal))
+}
+
+/// Divides the nodes as [`Fault::Split`] does.
+pub(super) fn sides(mask: u64, nodes: Vec<String>) -> [Vec<String>; 2] {
+    let mut a = Vec::new();
+    let mut b = Vec::new();
+    for (i, node) in nodes.into_iter().enumerate() {
+        if mask >> (i % 64) & 1 == 1 { a.push(node) } else { b.push(node) }
+    }
+    [a, b]
 }
 
 fn partition(cluster: &Cluster, a: Vec<String>, b: Vec<String>, one_way: bool) -> Undo {

@@ -54,10 +54,7 @@ async fn run_injection(
     if let Some((node, chunk)) = cued {
         cluster.record_cue(node, chunk);
     }
-    let nodes: Vec<String> =
-        injection.fault.targets().into_iter().filter_map(|target| cluster.find(target)).collect();
-    let victims = if nodes.is_empty() { String::new() } else { format!(" ({})", nodes.join(", ")) };
-    cluster.announce(format!("{:?}{victims} for {} ms", injection.fault, injection.for_ms));
+    cluster.announce(injection.fault.announcement(cluster, injection.for_ms));
     let undo = injection.fault.inject(cluster);
     world.sleep(Span::from_ms(injection.for_ms)).await;
     if let Some(undo) = undo

@@ -58,7 +58,8 @@ pub fn write(out: impl Write, summary: &Summary, profile: Profile, error: Option
 
 fn failure(xml: &mut Writer<impl Write>, failing: &Failing, commit: &str) -> io::Result<()> {
     let lines: Vec<String> = failing.violations.iter().map(ToString::to_string).collect();
-    let text = format!("{}\nreplay on commit {commit}: {}", lines.join("\n"), failing.replay);
+    let Failing { replay, explain, .. } = failing;
+    let text = format!("{}\nwatch: {explain}\nreplay on commit {commit}: {replay}", lines.join("\n"));
     let checker = failing.violations.first().map_or("", |violation| &violation.checker);
     let attributes = [("type", checker), ("message", lines.first().map_or("", String::as_str))];
     xml.create_element("failure").with_attributes(attributes).write_text_content(BytesText::new(&text))?;
@@ -79,7 +80,12 @@ mod tests {
         let violation = Violation { checker: "namespace".into(), text: "</failure> & \u{1b}[2J".into() };
         let summary = Summary {
             runs: 2,
-            failing: vec![Failing { seed: 8, violations: vec![violation], replay: "replay 8".into() }],
+            failing: vec![Failing {
+                seed: 8,
+                violations: vec![violation],
+                replay: "replay 8".into(),
+                explain: "explain 8".into(),
+            }],
             cpu_ms_by_seed: [(7, 1_005), (8, 20)].into(),
             ..Summary::default()
         };
@@ -91,6 +97,7 @@ mod tests {
             r#"<testcase classname="cairn-sim.all" name="seed 7" time="1.005"/>"#,
             r#"<failure type="namespace""#,
             r"&lt;/failure&gt; &amp; \u{1b}[2J",
+            "watch: explain 8\n",
             "replay 8</failure>",
         ] {
             assert!(xml.contains(part), "{part} is not in {xml}");

@@ -12,12 +12,12 @@ function eventLink(id, label) {
 function renderHead() {
   const first = data.broken[0];
   const odd = data.story.find((step) => step.tone === "odd");
-  const head = [
+  $("head").append(
     el("div", { class: "eyebrow" }, `Cairn · a simulated run, explained · commit ${data.head.commit}`),
-    el("h1", {}, first ? `Seed ${data.head.seed} violated an invariant` : `Seed ${data.head.seed}: all invariants held`),
-  ];
+    el("h1", {}, first ? `Seed ${data.head.seed} violated an invariant` : `Seed ${data.head.seed}: all invariants held`));
+  const verdict = [];
   if (first) {
-    head.push(el("div", { class: "card bad", id: "violation" },
+    verdict.push(el("div", { class: "card bad", id: "violation" },
       el("span", { class: "label" }, first.number ? `Invariant ${first.number}, ${first.when}` : "Invariant"),
       el("p", { class: "promise" }, first.promise || WITHOUT_ROW[first.checker] || "The invariant that this checker verifies."),
       el("span", { class: "label" }, `Violation detected${first.id >= 0 ? ` at ${seconds(times[first.id])}` : ""}, by checker “${first.checker}”`),
@@ -27,7 +27,7 @@ function renderHead() {
       first.id >= 0 ? el("p", { class: "small" }, eventLink(first.id, "Show the moment of detection")) : null,
       data.broken.length > 1 ? el("p", { class: "small" }, `Also violated: ${data.broken.slice(1).map((b) => `${b.checker}: ${b.text}`).join(" · ")}`) : null));
   } else {
-    head.push(el("div", { class: "card good", id: "violation" },
+    verdict.push(el("div", { class: "card good", id: "violation" },
       el("p", { class: "promise" }, "No checker reported a violation. The events of the run follow, starting with the most troubled chunk.")));
   }
   const facts = el("dl", { class: "facts" }, data.head.facts.flatMap(([name, value]) => [el("dt", {}, name), el("dd", {}, value)]));
@@ -35,10 +35,10 @@ function renderHead() {
     el("div", { class: "small" }, what),
     el("div", { class: "command" }, el("code", {}, command), el("button", { type: "button", onclick: (e) => copy(command, e.target) }, "Copy")),
   ]);
-  head.push(el("div", { class: "pair" },
+  verdict.push(el("div", { class: "pair" },
     el("div", { class: "card" }, el("h2", {}, "Run details"), facts),
     el("div", { class: "card" }, el("h2", {}, "Reproduce"), commands)));
-  $("head").append(...head);
+  $("verdict").append(...verdict);
 }
 
 function copy(text, button) {

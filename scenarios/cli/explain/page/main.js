@@ -1,6 +1,11 @@
 // Selection, filters and keyboard handling, and the self-test that `#selftest` in the URL starts.
 function select(id, move) {
   if (id < 0 || id >= COUNT) return;
+  highlight(id, move);
+  followEvent(id);
+}
+// Selects an event without moving the player.
+function highlight(id, move) {
   state.selected = id;
   chain = new Set([id]);
   for (let cause = causeOf(id); cause >= 0 && chain.size < 500; cause = causeOf(cause)) chain.add(cause);
@@ -36,7 +41,9 @@ function filtersChanged() {
   if (shown.length <= 160 && state.scale === "steps") setView(...limits()); else showAround(target);
   renderDetail();
   renderTable();
+  renderPlayer();
 }
+const NO_FILTERS = { chunk: 0, file: -1, node: "", client: "", search: "" };
 function renderFilters() {
   const choose = (label, name, options, value) => {
     const box = el("select", { name, onchange: (e) => { state[name] = typeof value === "number" ? +e.target.value : e.target.value; filtersChanged(); } },
@@ -60,7 +67,7 @@ function renderFilters() {
     choose("Client", "client", all("clients").concat(clients.map((name) => [name, name])), state.client),
     el("label", {}, "Text", search),
     tick("disks", "disk"), tick("user calls", "calls"), tick("background traffic", "background"),
-    el("button", { type: "button", onclick: () => { Object.assign(state, { chunk: 0, file: -1, node: "", client: "", search: "" }); renderFilters(); filtersChanged(); } }, "Show everything"));
+    el("button", { type: "button", onclick: () => { Object.assign(state, NO_FILTERS); renderFilters(); filtersChanged(); } }, "Show everything"));
 }
 function renderLegend() {
   const item = (drawing, words) => { const span = el("span", {}); span.innerHTML = `<svg viewBox="0 0 26 12">${drawing}</svg>${esc(words)}`; return span; };
@@ -132,7 +139,8 @@ function start() {
   const target = odd ? odd.id : data.focus[0];
   state.selected = target;
   if (shown.length <= 80) setView(...limits()); else showAround(target);
-  select(target, false);
+  highlight(target, false);
+  startPlayer();
 }
 
 // Exercises the page's controls as a user would, and appends the results to the page.
@@ -166,7 +174,7 @@ function selftest() {
   setScale("time");
   check("the time scale keeps all lanes", document.querySelectorAll("#timeline [data-lane]").length === found.lanes);
   setScale("steps");
-  check("names do not inject elements", !document.querySelector("#head img, #run img, #events img, #story img, main script"));
+  check("names do not inject elements", !document.querySelector("img, main script"));
   check("no errors", !$("errors"));
   const ok = checks.every(([, holds]) => holds);
   document.body.append(el("pre", { id: "selftest", "data-ok": String(ok) }, JSON.stringify({ ok, ...found, failed: checks.filter(([, holds]) => !holds).map(([name]) => name) })));

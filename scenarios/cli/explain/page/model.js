@@ -85,6 +85,7 @@ function stateAt(changes, id) {
   return found;
 }
 
+/** @type {(tag: string, properties: object, ...children: unknown[]) => HTMLElement} */
 function el(tag, properties, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(properties || {})) {
@@ -97,4 +98,5 @@ function el(tag, properties, ...children) {
 function esc(text) {
   return String(text).replace(/[&<>"']/g, (c) => ({ "&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "'": "&#39;" })[c]);
 }
+/** @type {(id: string) => HTMLElement} */
 const $ = (id) => document.getElementById(id);
