@@ -209,7 +209,7 @@ impl Execution {
     fn begin_phase(&self, phase: Phase) -> bool {
         let has_phase = self.plan.has_phase(phase);
         if has_phase && !self.violations.any() {
-            self.cluster.announce(format!("phase {phase:?}"));
+            self.cluster.announce(format!("phase {phase:?} begins"));
         }
         has_phase
     }
@@ -227,7 +227,7 @@ impl Execution {
         let stopped_nodes =
             self.begin_phase(Phase::Survivors).then(|| survivors::stop_minority(&self.cluster, &self.plan));
         nemesis::heal(&self.cluster);
-        self.cluster.announce("healed".into());
+        self.cluster.announce("all faults are healed".into());
         stopped_nodes
     }
 

@@ -15,7 +15,7 @@ use super::roles::Role;
 use super::timeline::Change;
 use scenarios::cluster::{client_name, server_name};
 use scenarios::masters::is_master;
-use scenarios::nemesis::FAULT_PREFIX;
+use scenarios::nemesis::{FAULT_PREFIX, PLANNED_PREFIX};
 use scenarios::plan::Plan;
 
 #[derive(Clone, Debug, Serialize)]
@@ -25,6 +25,8 @@ pub(crate) struct Playback {
     pub(crate) nodes: Vec<Node>,
     /// The injected faults: time and description.
     pub(crate) faults: Vec<(u64, String)>,
+    /// The steps of the run after its faults: time and description.
+    pub(crate) phases: Vec<(u64, String)>,
     /// From each time on, the pairs of sender and receiver that a partition separates.
     pub(crate) cuts: Vec<(u64, Vec<(NodeNumber, NodeNumber)>)>,
     pub(crate) messages: Messages,
@@ -89,10 +91,13 @@ impl Playback {
     pub(crate) fn of(run: &Run, plan: &Plan) -> Playback {
         let faults = (run.report.timeline.iter())
             .filter_map(|(at, text)| Some((at.0, text.strip_prefix(FAULT_PREFIX)?.to_owned())));
+        let phases = (run.report.timeline.iter())
+            .filter(|(_, text)| !text.starts_with(FAULT_PREFIX) && !text.starts_with(PLANNED_PREFIX));
         Playback {
             end: run.record.trace_events.last().map_or(0, |event| event.at.0),
             nodes: nodes(run, plan),
             faults: faults.collect(),
+            phases: phases.map(|(at, text)| (at.0, text.clone())).collect(),
             cuts: run.record.cuts.iter().map(|(at, pairs)| (at.0, pairs.clone())).collect(),
             messages: messages(run),
             chunks: chunks(run),

@@ -24,9 +24,9 @@ pub(crate) enum Role {
     Learner,
     /// A master that knows of no leader.
     Leaderless,
-    /// A chunkserver that has not yet found all replicas on its disks.
+    /// A master that cannot serve yet, or a chunkserver that has not yet found all replicas on its disks.
     Recovering,
-    /// A chunkserver that has.
+    /// A chunkserver that has found them.
     Storing,
 }
 
@@ -44,8 +44,9 @@ pub(crate) fn watch(world: &World, roles: &Arc<Mutex<Roles>>) {
 
 fn role_of(name: &str, master: &Master) -> Role {
     let status = master.raft_status();
+    // A master also claims to lead until it has read its log and found the other masters there.
     if status.leads {
-        return Role::Leader { term: status.term };
+        return if master.is_ready() { Role::Leader { term: status.term } } else { Role::Recovering };
     }
     if status.leader == 0 {
         return Role::Leaderless;

@@ -31,16 +31,21 @@ fn value_at<T>(changes: &[(u64, T)], time: u64) -> Option<&T> {
 #[test]
 fn isolated_leader_is_replaced_and_its_cuts_are_recorded() {
     let (run, playback) = played(&with_three_masters(Fault::Isolate { target: Target::Master }));
-    let [(start, text)] = &playback.faults[..] else { panic!("{:?}", playback.faults) };
+    let (start, text) = &playback.faults[0];
     assert_eq!(text, "master is cut off from all other nodes for 5000 ms");
     assert!(run.digest().contains(text), "{}", run.digest());
     let leaders = |time| {
-        let leads = |node: &usize| matches!(value_at(&playback.nodes[*node].roles, time), Some(Role::Leader { .. }));
+        let leads =
+            |node: &usize| matches!(value_at(&playback.nodes[*node].roles, time), Some(Role::Leader { .. }));
         Vec::from_iter((0..playback.nodes.len()).filter(leads).map(|node| run.record.nodes[node].as_str()))
     };
     let end = start + 5_000_000_000;
     assert_eq!(leaders(*start), ["master"]);
     assert!(matches!(leaders(end)[..], ["master2" | "master3"]), "{:?}", leaders(end));
+    // The final checks restart all masters, which claim to lead until they have read their logs.
+    let changes = playback.nodes.iter().flat_map(|node| &node.roles);
+    assert!(changes.clone().any(|(at, role)| *at > end && *role == Role::Leaderless));
+    assert!(changes.filter(|(at, _)| *at > end).all(|(at, _)| leaders(*at).len() <= 1));
     assert_eq!(value_at(&playback.cuts, start - 1), None);
     // Both directions to two masters, three chunkservers and one client.
     assert_eq!(value_at(&playback.cuts, *start).map(Vec::len), Some(12));
@@ -60,7 +65,7 @@ fn master_that_shuts_down_is_shown_as_down_from_that_moment() {
 fn fault_without_its_target_is_not_marked() {
     let target = Target::PrimaryOf("/absent".into());
     let (run, playback) = played(&with_three_masters(Fault::Kill { target }));
-    assert_eq!(playback.faults, []);
+    assert!(playback.faults.iter().all(|(_, text)| !text.contains("/absent")), "{:?}", playback.faults);
     assert!(run.report.trace.contains("skipped: there is no primary of /absent now"));
 }
 
@@ -75,7 +80,8 @@ fn plan_in_the_readme_loses_a_server_and_repairs_its_chunks() {
     let affected = Vec::from_iter(affected.map(|chunk| chunk.id));
     assert!(affected.len() >= 4, "{affected:?}");
     for chunk in affected {
-        let is_repaired = playback.copies.iter().any(|copy| copy.chunk == chunk && copy.from > playback.faults[0].0);
+        let is_repaired =
+            playback.copies.iter().any(|copy| copy.chunk == chunk && copy.from > playback.faults[0].0);
         assert!(is_repaired, "chunk {chunk}");
     }
 }

@@ -102,7 +102,9 @@ impl Fault {
             Fault::CrashPoint { operation, power, counts_only_new_names, .. } => {
                 let counted = if *counts_only_new_names { "new file name" } else { "disk operation" };
                 let end = if *power { "lose power" } else { "crash" };
-                format!("{node} is set to {end} at {counted} number {operation}, and to restart in {for_ms} ms")
+                format!(
+                    "{node} is set to {end} at {counted} number {operation}, and to restart in {for_ms} ms"
+                )
             }
             Fault::Outage { rack: Some(rack), power } => {
                 down(format!("every server in {rack} {}", dies(power)))

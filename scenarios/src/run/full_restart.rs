@@ -7,6 +7,7 @@ use cairn_core::time::Span;
 use super::{Execution, STARTUP_TIMEOUT};
 use crate::checker::{drain, full, half_freed, halts, older_log, progress, slow_server, slow_writer, trash};
 use crate::cluster::{Cluster, Exemption};
+use crate::nemesis::FAULT_PREFIX;
 use crate::plan::Phase;
 
 impl Execution {
@@ -31,7 +32,7 @@ impl Execution {
             backup = older_log::prepare(cluster, seed);
         }
 
-        cluster.announce("full restart".into());
+        cluster.announce(format!("{FAULT_PREFIX}every node goes down and restarts"));
         let only_kills = cluster.exempts(Exemption::PowerCut, self.plan.shape.is_relaxed());
         if !restart_whole_cluster(cluster, only_kills).await {
             violations.add(progress::NAME, "the cluster is not ready again after a full outage");

@@ -1,6 +1,6 @@
 // @ts-check
-// The picture of the cluster. Nodes are buttons, which wrap on a narrow screen. Partitions and messages are
-// drawn over them, between the places where the browser has put them.
+// The picture of the cluster. Nodes are buttons in two rows, or in two columns on a narrow screen. Partitions
+// and messages are drawn in the gap, between the places where the browser has put the nodes.
 
 /** @typedef {{ x: number, y: number }} Point */
 
@@ -20,6 +20,8 @@ const anchors = new Map();
 let arrangement = "";
 /** The middle of the gap between the two rows of nodes. */
 let gapY = 0;
+/** With columns, `anchors` and `gapY` have their axes swapped, so that the curves need only one formula. */
+let hasColumns = false;
 
 /**
  * Leaves unchanged text alone, so that the browser neither lays it out nor announces it again.
@@ -64,13 +66,20 @@ function serversByRack(nodes) {
 
 function measureNodes() {
   const origin = $("cluster").getBoundingClientRect();
-  gapY = ($("control-row").getBoundingClientRect().bottom + $("rack-row").getBoundingClientRect().top) / 2 - origin.top;
+  hasColumns = $("rack-row").getBoundingClientRect().left > origin.left;
+  /** @param {Element} element */
+  const edgesOf = (element) => {
+    const { left, right, top, bottom } = element.getBoundingClientRect();
+    return hasColumns
+      ? { x: (top + bottom) / 2 - origin.top, near: left - origin.left, far: right - origin.left }
+      : { x: (left + right) / 2 - origin.left, near: top - origin.top, far: bottom - origin.top };
+  };
+  gapY = (edgesOf($("control-row")).far + edgesOf($("rack-row")).near) / 2;
   anchors.clear();
   for (const [node, button] of nodeButtons) {
     if (!button.isConnected) continue;
-    const box = button.getBoundingClientRect();
-    const edge = playback.nodes[node].kind === "server" ? box.top : box.bottom;
-    anchors.set(node, { x: box.left + box.width / 2 - origin.left, y: edge - origin.top });
+    const { x, near, far } = edgesOf(button);
+    anchors.set(node, { x, y: playback.nodes[node].kind === "server" ? near : far });
   }
 }
 
@@ -103,12 +112,15 @@ function curveBetween(from, to) {
   if (!start || !end) return null;
   // The curve leaves and enters its nodes vertically. Within a row, it reaches further out the longer it is.
   const isWithinRow = (start.y < gapY) === (end.y < gapY);
-  const reach = isWithinRow ? Math.min(1, 0.6 + Math.abs(end.x - start.x) / 1000) : 1;
-  const [y1, y2] = [start, end].map(({ y }) => y + (gapY - y) * reach);
+  const reach = isWithinRow ? Math.min(1.3, 0.7 + Math.abs(end.x - start.x) / 800) : 1;
+  const y1 = start.y + (gapY - start.y) * reach;
+  const y2 = end.y + (gapY - end.y) * reach;
   /** @param {number} t */
   return (t) => {
     const u = 1 - t;
-    return { x: start.x + (end.x - start.x) * t * t * (3 - 2 * t), y: u ** 3 * start.y + 3 * u * t * (u * y1 + t * y2) + t ** 3 * end.y };
+    const x = start.x + (end.x - start.x) * t * t * (3 - 2 * t);
+    const y = u ** 3 * start.y + 3 * u * t * (u * y1 + t * y2) + t ** 3 * end.y;
+    return hasColumns ? { x: y, y: x } : { x, y };
   };
 }
 
@@ -163,10 +175,10 @@ function drawCuts(cuts) {
 function drawFlights(flights, style) {
   const notable = flights.filter(({ route }) => route.kind !== "routine");
   const drawn = [...notable, ...flights.filter(({ route }) => route.kind === "routine")].slice(0, MAX_FLIGHTS_DRAWN);
-  /** @type {Point[]} */
+  /** @type {(Point & { markup: string })[]} */
   const labels = [];
   const pictureWidth = $("cluster").clientWidth;
-  return drawn.map(({ route, chunk, isLost, progress }) => {
+  const shapes = drawn.map(({ route, chunk, isLost, progress }) => {
     const curve = curveBetween(route.from, route.to);
     if (!curve) return "";
     const head = isLost ? progress / 2 : progress;
@@ -175,14 +187,13 @@ function drawFlights(flights, style) {
     const path = style === "exact" ? pathAlong(curve, 0, 1) : pathAlong(curve, Math.max(0, head - 0.25), head);
     const place = curve(head);
     const hasRoom = labels.length < MAX_FLIGHTS_LABELED && labels.every(({ x, y }) => Math.abs(x - place.x) > 150 || Math.abs(y - place.y) > 16);
-    let label = "";
     if (hasRoom && head > 0.15 && head < 0.85 && (style === "exact" || route.kind === "data" || notable.length <= MAX_FLIGHTS_LABELED)) {
-      labels.push(place);
       const side = place.x > pictureWidth / 2 ? `x="${place.x - 12}" text-anchor="end"` : `x="${place.x + 12}"`;
-      label = `<text ${side} y="${place.y - 6}">${esc(route.name)}${chunk ? ` · chunk ${chunk}` : ""}</text>`;
+      labels.push({ ...place, markup: `<text ${side} y="${place.y - 8}">${esc(route.name)}${chunk ? ` · chunk ${chunk}` : ""}</text>` });
     }
-    return `<g class="flight"><path class="trail ${route.kind}" d="${path}"/>${shape}${label}</g>`;
-  }).join("");
+    return `<g class="flight"><path class="trail ${route.kind}" d="${path}"/>${shape}</g>`;
+  });
+  return [...shapes, ...labels.map(({ markup }) => markup)].join("");
 }
 
 /**

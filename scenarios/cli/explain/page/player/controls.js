@@ -19,14 +19,15 @@ const player = {
 
 function renderPlayer() {
   const scene = sceneAt(player.time);
-  const minFlightTime = player.subject ? 0 : MIN_VISIBLE_TIME * Number(speedChoice.value);
-  renderCluster(scene, flightsAt(player.time, minFlightTime), player.subject ? "exact" : "moving");
+  const minFlightTime = MIN_VISIBLE_TIME * Number(speedChoice.value);
+  if (player.subject) renderCluster(scene, flightsAt(player.time, 0), "exact");
+  else renderCluster(scene, thinOut(flightsAt(player.time, minFlightTime), minFlightTime), "moving");
   renderGrid(scene);
   // A screen reader could not keep up with a running player.
   $("sentence").setAttribute("aria-live", player.frame ? "off" : "polite");
   $("sentence").classList.toggle("violated", player.time >= (violationMoment?.time ?? Infinity));
   setText($("sentence"), sentenceAt(scene, player.subject));
-  setText($("clock"), `${seconds(player.time, player.subject ? 6 : 3)} of ${seconds(playback.end, 1)}`);
+  setText($("clock"), `${seconds(player.time, player.subject ? 6 : 3)} of ${seconds(playback.end, 3)}`);
   setText($("play"), player.frame ? "❚❚ Pause" : "▶ Play");
   $("player").dataset.time = String(player.time);
   scrubber.valueAsNumber = (player.time / (playback.end || 1)) * Number(scrubber.max);

@@ -15,6 +15,7 @@
  * @property {number} end
  * @property {RunNode[]} nodes
  * @property {Changes<string>} faults
+ * @property {Changes<string>} phases
  * @property {Changes<[number, number][]>} cuts
  * @property {{ after: number[], takes: number[], chunk: number[], route: number[], routes: [number, number, string][] }} messages
  * @property {RunChunk[]} chunks
@@ -22,7 +23,7 @@
  */
 /** @typedef {{ node: number, part: string, text: string, from: number, until: number }} Condition */
 /** @typedef {{ from: number, to: number, name: string, kind: "routine" | "data" | "control" }} Route */
-/** @typedef {{ route: Route, chunk: number, isLost: boolean, progress: number }} Flight */
+/** @typedef {{ route: Route, chunk: number, sent: number, isLost: boolean, progress: number }} Flight */
 /**
  * @typedef {object} NodeView
  * @property {number} node
@@ -130,9 +131,20 @@ function flightsAt(time, minFlightTime) {
     const progress = age / Math.max(flightTime(id), minFlightTime);
     // A message that was sent just before the run ended has no arrival either.
     const isLost = playback.messages.takes[id] < 0 && playback.end - sentAt[id] > 100 * MILLISECOND;
-    if (progress < 1) flights.push({ route: routeOf(id), chunk: playback.messages.chunk[id], isLost, progress });
+    if (progress < 1) flights.push({ route: routeOf(id), chunk: playback.messages.chunk[id], sent: sentAt[id], isLost, progress });
   }
   return flights;
+}
+
+/**
+ * Keeps two messages of each kind between two nodes per flight time. More would hide each other.
+ * @param {Flight[]} flights
+ * @param {number} minFlightTime
+ */
+function thinOut(flights, minFlightTime) {
+  /** @param {Flight} flight */
+  const keyOf = ({ route, sent }) => String([route.from, route.to, route.kind, Math.floor((2 * sent) / minFlightTime)]);
+  return [...new Map(flights.map((flight) => [keyOf(flight), flight])).values()];
 }
 
 /**

@@ -8,6 +8,8 @@ const HEADLINE_TIME = 500 * MILLISECOND;
 /** Clients count as writing or reading for this long after a message with data. */
 const ACTIVITY_TIME = 300 * MILLISECOND;
 const MAX_LISTED = 4;
+/** The card below the player has the whole text of a violation. */
+const MAX_VIOLATION_CHARS = 140;
 
 /** @param {string[]} items */
 function listOf(items) {
@@ -75,6 +77,7 @@ function findMoments() {
       found.push({ time, kind: "fault", text: "the network is partitioned" });
     }
   }
+  for (const [time, text] of playback.phases) found.push({ time, kind: "change", text });
   playback.nodes.forEach(({ roles }, node) => {
     for (const [time, { role }] of roles.slice(1)) {
       if (role === "leader") found.push({ time, kind: "change", text: `${nameOf(node)} becomes the leader` });
@@ -83,7 +86,8 @@ function findMoments() {
   const violation = data.broken[0];
   if (violation) {
     const time = violation.id >= 0 ? times[violation.id] : playback.end;
-    found.push({ time, kind: "violation", text: `checker “${violation.checker}” detects a violation: ${violation.text}` });
+    const text = violation.text.length > MAX_VIOLATION_CHARS ? `${violation.text.slice(0, MAX_VIOLATION_CHARS)}…` : violation.text;
+    found.push({ time, kind: "violation", text: `the checker “${violation.checker}” reports a violation (${text})` });
   }
   return found.sort((first, second) => first.time - second.time);
 }
@@ -95,7 +99,9 @@ const violationMoment = moments.find(({ kind }) => kind === "violation");
 function describeFaults({ time, nodes }) {
   const recent = moments.filter((moment) => moment.time <= time && time < moment.time + HEADLINE_TIME);
   const latest = recent.filter((moment) => moment.time === recent.at(-1)?.time);
-  if (latest.length) return (latest.filter(({ kind }) => kind === "fault").at(-1) ?? latest[0]).text;
+  const faults = latest.filter(({ kind }) => kind === "fault");
+  if (faults.length > 1) return `${faults[0].text}, along with ${counted(faults.length - 1, "other fault")}`;
+  if (latest.length) return (faults[0] ?? latest[0]).text;
   const outages = nodes.flatMap(({ outage }) => outage ?? []);
   const cutOff = nodes.filter(({ isCutOff }) => isCutOff).map(({ node }) => node);
   const clauses = [describeOutages(outages), cutOff.length ? clause(cutOff, "is behind a partition", "are behind a partition") : ""];
@@ -109,7 +115,7 @@ function describeFaults({ time, nodes }) {
 /** @param {Scene} scene */
 function describeActivity({ time, nodes, chunks, copies }) {
   const masters = nodes.filter(({ kind }) => kind === "master");
-  if (masters.every(({ role, outage }) => role === "starting" && !outage)) return "the cluster is starting";
+  if (masters.every(({ role, outage }) => ["starting", "recovering"].includes(role) && !outage)) return masters.length > 1 ? "the masters are starting" : "the master is starting";
   if (!masters.some(({ role, outage }) => role === "leader" && !outage)) {
     return masters.length > 1 ? "the masters have no leader" : "no master is serving";
   }
