@@ -21,6 +21,7 @@ await page.clock.install({ time: 0 });
 await page.goto(url);
 await page.clock.pauseAt(3_600_000);
 await page.evaluate(`seek(player.time - ${SECONDS_BEFORE_FAULT * 1e9})`);
+await page.locator("#clear-selection").click();
 await page.getByLabel("Speed").selectOption(String(SPEED));
 await page.locator("#play").click();
 const top = await page.locator("#sentence").boundingBox();

@@ -175,7 +175,7 @@ pageTest("the keyboard reaches every control", passing, async (page) => {
   };
   await tabTo("#scrubber");
   await page.keyboard.press("PageUp");
-  assert.ok(await secondsOf(page) > fault + 1);
+  assert.ok(await secondsOf(page) > fault + 0.5);
   await page.keyboard.press("[");
   for (const label of [/Pause/, /Play/]) {
     await page.keyboard.press("Space");

@@ -14,7 +14,7 @@ pub(crate) fn workspace() -> &'static Path {
 
 /// Directories that are not copied. Cargo finds the workspace's `.cargo` settings in a parent directory of
 /// the copy.
-const EXCLUDED_PATHS: &[&str] = &["target", ".git", ".cargo"];
+const EXCLUDED_PATHS: &[&str] = &["target", ".git", ".cargo", "node_modules"];
 
 /// With this number instead of a mutant's, each thread prints the mutants whose functions it enters.
 pub(crate) const REPORT_ENTRIES: u32 = u32::MAX;

@@ -117,7 +117,7 @@ function describeActivity({ time, nodes, chunks, copies }) {
   const masters = nodes.filter(({ kind }) => kind === "master");
   if (masters.every(({ role, outage }) => ["starting", "recovering"].includes(role) && !outage)) return masters.length > 1 ? "the masters are starting" : "the master is starting";
   if (!masters.some(({ role, outage }) => role === "leader" && !outage)) {
-    return masters.length > 1 ? "the masters have no leader" : "no master is serving";
+    return "no leader is serving requests";
   }
   const lacking = chunks.filter(lacksReplicas).length;
   const shortage = `${counted(lacking, "chunk")} ${lacking === 1 ? "has" : "have"} too few replicas`;
@@ -128,7 +128,7 @@ function describeActivity({ time, nodes, chunks, copies }) {
     return lacking ? `${shortage}, and ${text}` : text;
   }
   if (lacking) return shortage;
-  if (copies.length) return `after ${copies.length === 1 ? "1 copy" : `${copies.length} copies`}, every chunk has enough replicas`;
+  if (copies.length) return `after ${copies.length} recent ${copies.length === 1 ? "copy" : "copies"}, every chunk has enough replicas`;
   const recent = flightsAt(time, ACTIVITY_TIME).map(({ route }) => route);
   /** @param {number} node */
   const isClient = (node) => ["client", "guest"].includes(playback.nodes[node].kind);
