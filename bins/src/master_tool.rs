@@ -7,10 +7,10 @@ use anyhow::Result;
 use cairn_common::exit::usage;
 use clap::Subcommand;
 
-use crate::replay::{ReplayArgs, replay};
 use crate::authority::SecureArgs;
 use crate::daemon::MasterArgs;
 use crate::inspect::{InspectArgs, print_checkpoint, print_log};
+use crate::replay::{ReplayArgs, replay};
 use crate::{audit, authority, backup};
 
 /// Tools for a master's directory. They are safe while the master runs, and only `secure` modifies the

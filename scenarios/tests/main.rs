@@ -6,6 +6,7 @@
 mod coverage_gate;
 mod determinism;
 mod directed;
+mod layers;
 mod plans;
 mod regressions;
 mod snapshots;

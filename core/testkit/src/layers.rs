@@ -26,13 +26,8 @@ pub struct Structure {
 impl Structure {
     /// Panics if the crate's source code has another structure.
     pub fn check(&self) {
+        check_layers(self.crate_dir, self.layers, self.shared);
         let sources = sources(Path::new(self.crate_dir).join("src"));
-        let modules: BTreeSet<&str> =
-            sources.iter().map(Source::module).filter(|module| *module != "lib").collect();
-        assert_eq!(modules, self.layers.concat().into_iter().collect(), "list every module in LAYERS");
-        for source in sources.iter().filter(|source| !ROUTING.contains(&source.module())) {
-            self.check_component(source);
-        }
         let files: Vec<&str> = sources
             .iter()
             .filter(|source| source.implements(self.machine))
@@ -45,15 +40,21 @@ impl Structure {
             self.machine
         );
     }
+}
 
-    fn check_component(&self, source: &Source) {
-        let layer = |module| self.layers.iter().position(|modules| modules.contains(&module));
+/// Panics unless each module of a crate imports only from lower `layers`, and the `shared` names of its root.
+pub fn check_layers(crate_dir: &str, layers: &[&[&str]], shared: &[&str]) {
+    let sources = sources(Path::new(crate_dir).join("src"));
+    let modules: BTreeSet<&str> =
+        sources.iter().map(Source::module).filter(|module| *module != "lib").collect();
+    assert_eq!(modules, layers.concat().into_iter().collect(), "list every module in LAYERS");
+    let layer = |module| layers.iter().position(|modules| modules.contains(&module));
+    for source in sources.iter().filter(|source| !ROUTING.contains(&source.module())) {
         let own = source.module();
-        for import in source.imports().into_iter().filter(|name| *name != own && !self.shared.contains(name))
-        {
+        for import in source.imports().into_iter().filter(|name| *name != own && !shared.contains(name)) {
             assert!(
                 layer(import).is_some() && layer(import) < layer(own),
-                "{} imports {import}, which is not in a lower layer. Emit an event, or let machine/ pass the value in",
+                "{} imports {import}, which is not in a lower layer. Emit an event, or let the caller pass the value in",
                 source.path,
             );
         }

@@ -1,6 +1,7 @@
 //! Injects the faults of a plan into a cluster. Each family of faults has its own module.
 
 pub(crate) mod compactor;
+mod describe;
 mod disk;
 mod hostile;
 mod network;
@@ -11,6 +12,7 @@ mod rot;
 mod schedule;
 pub(crate) mod split_brain;
 
+pub use describe::{FAULT_PREFIX, PLANNED_PREFIX};
 pub(crate) use schedule::chaos;
 
 use cairn_core::client::ClientRequest;
@@ -24,7 +26,7 @@ impl Fault {
     /// Injects the fault, and returns the action that ends it.
     fn inject(&self, cluster: &Cluster) -> Undo {
         if let Some(missing) = self.targets().into_iter().find(|target| cluster.find(target).is_none()) {
-            cluster.world.note(format_args!("skipped: there is no {missing:?} now"));
+            cluster.world.note(format_args!("skipped: there is no {missing} now"));
             return None;
         }
         cluster.record_injection();
