@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use cairn_core::id::ChunkId;
 use cairn_core::message::{FromServer, Message, ToServer};
-use runtime_sim::peer_messages::describe_message;
+use cairn_trace::describe_message;
 use runtime_sim::record::{EventDetails, NodeNumber, Record, TraceEventId};
 use serde::Serialize;
 
