@@ -265,7 +265,7 @@ impl Catalog {
     }
 
     /// Returns a `drawn` value that makes this log skip past `chunk`, an id of another log. See
-    /// [`Change::Accept`].
+    /// [`Change::Accept`](crate::command::Change::Accept).
     pub fn skip_past(&self, chunk: ChunkId, random: u64) -> u64 {
         super::id_skip::draw_past(self.next_chunk().0, chunk.0, random)
     }

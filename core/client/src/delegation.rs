@@ -1,6 +1,6 @@
 //! Directory delegations: a state machine between a mount and its client. It sees every call, serves from
-//! [memory](memory) those that cannot fail at the master, and sends the changes in the background through the
-//! [queue](queue). Design: `docs/internals/delegations.md`.
+//! `memory` those that cannot fail at the master, and sends the changes in the background through the
+//! `queue`. Design: `docs/internals/delegations.md`.
 //!
 //! All delegations of a mount have one holder and are returned together. A call that cannot be served from
 //! memory goes to the master once all earlier changes are committed. If it would change a delegated

@@ -31,7 +31,7 @@ pub trait Machine {
     type Response;
 
     /// Handles one input. Never blocks or fails: invalid input gets an error response, and
-    /// [`crate::invariant`] describes what a violated invariant does.
+    /// [`mod@crate::invariant`] describes what a violated invariant does.
     fn handle(&mut self, now: Time, input: Input<Self::Request>, effects: &mut Effects<Self::Response>);
 
     /// Returns when the state machine next needs [`Input::Wake`], and why. A time in the past means

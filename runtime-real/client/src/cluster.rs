@@ -257,7 +257,7 @@ impl Cluster {
     }
 
     /// Defragments files that consist of many small extents, to restore their read speed. File contents do
-    /// not change. See [`Cluster::compaction`] for `keep`. Requires root. The leader also does this
+    /// not change. See [`Cluster::clean`] for `keep`. Requires root. The leader also does this
     /// automatically.
     pub async fn gather(&self, keep: bool) -> Result<Cleaned> {
         let mut gathered = Cleaned::default();

@@ -1,7 +1,7 @@
 //! `cairn-csi setup`: forms a secure cluster in Kubernetes without a manual step.
 //!
-//! A loop ([`cluster`]) keeps the cluster's credentials in Secrets. Each daemon starts through a subcommand
-//! ([`start`]) that prepares its disk from them, because the image has no shell. The chart's templates
+//! A loop (`cluster`) keeps the cluster's credentials in Secrets. Each daemon starts through a subcommand
+//! (`start`) that prepares its disk from them, because the image has no shell. The chart's templates
 //! therefore generate nothing, and render the same text every time.
 
 mod api;

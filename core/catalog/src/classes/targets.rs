@@ -91,7 +91,7 @@ impl Catalog {
     }
 
     /// Whether a snapshot may contain `chunk`. If so, only
-    /// [`Change::LowerTargets`](crate::command::Change::LowerGoals) can lower its target.
+    /// [`Change::LowerTargets`](crate::command::Change::LowerTargets) can lower its target.
     pub fn may_be_in_snapshot(&self, chunk: ChunkId) -> bool {
         self.has_level(levels::SNAPSHOT_MANAGEMENT) && !self.is_after_snapshots(chunk)
     }

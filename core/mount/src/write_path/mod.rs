@@ -2,7 +2,7 @@
 //! The FUSE mount and the simulator both run it. Design: `docs/internals/write-path.md`.
 //!
 //! It owns invariant 77: data that a write has accepted stays in its inode's buffer until it is stored,
-//! truncated, deleted, or handed over for [rescue](losses). A timeout fails a [call](calls), never the data.
+//! truncated, deleted, or handed over for rescue. A timeout fails a call, never the data.
 
 mod admission;
 mod attributes;

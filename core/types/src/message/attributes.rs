@@ -54,7 +54,8 @@ pub struct FileStatus {
     /// `growing`.
     #[serde(skip)]
     pub unsummed: bool,
-    /// Object metadata that an application stored with the file: see [`MasterRequest::Publish`].
+    /// Object metadata that an application stored with the file: see
+    /// [`MasterRequest::Publish`](super::MasterRequest::Publish).
     #[serde(skip)]
     pub notes: String,
     /// A stable id, like an inode number, that survives renames and changes of contents. 0 from masters of

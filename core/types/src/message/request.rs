@@ -20,6 +20,8 @@ use core::fmt::{self, Debug, Display, Formatter};
 use serde::{Deserialize, Serialize};
 
 use self::expand::requests;
+#[cfg(doc)]
+use super::MasterReply;
 use super::display::ChunkAtVersion;
 use super::{
     CreationMode, DiffPlace, Edit, FileKind, FileToDelete, Lock, NodeAcls, PartPlace, QuotaLimits, Replaces,

@@ -122,7 +122,8 @@ pub struct ClusterStatus {
     pub usage: Option<Box<super::UsageSummary>>,
     /// Garbage and early deletions. `None` if the leader runs an earlier release.
     pub reclamation: Option<Box<super::SpaceStatus>>,
-    /// Whether any append log waits for [`MasterRequest::FinishRestore`]. Its tail is counted in `missing`.
+    /// Whether any append log waits for [`FinishRestore`](super::MasterRequest::FinishRestore). Its tail
+    /// is counted in `missing`.
     pub awaits_finish_restore: bool,
     /// Up to 100 open chunks that wait for their chunkservers or for [`super::MasterRequest::RecoverLog`].
     pub stuck_tails: Vec<super::StuckTail>,
@@ -289,7 +290,7 @@ pub struct ServerStatus {
     /// Whether it has a session with the master. A live chunkserver without one is either reconnecting or
     /// about to count as dead.
     pub connected: bool,
-    /// Whether it is being drained: see [`MasterRequest::Drain`].
+    /// Whether it is being drained: see [`Drain`](super::MasterRequest::Drain).
     pub draining: bool,
     /// The number of chunks for which a draining chunkserver is still needed. At 0 it can be removed. Missing
     /// chunks are included, because they may be on a disk that it can't read. `None` until every live

@@ -1,6 +1,6 @@
 //! The state of the workload's directory, and the rules that predict the result of each call.
 //!
-//! [`State::apply`] has one arm for each [`Call`](super::Call). The rules come from POSIX and from the
+//! `State::apply` has one arm for each [`Call`](super::Call). The rules come from POSIX and from the
 //! manual.
 
 mod adapt;
