@@ -21,6 +21,8 @@ use core::fmt::{self, Debug, Display, Formatter};
 use serde::{Deserialize, Serialize};
 
 use self::expand::{requests, route_enum, routes};
+#[cfg(doc)]
+use super::MasterReply;
 use super::display::ChunkAtVersion;
 use super::{
     CompactionReport, CreationMode, DiffPlace, Edit, FeedSettings, FeedStart, FileKind, FileToDelete, Hold,
