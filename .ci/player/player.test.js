@@ -211,7 +211,7 @@ pageTest("a failing run opens at its violation, and both the button and playing 
 pageTest("five masters show their roles while the leader is cut off and replaced", fiveMasters, async (page) => {
   const roles = () => page.getByRole("group", { name: "Masters" }).locator(".status").allInnerTexts();
   assert.deepEqual(await roles(), ["★ leader", "follower", "follower", "follower", "follower"]);
-  assert.deepEqual(await page.locator(".node", { hasText: "cut off" }).locator("b").allInnerTexts(), ["master"]);
+  assert.deepEqual(await page.locator(".node", { hasText: "partition" }).locator("b").allInnerTexts(), ["master"]);
   assert.equal(await page.locator("#traffic .cut").count(), 4 + 6 + 2);
   await skip(page, 3.5);
   assert.deepEqual((await roles()).slice(1).sort(), ["follower", "follower", "follower", "★ leader"]);

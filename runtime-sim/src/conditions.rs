@@ -6,7 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::network::Network;
 use crate::node::{Node, NodeIndex, NodeState};
 use crate::options::{DiskFaults, Link, Options};
-use crate::record::{Conditions, FaultTarget};
+use crate::record::{Conditions, FaultTarget, Recorder};
+
+/// Records the current conditions and partitions, if they may have changed.
+pub(crate) fn sample(recorder: &mut Recorder, nodes: &[Node], network: &Network, options: &Options) {
+    if recorder.has_stale_conditions() {
+        recorder.cuts(network.cut.iter().copied().collect());
+        recorder.conditions(conditions(nodes, network, options));
+    }
+}
 
 /// Returns all current fault conditions.
 pub(crate) fn conditions(nodes: &[Node], network: &Network, options: &Options) -> Conditions {

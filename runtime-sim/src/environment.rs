@@ -12,7 +12,7 @@ use cairn_core::machine::{Effect, Effects, Input, Machine};
 use cairn_core::message::{Message, ToServer};
 use cairn_core::time::Time;
 
-use crate::conditions::conditions;
+use crate::conditions;
 use crate::event::Event;
 use crate::node::{InFlightOp, MailboxItem, Node, NodeIndex, complete_call};
 use crate::record::EventDetails;
@@ -164,10 +164,7 @@ where
         if state.trace.is_on() {
             let line = trace::input(&mut state.trace, now, name, other.map(|name| &**name), input);
             if let Some(recorder) = &mut state.trace.recorder {
-                if recorder.has_stale_conditions() {
-                    recorder.cuts(state.network.cut.iter().copied().collect());
-                    recorder.conditions(conditions(&state.nodes, &state.network, &state.options));
-                }
+                conditions::sample(recorder, &state.nodes, &state.network, &state.options);
                 let reason = || wake_reason::<M>(&state.nodes[usize::from(self.node)]);
                 let details = trace::event(self.origin, reason, input);
                 recorder.input(now, self.node, self.origin.cause, details, line);

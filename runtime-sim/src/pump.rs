@@ -11,6 +11,7 @@ use cairn_core::disk::DiskRequest;
 use cairn_core::time::Time;
 use madsim::time::{Instant, Sleep};
 
+use crate::conditions;
 use crate::disk::{ExecContext, IoError};
 use crate::event::Event;
 use crate::node::{MailboxItem, NodeIndex, NodeState};
@@ -75,6 +76,11 @@ impl World {
                     state.limit_exceeded = true;
                     drop(state);
                     panic!("the run did not finish within {} simulated seconds", limit.as_ms() / 1_000);
+                }
+                // Inputs sample the conditions too, but there are none while every node is down.
+                let State { trace, nodes, network, options, .. } = &mut *state;
+                if let Some(recorder) = &mut trace.recorder {
+                    conditions::sample(recorder, nodes, network, options);
                 }
                 self.set_now(Time(next));
             } else {

@@ -62,6 +62,13 @@ fn master_that_shuts_down_is_shown_as_down_from_that_moment() {
 }
 
 #[test]
+fn outage_is_recorded_although_no_node_handles_an_input() {
+    let (run, playback) = played(&with_three_masters(Fault::Outage { rack: None, power: true }));
+    let outages = run.record.conditions.iter().filter(|condition| condition.from.0 == playback.faults[0].0);
+    assert_eq!(outages.filter(|condition| condition.text == "without power").count(), 3 + 3 + 1);
+}
+
+#[test]
 fn fault_without_its_target_is_not_marked() {
     let target = Target::PrimaryOf("/absent".into());
     let (run, playback) = played(&with_three_masters(Fault::Kill { target }));

@@ -95,9 +95,9 @@ function statusOf(view, chunks) {
 
 /** @param {NodeView} view */
 function troubleOf({ isCutOff, conditions: faults }) {
-  if (isCutOff) return "⊘ cut off";
+  if (isCutOff) return "⊘ partition";
   if (faults.some(({ part }) => part.startsWith("disk"))) return "▲ disk fault";
-  if (faults.some(({ text }) => text.endsWith("port blocked"))) return "⊘ port blocked";
+  if (faults.some(({ text }) => text.endsWith("port blocked"))) return "⊘ firewall";
   return faults.some(({ part }) => part === "link") ? "▲ link fault" : "";
 }
 
