@@ -1,5 +1,5 @@
 // @ts-check
-// Records the README's animation: the player, from shortly before a server dies until its chunks are repaired.
+// Records the README's animation: the player, from just before a server dies until its chunks are repaired.
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import UPNG from "upng-js";

@@ -1,5 +1,5 @@
 // @ts-check
-// Uses the pages of three runs as a visitor would: one that passes, one that fails, and one with five masters.
+// Uses the pages of runs as a visitor would: one that passes, one that fails, and one with five masters.
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { REPAIR_PLAN, explain, explainEdited, launch } from "./browser.js";
@@ -8,7 +8,7 @@ import { REPAIR_PLAN, explain, explainEdited, launch } from "./browser.js";
 
 const MARKUP = `"><img src=x onerror=alert(1)>`;
 
-const [passing, failing, fiveMasters] = await Promise.all([
+const [passing, failing, fiveMasters, generated] = await Promise.all([
   explain("passing", "--plan", REPAIR_PLAN),
   // Wiping every disk violates an invariant without needing a bug.
   explainEdited("failing", "scenarios/regressions/ack-before-data-sync.json", (plan) => {
@@ -25,6 +25,7 @@ const [passing, failing, fiveMasters] = await Promise.all([
       { at_ms: 5500, for_ms: 1000, fault: { outage: { rack: MARKUP, power: true } } },
     ];
   }),
+  explain("generated", "--seed", "2", "--profile", "short"),
 ]);
 const browser = await launch();
 after(() => browser.close());
@@ -72,7 +73,7 @@ async function skip(page, seconds) {
   await page.locator("#scrubber").fill(String(Math.round((1000 * (await secondsOf(page) + seconds)) / end)));
 }
 
-for (const [name, url] of Object.entries({ passing, failing, fiveMasters })) {
+for (const [name, url] of Object.entries({ passing, failing, fiveMasters, generated })) {
   pageTest(`the timeline's self-test passes: ${name}`, `${url}#selftest`, async (page) => {
     assert.deepEqual(JSON.parse(await page.locator("#selftest").innerText()).failed, []);
   });

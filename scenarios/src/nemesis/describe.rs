@@ -90,7 +90,7 @@ impl Fault {
                 lasting(format!("the connections from {node} to {} stall", name(other)))
             }
             Fault::Zombie { other, after_ms, .. } => format!(
-                "the connections from {node} to {} stall for {for_ms} ms, and are abandoned after {after_ms} ms",
+                "the connections from {node} to {} stall for {for_ms} ms, abandoned after {after_ms} ms",
                 name(other)
             ),
             Fault::Replay { .. } => format!("the messages that opened an earlier chunk reach {node} again"),

@@ -7,9 +7,20 @@
  * @typedef {[number, T][]} Changes
  */
 /** @typedef {{ role: string, term?: number }} Role */
-/** @typedef {{ kind: "master" | "server" | "client" | "guest", racks: Changes<string>, roles: Changes<Role> }} RunNode */
-/** @typedef {{ id: number, targets: Changes<number | null>, replicas: Record<number, Changes<string | null>> }} RunChunk */
+/**
+ * @typedef {object} RunNode
+ * @property {"master" | "server" | "client" | "guest"} kind
+ * @property {Changes<string>} racks
+ * @property {Changes<Role>} roles
+ */
+/**
+ * @typedef {object} RunChunk
+ * @property {number} id
+ * @property {Changes<number | null>} targets
+ * @property {Record<number, Changes<string | null>>} replicas
+ */
 /** @typedef {{ node: number, chunk: number, from: number, until: number }} ReplicaCopy */
+/** @typedef {[number, number, string]} RouteRow */
 /**
  * @typedef {object} Playback
  * @property {number} end
@@ -17,7 +28,7 @@
  * @property {Changes<string>} faults
  * @property {Changes<string>} phases
  * @property {Changes<[number, number][]>} cuts
- * @property {{ after: number[], takes: number[], chunk: number[], route: number[], routes: [number, number, string][] }} messages
+ * @property {Record<"after" | "takes" | "chunk" | "route", number[]> & { routes: RouteRow[] }} messages
  * @property {RunChunk[]} chunks
  * @property {ReplicaCopy[]} copies
  */
@@ -42,7 +53,14 @@
  * @property {Map<number, string>} replicas The state of each node's replica.
  * @property {number} usable The number of undamaged replicas on running servers.
  */
-/** @typedef {{ time: number, nodes: NodeView[], cuts: [number, number][], chunks: ChunkView[], copies: ReplicaCopy[] }} Scene */
+/**
+ * @typedef {object} Scene
+ * @property {number} time
+ * @property {NodeView[]} nodes
+ * @property {[number, number][]} cuts
+ * @property {ChunkView[]} chunks
+ * @property {ReplicaCopy[]} copies
+ */
 
 const MILLISECOND = 1e6;
 /** How long a finished copy stays marked as new. */
@@ -65,7 +83,7 @@ const routes = playback.messages.routes.map(([from, to, name]) => {
 });
 
 const sentAt = new Float64Array(playback.messages.after.length);
-/** For each message, the latest arrival among it and all earlier ones. It bounds the search for those in flight. */
+/** For each message, when it and all earlier ones have arrived. It bounds the search for those in flight. */
 const allArrivedAt = new Float64Array(sentAt.length);
 /** The times of each node's first and last message. */
 const activeSpans = playback.nodes.map(() => ({ from: Infinity, until: -Infinity }));
